@@ -30,8 +30,8 @@ PORTS = range(20_000, 32_000)
 ALONE = (
     "tests::client_console",
     "tests::operator_limits",
-    "tests::fault_overload::a_storm_of_connects_spares_the_connected",
-    "tests::fault_overload::overload_costs_neither_goodput_nor_leaders_nor_memory",
+    "tests::fault_overload::connect_storm_does_not_affect_connected_devices",
+    "tests::fault_overload::overload_preserves_goodput_leaders_and_memory_limit",
 )
 # In these each test has a cluster of its own, and gets a process of its own. Whoever shares a cluster stays together.
 APART = ("tests::chaos_*", "tests::fault_*", "tests::operator_restore", "tests::sim_cluster", "tests::sim_kinds")

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::{env, fs, io};
 
 use actors::device::{
-    answer, apply, decide, Command, Delivery, DeviceState, Fence, OpenSession, Origin, Policy, Precondition, Status,
-    Telemetry,
+    answer, apply, decide, Command, DeviceState, Fence, OpenSession, Policy, Precondition, PublishDelivery,
+    RegistrationStatus, TelemetryMessage, WriteOrigin,
 };
-use actors::id::{DeviceId, DeviceKey, Gateway, TenantId};
-use actors::ports::{Journal, Reply, ReplyTo, Store, Submission, Ticket};
-use actors::shell::{on_this_local_set, HostLimits, HostParts, LivePolicy, Rules, ShardHost};
+use actors::id::{DeviceId, DeviceKey, GatewayId, TenantId};
+use actors::ports::{CallReply, DeviceStateSource, EventJournal, ReplyTo, Submission, Ticket};
+use actors::shell::{local_set_spawner, DeviceActorEnv, HostLimits, HostParts, LivePolicy, ShardHost};
 use actors::time::{Clock, Timestamp};
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
@@ -27,13 +27,13 @@ const BATCH: u64 = 256;
 const PASSIVE_ROUNDS: u64 = 4;
 const PAGE_BYTES: u64 = 4096;
 
-struct Settled(Cell<u64>);
+struct ImmediateJournal(Cell<u64>);
 
-impl Journal for Settled {
+impl EventJournal for ImmediateJournal {
     fn submit(&self, item: Submission) -> Ticket {
         self.0.set(self.0.get() + 1);
         let answer = item.outcome.expect("all that is sent here is accepted");
-        item.reply.send(Ok(Reply { answer, receipt: None }));
+        item.reply.send(Ok(CallReply { answer, receipt: None }));
         Ticket(self.0.get())
     }
 
@@ -43,17 +43,17 @@ impl Journal for Settled {
 }
 
 /// Every device is registered and connected and has sent nothing yet.
-struct Connected(DeviceState);
+struct ConnectedDeviceStore(DeviceState);
 
-impl Store for Connected {
+impl DeviceStateSource for ConnectedDeviceStore {
     fn load(&self, _: &DeviceKey) -> io::Result<DeviceState> {
         Ok(self.0.clone())
     }
 }
 
-struct Still;
+struct FixedClock;
 
-impl Clock for Still {
+impl Clock for FixedClock {
     fn now(&self) -> Timestamp {
         NOW
     }
@@ -63,9 +63,9 @@ impl Clock for Still {
     }
 }
 
-struct Bench {
+struct ShellBenchmark {
     host: ShardHost,
-    answered: Arc<AtomicU64>,
+    replies: Arc<AtomicU64>,
     sent: u64,
     first_device: u64,
     now_ms: u64,
@@ -78,7 +78,7 @@ fn main() -> io::Result<()> {
 }
 
 async fn measure(devices: u64) -> io::Result<()> {
-    let mut bench = Bench::new(devices);
+    let mut bench = ShellBenchmark::new(devices);
     // Buffers of batches and the runtime's own queues are nobody's device.
     bench.telemetry(BATCH, 1..=1).await?;
     bench.passivate_all().await?;
@@ -118,13 +118,13 @@ async fn measure(devices: u64) -> io::Result<()> {
     Ok(())
 }
 
-impl Bench {
+impl ShellBenchmark {
     fn new(devices: u64) -> Self {
         let host = ShardHost::new(HostParts {
-            rules: Rc::new(Rules::new(LivePolicy::default(), Arc::new(Still))),
-            journal: Rc::new(Settled(Cell::new(0))),
-            store: Rc::new(Connected(connected())),
-            spawn: on_this_local_set(),
+            rules: Rc::new(DeviceActorEnv::new(LivePolicy::default(), Arc::new(FixedClock))),
+            journal: Rc::new(ImmediateJournal(Cell::new(0))),
+            store: Rc::new(ConnectedDeviceStore(connected())),
+            spawn: local_set_spawner(),
             limits: HostLimits {
                 active_max: usize::try_from(devices).expect("a count of devices fits memory"),
                 passivate_after_ms: IDLE_MS,
@@ -133,7 +133,7 @@ impl Bench {
         });
         Self {
             host,
-            answered: Arc::default(),
+            replies: Arc::default(),
             sent: 0,
             first_device: 0,
             now_ms: 0,
@@ -144,24 +144,24 @@ impl Bench {
     async fn telemetry(&mut self, devices: u64, ordinals: std::ops::RangeInclusive<u64>) -> io::Result<()> {
         for ordinal in ordinals {
             for device in 0..devices {
-                let answered = Arc::clone(&self.answered);
+                let replies = Arc::clone(&self.replies);
                 let reply = ReplyTo::new(move |result| {
                     result.expect("nothing is refused here");
-                    answered.fetch_add(1, Ordering::Relaxed);
+                    replies.fetch_add(1, Ordering::Relaxed);
                 });
                 self.host
                     .deliver(key(self.first_device + device), telemetry(ordinal), reply)?;
                 self.sent += 1;
                 if self.sent.is_multiple_of(BATCH) || device + 1 == devices {
-                    self.all_answered().await;
+                    self.await_replies().await;
                 }
             }
         }
         Ok(())
     }
 
-    async fn all_answered(&self) {
-        while self.answered.load(Ordering::Relaxed) < self.sent {
+    async fn await_replies(&self) {
+        while self.replies.load(Ordering::Relaxed) < self.sent {
             tokio::task::yield_now().await;
         }
     }
@@ -184,17 +184,17 @@ fn key(device: u64) -> DeviceKey {
 /// A QoS 1 publish without a message id, which is what most devices send.
 fn telemetry(ordinal: u64) -> Command {
     Command::RecordTelemetry {
-        origin: Origin::Session {
+        origin: WriteOrigin::Session {
             fence: Fence { generation: 1, ordinal },
-            delivery: Some(Delivery {
+            delivery: Some(PublishDelivery {
                 packet_id: u16::try_from(ordinal).expect("few messages are sent"),
                 dup: false,
                 digest: ordinal.wrapping_mul(0x9E37_79B9_7F4A_7C15),
             }),
         },
-        telemetry: Telemetry {
+        telemetry: TelemetryMessage {
             body: vec![b'x'; 256],
-            ..Telemetry::default()
+            ..TelemetryMessage::default()
         },
     }
 }
@@ -202,30 +202,30 @@ fn telemetry(ordinal: u64) -> Command {
 fn connected() -> DeviceState {
     let mut state = DeviceState::default();
     let put = Command::PutDevice {
-        status: Status::Enabled,
+        status: RegistrationStatus::Enabled,
         condition: Precondition::None,
         gateway: None,
         credentials: None,
     };
     let open = Command::OpenSession(Box::new(OpenSession {
-        gateway: Gateway { node: 1, boot: 1 },
+        gateway: GatewayId { node: 1, boot: 1 },
         clean_start: true,
         expiry_secs: 3_600,
         keep_alive_secs: 60,
         protocol: 5,
         will: None,
         via: None,
-        proof: actors::device::Proof::Nothing,
+        proof: actors::device::AuthProof::Nothing,
         connect_id: 0,
         model: None,
     }));
     for command in [put, open] {
-        carry_out(&key(0), &mut state, &command);
+        execute(&key(0), &mut state, &command);
     }
     state
 }
 
-fn carry_out(key: &DeviceKey, state: &mut DeviceState, command: &Command) {
+fn execute(key: &DeviceKey, state: &mut DeviceState, command: &Command) {
     let events = decide(key, state, command, &Policy::default(), NOW).expect("the command is acceptable");
     for event in &events {
         apply(state, event, NOW).expect("a decided event fits");
@@ -240,13 +240,13 @@ fn core_ns(messages: u64) -> io::Result<u64> {
     for ordinal in 1..=messages {
         let mut command = telemetry(ordinal % 60_000);
         if let Command::RecordTelemetry {
-            origin: Origin::Session { fence, .. },
+            origin: WriteOrigin::Session { fence, .. },
             ..
         } = &mut command
         {
             fence.ordinal = ordinal;
         }
-        carry_out(&key(ordinal), &mut state, &command);
+        execute(&key(ordinal), &mut state, &command);
     }
     Ok((cpu_ns()? - cpu) / messages)
 }

@@ -11,14 +11,14 @@ use serde_json::Value;
 
 use crate::id::NodeId;
 
-/// Bytes of each word of [`By`].
-pub const WORD_BYTES_MAX: usize = 128;
+/// Bytes of each word of [`AuditOrigin`].
+pub const FIELD_BYTES_MAX: usize = 128;
 /// Bytes of a text that says what there was before, or after.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
 /// Who asked for something, over which door.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
-pub struct By {
+pub struct AuditOrigin {
     /// `config`, `token:ID`, `join:ID`, `enrollment:ID`, `node-N`, `nobody`, `others`.
     pub who: String,
     /// What people call it; may be empty.
@@ -33,15 +33,15 @@ pub struct By {
     pub detail: String,
 }
 
-impl By {
+impl AuditOrigin {
     /// No longer than may be stored.
     #[must_use]
-    pub fn bounded(self) -> Self {
+    pub fn truncated(self) -> Self {
         Self {
-            who: cut(self.who, WORD_BYTES_MAX),
-            name: cut(self.name, WORD_BYTES_MAX),
-            from: cut(self.from, WORD_BYTES_MAX),
-            what: cut(self.what, WORD_BYTES_MAX),
+            who: truncate_utf8(self.who, FIELD_BYTES_MAX),
+            name: truncate_utf8(self.name, FIELD_BYTES_MAX),
+            from: truncate_utf8(self.from, FIELD_BYTES_MAX),
+            what: truncate_utf8(self.what, FIELD_BYTES_MAX),
             detail: if self.detail.len() > TEXT_BYTES_MAX {
                 String::new()
             } else {
@@ -55,7 +55,7 @@ impl By {
 /// How much of a chain of records is kept. From the leader's policy, so that all replicas forget
 /// alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
-pub struct Keep {
+pub struct AuditRetention {
     /// Records; at most a sixteenth more at times.
     pub records_max: u32,
     pub age_secs: u32,
@@ -63,16 +63,16 @@ pub struct Keep {
 
 /// What the log of a device's shard says of a command beside its events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
-pub struct Audited {
-    pub by: By,
+pub struct AuditedChange {
+    pub by: AuditOrigin,
     /// JSON, or empty. Never a secret: keys are told as digests.
     pub before: String,
     pub after: String,
-    pub keep: Keep,
+    pub keep: AuditRetention,
 }
 
 /// At most `bytes_max` bytes of `text`, whole characters.
-pub fn cut(mut text: String, bytes_max: usize) -> String {
+pub fn truncate_utf8(mut text: String, bytes_max: usize) -> String {
     if text.len() > bytes_max {
         let mut end = bytes_max;
         while !text.is_char_boundary(end) {
@@ -127,14 +127,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_cut_between_characters() {
-        assert_eq!(cut("aä".into(), 2), "a");
-        assert_eq!(cut("aä".into(), 3), "aä");
-        assert_eq!(cut(String::new(), 0), "");
+    fn truncates_at_character_boundary() {
+        assert_eq!(truncate_utf8("aä".into(), 2), "a");
+        assert_eq!(truncate_utf8("aä".into(), 3), "aä");
+        assert_eq!(truncate_utf8(String::new(), 0), "");
     }
 
     #[test]
-    fn long_values_are_told_by_their_digest() {
+    fn long_values_are_replaced_by_digest() {
         let long = Value::String("x".repeat(TEXT_BYTES_MAX));
         let text = bounded_text(&long);
         assert!(text.len() < 100 && text.contains("sha256"), "{text}");

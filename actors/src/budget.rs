@@ -18,12 +18,12 @@ pub struct SharedBudget {
 pub struct TenantBudget {
     shared: Arc<SharedBudget>,
     used: AtomicUsize,
-    refusals: AtomicU64,
+    rejections: AtomicU64,
 }
 
 /// Why capacity was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exhausted {
+pub enum BudgetError {
     /// The limit is reached.
     Limit,
     /// The remaining capacity is reserved for other tenants.
@@ -57,7 +57,7 @@ impl TenantBudget {
         Arc::new(Self {
             shared: shared.clone(),
             used: AtomicUsize::new(0),
-            refusals: AtomicU64::new(0),
+            rejections: AtomicU64::new(0),
         })
     }
 
@@ -66,7 +66,7 @@ impl TenantBudget {
     ///
     /// # Errors
     /// Nothing was acquired.
-    pub fn try_acquire(&self, amount: usize, tenants: usize) -> Result<(), Exhausted> {
+    pub fn try_acquire(&self, amount: usize, tenants: usize) -> Result<(), BudgetError> {
         let (limit, tenants) = (self.shared.limit(), tenants.max(1));
         let reservation = limit / 2 / tenants;
         let held = self.used.fetch_add(amount, Ordering::Relaxed);
@@ -80,10 +80,10 @@ impl TenantBudget {
         };
         self.used.fetch_sub(amount, Ordering::Relaxed);
         if used.saturating_add(amount) > limit {
-            return Err(Exhausted::Limit);
+            return Err(BudgetError::Limit);
         }
-        self.refusals.fetch_add(1, Ordering::Relaxed);
-        Err(Exhausted::Share)
+        self.rejections.fetch_add(1, Ordering::Relaxed);
+        Err(BudgetError::Share)
     }
 
     pub fn release(&self, amount: usize) {
@@ -91,9 +91,9 @@ impl TenantBudget {
         self.shared.used.fetch_sub(amount, Ordering::Relaxed);
     }
 
-    /// The number of [`Exhausted::Share`] results since the last call; `None` if there were none.
-    pub fn take_refusals(&self) -> Option<u64> {
-        Some(self.refusals.swap(0, Ordering::Relaxed)).filter(|count| *count > 0)
+    /// The number of [`BudgetError::Share`] results since the last call; `None` if there were none.
+    pub fn take_rejections(&self) -> Option<u64> {
+        Some(self.rejections.swap(0, Ordering::Relaxed)).filter(|count| *count > 0)
     }
 }
 
@@ -119,15 +119,15 @@ mod tests {
     }
 
     #[test]
-    fn only_refusals_by_share_are_counted() {
+    fn only_share_rejections_are_counted() {
         let all = budgets(120, 2);
         let (busy, quiet) = (&all[0], &all[1]);
         assert_eq!(busy.try_acquire(80, 2), Ok(()));
-        assert_eq!(busy.try_acquire(11, 2), Err(Exhausted::Share));
+        assert_eq!(busy.try_acquire(11, 2), Err(BudgetError::Share));
         assert_eq!(quiet.try_acquire(40, 2), Ok(()), "it holds nothing");
-        assert_eq!(quiet.try_acquire(1, 2), Err(Exhausted::Limit));
-        assert_eq!((busy.take_refusals(), quiet.take_refusals()), (Some(1), None));
-        assert_eq!(busy.take_refusals(), None);
+        assert_eq!(quiet.try_acquire(1, 2), Err(BudgetError::Limit));
+        assert_eq!((busy.take_rejections(), quiet.take_rejections()), (Some(1), None));
+        assert_eq!(busy.take_rejections(), None);
     }
 
     proptest! {

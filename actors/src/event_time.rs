@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use chrono::{DateTime, NaiveDateTime};
 
-use crate::device::Telemetry;
-use crate::expr::{Name, Number, Root, Value, Words};
+use crate::device::TelemetryMessage;
+use crate::expr::{ExprDialect, ExprNumber, ExprValue, FieldPath, NameRoot};
 use crate::time::Timestamp;
 
 /// The MQTT 5 user property with the device's time.
@@ -26,10 +26,10 @@ const PLAUSIBLE_EPOCH_MS: Range<u64> = 1_000_000_000_000..4_102_444_800_000;
 /// Where the event time of a message comes from.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TimeSource {
-    /// The protocol: [`Telemetry::device_time`].
+    /// The protocol: [`TelemetryMessage::device_time`].
     Device,
     /// A field of the body, or a property.
-    Field(Name),
+    Field(FieldPath),
 }
 
 /// Why the event time of a message cannot be read. The text follows the name of the field.
@@ -54,15 +54,15 @@ impl TimeSource {
             "device" => return Ok(Some(Self::Device)),
             _ => {}
         }
-        let is_field = |name: &Name| {
-            name.root == Root::Event
+        let is_field = |name: &FieldPath| {
+            name.root == NameRoot::Event
                 && match name.steps.as_slice() {
                     [first, _] if first == "properties" => true,
                     [first, _, ..] => first == "body",
                     _ => false,
                 }
         };
-        match Name::parse_list(text, Words::Rule).as_deref() {
+        match FieldPath::parse_list(text, ExprDialect::Rule).as_deref() {
             Ok([name]) if is_field(name) => Ok(Some(Self::Field(name.clone()))),
             _ => Err(format!(
                 "time is \"stored\", \"device\" or a field of the message such as \"body.ts\" or \"properties.ts\", \
@@ -71,7 +71,7 @@ impl TimeSource {
         }
     }
 
-    pub fn field(&self) -> Option<&Name> {
+    pub fn field(&self) -> Option<&FieldPath> {
         match self {
             Self::Device => None,
             Self::Field(name) => Some(name),
@@ -84,8 +84,8 @@ impl TimeSource {
     /// The message has a time that cannot be read, or lacks the field.
     pub fn read<'a>(
         &self,
-        telemetry: &'a Telemetry,
-        body: impl FnOnce(&Name) -> Value<'a>,
+        telemetry: &'a TelemetryMessage,
+        body: impl FnOnce(&FieldPath) -> ExprValue<'a>,
     ) -> Result<Option<Timestamp>, TimeError> {
         let Self::Field(name) = self else {
             return match telemetry.device_time {
@@ -94,15 +94,15 @@ impl TimeSource {
             };
         };
         let value = match name.steps.as_slice() {
-            [first, wanted] if first == "properties" => Value::of_text(property(&telemetry.properties, wanted)),
+            [first, key] if first == "properties" => ExprValue::of_text(property(&telemetry.properties, key)),
             _ => body(name),
         };
         match &value {
-            Value::Null => Err(TimeError::Missing),
-            Value::Text(text) => parse_field(text.trim()).map(Some),
+            ExprValue::Null => Err(TimeError::Missing),
+            ExprValue::Text(text) => parse_field(text.trim()).map(Some),
             // Unlike JSON, `Display` never writes an exponent.
-            Value::Number(Number::Double(number)) => parse_field(&number.to_string()).map(Some),
-            Value::Number(_) => parse_field(&value.to_json()).map(Some),
+            ExprValue::Number(ExprNumber::Double(number)) => parse_field(&number.to_string()).map(Some),
+            ExprValue::Number(_) => parse_field(&value.to_json()).map(Some),
             _ => Err(TimeError::Malformed),
         }
     }
@@ -164,8 +164,8 @@ fn parse_rfc3339(text: &str) -> Option<Timestamp> {
     u64::try_from(at.timestamp_millis()).ok().map(Timestamp)
 }
 
-fn property<'a>(properties: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
-    let found = properties.iter().find(|(name, _)| name == wanted);
+fn property<'a>(properties: &'a [(String, String)], key: &str) -> Option<&'a str> {
+    let found = properties.iter().find(|(name, _)| name == key);
     found.map(|(_, value)| value.as_str())
 }
 
@@ -179,8 +179,11 @@ mod tests {
 
     #[test]
     fn a_field_is_read_or_rejected_and_never_guessed() {
-        let (source, telemetry) = (TimeSource::parse("body.ts").unwrap().unwrap(), Telemetry::default());
-        for (given, expected) in [
+        let (source, telemetry) = (
+            TimeSource::parse("body.ts").unwrap().unwrap(),
+            TelemetryMessage::default(),
+        );
+        for (input, expected) in [
             (json!("2026-11-18T11:06:40.250Z"), Ok(AT)),
             (json!("2026-11-18 12:06:40.25+01:00"), Ok(AT)),
             (json!(1_795_000_000), Ok(Timestamp(1_795_000_000_000))),
@@ -204,8 +207,8 @@ mod tests {
             (json!(202_611_181_106_u64), Err(TimeError::Implausible)),
             (json!("20261118110640"), Err(TimeError::Implausible)),
         ] {
-            let read = source.read(&telemetry, |_| Value::of_json(Some(&given)));
-            assert_eq!(read, expected.map(Some), "{given}");
+            let read = source.read(&telemetry, |_| ExprValue::of_json(Some(&input)));
+            assert_eq!(read, expected.map(Some), "{input}");
         }
     }
 

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::device::{Event, Proven, SessionOpened, Telemetry};
+use crate::device::{Event, SessionOpened, TelemetryMessage, VerifiedCredential};
 use crate::id::{DeviceId, TenantId};
 use crate::rules::AlarmChanged;
 use crate::time::Timestamp;
@@ -15,28 +15,28 @@ use crate::wire::codec::{self, CodecError};
 /// What a feed is about. The numbers are the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
-pub enum Topic {
+pub enum FeedTopic {
     /// What devices sent.
     Telemetry = 0,
     /// Twins, registrations, connections, and what became of messages to devices.
     Changes = 1,
 }
 
-impl Topic {
-    pub const ALL: [Topic; 2] = [Topic::Telemetry, Topic::Changes];
+impl FeedTopic {
+    pub const ALL: [FeedTopic; 2] = [FeedTopic::Telemetry, FeedTopic::Changes];
 
     pub fn name(self) -> &'static str {
         match self {
-            Topic::Telemetry => "telemetry",
-            Topic::Changes => "changes",
+            FeedTopic::Telemetry => "telemetry",
+            FeedTopic::Changes => "changes",
         }
     }
 
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|topic| topic.name() == name)
     }
 
-    pub fn numbered(number: u8) -> Option<Self> {
+    pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|topic| *topic as u8 == number)
     }
 }
@@ -45,12 +45,12 @@ impl Topic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FeedId {
     pub tenant: TenantId,
-    pub topic: Topic,
+    pub topic: FeedTopic,
 }
 
 /// What a device sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sent {
+pub struct TelemetryRecord {
     pub device: DeviceId,
     /// Counts the device's messages.
     pub seq: u64,
@@ -61,12 +61,12 @@ pub struct Sent {
     pub index: u64,
     /// The device's last will.
     pub will: bool,
-    pub telemetry: Telemetry,
+    pub telemetry: TelemetryMessage,
 }
 
 /// What happened to a device beside that.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Changed {
+pub struct ChangeRecord {
     pub device: DeviceId,
     /// The device's, after it.
     pub version: u64,
@@ -75,44 +75,44 @@ pub struct Changed {
     pub term: u64,
     pub index: u64,
     /// Of the command within its entry, and of the event within its command.
-    pub place: (u32, u32),
+    pub position: (u32, u32),
     pub event: Event,
 }
 
 /// Any record.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Record {
-    Sent(Box<Sent>),
-    Changed(Box<Changed>),
+pub enum DecodedFeedRecord {
+    Telemetry(Box<TelemetryRecord>),
+    Change(Box<ChangeRecord>),
 }
 
-impl Record {
+impl DecodedFeedRecord {
     /// # Errors
     /// The bytes hold something else.
-    pub fn read(topic: Topic, bytes: &[u8]) -> Result<Self, CodecError> {
+    pub fn decode(topic: FeedTopic, bytes: &[u8]) -> Result<Self, CodecError> {
         Ok(match topic {
-            Topic::Telemetry => Self::Sent(Box::new(codec::decode(bytes)?)),
-            Topic::Changes => Self::Changed(Box::new(codec::decode(bytes)?)),
+            FeedTopic::Telemetry => Self::Telemetry(Box::new(codec::decode(bytes)?)),
+            FeedTopic::Changes => Self::Change(Box::new(codec::decode(bytes)?)),
         })
     }
 
     pub fn device(&self) -> &DeviceId {
         match self {
-            Self::Sent(sent) => &sent.device,
-            Self::Changed(changed) => &changed.device,
+            Self::Telemetry(sent) => &sent.device,
+            Self::Change(changed) => &changed.device,
         }
     }
 
     pub fn at(&self) -> Timestamp {
         match self {
-            Self::Sent(sent) => sent.at,
-            Self::Changed(changed) => changed.at,
+            Self::Telemetry(sent) => sent.at,
+            Self::Change(changed) => changed.at,
         }
     }
 }
 
 /// The event as the feed of changes tells it, without secrets; `None`: that feed does not tell it.
-pub fn told(event: &Event) -> Option<Event> {
+pub fn to_published_event(event: &Event) -> Option<Event> {
     Some(match event {
         Event::TwinSectionChanged(_)
         | Event::DeviceRegistered { .. }
@@ -123,36 +123,36 @@ pub fn told(event: &Event) -> Option<Event> {
         | Event::SessionExpired { .. }
         | Event::MessageEnded { .. } => event.clone(),
         Event::AlarmChanged(changed) => Event::AlarmChanged(Box::new(AlarmChanged {
-            owed: Vec::new(),
+            notifications: Vec::new(),
             ..(**changed).clone()
         })),
         Event::CredentialsChanged { .. } => Event::CredentialsChanged { credentials: None },
         Event::SessionOpened(opened) => Event::SessionOpened(Box::new(SessionOpened {
             will: None,
-            proven: Proven::Nothing,
+            proven: VerifiedCredential::Nothing,
             ..(**opened).clone()
         })),
         _ => return None,
     })
 }
 
-const LENGTH: usize = size_of::<u32>();
+const LENGTH_PREFIX_BYTES: usize = size_of::<u32>();
 
 /// Appends a record whose bytes `write` adds; says how many there are, its length included.
 pub fn append(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> usize {
-    let begin = out.len();
-    out.extend_from_slice(&[0; LENGTH]);
+    let start = out.len();
+    out.extend_from_slice(&[0; LENGTH_PREFIX_BYTES]);
     write(out);
-    let bytes = out.len() - begin - LENGTH;
+    let bytes = out.len() - start - LENGTH_PREFIX_BYTES;
     let length = u32::try_from(bytes).expect("a log entry is shorter than 4 GiB");
-    out[begin..begin + LENGTH].copy_from_slice(&length.to_le_bytes());
-    out.len() - begin
+    out[start..start + LENGTH_PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
+    out.len() - start
 }
 
 /// The records behind one another in `bytes`, each without its length; ends early where they are damaged.
 pub fn split(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let (length, rest) = bytes.split_first_chunk::<LENGTH>()?;
+        let (length, rest) = bytes.split_first_chunk::<LENGTH_PREFIX_BYTES>()?;
         let (record, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         bytes = rest;
         Some(record)
@@ -164,7 +164,7 @@ pub fn split(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub fn prefix(bytes: &[u8], count: u64, bytes_max: usize) -> (usize, u64) {
     let (mut end, mut taken) = (0, 0);
     for record in split(bytes) {
-        let next = end + LENGTH + record.len();
+        let next = end + LENGTH_PREFIX_BYTES + record.len();
         if taken == count || (taken > 0 && next > bytes_max) {
             break;
         }
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_told_apart_and_damage_ends_them() {
+    fn split_stops_at_truncated_record() {
         let bytes = records(&[3, 0, 70_000]);
         let lengths = |bytes: &[u8]| split(bytes).map(<[u8]>::len).collect::<Vec<_>>();
         assert_eq!(lengths(&bytes), [3, 0, 70_000]);
@@ -195,9 +195,9 @@ mod tests {
     }
 
     #[test]
-    fn a_part_holds_whole_records_and_at_least_one() {
+    fn prefix_has_complete_records_and_at_least_one() {
         let bytes = records(&[10, 10, 10]);
-        for (count, bytes_max, wanted) in [
+        for (count, bytes_max, expected) in [
             (9, 1_000, (42, 3)),
             (2, 1_000, (28, 2)),
             (9, 28, (28, 2)),
@@ -205,21 +205,24 @@ mod tests {
             (9, 1, (14, 1)),
             (0, 1_000, (0, 0)),
         ] {
-            assert_eq!(prefix(&bytes, count, bytes_max), wanted, "{count} {bytes_max}");
+            assert_eq!(prefix(&bytes, count, bytes_max), expected, "{count} {bytes_max}");
         }
     }
 
     #[test]
-    fn no_secret_of_a_device_is_told() {
-        use crate::device::{Credentials, Key};
-        let credentials = Credentials::Keys {
-            primary: Key(vec![1; 32]),
-            secondary: Key(vec![2; 32]),
+    fn published_events_contain_no_secrets() {
+        use crate::device::{DeviceCredentials, SecretKey};
+        let credentials = DeviceCredentials::Keys {
+            primary: SecretKey(vec![1; 32]),
+            secondary: SecretKey(vec![2; 32]),
         };
         let changed = Event::CredentialsChanged {
             credentials: Some(Box::new(credentials)),
         };
-        assert_eq!(told(&changed), Some(Event::CredentialsChanged { credentials: None }));
-        assert_eq!(told(&Event::OrdinalAdvanced { ordinal: 1 }), None);
+        assert_eq!(
+            to_published_event(&changed),
+            Some(Event::CredentialsChanged { credentials: None })
+        );
+        assert_eq!(to_published_event(&Event::OrdinalAdvanced { ordinal: 1 }), None);
     }
 }

@@ -40,7 +40,7 @@ const ALLOWED: [bool; 256] = {
 pub struct DeviceId(Arc<str>);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadDeviceId {
+pub enum InvalidDeviceId {
     #[error("device id is empty")]
     Empty,
     #[error("device id has {0} bytes, at most {DEVICE_ID_LEN_MAX} are allowed")]
@@ -52,19 +52,19 @@ pub enum BadDeviceId {
 impl DeviceId {
     /// # Errors
     /// Says which rule the name breaks; nothing is normalised.
-    pub fn parse(text: &str) -> Result<Self, BadDeviceId> {
+    pub fn parse(text: &str) -> Result<Self, InvalidDeviceId> {
         if text.is_empty() {
-            return Err(BadDeviceId::Empty);
+            return Err(InvalidDeviceId::Empty);
         }
         if text.len() > DEVICE_ID_LEN_MAX {
-            return Err(BadDeviceId::TooLong(text.len()));
+            return Err(InvalidDeviceId::TooLong(text.len()));
         }
         if text.bytes().all(|byte| ALLOWED[usize::from(byte)]) {
             return Ok(Self(text.into()));
         }
         let allowed = |c: &char| c.is_ascii() && ALLOWED[*c as usize];
         let bad = text.chars().find(|c| !allowed(c)).expect("a byte was not allowed");
-        Err(BadDeviceId::Character(bad))
+        Err(InvalidDeviceId::Character(bad))
     }
 
     pub fn as_str(&self) -> &str {
@@ -81,13 +81,13 @@ impl Serialize for DeviceId {
 
 impl<'de> Deserialize<'de> for DeviceId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(ParsesId)
+        deserializer.deserialize_str(DeviceIdVisitor)
     }
 }
 
-struct ParsesId;
+struct DeviceIdVisitor;
 
-impl Visitor<'_> for ParsesId {
+impl Visitor<'_> for DeviceIdVisitor {
     type Value = DeviceId;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -161,7 +161,7 @@ pub type NodeId = u64;
 /// Which run of which node holds a connection. A restarted process has another `boot`, so its
 /// former connections are known to be gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Gateway {
+pub struct GatewayId {
     pub node: NodeId,
     pub boot: u64,
 }
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_named_by_its_digest_however_people_write_it() {
+    fn image_id_parses_all_accepted_spellings() {
         let digits = format!("{}{}", "0a".repeat(16), "f9".repeat(16));
         let id = ImageId::parse(&digits).unwrap();
         assert_eq!(

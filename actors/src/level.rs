@@ -77,26 +77,26 @@ impl Level {
     /// Rules send reminders, and webhooks of rules and routes have templates.
     pub const NOTIFICATION_OPTIONS: Self = Self(2);
     /// The highest that this program speaks.
-    pub const SPOKEN: Self = Self(2);
+    pub const MAX_SUPPORTED: Self = Self(2);
 
     /// How a node writes its version where all others read it: level 0 wrote the bare version.
-    pub fn signed(self, version: &str) -> String {
+    pub fn tag_version(self, version: &str) -> String {
         match self {
             Self::FIRST => version.to_owned(),
-            Self(level) => format!("{version}{MARK}{level}"),
+            Self(level) => format!("{version}{LEVEL_MARKER}{level}"),
         }
     }
 
-    /// The version and the level in what [`Self::signed`] wrote.
-    pub fn read(signed: &str) -> (&str, Self) {
-        let marked = signed.split_once(MARK);
+    /// The version and the level in what [`Self::tag_version`] wrote.
+    pub fn split_version(tagged: &str) -> (&str, Self) {
+        let marked = tagged.split_once(LEVEL_MARKER);
         let level = marked.and_then(|(version, level)| Some((version, Self(level.parse().ok()?))));
-        level.unwrap_or((signed, Self::FIRST))
+        level.unwrap_or((tagged, Self::FIRST))
     }
 }
 
 /// Before the level, as semantic versions write what is no part of their order.
-const MARK: &str = "+level.";
+const LEVEL_MARKER: &str = "+level.";
 
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -123,16 +123,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_carries_its_level_and_the_first_one_none() {
-        assert_eq!(Level::FIRST.signed("0.1.0"), "0.1.0");
-        assert_eq!(Level(3).signed("0.4.1"), "0.4.1+level.3");
-        for (signed, version, level) in [
+    fn version_string_carries_level_except_level_zero() {
+        assert_eq!(Level::FIRST.tag_version("0.1.0"), "0.1.0");
+        assert_eq!(Level(3).tag_version("0.4.1"), "0.4.1+level.3");
+        for (tagged, version, level) in [
             ("0.1.0", "0.1.0", 0),
             ("0.4.1+level.3", "0.4.1", 3),
             ("1.0.0+level.x", "1.0.0+level.x", 0),
             ("", "", 0),
         ] {
-            assert_eq!(Level::read(signed), (version, Level(level)), "{signed}");
+            assert_eq!(Level::split_version(tagged), (version, Level(level)), "{tagged}");
         }
     }
 }

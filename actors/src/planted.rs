@@ -62,18 +62,18 @@ planted! {
 static CHOSEN: OnceLock<Planted> = OnceLock::new();
 
 /// The variable that names one.
-pub const VARIABLE: &str = "HOLDFAST_PLANTED";
+pub const ENV_VAR: &str = "HOLDFAST_PLANTED";
 
-/// Chooses for the life of this process what stands in [`VARIABLE`], and returns its name.
+/// Chooses for the life of this process what stands in [`ENV_VAR`], and returns its name.
 ///
 /// # Errors
 /// It names none of them; says which there are.
-pub fn choose(named: Option<&str>) -> Result<&'static str, String> {
-    let found = Planted::ALL.iter().find(|(_, text)| Some(*text) == named);
+pub fn choose(name: Option<&str>) -> Result<&'static str, String> {
+    let found = Planted::ALL.iter().find(|(_, text)| Some(*text) == name);
     let Some((planted, text)) = found else {
         let names: Vec<&str> = Planted::ALL.iter().map(|(_, text)| *text).collect();
         return Err(format!(
-            "this program has bugs planted in it and runs only when {VARIABLE} names one, or \"none\"; there are {}",
+            "this program has bugs planted in it and runs only when {ENV_VAR} names one, or \"none\"; there are {}",
             names.join(", ")
         ));
     };
@@ -82,7 +82,7 @@ pub fn choose(named: Option<&str>) -> Result<&'static str, String> {
     if chosen == *planted {
         Ok(text)
     } else {
-        Err(format!("{VARIABLE} was read already"))
+        Err(format!("{ENV_VAR} was read already"))
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_chosen_by_mistake_and_the_page_has_every_name() {
+    fn selection_is_explicit_and_all_bugs_are_documented() {
         assert!(!is(Planted::StaleRead));
         assert!(choose(None).is_err() && choose(Some("")).is_err() && choose(Some("fsync")).is_err());
         assert_eq!(choose(Some("stale-read")), Ok("stale-read"));

@@ -6,13 +6,13 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::device::{Answer, DeviceState, Event, Message, Qos, Refusal, TakenMessage};
-use crate::id::{DeviceKey, Gateway, NodeId, ShardId};
+use crate::device::{CloudToDeviceMessage, CommandResponse, DeviceState, Event, Qos, Refusal, TakenMessage};
+use crate::id::{DeviceKey, GatewayId, NodeId, ShardId};
 use crate::time::Timestamp;
 use crate::wire::receipt::Receipt;
 
 /// Where a device's events become durable. One per led shard, on the shard's arbiter (`!Send`).
-pub trait Journal {
+pub trait EventJournal {
     /// Takes the next item of its device and returns at once. Items of one shard are committed,
     /// and answered, in the order of submission. An item without events is answered once all
     /// earlier ones are, and once this node is known to lead still (read-index).
@@ -36,14 +36,14 @@ pub struct Submission {
     pub events: Vec<Event>,
     /// What the caller learns, should this commit. A refusal may rest on uncommitted state, so it
     /// waits like everything else.
-    pub outcome: Result<Answer, Refusal>,
+    pub outcome: Result<CommandResponse, Refusal>,
     pub reply: ReplyTo,
     /// Sent once this has committed; dropped otherwise.
     pub downlinks: Vec<Downlink>,
 }
 
 /// Where a device's state comes from when it is activated.
-pub trait Store {
+pub trait DeviceStateSource {
     /// The committed state; the default state for a device nobody has heard of.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ pub trait Store {
 /// A note to the gateway that holds a device's connection. Volatile.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Downlink {
-    pub gateway: Gateway,
+    pub gateway: GatewayId,
     pub key: DeviceKey,
     pub generation: u64,
     pub body: DownlinkBody,
@@ -86,13 +86,13 @@ pub struct MessagePushed {
     /// Number of the message before it in the queue; 0 if it is the first.
     pub previous: u64,
     pub taken: TakenMessage,
-    pub message: Message,
+    pub message: CloudToDeviceMessage,
 }
 
 /// A positive answer. Everything in it is committed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Reply {
-    pub answer: Answer,
+pub struct CallReply {
+    pub answer: CommandResponse,
     /// There for writes: where in the log it stands.
     pub receipt: Option<Receipt>,
 }
@@ -113,32 +113,32 @@ pub enum CallError {
     Unknown,
 }
 
-pub type CallResult = Result<Reply, CallError>;
+pub type CallResult = Result<CallReply, CallError>;
 
 /// Answers exactly once. Dropped unanswered (a panic, a shutdown), it says `Unknown`.
 pub struct ReplyTo(Option<Box<dyn FnOnce(CallResult) + Send>>);
 
 impl ReplyTo {
-    pub fn new(answer: impl FnOnce(CallResult) + Send + 'static) -> Self {
-        Self(Some(Box::new(answer)))
+    pub fn new(callback: impl FnOnce(CallResult) + Send + 'static) -> Self {
+        Self(Some(Box::new(callback)))
     }
 
     /// For commands whose answer interests nobody.
-    pub fn nobody() -> Self {
+    pub fn discard() -> Self {
         Self(None)
     }
 
     pub fn send(mut self, result: CallResult) {
-        if let Some(answer) = self.0.take() {
-            answer(result);
+        if let Some(callback) = self.0.take() {
+            callback(result);
         }
     }
 }
 
 impl Drop for ReplyTo {
     fn drop(&mut self) {
-        if let Some(answer) = self.0.take() {
-            answer(Err(CallError::Unknown));
+        if let Some(callback) = self.0.take() {
+            callback(Err(CallError::Unknown));
         }
     }
 }

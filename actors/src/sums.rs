@@ -8,7 +8,7 @@ use crate::time::Timestamp;
 
 /// Of at least one number. Order of fields is the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Sums {
+pub struct RunningStats {
     pub count: u64,
     pub avg: f64,
     pub min: f64,
@@ -23,7 +23,7 @@ pub struct Sums {
     pub last_at: Timestamp,
 }
 
-impl Sums {
+impl RunningStats {
     pub fn of(at: Timestamp, value: f64) -> Self {
         Self {
             count: 1,
@@ -50,19 +50,19 @@ impl Sums {
 
     /// Both together; `later` came after these.
     #[must_use]
-    pub fn and(&self, later: &Self) -> Self {
+    pub fn followed_by(&self, later: &Self) -> Self {
         let count = self.count + later.count;
-        let (weight, distance) = (later.count as f64 / count as f64, later.avg - self.avg);
+        let (weight, delta) = (later.count as f64 / count as f64, later.avg - self.avg);
         Self {
             count,
             // As precise for the millionth value as for the second.
-            avg: self.avg + distance * weight,
+            avg: self.avg + delta * weight,
             min: self.min.min(later.min),
             max: self.max.max(later.max),
             first: self.first,
             last: later.last,
             previous: later.previous.or(Some(self.last)),
-            spread: self.spread + later.spread + distance * distance * weight * self.count as f64,
+            spread: self.spread + later.spread + delta * delta * weight * self.count as f64,
             first_at: self.first_at,
             last_at: later.last_at,
         }
@@ -70,25 +70,25 @@ impl Sums {
 
     /// Both together, where neither came after the other.
     #[must_use]
-    pub fn beside(&self, other: &Self) -> Self {
+    pub fn merge_unordered(&self, other: &Self) -> Self {
         let (first, last) = if self.last_at <= other.last_at {
             (self, other)
         } else {
             (other, self)
         };
-        let begun = if self.first_at <= other.first_at { self } else { other };
+        let earliest = if self.first_at <= other.first_at { self } else { other };
         Self {
-            first: begun.first,
-            first_at: begun.first_at,
-            ..first.and(last)
+            first: earliest.first,
+            first_at: earliest.first_at,
+            ..first.followed_by(last)
         }
     }
 
     /// That of whole numbers is whole, in whichever order they came.
     pub fn sum(&self) -> f64 {
         let sum = self.avg * self.count as f64;
-        let is_whole = (sum - sum.round()).abs() < sum.abs().min(1e6) * 1e-12;
-        if is_whole {
+        let is_integer = (sum - sum.round()).abs() < sum.abs().min(1e6) * 1e-12;
+        if is_integer {
             sum.round()
         } else {
             sum
@@ -102,8 +102,8 @@ impl Sums {
 
     /// How fast it changed from the first to the last, in a second. `None`: they are of one moment.
     pub fn rate(&self) -> Option<f64> {
-        let passed = self.last_at.0.saturating_sub(self.first_at.0);
-        (passed > 0).then(|| (self.last - self.first) * 1000.0 / passed as f64)
+        let elapsed_ms = self.last_at.0.saturating_sub(self.first_at.0);
+        (elapsed_ms > 0).then(|| (self.last - self.first) * 1000.0 / elapsed_ms as f64)
     }
 }
 
@@ -111,14 +111,14 @@ impl Sums {
 mod tests {
     use super::*;
 
-    fn all(values: &[f64]) -> Option<Sums> {
+    fn all(values: &[f64]) -> Option<RunningStats> {
         let each = (1u64..).zip(values);
-        let each = each.map(|(at, value)| Sums::of(Timestamp(at * 1000), *value));
-        each.reduce(|before, next| before.and(&next))
+        let each = each.map(|(at, value)| RunningStats::of(Timestamp(at * 1000), *value));
+        each.reduce(|before, next| before.followed_by(&next))
     }
 
     #[test]
-    fn whole_numbers_have_a_whole_sum() {
+    fn sum_of_integers_is_exact() {
         for count in 1..200 {
             let values: Vec<f64> = (0..count).map(|at| f64::from(at % 3 == 1)).collect();
             assert_eq!(all(&values).map(|sums| sums.sum()), Some(values.iter().sum()));
@@ -126,32 +126,32 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_follow_one_another_make_the_whole() {
+    fn merged_parts_equal_the_total() {
         let values = [2.0, 4.0, 4.0, 4.0, 5.0, 5.0, 7.0, 9.0];
-        let whole = all(&values).expect("there are some");
+        let total = all(&values).expect("there are some");
         assert_eq!(
-            (whole.count, whole.avg, whole.stddev(), whole.sum()),
+            (total.count, total.avg, total.stddev(), total.sum()),
             (8, 5.0, 2.0, 40.0)
         );
-        assert_eq!((whole.min, whole.max, whole.first, whole.last), (2.0, 9.0, 2.0, 9.0));
-        assert_eq!((whole.previous, whole.rate()), (Some(7.0), Some(1.0)));
+        assert_eq!((total.min, total.max, total.first, total.last), (2.0, 9.0, 2.0, 9.0));
+        assert_eq!((total.previous, total.rate()), (Some(7.0), Some(1.0)));
         for cut in 1..values.len() {
             let (before, mut after) = (all(&values[..cut]).unwrap(), all(&values[cut..]).unwrap());
-            after.last_at = whole.last_at;
-            let both = before.and(&after);
+            after.last_at = total.last_at;
+            let both = before.followed_by(&after);
             assert!(
                 (both.avg - 5.0).abs() < 1e-12 && (both.stddev() - 2.0).abs() < 1e-12,
                 "{cut}"
             );
-            assert_eq!((both.previous, both.rate()), (whole.previous, whole.rate()), "{cut}");
+            assert_eq!((both.previous, both.rate()), (total.previous, total.rate()), "{cut}");
         }
     }
 
     #[test]
-    fn what_happened_side_by_side_begins_with_the_first_and_ends_with_the_last() {
-        let long = Sums::of(Timestamp(1), 1.0).and(&Sums::of(Timestamp(9), 9.0));
-        let within = Sums::of(Timestamp(3), 3.0).and(&Sums::of(Timestamp(5), 5.0));
-        for both in [long.beside(&within), within.beside(&long)] {
+    fn unordered_merge_takes_earliest_first_and_latest_last() {
+        let long = RunningStats::of(Timestamp(1), 1.0).followed_by(&RunningStats::of(Timestamp(9), 9.0));
+        let within = RunningStats::of(Timestamp(3), 3.0).followed_by(&RunningStats::of(Timestamp(5), 5.0));
+        for both in [long.merge_unordered(&within), within.merge_unordered(&long)] {
             assert_eq!((both.count, both.sum(), both.first, both.last), (4, 18.0, 1.0, 9.0));
             assert_eq!((both.first_at, both.last_at), (Timestamp(1), Timestamp(9)));
         }
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn one_value_has_no_rate() {
-        let one = Sums::of(Timestamp(5), 3.0);
+        let one = RunningStats::of(Timestamp(5), 3.0);
         assert_eq!((one.rate(), one.previous, one.stddev()), (None, None, 0.0));
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use steps::{Step, Steps, STEPS_MAX};
+pub use steps::{ClockStep, ClockSteps, STEPS_MAX};
 
 /// Milliseconds since the Unix epoch, by the clock of whoever stamped it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -30,12 +30,12 @@ impl Timestamp {
     pub fn from_number(text: &str) -> Option<Self> {
         /// Seconds until 5138, and with it the first number of the next finer unit.
         const SECS_MAX: u64 = 100_000_000_000;
-        let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+        let (integer, fraction) = text.split_once('.').unwrap_or((text, "0"));
         let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        if !is_number(whole) || !is_number(fraction) {
+        if !is_number(integer) || !is_number(fraction) {
             return None;
         }
-        let number: u64 = whole.parse().ok()?;
+        let number: u64 = integer.parse().ok()?;
         Some(Self(if number < SECS_MAX {
             let millis: String = fraction.chars().chain("000".chars()).take(3).collect();
             number * 1000 + millis.parse::<u64>().ok()?
@@ -82,8 +82,8 @@ pub trait Clock: Send + Sync + 'static {
         None
     }
     /// Where this clock was corrected, so that no correction is taken for time that has passed.
-    fn steps(&self) -> Steps {
-        Steps::default()
+    fn steps(&self) -> ClockSteps {
+        ClockSteps::default()
     }
     /// Whether the time may end something: not yet where others have still to be asked for it.
     fn is_settled(&self) -> bool {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_size_of_a_number_tells_its_unit() {
+    fn unit_is_inferred_from_magnitude() {
         let now = Timestamp(1_798_000_000_123);
         for text in [
             "1798000000.123",

@@ -5,7 +5,7 @@
 
 mod common;
 
-use actors::device::{Command, CommandMore};
+use actors::device::{Command, CommandExtension};
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId, DEVICE_ID_LEN_MAX};
 use actors::wire::codec::{self, CodecError};
 use actors::wire::receipt::Receipt;
@@ -17,9 +17,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn sealed_records_are_read_back(command in command(), event in event(), state in wild_state()) {
+    fn sealed_records_round_trip(command in command(), event in event(), state in arbitrary_state()) {
         let mut read: Command = codec::open(&codec::seal(&command)).unwrap();
-        CommandMore::of(&command).add_to(&mut read);
+        CommandExtension::extract(&command).merge_into(&mut read);
         prop_assert_eq!(read, command);
         prop_assert_eq!(codec::open(&codec::seal(&event)), Ok(event));
         prop_assert_eq!(codec::open(&codec::seal(&state)), Ok(state));
@@ -27,7 +27,7 @@ proptest! {
 
     /// G9: damaged bytes are detected.
     #[test]
-    fn damaged_records_are_refused(event in event()) {
+    fn corrupt_records_are_rejected(event in event()) {
         let sealed = codec::seal(&event);
         for len in 0..sealed.len() {
             prop_assert!(codec::open::<actors::device::Event>(&sealed[..len]).is_err(), "cut to {}", len);
@@ -44,7 +44,7 @@ proptest! {
 
     /// Also where no checksum protects: any outcome but a panic.
     #[test]
-    fn garbage_decodes_or_is_refused(bytes in prop::collection::vec(any::<u8>(), 0..200), command in command()) {
+    fn garbage_decodes_or_is_rejected(bytes in prop::collection::vec(any::<u8>(), 0..200), command in command()) {
         let _ = codec::decode::<actors::device::Event>(&bytes);
         let _ = codec::decode::<actors::device::Command>(&bytes);
         let _ = codec::decode::<actors::device::DeviceState>(&bytes);
@@ -67,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn receipts_are_read_back(shard in any::<u16>(), term in any::<u64>(), index in any::<u64>(), seq in any::<u64>()) {
+    fn receipts_round_trip(shard in any::<u16>(), term in any::<u64>(), index in any::<u64>(), seq in any::<u64>()) {
         let receipt = Receipt { shard: ShardId(shard), term, index, seq };
         prop_assert_eq!(receipt.to_string().parse(), Ok(receipt));
     }
@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn device_ids_are_taken_or_refused(text in any::<String>()) {
+    fn device_ids_are_accepted_unchanged_or_rejected(text in any::<String>()) {
         if let Ok(id) = DeviceId::parse(&text) {
             prop_assert_eq!(id.as_str(), text.as_str());
             prop_assert!(text.is_ascii() && !text.contains(['/', '+', '#', '\0', ' ']));
@@ -116,13 +116,13 @@ fn audited_commands_do_not_nest() {
 /// A length prefix that promises more than was sent. bincode would allocate what it promises; an
 /// allocation of this size ends the process.
 #[test]
-fn promised_lengths_are_not_believed() {
-    for promised in [1u64 << 20, 1 << 32, 1 << 46, u64::MAX] {
+fn oversized_length_prefixes_are_rejected() {
+    for claimed in [1u64 << 20, 1 << 32, 1 << 46, u64::MAX] {
         let mut bytes = vec![253];
-        bytes.extend_from_slice(&promised.to_le_bytes());
+        bytes.extend_from_slice(&claimed.to_le_bytes());
         assert!(
             matches!(codec::decode::<String>(&bytes), Err(CodecError::Body(_))),
-            "{promised}"
+            "{claimed}"
         );
         assert!(codec::decode::<Vec<u64>>(&bytes).is_err());
         assert!(codec::decode::<Vec<String>>(&bytes).is_err());
@@ -132,7 +132,7 @@ fn promised_lengths_are_not_believed() {
 
 /// The limit on decoding must not refuse what encoding produced, whatever the size.
 #[test]
-fn large_values_are_read_back() {
+fn large_values_round_trip() {
     for len in [0usize, 1, 1000, 16 * 1024, 16 * 1024 + 1, 1024 * 1024, 3 * 1024 * 1024] {
         let small_numbers = vec![1u64; len];
         assert_eq!(codec::decode(&codec::encode(&small_numbers)), Ok(small_numbers));
@@ -142,7 +142,7 @@ fn large_values_are_read_back() {
 }
 
 #[test]
-fn foreign_versions_are_named() {
+fn unknown_format_version_is_reported() {
     let mut sealed = codec::seal(&1u8);
     sealed[0] = 2;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&[2]), &sealed[codec::HEADER_LEN..]);
@@ -188,9 +188,9 @@ fn devices_keep_their_shard() {
     };
     let all: Vec<u16> = (0..2000).map(|n| shard(1, &format!("device-{n}"))).collect();
     assert!(all.iter().all(|shard| *shard < 16));
-    for wanted in 0..16 {
-        let count = all.iter().filter(|shard| **shard == wanted).count();
-        assert!((60..200).contains(&count), "shard {wanted} has {count} of 2000");
+    for target in 0..16 {
+        let count = all.iter().filter(|shard| **shard == target).count();
+        assert!((60..200).contains(&count), "shard {target} has {count} of 2000");
     }
     assert_eq!([shard(1, "lamp"), shard(2, "lamp"), shard(1, "fan")], [3, 5, 0]);
 }

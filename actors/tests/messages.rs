@@ -6,23 +6,23 @@
 mod common;
 
 use actors::device::*;
-use actors::id::Gateway;
-use actors::time::{Step, Timestamp};
+use actors::id::GatewayId;
+use actors::time::{ClockStep, Timestamp};
 use common::lamp;
 
 const FILTER: &str = "devices/lamp/messages/+";
 
-struct Story {
+struct MessageFixture {
     state: DeviceState,
     policy: Policy,
     now: Timestamp,
     ordinal: u64,
 }
 
-impl Story {
+impl MessageFixture {
     /// A registered device.
     fn new() -> Self {
-        let mut story = Self {
+        let mut fixture = Self {
             state: DeviceState::default(),
             policy: Policy {
                 open_devices: true,
@@ -32,16 +32,16 @@ impl Story {
             ordinal: 0,
         };
         let put = Command::PutDevice {
-            status: Status::Enabled,
+            status: RegistrationStatus::Enabled,
             condition: Precondition::None,
             gateway: None,
             credentials: None,
         };
-        story.ask(put).unwrap();
-        story
+        fixture.apply_command(put).unwrap();
+        fixture
     }
 
-    fn ask(&mut self, command: Command) -> Result<Answer, Refusal> {
+    fn apply_command(&mut self, command: Command) -> Result<CommandResponse, Refusal> {
         let before = self.state.clone();
         let events = decide(&lamp(), &before, &command, &self.policy, self.now)?;
         for event in &events {
@@ -53,18 +53,18 @@ impl Story {
     /// Connects, and says the generation.
     fn connect(&mut self, clean_start: bool) -> u64 {
         let open = OpenSession {
-            gateway: Gateway { node: 1, boot: 1 },
+            gateway: GatewayId { node: 1, boot: 1 },
             clean_start,
             expiry_secs: 60,
             keep_alive_secs: 0,
             protocol: 5,
             will: None,
             via: None,
-            proof: actors::device::Proof::Nothing,
+            proof: actors::device::AuthProof::Nothing,
             connect_id: 0,
             model: None,
         };
-        self.ask(Command::OpenSession(Box::new(open))).unwrap();
+        self.apply_command(Command::OpenSession(Box::new(open))).unwrap();
         self.ordinal = 0;
         self.state.last_generation
     }
@@ -75,25 +75,25 @@ impl Story {
             generation: self.state.last_generation,
             ordinal: self.ordinal,
         };
-        let subscriptions = vec![Subscription {
+        let subscriptions = vec![SessionSubscription {
             filter: filter.to_owned(),
             qos: Qos::AtLeastOnce,
             identifier: 0,
         }];
-        self.ask(Command::Subscribe { fence, subscriptions }).unwrap();
+        self.apply_command(Command::Subscribe { fence, subscriptions }).unwrap();
     }
 
-    fn queue(&mut self, id: &str) -> Result<Answer, Refusal> {
+    fn queue(&mut self, id: &str) -> Result<CommandResponse, Refusal> {
         self.queue_for(id, None)
     }
 
-    fn queue_for(&mut self, id: &str, ttl_secs: Option<u32>) -> Result<Answer, Refusal> {
-        let message = Box::new(Message {
+    fn queue_for(&mut self, id: &str, ttl_secs: Option<u32>) -> Result<CommandResponse, Refusal> {
+        let message = Box::new(CloudToDeviceMessage {
             id: id.to_owned(),
             body: id.as_bytes().to_vec(),
-            ..Message::default()
+            ..CloudToDeviceMessage::default()
         });
-        self.ask(Command::EnqueueMessage { message, ttl_secs })
+        self.apply_command(Command::EnqueueMessage { message, ttl_secs })
     }
 
     fn take(&mut self, held: &[u64], count_max: u16) -> Vec<TakenMessage> {
@@ -102,56 +102,57 @@ impl Story {
             held: held.to_vec(),
             count_max,
         };
-        match self.ask(command) {
-            Ok(Answer::MessagesTaken { taken, .. }) => taken,
+        match self.apply_command(command) {
+            Ok(CommandResponse::MessagesTaken { taken, .. }) => taken,
             other => panic!("{other:?}"),
         }
     }
 
     fn settle(&mut self, generation: u64, number: u64, accepted: bool) {
         let settled = vec![Settlement { number, accepted }];
-        self.ask(Command::SettleMessages { generation, settled }).unwrap();
+        self.apply_command(Command::SettleMessages { generation, settled })
+            .unwrap();
     }
 
     /// `id deliveries`, of each message in the queue.
     fn queued(&self) -> Vec<String> {
-        let shown = |queued: &Queued| format!("{} {}", queued.id, queued.deliveries);
-        self.state.messages().queue.iter().map(shown).collect()
+        let describe = |queued: &QueuedMessage| format!("{} {}", queued.id, queued.deliveries);
+        self.state.messages().queue.iter().map(describe).collect()
     }
 
     /// `id reason`, of each dead letter.
     fn dead(&self) -> Vec<String> {
-        let shown = |letter: &DeadLetter| format!("{} {}", letter.id, letter.reason.name());
-        self.state.messages().dead.iter().map(shown).collect()
+        let describe = |letter: &DeadLetterEntry| format!("{} {}", letter.id, letter.reason.name());
+        self.state.messages().dead.iter().map(describe).collect()
     }
 }
 
 #[test]
-fn a_message_waits_for_a_connection_that_wants_it() {
-    let mut story = Story::new();
-    story.queue("a").unwrap();
-    story.connect(true);
-    assert!(story.take(&[], 9).is_empty(), "it has not subscribed");
-    story.subscribe("devices/lamp/messages/b");
-    assert!(story.take(&[], 9).is_empty(), "to another message");
-    story.queue("b").unwrap();
-    assert_eq!(story.queued(), ["a 0", "b 0"], "not before a");
-    assert_eq!(story.take(&[], 9).len(), 1);
-    story.subscribe(FILTER);
-    assert_eq!(story.take(&[story.state.messages().queue[1].number], 9).len(), 1);
-    assert_eq!(story.queued(), ["a 1", "b 1"]);
+fn message_waits_for_a_matching_subscription() {
+    let mut fixture = MessageFixture::new();
+    fixture.queue("a").unwrap();
+    fixture.connect(true);
+    assert!(fixture.take(&[], 9).is_empty(), "it has not subscribed");
+    fixture.subscribe("devices/lamp/messages/b");
+    assert!(fixture.take(&[], 9).is_empty(), "to another message");
+    fixture.queue("b").unwrap();
+    assert_eq!(fixture.queued(), ["a 0", "b 0"], "not before a");
+    assert_eq!(fixture.take(&[], 9).len(), 1);
+    fixture.subscribe(FILTER);
+    assert_eq!(fixture.take(&[fixture.state.messages().queue[1].number], 9).len(), 1);
+    assert_eq!(fixture.queued(), ["a 1", "b 1"]);
 }
 
 #[test]
-fn a_connection_that_has_all_is_handed_the_next_at_once() {
-    let mut story = Story::new();
-    story.connect(true);
-    story.subscribe(FILTER);
+fn caught_up_connection_is_pushed_new_messages() {
+    let mut fixture = MessageFixture::new();
+    fixture.connect(true);
+    fixture.subscribe(FILTER);
     for number in 0..PUSHED_MAX + 2 {
-        story.queue(&format!("m{number}")).unwrap();
+        fixture.queue(&format!("m{number}")).unwrap();
     }
-    let handed = |story: &Story| {
-        story
+    let pushed_count = |fixture: &MessageFixture| {
+        fixture
             .state
             .messages()
             .queue
@@ -159,305 +160,327 @@ fn a_connection_that_has_all_is_handed_the_next_at_once() {
             .filter(|q| q.deliveries == 1)
             .count()
     };
-    assert_eq!(handed(&story), PUSHED_MAX, "no more than it can be expected to hold");
-    // Nothing overtakes what waits.
-    let first = story.state.messages().queue[0].number;
-    story.settle(1, first, true);
-    story.queue("late").unwrap();
-    assert_eq!(handed(&story), PUSHED_MAX - 1);
-}
-
-#[test]
-fn what_got_lost_on_the_way_is_given_again_and_not_counted() {
-    let mut story = Story::new();
-    story.connect(true);
-    story.subscribe(FILTER);
-    story.queue("a").unwrap();
-    story.queue("b").unwrap();
-    let both = story.take(&[], 9);
-    assert_eq!(both.len(), 2);
-    assert_eq!(story.take(&[], 9), both);
-    assert_eq!(story.take(&[both[0].number], 9), both[1..]);
-    assert_eq!(story.queued(), ["a 1", "b 1"]);
-}
-
-#[test]
-fn a_session_that_goes_on_sees_the_same_packet_id_with_dup() {
-    let mut story = Story::new();
-    story.connect(false);
-    story.subscribe(FILTER);
-    story.queue("a").unwrap();
-    let packet_id = story.state.messages().queue[0].packet_id;
-    assert!(PACKET_IDS.contains(&packet_id));
-    story.connect(false);
-    let again = &story.take(&[], 9)[0];
-    assert_eq!((again.packet_id, again.resent), (packet_id, true));
-    story.connect(true);
-    story.subscribe(FILTER);
-    let anew = &story.take(&[], 9)[0];
-    assert!(!anew.resent && anew.packet_id != packet_id);
-    assert_eq!(story.queued(), ["a 3"]);
-}
-
-#[test]
-fn a_settlement_counts_once_and_only_for_whom_it_was_handed_to() {
-    let mut story = Story::new();
-    let first = story.connect(false);
-    story.subscribe(FILTER);
-    story.queue("a").unwrap();
-    story.queue("b").unwrap();
-    let (a, b) = (
-        story.state.messages().queue[0].number,
-        story.state.messages().queue[1].number,
+    assert_eq!(
+        pushed_count(&fixture),
+        PUSHED_MAX,
+        "no more than it can be expected to hold"
     );
-    story.settle(first + 1, a, true);
-    assert_eq!(story.queued().len(), 2, "it was not handed to a later session");
-    let second = story.connect(false);
-    story.take(&[], 9);
-    // The device had it before its connection was lost; that it rejected one does not count then.
-    story.settle(first, a, true);
-    story.settle(first, b, false);
-    assert_eq!(story.queued(), ["b 2"]);
-    let settled = story.state.clone();
-    story.settle(first, a, true);
-    assert_eq!(story.state, settled);
-    story.settle(second, b, false);
-    assert_eq!((story.queued().len(), story.dead()), (0, vec!["b rejected".to_owned()]));
-    assert_eq!(story.state.messages().last_feedback, 2);
+    // Nothing overtakes what waits.
+    let first = fixture.state.messages().queue[0].number;
+    fixture.settle(1, first, true);
+    fixture.queue("late").unwrap();
+    assert_eq!(pushed_count(&fixture), PUSHED_MAX - 1);
 }
 
 #[test]
-fn a_message_has_so_many_deliveries_and_then_makes_room() {
-    let mut story = Story::new();
-    story.policy.message_deliveries_max = 2;
-    story.queue("poison").unwrap();
-    story.queue("next").unwrap();
+fn message_lost_in_transit_is_resent_without_counting() {
+    let mut fixture = MessageFixture::new();
+    fixture.connect(true);
+    fixture.subscribe(FILTER);
+    fixture.queue("a").unwrap();
+    fixture.queue("b").unwrap();
+    let both = fixture.take(&[], 9);
+    assert_eq!(both.len(), 2);
+    assert_eq!(fixture.take(&[], 9), both);
+    assert_eq!(fixture.take(&[both[0].number], 9), both[1..]);
+    assert_eq!(fixture.queued(), ["a 1", "b 1"]);
+}
+
+#[test]
+fn resumed_session_gets_same_packet_id_with_dup() {
+    let mut fixture = MessageFixture::new();
+    fixture.connect(false);
+    fixture.subscribe(FILTER);
+    fixture.queue("a").unwrap();
+    let packet_id = fixture.state.messages().queue[0].packet_id;
+    assert!(PACKET_IDS.contains(&packet_id));
+    fixture.connect(false);
+    let redelivered = &fixture.take(&[], 9)[0];
+    assert_eq!((redelivered.packet_id, redelivered.resent), (packet_id, true));
+    fixture.connect(true);
+    fixture.subscribe(FILTER);
+    let fresh = &fixture.take(&[], 9)[0];
+    assert!(!fresh.resent && fresh.packet_id != packet_id);
+    assert_eq!(fixture.queued(), ["a 3"]);
+}
+
+#[test]
+fn settlement_counts_once_and_only_for_the_receiving_session() {
+    let mut fixture = MessageFixture::new();
+    let first = fixture.connect(false);
+    fixture.subscribe(FILTER);
+    fixture.queue("a").unwrap();
+    fixture.queue("b").unwrap();
+    let (a, b) = (
+        fixture.state.messages().queue[0].number,
+        fixture.state.messages().queue[1].number,
+    );
+    fixture.settle(first + 1, a, true);
+    assert_eq!(fixture.queued().len(), 2, "it was not handed to a later session");
+    let second = fixture.connect(false);
+    fixture.take(&[], 9);
+    // The device had it before its connection was lost; that it rejected one does not count then.
+    fixture.settle(first, a, true);
+    fixture.settle(first, b, false);
+    assert_eq!(fixture.queued(), ["b 2"]);
+    let settled = fixture.state.clone();
+    fixture.settle(first, a, true);
+    assert_eq!(fixture.state, settled);
+    fixture.settle(second, b, false);
+    assert_eq!(
+        (fixture.queued().len(), fixture.dead()),
+        (0, vec!["b rejected".to_owned()])
+    );
+    assert_eq!(fixture.state.messages().last_feedback, 2);
+}
+
+#[test]
+fn message_is_dead_lettered_after_max_deliveries() {
+    let mut fixture = MessageFixture::new();
+    fixture.policy.message_deliveries_max = 2;
+    fixture.queue("poison").unwrap();
+    fixture.queue("next").unwrap();
     for _ in 0..2 {
-        story.connect(false);
-        story.subscribe(FILTER);
-        assert_eq!(story.take(&[], 1).len(), 1);
+        fixture.connect(false);
+        fixture.subscribe(FILTER);
+        assert_eq!(fixture.take(&[], 1).len(), 1);
     }
-    story.connect(false);
-    let taken = story.take(&[], 1);
+    fixture.connect(false);
+    let taken = fixture.take(&[], 1);
     assert_eq!(taken.len(), 1);
     assert_eq!(
-        (story.queued(), story.dead()),
+        (fixture.queued(), fixture.dead()),
         (vec!["next 1".to_owned()], vec!["poison max-deliveries".to_owned()])
     );
 }
 
 #[test]
-fn time_ends_messages_and_reminds_gateways() {
-    let mut story = Story::new();
-    story.queue_for("short", Some(1)).unwrap();
-    story.queue_for("long", Some(100)).unwrap();
-    assert_eq!(story.state.due().messages, Some(Timestamp(2_000)));
-    story.now = Timestamp(2_000);
-    story.ask(Command::TendMessages).unwrap();
+fn timers_expire_messages_and_remind_gateways() {
+    let mut fixture = MessageFixture::new();
+    fixture.queue_for("short", Some(1)).unwrap();
+    fixture.queue_for("long", Some(100)).unwrap();
+    assert_eq!(fixture.state.due().messages, Some(Timestamp(2_000)));
+    fixture.now = Timestamp(2_000);
+    fixture.apply_command(Command::MaintainMessages).unwrap();
     assert_eq!(
-        (story.queued(), story.dead()),
+        (fixture.queued(), fixture.dead()),
         (vec!["long 0".to_owned()], vec!["short expired".to_owned()])
     );
     // Nobody is there to be reminded.
-    assert_eq!(story.state.due().messages, Some(Timestamp(101_000)));
-    story.connect(true);
-    story.subscribe(FILTER);
-    story.take(&[], 9);
+    assert_eq!(fixture.state.due().messages, Some(Timestamp(101_000)));
+    fixture.connect(true);
+    fixture.subscribe(FILTER);
+    fixture.take(&[], 9);
     for after_secs in [10, 10, 20, 40] {
-        let due = story.state.due().messages.unwrap();
+        let due = fixture.state.due().messages.unwrap();
         if due == Timestamp(101_000) {
             break;
         }
-        assert_eq!(due, story.now.plus_millis(after_secs * 1_000));
-        story.now = due;
-        story.ask(Command::TendMessages).unwrap();
+        assert_eq!(due, fixture.now.plus_millis(after_secs * 1_000));
+        fixture.now = due;
+        fixture.apply_command(Command::MaintainMessages).unwrap();
     }
-    story.now = Timestamp(101_000);
-    story.ask(Command::TendMessages).unwrap();
-    assert_eq!(story.dead(), ["short expired", "long expired"]);
-    assert_eq!(story.state.due().messages, None);
+    fixture.now = Timestamp(101_000);
+    fixture.apply_command(Command::MaintainMessages).unwrap();
+    assert_eq!(fixture.dead(), ["short expired", "long expired"]);
+    assert_eq!(fixture.state.due().messages, None);
 }
 
 #[test]
-fn expired_messages_take_no_room() {
-    let mut story = Story::new();
-    story.policy.message_queue_max = 1;
-    story.queue_for("old", Some(1)).unwrap();
-    assert_eq!(story.queue("new"), Err(Refusal::MessageQueueFull { max: 1 }));
-    story.now = Timestamp(2_000);
-    story.queue("new").unwrap();
+fn expired_messages_free_queue_capacity() {
+    let mut fixture = MessageFixture::new();
+    fixture.policy.message_queue_max = 1;
+    fixture.queue_for("old", Some(1)).unwrap();
+    assert_eq!(fixture.queue("new"), Err(Refusal::MessageQueueFull { max: 1 }));
+    fixture.now = Timestamp(2_000);
+    fixture.queue("new").unwrap();
     assert_eq!(
-        (story.queued(), story.dead()),
+        (fixture.queued(), fixture.dead()),
         (vec!["new 0".to_owned()], vec!["old expired".to_owned()])
     );
 }
 
 #[test]
-fn dead_letters_and_feedback_are_rings() {
-    let mut story = Story::new();
-    story.policy.dead_letters_max = 2;
-    story.policy.feedback_max = 8;
+fn dead_letters_and_feedback_are_bounded() {
+    let mut fixture = MessageFixture::new();
+    fixture.policy.dead_letters_max = 2;
+    fixture.policy.feedback_max = 8;
     for number in 0..20 {
-        story.queue(&format!("m{number}")).unwrap();
-        story.ask(Command::PurgeMessages { id: None }).unwrap();
+        fixture.queue(&format!("m{number}")).unwrap();
+        fixture.apply_command(Command::PurgeMessages { id: None }).unwrap();
     }
-    assert_eq!(story.dead(), ["m18 purged", "m19 purged"]);
-    let messages = story.state.messages();
+    assert_eq!(fixture.dead(), ["m18 purged", "m19 purged"]);
+    let messages = fixture.state.messages();
     assert_eq!(messages.last_feedback, 20);
     assert!((8..=9).contains(&messages.feedback_count()));
-    story.policy.dead_letters_max = 0;
-    story.queue("gone").unwrap();
-    story.ask(Command::PurgeMessages { id: None }).unwrap();
-    assert!(!story.dead().contains(&"gone purged".to_owned()));
+    fixture.policy.dead_letters_max = 0;
+    fixture.queue("gone").unwrap();
+    fixture.apply_command(Command::PurgeMessages { id: None }).unwrap();
+    assert!(!fixture.dead().contains(&"gone purged".to_owned()));
 }
 
 #[test]
-fn a_replayed_dead_letter_is_new_at_the_end() {
-    let mut story = Story::new();
-    story.policy.message_queue_max = 2;
-    story.queue("a").unwrap();
-    story
-        .ask(Command::PurgeMessages {
+fn replayed_dead_letter_is_queued_at_the_end() {
+    let mut fixture = MessageFixture::new();
+    fixture.policy.message_queue_max = 2;
+    fixture.queue("a").unwrap();
+    fixture
+        .apply_command(Command::PurgeMessages {
             id: Some("a".to_owned()),
         })
         .unwrap();
-    story.queue("b").unwrap();
+    fixture.queue("b").unwrap();
     let replay = |id: &str| Command::ReplayMessage {
         id: id.to_owned(),
         ttl_secs: Some(5),
     };
-    assert_eq!(story.ask(replay("b")).map(|_| ()), Ok(()), "it is queued already");
-    assert_eq!(story.ask(replay("c")), Err(Refusal::MessageNotFound));
-    let row = story.state.messages().dead[0].row;
-    story.ask(replay("a")).unwrap();
-    story.ask(replay("a")).unwrap();
     assert_eq!(
-        (story.queued(), story.dead().len()),
+        fixture.apply_command(replay("b")).map(|_| ()),
+        Ok(()),
+        "it is queued already"
+    );
+    assert_eq!(fixture.apply_command(replay("c")), Err(Refusal::MessageNotFound));
+    let row = fixture.state.messages().dead[0].row;
+    fixture.apply_command(replay("a")).unwrap();
+    fixture.apply_command(replay("a")).unwrap();
+    assert_eq!(
+        (fixture.queued(), fixture.dead().len()),
         (vec!["b 0".to_owned(), "a 0".to_owned()], 0)
     );
-    let replayed = &story.state.messages().queue[1];
-    assert_eq!((replayed.row, replayed.expires_at), (row, story.now.plus_millis(5_000)));
-    story
-        .ask(Command::PurgeMessages {
+    let replayed = &fixture.state.messages().queue[1];
+    assert_eq!(
+        (replayed.row, replayed.expires_at),
+        (row, fixture.now.plus_millis(5_000))
+    );
+    fixture
+        .apply_command(Command::PurgeMessages {
             id: Some("a".to_owned()),
         })
         .unwrap();
-    story.queue("d").unwrap();
-    assert_eq!(story.ask(replay("a")), Err(Refusal::MessageQueueFull { max: 2 }));
+    fixture.queue("d").unwrap();
+    assert_eq!(
+        fixture.apply_command(replay("a")),
+        Err(Refusal::MessageQueueFull { max: 2 })
+    );
 }
 
 #[test]
-fn an_id_names_one_message() {
-    let mut story = Story::new();
+fn message_ids_are_deduplicated() {
+    let mut fixture = MessageFixture::new();
     assert!(matches!(
-        story.queue("a"),
-        Ok(Answer::MessageQueued {
+        fixture.queue("a"),
+        Ok(CommandResponse::MessageQueued {
             repeated: false,
             queued: Some(_)
         })
     ));
     assert!(matches!(
-        story.queue("a"),
-        Ok(Answer::MessageQueued {
+        fixture.queue("a"),
+        Ok(CommandResponse::MessageQueued {
             repeated: true,
             queued: Some(_)
         })
     ));
-    let other = Box::new(Message {
+    let other = Box::new(CloudToDeviceMessage {
         id: "a".to_owned(),
         body: b"something else".to_vec(),
-        ..Message::default()
+        ..CloudToDeviceMessage::default()
     });
     let command = Command::EnqueueMessage {
         message: other,
         ttl_secs: None,
     };
-    assert_eq!(story.ask(command), Err(Refusal::MessageIdTaken));
-    story.ask(Command::PurgeMessages { id: None }).unwrap();
+    assert_eq!(fixture.apply_command(command), Err(Refusal::MessageIdTaken));
+    fixture.apply_command(Command::PurgeMessages { id: None }).unwrap();
     assert!(matches!(
-        story.queue("a"),
-        Ok(Answer::MessageQueued {
+        fixture.queue("a"),
+        Ok(CommandResponse::MessageQueued {
             repeated: true,
             queued: None
         })
     ));
     // Out of the window, but still here.
-    story.policy.message_ids_max = 1;
-    story.queue("b").unwrap();
-    assert_eq!(story.queue("a"), Err(Refusal::MessageIdTaken));
-    story.ask(Command::DropDeadLetters { id: None }).unwrap();
+    fixture.policy.message_ids_max = 1;
+    fixture.queue("b").unwrap();
+    assert_eq!(fixture.queue("a"), Err(Refusal::MessageIdTaken));
+    fixture.apply_command(Command::DropDeadLetters { id: None }).unwrap();
     assert!(matches!(
-        story.queue("a"),
-        Ok(Answer::MessageQueued { repeated: false, .. })
+        fixture.queue("a"),
+        Ok(CommandResponse::MessageQueued { repeated: false, .. })
     ));
 }
 
 #[test]
-fn a_deleted_device_takes_its_messages_along() {
-    let mut story = Story::new();
-    story.queue("a").unwrap();
-    story
-        .ask(Command::DeleteDevice {
+fn deleting_a_device_deletes_its_messages() {
+    let mut fixture = MessageFixture::new();
+    fixture.queue("a").unwrap();
+    fixture
+        .apply_command(Command::DeleteDevice {
             condition: Precondition::None,
         })
         .unwrap();
-    assert_eq!(story.state.messages, None);
-    assert_eq!(story.queue("a"), Err(Refusal::NotRegistered));
+    assert_eq!(fixture.state.messages, None);
+    assert_eq!(fixture.queue("a"), Err(Refusal::NotRegistered));
 }
 
 #[test]
 fn only_the_live_session_may_take() {
-    let mut story = Story::new();
-    let old = story.connect(false);
-    story.connect(false);
+    let mut fixture = MessageFixture::new();
+    let old = fixture.connect(false);
+    fixture.connect(false);
     let take = |generation| Command::TakeMessages {
         generation,
         held: Vec::new(),
         count_max: 1,
     };
     assert_eq!(
-        story.ask(take(old)),
+        fixture.apply_command(take(old)),
         Err(Refusal::StaleSession {
             given: old,
             live: Some(old + 1)
         })
     );
-    story.ask(take(old + 1)).unwrap();
+    fixture.apply_command(take(old + 1)).unwrap();
     let cause = CloseCause::Abrupt;
-    story
-        .ask(Command::CloseSession {
+    fixture
+        .apply_command(Command::CloseSession {
             generation: old + 1,
             cause,
         })
         .unwrap();
-    assert!(matches!(story.ask(take(old + 1)), Err(Refusal::StaleSession { .. })));
+    assert!(matches!(
+        fixture.apply_command(take(old + 1)),
+        Err(Refusal::StaleSession { .. })
+    ));
 }
 
 /// The clock is put forward by two hours, as when it had shown local time: nobody has waited for so long.
 #[test]
-fn a_corrected_clock_ends_neither_messages_nor_sessions() {
+fn clock_correction_expires_neither_messages_nor_sessions() {
     let hour = 3_600_000;
-    let mut story = Story::new();
-    story.now = Timestamp(100 * hour);
-    let generation = story.connect(false);
-    story.subscribe(FILTER);
+    let mut fixture = MessageFixture::new();
+    fixture.now = Timestamp(100 * hour);
+    let generation = fixture.connect(false);
+    fixture.subscribe(FILTER);
     let cause = CloseCause::Abrupt;
-    story.ask(Command::CloseSession { generation, cause }).unwrap();
-    story.queue_for("open-the-valve", Some(3600)).unwrap();
+    fixture
+        .apply_command(Command::CloseSession { generation, cause })
+        .unwrap();
+    fixture.queue_for("open-the-valve", Some(3600)).unwrap();
     let queued_until = Timestamp(101 * hour);
     let (from, to) = (Timestamp(100 * hour + 30_000), Timestamp(102 * hour + 30_000));
-    story.policy.steps.push(Step { from, to });
-    story.now = to.plus_millis(10_000);
-    assert!(story.now > queued_until);
-    story.ask(Command::TendMessages).unwrap();
-    story.ask(Command::ExpireSession).unwrap();
-    assert_eq!(story.queued(), ["open-the-valve 0"]);
-    assert!(story.state.session.is_some(), "20 of its 60 s are left");
+    fixture.policy.clock_steps.push(ClockStep { from, to });
+    fixture.now = to.plus_millis(10_000);
+    assert!(fixture.now > queued_until);
+    fixture.apply_command(Command::MaintainMessages).unwrap();
+    fixture.apply_command(Command::ExpireSession).unwrap();
+    assert_eq!(fixture.queued(), ["open-the-valve 0"]);
+    assert!(fixture.state.session.is_some(), "20 of its 60 s are left");
     // Their time runs on.
-    story.now = to.plus_millis(40_000);
-    story.ask(Command::ExpireSession).unwrap();
-    assert!(story.state.session.is_none());
-    story.now = to.plus_millis(hour);
-    story.ask(Command::TendMessages).unwrap();
-    assert_eq!(story.dead(), ["open-the-valve expired"]);
+    fixture.now = to.plus_millis(40_000);
+    fixture.apply_command(Command::ExpireSession).unwrap();
+    assert!(fixture.state.session.is_none());
+    fixture.now = to.plus_millis(hour);
+    fixture.apply_command(Command::MaintainMessages).unwrap();
+    assert_eq!(fixture.dead(), ["open-the-valve expired"]);
 }

@@ -7,8 +7,8 @@ mod common;
 use std::collections::{BTreeMap, VecDeque};
 
 use actors::device::*;
-use actors::id::Gateway;
-use actors::rules::{follow, Memo, RuleAsk};
+use actors::id::GatewayId;
+use actors::rules::{evaluate_rules, RuleEvalCache, RuleRequest};
 use actors::time::Timestamp;
 use actors::wire::codec;
 use common::*;
@@ -18,8 +18,8 @@ use proptest::test_runner::TestRunner;
 
 /// What happens to a led device.
 #[derive(Clone, Debug)]
-enum Step {
-    Ask(Command),
+enum SequenceStep {
+    Execute(Command),
     Wait(u64),
     /// So many of the pending batches commit.
     Commit(usize),
@@ -27,64 +27,64 @@ enum Step {
     Fail(usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = SequenceStep> {
     prop_oneof![
-        16 => command().prop_map(Step::Ask),
-        3 => (0..6_000u64).prop_map(Step::Wait),
-        3 => (0..4usize).prop_map(Step::Commit),
-        1 => (0..3usize).prop_map(Step::Fail),
+        16 => command().prop_map(SequenceStep::Execute),
+        3 => (0..6_000u64).prop_map(SequenceStep::Wait),
+        3 => (0..4usize).prop_map(SequenceStep::Commit),
+        1 => (0..3usize).prop_map(SequenceStep::Fail),
     ]
 }
 
 /// Of a device that is mostly sent messages, for long enough that it is reminded of them.
-fn courier_step() -> impl Strategy<Value = Step> {
+fn message_step() -> impl Strategy<Value = SequenceStep> {
     prop_oneof![
-        12 => messages().prop_map(Step::Ask),
-        2 => command().prop_map(Step::Ask),
-        2 => (0..14_000u64).prop_map(Step::Wait),
-        3 => (0..4usize).prop_map(Step::Commit),
-        1 => (0..3usize).prop_map(Step::Fail),
+        12 => messages().prop_map(SequenceStep::Execute),
+        2 => command().prop_map(SequenceStep::Execute),
+        2 => (0..14_000u64).prop_map(SequenceStep::Wait),
+        3 => (0..4usize).prop_map(SequenceStep::Commit),
+        1 => (0..3usize).prop_map(SequenceStep::Fail),
     ]
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let story = prop_oneof![
+fn steps() -> impl Strategy<Value = Vec<SequenceStep>> {
+    let sequence = prop_oneof![
         3 => prop::collection::vec(step(), 1..80),
-        1 => prop::collection::vec(courier_step(), 1..80),
+        1 => prop::collection::vec(message_step(), 1..80),
     ];
-    (0..4u32, story).prop_map(|(delay_secs, mut steps)| {
+    (0..4u32, sequence).prop_map(|(delay_secs, mut steps)| {
         // Random commands seldom resend a publish exactly.
         if delay_secs == 3 {
-            steps.splice(0..0, [qos1(1, false), qos1(2, true)].map(Step::Ask));
+            steps.splice(0..0, [qos1(1, false), qos1(2, true)].map(SequenceStep::Execute));
         }
         // Most begin with a device that is there and connected.
         if delay_secs > 0 {
-            steps.insert(0, Step::Ask(connect(delay_secs)));
+            steps.insert(0, SequenceStep::Execute(connect(delay_secs)));
         }
         steps
     })
 }
 
 fn qos1(ordinal: u64, dup: bool) -> Command {
-    let delivery = Some(Delivery {
+    let delivery = Some(PublishDelivery {
         packet_id: 1,
         dup,
         digest: 1,
     });
     let fence = Fence { generation: 1, ordinal };
     Command::RecordTelemetry {
-        origin: Origin::Session { fence, delivery },
-        telemetry: Telemetry::default(),
+        origin: WriteOrigin::Session { fence, delivery },
+        telemetry: TelemetryMessage::default(),
     }
 }
 
 fn connect(will_delay_secs: u32) -> Command {
-    let telemetry = Telemetry {
+    let telemetry = TelemetryMessage {
         message_id: Some("a".to_owned()),
-        ..Telemetry::default()
+        ..TelemetryMessage::default()
     };
     Command::OpenSession(Box::new(OpenSession {
-        gateway: Gateway { node: 1, boot: 1 },
+        gateway: GatewayId { node: 1, boot: 1 },
         clean_start: true,
         expiry_secs: 10,
         keep_alive_secs: 0,
@@ -94,13 +94,13 @@ fn connect(will_delay_secs: u32) -> Command {
             telemetry,
         }),
         via: None,
-        proof: actors::device::Proof::Nothing,
+        proof: actors::device::AuthProof::Nothing,
         connect_id: 0,
         model: None,
     }))
 }
 
-struct Batch {
+struct PendingBatch {
     prev_version: u64,
     at: Timestamp,
     events: Vec<Event>,
@@ -108,9 +108,9 @@ struct Batch {
 
 /// A leader with its speculative head, and a replica that sees what commits.
 #[derive(Default)]
-struct Cluster {
+struct ReplicatedDevice {
     head: DeviceState,
-    pending: VecDeque<Batch>,
+    pending: VecDeque<PendingBatch>,
     committed: DeviceState,
     log: Vec<(Event, Timestamp)>,
     /// Seqs of the rows since the device was registered.
@@ -118,28 +118,28 @@ struct Cluster {
     now: Timestamp,
 }
 
-impl Cluster {
-    fn take(&mut self, step: Step, policy: &Policy) {
+impl ReplicatedDevice {
+    fn run_step(&mut self, step: SequenceStep, policy: &Policy) {
         match step {
-            Step::Wait(millis) => self.now = self.now.plus_millis(millis),
-            Step::Commit(count) => self.commit(count),
-            Step::Fail(count) => {
+            SequenceStep::Wait(millis) => self.now = self.now.plus_millis(millis),
+            SequenceStep::Commit(count) => self.commit(count),
+            SequenceStep::Fail(count) => {
                 self.commit(count);
                 self.pending.clear();
                 self.head = codec::open(&codec::seal(&self.committed)).expect("a state survives its encoding");
                 // They have a row of their own.
-                self.head.shares.clone_from(&self.committed.shares);
+                self.head.jobs.clone_from(&self.committed.jobs);
                 self.head.rules.clone_from(&self.committed.rules);
                 self.head.rejections.clone_from(&self.committed.rejections);
             }
-            Step::Ask(mut command) => {
-                aim(&mut command, &self.head);
-                self.ask(&command, policy);
+            SequenceStep::Execute(mut command) => {
+                target_live_session(&mut command, &self.head);
+                self.execute(&command, policy);
             }
         }
     }
 
-    fn ask(&mut self, command: &Command, policy: &Policy) {
+    fn execute(&mut self, command: &Command, policy: &Policy) {
         let before = self.head.clone();
         let Ok(mut events) = decide(&lamp(), &before, command, policy, self.now) else {
             return;
@@ -148,21 +148,21 @@ impl Cluster {
             apply(&mut self.head, event, self.now).expect("a decided event fits");
         }
         let _ = answer(&lamp().device, &before, &self.head, command, &events);
-        let is_asked = matches!(command.plain(), Command::Rules(RuleAsk::Tend));
+        let is_forced = matches!(command.without_audit(), Command::Rules(RuleRequest::Reevaluate));
         let none = Default::default();
-        let rules = policy.rules.of(lamp().tenant).unwrap_or(&none);
-        let followed = follow(
-            &mut Memo::default(),
+        let rules = policy.rules.for_tenant(lamp().tenant).unwrap_or(&none);
+        let rule_events = evaluate_rules(
+            &mut RuleEvalCache::default(),
             (&lamp(), &mut self.head),
-            (&events, is_asked),
-            (rules, &policy.steps),
+            (&events, is_forced),
+            (rules, &policy.clock_steps),
             self.now,
         );
         let last = events.len() - usize::from(matches!(events.last(), Some(Event::Audited(_))));
-        events.splice(last..last, followed);
+        events.splice(last..last, rule_events);
         check_step(&before, &self.head, &events, policy);
         check_due_is_settled(command, &self.head, policy, self.now);
-        self.pending.push_back(Batch {
+        self.pending.push_back(PendingBatch {
             prev_version: before.version,
             at: self.now,
             events,
@@ -204,14 +204,14 @@ fn check_step(before: &DeviceState, after: &DeviceState, events: &[Event], polic
     assert!(after
         .registration
         .as_ref()
-        .is_none_or(|kept| kept.etag <= after.version));
+        .is_none_or(|registration| registration.etag <= after.version));
     assert!(after.registration.is_some() || (after.session.is_none() && *head == TelemetryHead::default()));
     let windows = policy.message_ids_max * 24 + policy.packet_ids_max * 16 + 64 * 24;
     assert!(after.windows.heap_bytes() <= 2 * windows);
-    for section in Section::ALL {
+    for section in TwinSection::ALL {
         let json = after.twin.section(section).json.as_deref().unwrap_or("{}");
         // The model that a device names has room of its own.
-        assert!(told_section(json).0.len() <= policy.section_bytes_max);
+        assert!(split_model(json).0.len() <= policy.section_bytes_max);
         let value: serde_json::Value = serde_json::from_str(json).expect("a section is JSON");
         assert!(value.is_object());
         assert_eq!(value.to_string(), json, "a section is canonical");
@@ -246,7 +246,7 @@ fn check_messages(before: &DeviceState, after: &DeviceState, events: &[Event], p
     if events.iter().any(|event| matches!(event, Event::DeviceDeleted)) {
         return;
     }
-    let told = |number: u64| {
+    let has_end_event = |number: u64| {
         events.iter().any(|event| match event {
             Event::MessageEnded { number: ended, .. } | Event::DeadLetterDropped { number: ended } => *ended == number,
             Event::DeadLetterReplayed { number: replayed, .. } => *replayed == number,
@@ -255,13 +255,13 @@ fn check_messages(before: &DeviceState, after: &DeviceState, events: &[Event], p
     };
     for queued in &before.messages().queue {
         assert!(
-            messages.queued(queued.number).is_some() || told(queued.number),
+            messages.queued(queued.number).is_some() || has_end_event(queued.number),
             "{queued:?} vanished"
         );
     }
     for letter in &before.messages().dead {
         assert!(
-            messages.dead_letter(letter.number).is_some() || told(letter.number),
+            messages.dead_letter(letter.number).is_some() || has_end_event(letter.number),
             "{letter:?} vanished"
         );
     }
@@ -271,14 +271,17 @@ fn check_messages(before: &DeviceState, after: &DeviceState, events: &[Event], p
 fn check_due_is_settled(command: &Command, after: &DeviceState, policy: &Policy, now: Timestamp) {
     if matches!(
         command,
-        Command::ExpireSession | Command::PublishWill | Command::TendMessages | Command::Rules(RuleAsk::Tend)
+        Command::ExpireSession
+            | Command::PublishWill
+            | Command::MaintainMessages
+            | Command::Rules(RuleRequest::Reevaluate)
     ) {
         assert_eq!(decide(&lamp(), after, command, policy, now), Ok(Vec::new()));
         let due = after.due();
         match command {
             Command::Rules(_) => assert!(due.rules.is_none_or(|at| at > now)),
             Command::ExpireSession => assert!(due.session_expiry.is_none_or(|at| at > now)),
-            Command::TendMessages => assert!(due.messages.is_none_or(|at| at > now)),
+            Command::MaintainMessages => assert!(due.messages.is_none_or(|at| at > now)),
             _ => assert!(due.will.is_none_or(|at| at > now)),
         }
     }
@@ -288,18 +291,18 @@ fn check_due_is_settled(command: &Command, after: &DeviceState, policy: &Policy,
 fn publish(ordinal: u64, generation: u64) -> Command {
     let with_id = ordinal.is_multiple_of(2);
     Command::RecordTelemetry {
-        origin: Origin::Session {
+        origin: WriteOrigin::Session {
             fence: Fence { generation, ordinal },
-            delivery: Some(Delivery {
+            delivery: Some(PublishDelivery {
                 packet_id: ordinal as u16,
                 dup: false,
                 digest: ordinal,
             }),
         },
-        telemetry: Telemetry {
+        telemetry: TelemetryMessage {
             body: ordinal.to_be_bytes().to_vec(),
             message_id: with_id.then(|| ordinal.to_string()),
-            ..Telemetry::default()
+            ..TelemetryMessage::default()
         },
     }
 }
@@ -311,34 +314,34 @@ proptest! {
     #[test]
     fn replicas_agree_with_the_leader(steps in steps()) {
         let policy = tight_policy();
-        let mut cluster = Cluster::default();
+        let mut device = ReplicatedDevice::default();
         for step in steps {
-            cluster.take(step, &policy);
+            device.run_step(step, &policy);
         }
-        cluster.commit(usize::MAX);
-        prop_assert_eq!(&cluster.head, &cluster.committed);
-        let expected: Vec<u64> = (1..=cluster.committed.telemetry.last_seq).collect();
-        prop_assert_eq!(&cluster.rows, &expected, "seq is gap-free");
+        device.commit(usize::MAX);
+        prop_assert_eq!(&device.head, &device.committed);
+        let expected: Vec<u64> = (1..=device.committed.telemetry.last_seq).collect();
+        prop_assert_eq!(&device.rows, &expected, "seq is gap-free");
         let mut replayed = DeviceState::default();
-        for (event, at) in &cluster.log {
+        for (event, at) in &device.log {
             let event: Event = codec::decode(&codec::encode(event)).expect("an event survives its encoding");
             apply(&mut replayed, &event, *at).expect("the log fits from the start");
         }
-        prop_assert_eq!(&replayed, &cluster.committed);
+        prop_assert_eq!(&replayed, &device.committed);
     }
 
     /// A command sent again over its session is never carried out again, and learns the same.
     #[test]
-    fn repetitions_change_nothing(steps in steps()) {
+    fn resent_commands_change_nothing(steps in steps()) {
         let policy = tight_policy();
         let mut state = DeviceState::default();
         let mut now = Timestamp(0);
         for step in steps {
-            let Step::Ask(mut command) = step else {
+            let SequenceStep::Execute(mut command) = step else {
                 now = now.plus_millis(500);
                 continue;
             };
-            aim(&mut command, &state);
+            target_live_session(&mut command, &state);
             let before = state.clone();
             let Ok(events) = decide(&lamp(), &before, &command, &policy, now) else { continue };
             for event in &events {
@@ -348,7 +351,7 @@ proptest! {
             let fenced = match &command {
                 Command::Subscribe { .. } | Command::Unsubscribe { .. } => true,
                 Command::RecordTelemetry { origin, .. } | Command::UpdateTwin { origin, .. } => {
-                    *origin != Origin::Operator
+                    *origin != WriteOrigin::Operator
                 }
                 _ => false,
             };
@@ -356,12 +359,12 @@ proptest! {
                 continue;
             }
             prop_assert_eq!(decide(&lamp(), &state, &command, &policy, now), Ok(Vec::new()));
-            let again = answer(&lamp().device, &state, &state, &command, &[]);
-            match (&first, &again) {
-                (Answer::Telemetry { seq, .. }, Answer::Telemetry { seq: known, repeated }) => {
-                    prop_assert!(*repeated && (*known == 0 || known == seq), "{:?} {:?}", first, again);
+            let repeated_answer = answer(&lamp().device, &state, &state, &command, &[]);
+            match (&first, &repeated_answer) {
+                (CommandResponse::Telemetry { seq, .. }, CommandResponse::Telemetry { seq: known, repeated }) => {
+                    prop_assert!(*repeated && (*known == 0 || known == seq), "{:?} {:?}", first, repeated_answer);
                 }
-                _ => prop_assert_eq!(&first, &again),
+                _ => prop_assert_eq!(&first, &repeated_answer),
             }
         }
     }
@@ -373,19 +376,19 @@ proptest! {
         let policy = Policy { auto_register: true, open_devices: true, ..Policy::default() };
         let now = Timestamp(1);
         let open = connect(0);
-        let mut cluster = Cluster { now, ..Cluster::default() };
-        cluster.ask(&open, &policy);
-        cluster.commit(1);
+        let mut device = ReplicatedDevice { now, ..ReplicatedDevice::default() };
+        device.execute(&open, &policy);
+        device.commit(1);
         let mut acknowledged = 0;
-        for (sent, kept) in losses {
+        for (sent, committed_count) in losses {
             for ordinal in acknowledged + 1..=acknowledged + sent as u64 {
-                cluster.ask(&publish(ordinal, 1), &policy);
+                device.execute(&publish(ordinal, 1), &policy);
             }
             // The leader is gone; some of it committed, and not all of that was acknowledged.
-            cluster.take(Step::Fail(kept), &policy);
-            acknowledged += (sent.min(kept) / 2) as u64;
+            device.run_step(SequenceStep::Fail(committed_count), &policy);
+            acknowledged += (sent.min(committed_count) / 2) as u64;
         }
-        let stored: Vec<u64> = cluster.log.iter().filter_map(|(event, _)| match event {
+        let stored: Vec<u64> = device.log.iter().filter_map(|(event, _)| match event {
             Event::TelemetryRecorded(recorded) => {
                 Some(u64::from_be_bytes(recorded.telemetry.body.as_slice().try_into().unwrap()))
             }
@@ -399,13 +402,13 @@ proptest! {
     #[test]
     fn each_message_ends_once(steps in steps()) {
         let policy = tight_policy();
-        let mut cluster = Cluster::default();
+        let mut device = ReplicatedDevice::default();
         for step in steps {
-            cluster.take(step, &policy);
+            device.run_step(step, &policy);
         }
-        cluster.commit(usize::MAX);
+        device.commit(usize::MAX);
         let mut open = std::collections::BTreeSet::new();
-        for (event, _) in &cluster.log {
+        for (event, _) in &device.log {
             match event {
                 Event::DeviceDeleted => open.clear(),
                 Event::MessageQueued(queued) => prop_assert!(open.insert(queued.number)),
@@ -414,7 +417,7 @@ proptest! {
                 _ => {}
             }
         }
-        let queue = &cluster.committed.messages().queue;
+        let queue = &device.committed.messages().queue;
         let left: Vec<u64> = queue.iter().map(|queued| queued.number).collect();
         prop_assert_eq!(open.into_iter().collect::<Vec<_>>(), left);
     }
@@ -422,14 +425,14 @@ proptest! {
     /// No input makes the rules panic, and an event that does not fit changes nothing.
     #[test]
     fn nothing_panics_on_any_state(
-        state in wild_state(),
+        state in arbitrary_state(),
         inputs in prop::collection::vec((command(), event(), timestamp()), 1..20),
     ) {
         let policy = tight_policy();
         let mut state = state;
         for (mut command, event, now) in inputs {
             if now.0.is_multiple_of(2) {
-                aim(&mut command, &state);
+                target_live_session(&mut command, &state);
             }
             let before = state.clone();
             if let Ok(events) = decide(&lamp(), &state, &command, &policy, now) {
@@ -443,8 +446,8 @@ proptest! {
             let _ = (state.due(), state.connected_via());
             match apply(&mut state, &event, now) {
                 Ok(()) => {
-                    let told_only = matches!(event, Event::Audited(_));
-                    prop_assert_eq!(state.version, before.version + u64::from(!told_only));
+                    let is_audit_only = matches!(event, Event::Audited(_));
+                    prop_assert_eq!(state.version, before.version + u64::from(!is_audit_only));
                 }
                 Err(_) => prop_assert_eq!(&state, &before),
             }
@@ -456,13 +459,13 @@ proptest! {
     fn section_writes_are_checked_alike(json in json(), merge in any::<bool>()) {
         let policy = tight_policy();
         let mode = if merge { WriteMode::Merge } else { WriteMode::Replace };
-        let write = SectionWrite { section: Section::Desired, mode, json };
+        let write = SectionWrite { section: TwinSection::Desired, mode, json };
         let checked = check_section_write(&write, &policy);
         let patch = desired_patch_json(&write, 7);
         prop_assert!(patch.contains("\"$version\":7"), "{}", patch);
         let mut state = DeviceState::default();
-        apply(&mut state, &Event::DeviceRegistered { status: Status::Enabled, automatic: false }, Timestamp(0)).unwrap();
-        let command = Command::UpdateTwin { origin: Origin::Operator, writes: vec![write], condition: None };
+        apply(&mut state, &Event::DeviceRegistered { status: RegistrationStatus::Enabled, automatic: false }, Timestamp(0)).unwrap();
+        let command = Command::UpdateTwin { origin: WriteOrigin::Operator, writes: vec![write], condition: None };
         let decided = decide(&lamp(), &state, &command, &policy, Timestamp(0));
         prop_assert_eq!(checked.err(), decided.err());
     }
@@ -491,28 +494,28 @@ kinds! {
     TelemetryRecorded, TelemetryTrimmed, TwinSectionChanged,
     OrdinalAdvanced, SessionCommandRefused, WillDropped,
     MessageQueued, MessageSent, MessageEnded, DeadLetterDropped, DeadLetterReplayed,
-    FeedbackTrimmed, MessagesNudged, CredentialsChanged, Audited, Enrolled,
-    BatchRecorded, PacketRepeated, ShareChanged, SettingsHeld, JobUndoChanged,
-    RuleMoved, AlarmChanged, NoticesSettled, Rejections,
+    FeedbackTrimmed, DeliveryReminded, CredentialsChanged, Audited, Enrolled,
+    BatchRecorded, PacketRepeated, JobExecutionChanged, ManagedSettingsChanged, JobUndoChanged,
+    RuleStateChanged, AlarmChanged, NotificationsSettled, Rejections,
 }
 
 /// The properties above are worth as much as what the stories reach.
 #[test]
-fn stories_reach_every_event() {
+fn random_sequences_cover_every_event() {
     let mut runner = TestRunner::deterministic();
     let policy = tight_policy();
     let mut seen: BTreeMap<&str, usize> = KINDS.iter().map(|kind| (*kind, 0)).collect();
     for _ in 0..4000 {
-        let mut cluster = Cluster::default();
+        let mut device = ReplicatedDevice::default();
         for step in steps()
             .new_tree(&mut runner)
             .expect("stories are never rejected")
             .current()
         {
-            cluster.take(step, &policy);
+            device.run_step(step, &policy);
         }
-        cluster.commit(usize::MAX);
-        for (event, _) in cluster.log {
+        device.commit(usize::MAX);
+        for (event, _) in device.log {
             *seen.entry(kind(&event)).or_default() += 1;
         }
     }

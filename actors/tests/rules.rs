@@ -3,11 +3,11 @@
 #![allow(clippy::unwrap_used)]
 
 use actors::device::*;
-use actors::id::{DeviceId, DeviceKey, Gateway, TenantId};
+use actors::id::{DeviceId, DeviceKey, GatewayId, TenantId};
 use actors::time::Timestamp;
 
 /// A device, driven by words.
-struct Story {
+struct DeviceFixture {
     key: DeviceKey,
     state: DeviceState,
     policy: Policy,
@@ -17,7 +17,7 @@ struct Story {
     connects: u64,
 }
 
-impl Story {
+impl DeviceFixture {
     fn new() -> Self {
         Self {
             key: DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp").unwrap()),
@@ -39,7 +39,7 @@ impl Story {
         }
     }
 
-    fn ask(&mut self, command: &Command) -> Result<Answer, Refusal> {
+    fn run_command(&mut self, command: &Command) -> Result<CommandResponse, Refusal> {
         let before = self.state.clone();
         self.events = decide(&self.key, &before, command, &self.policy, self.now)?;
         for event in &self.events {
@@ -54,7 +54,7 @@ impl Story {
         let number = |name: &str| named(name).map(|text| text.parse::<u64>().unwrap());
         let name = |word: &str| named(word).map(|id| DeviceId::parse(id).unwrap());
         let has = |name: &str| words.contains(&name);
-        let gateway = Gateway {
+        let gateway = GatewayId {
             node: number("node").unwrap_or(1),
             boot: 1,
         };
@@ -69,10 +69,10 @@ impl Story {
             Some(etag) => Precondition::Etag(etag.parse().unwrap()),
             None => Precondition::None,
         };
-        let telemetry = |body: &str| Telemetry {
+        let telemetry = |body: &str| TelemetryMessage {
             body: body.into(),
             message_id: named("id").map(str::to_owned),
-            ..Telemetry::default()
+            ..TelemetryMessage::default()
         };
         let write = |section, json: &str| SectionWrite {
             section,
@@ -87,7 +87,7 @@ impl Story {
         self.connects += u64::from(words[0] == "open" && !has("again"));
         let command = match words[0] {
             "put" => Command::PutDevice {
-                status: Status::Enabled,
+                status: RegistrationStatus::Enabled,
                 condition,
                 gateway: name("gateway"),
                 credentials: None,
@@ -99,13 +99,13 @@ impl Story {
                 credentials: None,
             },
             "disable" => Command::PatchDevice {
-                status: Some(Status::Disabled),
+                status: Some(RegistrationStatus::Disabled),
                 condition,
                 gateway: None,
                 credentials: None,
             },
             "enable" => Command::PatchDevice {
-                status: Some(Status::Enabled),
+                status: Some(RegistrationStatus::Enabled),
                 condition,
                 gateway: None,
                 credentials: None,
@@ -123,7 +123,7 @@ impl Story {
                     telemetry: telemetry("gone"),
                 }),
                 via: name("via"),
-                proof: Proof::Nothing,
+                proof: AuthProof::Nothing,
                 connect_id: self.connects,
                 model: None,
             })),
@@ -144,7 +144,7 @@ impl Story {
                 fence: fence(words[1]),
                 subscriptions: words[2..]
                     .iter()
-                    .map(|filter| Subscription {
+                    .map(|filter| SessionSubscription {
                         filter: (*filter).to_owned(),
                         qos: Qos::AtLeastOnce,
                         identifier: 0,
@@ -165,18 +165,18 @@ impl Story {
                         let (body, id) = word
                             .split_once(':')
                             .map_or((*word, None), |(body, id)| (body, Some(id)));
-                        Telemetry {
+                        TelemetryMessage {
                             body: body.into(),
                             message_id: id.map(str::to_owned),
-                            ..Telemetry::default()
+                            ..TelemetryMessage::default()
                         }
                     })
                     .collect(),
             },
             "pub" => Command::RecordTelemetry {
-                origin: Origin::Session {
+                origin: WriteOrigin::Session {
                     fence: fence(words[1]),
-                    delivery: number("pid").map(|pid| Delivery {
+                    delivery: number("pid").map(|pid| PublishDelivery {
                         packet_id: pid as u16,
                         dup: has("dup"),
                         digest: xxhash_rust::xxh3::xxh3_64(words[2].as_bytes()),
@@ -185,24 +185,28 @@ impl Story {
                 telemetry: telemetry(words[2]),
             },
             "ingest" => Command::RecordTelemetry {
-                origin: Origin::Operator,
+                origin: WriteOrigin::Operator,
                 telemetry: telemetry(words[1]),
             },
             "report" => Command::UpdateTwin {
-                origin: Origin::Session {
+                origin: WriteOrigin::Session {
                     fence: fence(words[1]),
                     delivery: None,
                 },
                 writes: vec![write(
-                    if has("tags") { Section::Tags } else { Section::Reported },
+                    if has("tags") {
+                        TwinSection::Tags
+                    } else {
+                        TwinSection::Reported
+                    },
                     words[2],
                 )],
                 condition: number("match").map(TwinMatch::Twin),
             },
             "desire" => Command::UpdateTwin {
-                origin: Origin::Operator,
-                writes: vec![write(Section::Desired, words[1])],
-                condition: number("match").map(|version| TwinMatch::Section(Section::Desired, version)),
+                origin: WriteOrigin::Operator,
+                writes: vec![write(TwinSection::Desired, words[1])],
+                condition: number("match").map(|version| TwinMatch::Section(TwinSection::Desired, version)),
             },
             "trim" => Command::TrimTelemetry {
                 before_seq: words[1].parse().unwrap(),
@@ -222,46 +226,52 @@ impl Story {
                         .unwrap_or("{}")
                         .to_owned()
                 };
-                return format!("{} {}", json(Section::Desired), json(Section::Reported));
+                return format!("{} {}", json(TwinSection::Desired), json(TwinSection::Reported));
             }
             "head" => {
                 let head = &self.state.telemetry;
                 return format!("{}..{}", head.first_seq, head.last_seq);
             }
-            "session" => return shown_session(&self.state),
+            "session" => return format_session(&self.state),
             other => panic!("no such word: {other}"),
         };
-        shown(self.ask(&command))
+        format_result(self.run_command(&command))
     }
 }
 
-fn shown_session(state: &DeviceState) -> String {
+fn format_session(state: &DeviceState) -> String {
     let Some(session) = state.session.as_deref() else {
         return "none".to_owned();
     };
     let presence = if session.connected { "connected" } else { "offline" };
-    let filters: Vec<_> = session.subscriptions.iter().map(|kept| kept.filter.as_str()).collect();
+    let filters: Vec<_> = session
+        .subscriptions
+        .iter()
+        .map(|subscription| subscription.filter.as_str())
+        .collect();
     let will = if session.will.is_some() { " will" } else { "" };
     format!("{presence} [{}]{will}", filters.join(" "))
 }
 
-fn shown(result: Result<Answer, Refusal>) -> String {
+fn format_result(result: Result<CommandResponse, Refusal>) -> String {
     match result {
-        Ok(Answer::Device(view)) => format!("{:?} etag={}", view.status, view.etag).to_lowercase(),
-        Ok(Answer::SessionOpened {
+        Ok(CommandResponse::Device(view)) => format!("{:?} etag={}", view.status, view.etag).to_lowercase(),
+        Ok(CommandResponse::SessionOpened {
             generation,
             session_present,
             ..
         }) => {
             format!("gen={generation} {}", if session_present { "present" } else { "new" })
         }
-        Ok(Answer::Telemetry { seq, repeated }) => format!("seq={seq}{}", if repeated { " again" } else { "" }),
-        Ok(Answer::TwinUpdated { versions, .. }) => format!("versions={versions:?}"),
-        Ok(Answer::Refused(refusal)) => format!("refused {}", name_of(&refusal)),
-        Ok(Answer::Twin(_)) => "twin".to_owned(),
-        Ok(Answer::Deleted) => "deleted".to_owned(),
-        Ok(Answer::Done | Answer::SessionLive { .. }) => "done".to_owned(),
-        Ok(Answer::Batch(items)) => {
+        Ok(CommandResponse::Telemetry { seq, repeated }) => {
+            format!("seq={seq}{}", if repeated { " again" } else { "" })
+        }
+        Ok(CommandResponse::TwinUpdated { versions, .. }) => format!("versions={versions:?}"),
+        Ok(CommandResponse::Refused(refusal)) => format!("refused {}", name_of(&refusal)),
+        Ok(CommandResponse::Twin(_)) => "twin".to_owned(),
+        Ok(CommandResponse::Deleted) => "deleted".to_owned(),
+        Ok(CommandResponse::Done | CommandResponse::SessionLive { .. }) => "done".to_owned(),
+        Ok(CommandResponse::Batch(items)) => {
             let item = |(seq, repeated): &(u64, bool)| format!("{seq}{}", if *repeated { " again" } else { "" });
             items.iter().map(item).collect::<Vec<_>>().join(", ")
         }
@@ -279,10 +289,10 @@ fn name_of(refusal: &Refusal) -> String {
 /// `step; step; … -> how the last one ends`
 fn check(row: &str) {
     let (steps, expected) = row.rsplit_once(" -> ").expect("a row has an arrow");
-    let mut story = Story::new();
+    let mut fixture = DeviceFixture::new();
     let mut last = String::new();
     for step in steps.split(';').map(str::trim) {
-        last = story.step(step);
+        last = fixture.step(step);
     }
     assert_eq!(last, expected, "{row}");
 }
@@ -345,7 +355,7 @@ fn a_connection_takes_over_or_resumes_the_session() {
 
 /// The answer to the first attempt got lost: the second finds what that opened, and learns the same.
 #[test]
-fn a_connect_that_is_asked_again_opens_one_session() {
+fn retried_connect_opens_one_session() {
     check("put; open expiry=9; open again expiry=9 -> gen=1 new");
     check("put; open expiry=9; open expiry=9; open again expiry=9 -> gen=2 present");
     check("put; open expiry=9; sub 1 a; open expiry=9; open again expiry=9; session -> connected [a]");
@@ -362,7 +372,7 @@ fn a_connect_that_is_asked_again_opens_one_session() {
 }
 
 #[test]
-fn a_lost_gateway_may_come_back() {
+fn session_resumes_when_lost_gateway_returns() {
     check("put; open expiry=9; lose; session -> offline []");
     check("put; open expiry=9; lose; announce; session -> connected []");
     check("put; open expiry=9; announce -> done");
@@ -412,7 +422,7 @@ fn wills_follow_mqtt_5() {
 }
 
 #[test]
-fn every_command_of_a_session_has_its_turn_once() {
+fn session_commands_apply_once_in_ordinal_order() {
     check("put; open; pub 1 a -> seq=1");
     check("put; open; pub 2 a -> error OrdinalGap");
     check("put; open; pub 0 a -> error OrdinalGap");
@@ -466,7 +476,7 @@ fn a_retry_is_stored_once() {
 /// Packet ids are used again: DUP is about the latest publish under one, and only if its acknowledgement
 /// may have been lost with the connection.
 #[test]
-fn a_new_message_is_not_taken_for_an_old_one_with_its_packet_id() {
+fn reused_packet_id_is_not_treated_as_duplicate() {
     check("put; open; pub 1 a pid=7; pub 2 b id=x pid=7; open; pub 1 a pid=7 dup -> seq=3");
     check("put; open; pub 1 a pid=7; wait 3600; abort; open; pub 1 a pid=7 dup -> seq=2");
     check("put; open; pub 1 a pid=7; wait 3600; lose; open; pub 1 a pid=7 dup -> seq=2");
@@ -497,7 +507,7 @@ fn telemetry_rows_are_bounded() {
 }
 
 #[test]
-fn twin_sections_merge_within_bounds() {
+fn twin_sections_merge_within_limits() {
     check("desire {} -> error NotRegistered");
     check("put; desire {\"b\":1,\"a\":{\"x\":null,\"y\":2}}; twin -> {\"a\":{\"y\":2},\"b\":1} {}");
     check("put; desire {\"a\":{\"x\":1,\"y\":2}}; desire {\"a\":{\"x\":null}}; twin -> {\"a\":{\"y\":2}} {}");
@@ -533,89 +543,89 @@ fn twin_sections_merge_within_bounds() {
 
 /// Nobody's condition on the former device's twin fits the next one's.
 #[test]
-fn a_twins_versions_outlive_the_device() {
+fn twin_versions_survive_device_deletion() {
     check("put; desire {\"a\":1}; delete; put; twin -> {} {}");
     check("put; desire {\"a\":1}; delete; put; desire {\"b\":1} match=1 -> error StaleVersion");
     check("put; desire {\"a\":1}; delete; put; desire {\"b\":1} match=2 -> versions=[0, 3, 0]");
     check("put; desire {\"a\":1}; delete; put; desire {\"b\":1}; twin -> {\"b\":1} {}");
     check("put; delete; put; desire {\"a\":1} -> versions=[0, 1, 0]");
-    let mut story = Story::new();
+    let mut fixture = DeviceFixture::new();
     for step in ["put", "desire {\"a\":1}", "delete", "put"] {
-        story.step(step);
+        fixture.step(step);
     }
-    assert_eq!(story.state.twin.version, 2, "the ETag of the whole");
+    assert_eq!(fixture.state.twin.version, 2, "the ETag of the whole");
 }
 
 /// What a device that only sends telemetry costs in memory, its windows full.
 #[test]
 fn an_active_device_is_small() {
-    let mut story = Story::new();
-    story.policy = Policy {
+    let mut fixture = DeviceFixture::new();
+    fixture.policy = Policy {
         open_devices: true,
         ..Policy::default()
     };
-    story.step("put");
-    story.step("open");
+    fixture.step("put");
+    fixture.step("open");
     for n in 1..=100 {
-        assert_eq!(story.step(&format!("pub {n} a pid={n}")), format!("seq={n}"));
+        assert_eq!(fixture.step(&format!("pub {n} a pid={n}")), format!("seq={n}"));
     }
-    let bytes = size_of::<DeviceState>() + size_of::<Session>() + story.state.windows.heap_bytes();
+    let bytes = size_of::<DeviceState>() + size_of::<DeviceSession>() + fixture.state.windows.heap_bytes();
     println!(
         "{bytes} bytes: state {}, session {}",
         size_of::<DeviceState>(),
-        size_of::<Session>()
+        size_of::<DeviceSession>()
     );
     assert!(bytes <= 1152, "{bytes} bytes");
 }
 
 #[test]
-fn a_quarantined_device_refuses_everything() {
-    let mut story = Story::new();
-    story.step("put");
-    story.state.quarantined = true;
-    assert_eq!(story.step("read"), "error Quarantined");
-    assert_eq!(story.step("ingest a"), "error Quarantined");
-    assert!(apply(&mut story.state, &Event::DeviceDeleted, story.now).is_err());
+fn quarantined_device_rejects_everything() {
+    let mut fixture = DeviceFixture::new();
+    fixture.step("put");
+    fixture.state.quarantined = true;
+    assert_eq!(fixture.step("read"), "error Quarantined");
+    assert_eq!(fixture.step("ingest a"), "error Quarantined");
+    assert!(apply(&mut fixture.state, &Event::DeviceDeleted, fixture.now).is_err());
 }
 
 #[test]
-fn a_first_connection_registers_where_that_is_allowed() {
-    let mut story = Story::new();
-    story.policy.auto_register = true;
-    assert_eq!(story.step("open"), "gen=1 new");
-    assert!(story.state.registration.as_ref().unwrap().automatic);
-    assert_eq!(story.step("disable"), "disabled etag=3");
-    assert_eq!(story.step("open"), "error Disabled");
+fn first_connection_auto_registers_if_allowed() {
+    let mut fixture = DeviceFixture::new();
+    fixture.policy.auto_register = true;
+    assert_eq!(fixture.step("open"), "gen=1 new");
+    assert!(fixture.state.registration.as_ref().unwrap().automatic);
+    assert_eq!(fixture.step("disable"), "disabled etag=3");
+    assert_eq!(fixture.step("open"), "error Disabled");
 }
 
 /// Those that there are stay, and can be had in every way.
 #[test]
-fn no_device_gets_a_name_that_is_a_place() {
+fn dot_ids_are_reserved_for_new_devices() {
     for id in [".", ".."] {
-        let mut story = Story::new();
-        story.policy.auto_register = true;
-        story.key.device = DeviceId::parse(id).unwrap();
+        let mut fixture = DeviceFixture::new();
+        fixture.policy.auto_register = true;
+        fixture.key.device = DeviceId::parse(id).unwrap();
         for step in ["open", "put"] {
-            assert_eq!(story.step(step), "error IdReserved", "{id}");
+            assert_eq!(fixture.step(step), "error IdReserved", "{id}");
         }
         let registered = Event::DeviceRegistered {
-            status: Status::Enabled,
+            status: RegistrationStatus::Enabled,
             automatic: true,
         };
-        apply(&mut story.state, &registered, story.now).unwrap();
-        assert_eq!(story.step("open"), "gen=1 new");
-        assert_eq!(story.step("disable"), "disabled etag=3");
-        assert_eq!(story.step("delete"), "deleted");
+        apply(&mut fixture.state, &registered, fixture.now).unwrap();
+        assert_eq!(fixture.step("open"), "gen=1 new");
+        assert_eq!(fixture.step("disable"), "disabled etag=3");
+        assert_eq!(fixture.step("delete"), "deleted");
     }
-    let mut story = Story::new();
-    story.key.device = DeviceId::parse("...").unwrap();
-    assert_eq!(story.step("put"), "enabled etag=1");
+    let mut fixture = DeviceFixture::new();
+    fixture.key.device = DeviceId::parse("...").unwrap();
+    assert_eq!(fixture.step("put"), "enabled etag=1");
 }
 
 #[test]
 fn a_desired_patch_carries_its_version() {
     let write = |json: &str| SectionWrite {
-        section: Section::Desired,
+        section: TwinSection::Desired,
         mode: WriteMode::Merge,
         json: json.to_owned(),
     };
@@ -644,7 +654,7 @@ fn a_gateway_acts_for_its_own_children_only() {
 
 /// The session of a gateway ends with its right to hold it; one of the child's own does not.
 #[test]
-fn a_session_ends_with_the_right_to_hold_it() {
+fn gateway_session_ends_when_gateway_is_unassigned() {
     check("put gateway=hub; open via=hub; pub 1 x; assign; pub 2 x -> error StaleSession");
     check("put gateway=hub; open via=hub; assign gateway=hub-2; pub 1 x -> error StaleSession");
     check("put gateway=hub; open via=hub; assign gateway=hub; pub 1 x -> seq=1");
@@ -701,19 +711,19 @@ fn a_batch_with_a_key_is_stored_once() {
 
 /// A device with credentials proves who it is; without any it needs none only where that is allowed.
 #[test]
-fn a_session_is_opened_by_a_credential_and_ends_with_it() {
-    let mut story = Story::new();
-    let keys = |primary: u8, secondary: u8| Credentials::Keys {
-        primary: Key(vec![primary; 16]),
-        secondary: Key(vec![secondary; 16]),
+fn session_ends_when_its_credential_is_revoked() {
+    let mut fixture = DeviceFixture::new();
+    let keys = |primary: u8, secondary: u8| DeviceCredentials::Keys {
+        primary: SecretKey(vec![primary; 16]),
+        secondary: SecretKey(vec![secondary; 16]),
     };
-    let set = |credentials: Option<Credentials>| Command::SetCredentials {
+    let set = |credentials: Option<DeviceCredentials>| Command::SetCredentials {
         credentials: credentials.map(Box::new),
         condition: Precondition::None,
     };
-    let open = |proof: Proof| {
+    let open = |proof: AuthProof| {
         Command::OpenSession(Box::new(OpenSession {
-            gateway: Gateway { node: 1, boot: 1 },
+            gateway: GatewayId { node: 1, boot: 1 },
             clean_start: false,
             expiry_secs: 60,
             keep_alive_secs: 60,
@@ -725,98 +735,106 @@ fn a_session_is_opened_by_a_credential_and_ends_with_it() {
             model: None,
         }))
     };
-    let password = |byte: u8| Proof::Password(Key(vec![byte; 16]));
-    let is_live = |story: &Story| story.state.session.as_deref().is_some_and(|s| s.connected);
+    let password = |byte: u8| AuthProof::Password(SecretKey(vec![byte; 16]));
+    let is_live = |fixture: &DeviceFixture| fixture.state.session.as_deref().is_some_and(|s| s.connected);
 
-    assert_eq!(story.ask(&set(Some(keys(1, 2)))), Err(Refusal::NotRegistered));
-    story.step("put");
-    story.ask(&open(Proof::Nothing)).expect("the policy lets it in");
-    story.ask(&set(Some(keys(1, 2)))).expect("they are lawful");
-    assert!(!is_live(&story), "it has proven nothing");
-    assert_eq!(story.ask(&open(Proof::Nothing)), Err(Refusal::NotProven));
-    assert_eq!(story.ask(&open(password(3))), Err(Refusal::NotProven));
-    assert!(!is_live(&story));
+    assert_eq!(fixture.run_command(&set(Some(keys(1, 2)))), Err(Refusal::NotRegistered));
+    fixture.step("put");
+    fixture
+        .run_command(&open(AuthProof::Nothing))
+        .expect("the policy lets it in");
+    fixture.run_command(&set(Some(keys(1, 2)))).expect("they are lawful");
+    assert!(!is_live(&fixture), "it has proven nothing");
+    assert_eq!(fixture.run_command(&open(AuthProof::Nothing)), Err(Refusal::NotProven));
+    assert_eq!(fixture.run_command(&open(password(3))), Err(Refusal::NotProven));
+    assert!(!is_live(&fixture));
 
-    story.ask(&open(password(2))).expect("the secondary key");
-    story.ask(&set(Some(keys(9, 2)))).expect("they are lawful");
-    assert!(is_live(&story), "the other key was replaced");
-    let before = story.state.clone();
-    story.ask(&set(Some(keys(9, 2)))).expect("nothing changes");
-    assert_eq!(story.state, before);
-    assert_eq!(story.ask(&open(password(1))), Err(Refusal::NotProven));
-    assert!(is_live(&story), "a wrong key ends nobody's session");
-    story.ask(&set(Some(keys(9, 8)))).expect("they are lawful");
-    assert!(!is_live(&story), "its key was replaced");
-    assert!(story.step("announce").starts_with("error StaleSession"));
+    fixture.run_command(&open(password(2))).expect("the secondary key");
+    fixture.run_command(&set(Some(keys(9, 2)))).expect("they are lawful");
+    assert!(is_live(&fixture), "the other key was replaced");
+    let before = fixture.state.clone();
+    fixture.run_command(&set(Some(keys(9, 2)))).expect("nothing changes");
+    assert_eq!(fixture.state, before);
+    assert_eq!(fixture.run_command(&open(password(1))), Err(Refusal::NotProven));
+    assert!(is_live(&fixture), "a wrong key ends nobody's session");
+    fixture.run_command(&set(Some(keys(9, 8)))).expect("they are lawful");
+    assert!(!is_live(&fixture), "its key was replaced");
+    assert!(fixture.step("announce").starts_with("error StaleSession"));
 
-    story.policy.open_devices = false;
-    story.ask(&set(None)).expect("taken away");
-    assert_eq!(story.ask(&open(Proof::Nothing)), Err(Refusal::NotProven));
-    let short = Credentials::Keys {
-        primary: Key(vec![1; 15]),
-        secondary: Key(vec![1; 16]),
+    fixture.policy.open_devices = false;
+    fixture.run_command(&set(None)).expect("taken away");
+    assert_eq!(fixture.run_command(&open(AuthProof::Nothing)), Err(Refusal::NotProven));
+    let short = DeviceCredentials::Keys {
+        primary: SecretKey(vec![1; 15]),
+        secondary: SecretKey(vec![1; 16]),
     };
     assert!(matches!(
-        story.ask(&set(Some(short))),
+        fixture.run_command(&set(Some(short))),
         Err(Refusal::CredentialsInvalid { .. })
     ));
 }
 
 /// The model that a device names lies in what it reports, where nobody sees it and it outlasts every report.
 #[test]
-fn a_model_is_kept_until_the_device_names_another_one() {
-    let mut story = Story::new();
-    story.step("put");
+fn model_is_retained_until_the_device_changes_it() {
+    let mut fixture = DeviceFixture::new();
+    fixture.step("put");
     let open = |model: Option<&str>| {
         Command::OpenSession(Box::new(OpenSession {
-            gateway: Gateway { node: 1, boot: 1 },
+            gateway: GatewayId { node: 1, boot: 1 },
             clean_start: true,
             expiry_secs: 0,
             keep_alive_secs: 60,
             protocol: 4,
             will: None,
             via: None,
-            proof: Proof::Nothing,
+            proof: AuthProof::Nothing,
             connect_id: 0,
             model: model.map(str::to_owned),
         }))
     };
-    let report = |story: &mut Story, ordinal, json: &str| {
-        let generation = story.state.last_generation;
+    let report = |fixture: &mut DeviceFixture, ordinal, json: &str| {
+        let generation = fixture.state.last_generation;
         let command = Command::UpdateTwin {
-            origin: Origin::Session {
+            origin: WriteOrigin::Session {
                 fence: Fence { generation, ordinal },
                 delivery: None,
             },
             writes: vec![SectionWrite {
-                section: Section::Reported,
+                section: TwinSection::Reported,
                 mode: WriteMode::Merge,
                 json: json.to_owned(),
             }],
             condition: None,
         };
-        story.ask(&command).expect("it is lawful");
+        fixture.run_command(&command).expect("it is lawful");
     };
-    let told = |story: &Story| {
-        let answer = answer(&story.key.device, &story.state, &story.state, &Command::ReadTwin, &[]);
-        let Answer::Twin(twin) = answer else {
+    let read_twin = |fixture: &DeviceFixture| {
+        let answer = answer(
+            &fixture.key.device,
+            &fixture.state,
+            &fixture.state,
+            &Command::ReadTwin,
+            &[],
+        );
+        let CommandResponse::Twin(twin) = answer else {
             panic!("{answer:?}")
         };
-        let reported = &twin.sections[Section::Reported as usize];
+        let reported = &twin.sections[TwinSection::Reported as usize];
         (twin.model.clone(), reported.json.clone(), reported.version)
     };
     let lamp_1 = Some("dtmi:a:Lamp;1".to_owned());
-    story.ask(&open(None)).expect("it may");
-    assert_eq!(told(&story), (None, "{}".into(), 0));
-    story.ask(&open(lamp_1.as_deref())).expect("it may");
-    report(&mut story, 1, r#"{"fw":1}"#);
-    assert_eq!(told(&story), (lamp_1.clone(), r#"{"fw":1}"#.into(), 2));
+    fixture.run_command(&open(None)).expect("it may");
+    assert_eq!(read_twin(&fixture), (None, "{}".into(), 0));
+    fixture.run_command(&open(lamp_1.as_deref())).expect("it may");
+    report(&mut fixture, 1, r#"{"fw":1}"#);
+    assert_eq!(read_twin(&fixture), (lamp_1.clone(), r#"{"fw":1}"#.into(), 2));
     // The same, or nothing, changes nothing.
     for model in [lamp_1.as_deref(), None] {
-        story.ask(&open(model)).expect("it may");
-        assert_eq!(told(&story), (lamp_1.clone(), r#"{"fw":1}"#.into(), 2));
+        fixture.run_command(&open(model)).expect("it may");
+        assert_eq!(read_twin(&fixture), (lamp_1.clone(), r#"{"fw":1}"#.into(), 2));
     }
-    story.ask(&open(Some("dtmi:a:Lamp;2"))).expect("it may");
-    report(&mut story, 1, r#"{"fw":null}"#);
-    assert_eq!(told(&story), (Some("dtmi:a:Lamp;2".into()), "{}".into(), 4));
+    fixture.run_command(&open(Some("dtmi:a:Lamp;2"))).expect("it may");
+    report(&mut fixture, 1, r#"{"fw":null}"#);
+    assert_eq!(read_twin(&fixture), (Some("dtmi:a:Lamp;2".into()), "{}".into(), 4));
 }

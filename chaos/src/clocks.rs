@@ -47,7 +47,7 @@ mod tests {
 
     /// A shell that is called as a node is has its clock, and can be told another time while it runs.
     #[test]
-    fn a_clock_is_wrong_from_the_start_and_can_be_put_right() {
+    fn offset_applies_from_startup_to_nodes_only() {
         let dir = tempfile::tempdir().unwrap();
         let env = prepare(dir.path()).unwrap();
         fs::create_dir(dir.path().join("node-2")).unwrap();
@@ -59,8 +59,8 @@ mod tests {
             fs::write(dir.path().join(name), "printf '%(%s)T' -1\n").unwrap();
             let mut shell = Command::new("bash");
             shell.arg(name).arg("--config").arg(&config).envs(env.clone());
-            let told = shell.current_dir(dir.path()).stdin(Stdio::null()).output().unwrap();
-            String::from_utf8(told.stdout).unwrap().parse().unwrap()
+            let output = shell.current_dir(dir.path()).stdin(Stdio::null()).output().unwrap();
+            String::from_utf8(output.stdout).unwrap().parse().unwrap()
         };
         let now = || seconds("other", 0);
         for days in [365, -365] {

@@ -5,12 +5,13 @@
 //! Sees the product from outside, as `simulator` does: processes, sockets, the HTTP API. A checker
 //! states a fact about a history and what can be read back.
 
+pub mod agent;
 pub mod catalogue;
 pub mod check;
 pub mod clocks;
-pub mod damage;
-pub mod deed;
+pub mod corruption;
 pub mod drill;
+pub mod fault_step;
 pub mod powercut;
 pub mod preload;
 pub mod process;
@@ -18,4 +19,3 @@ pub mod proxy;
 pub mod report;
 pub mod run;
 pub mod site;
-pub mod warden;

@@ -20,18 +20,18 @@ const SOURCE: &str = include_str!("../powercut/shim.c");
 /// The object that stands for the directory around `data`.
 const PARENT: u64 = 1;
 /// Where the shim's page has the order to lie.
-const LIE_AT: u64 = 7 * 8;
+const IGNORE_SYNCS_OFFSET: u64 = 7 * 8;
 
 /// What the kernel writes back at a time, in any order …
 const PAGE: usize = 4096;
 /// … and what a disk writes whole.
 const SECTOR: usize = 512;
 /// Of the pages that were on their way, the share that is torn.
-const TORN: f64 = 0.25;
+const TORN_FRACTION: f64 = 0.25;
 
 /// What happens to bytes that were written and not synced.
 #[derive(Clone, Copy, Debug)]
-pub enum Unsynced {
+pub enum UnsyncedDataModel {
     Lost,
     /// Each file keeps a part of them, by chance.
     Torn {
@@ -41,7 +41,7 @@ pub enum Unsynced {
 
 /// What a cut took, over all nodes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Taken {
+pub struct PowerCutLoss {
     /// Bytes at the ends of files.
     pub bytes: u64,
     /// Pages that were written over in place and not synced; and how many of them are as they were before,
@@ -56,7 +56,7 @@ pub struct Taken {
 
 /// What the shim of one node has counted.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counted {
+pub struct ShimCounters {
     pub writes: u64,
     pub file_syncs: u64,
     pub dir_syncs: u64,
@@ -65,15 +65,15 @@ pub struct Counted {
     pub problems: u64,
     pub held: u64,
     /// Syncs that did nothing and said otherwise.
-    pub lies: u64,
+    pub ignored_syncs: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum CutError {
+pub enum PowerCutError {
     #[error(transparent)]
     Preload(#[from] PreloadError),
-    #[error("node {node}: {why}")]
-    Mirror { node: u64, why: String },
+    #[error("node {node}: {reason}")]
+    Mirror { node: u64, reason: String },
     #[error("{0}")]
     Disk(#[from] io::Error),
 }
@@ -83,7 +83,7 @@ pub enum CutError {
 ///
 /// # Errors
 /// There is no compiler, or the disk refuses.
-pub fn prepare(dir: &Path) -> Result<Vec<(String, String)>, CutError> {
+pub fn prepare(dir: &Path) -> Result<Vec<(String, String)>, PowerCutError> {
     let (library, mirrors) = (preload::compile(SOURCE, dir, "shim")?, dir.join("mirror"));
     fs::create_dir(&mirrors)?;
     Ok(vec![
@@ -99,7 +99,7 @@ pub fn mirror(dir: &Path, node: u64) -> PathBuf {
 
 /// # Errors
 /// The node does not run under the shim.
-pub fn counted(mirror: &Path) -> io::Result<Counted> {
+pub fn read_counters(mirror: &Path) -> io::Result<ShimCounters> {
     let mut page = [0u8; 9 * 8];
     File::open(mirror.join("control"))?.read_exact_at(&mut page, 0)?;
     let number = |at: usize| {
@@ -107,14 +107,14 @@ pub fn counted(mirror: &Path) -> io::Result<Counted> {
         bytes.copy_from_slice(&page[at * 8..at * 8 + 8]);
         u64::from_ne_bytes(bytes)
     };
-    Ok(Counted {
+    Ok(ShimCounters {
         writes: number(0),
         file_syncs: number(1),
         dir_syncs: number(2),
         bytes: number(3),
         problems: number(4),
         held: number(6),
-        lies: number(8),
+        ignored_syncs: number(8),
     })
 }
 
@@ -123,9 +123,9 @@ pub fn counted(mirror: &Path) -> io::Result<Counted> {
 ///
 /// # Errors
 /// The node does not run under the shim.
-pub fn lie(mirror: &Path, lies: bool) -> io::Result<()> {
+pub fn set_ignore_syncs(mirror: &Path, ignore: bool) -> io::Result<()> {
     let control = File::options().write(true).open(mirror.join("control"))?;
-    control.write_all_at(&u64::from(lies).to_ne_bytes(), LIE_AT)
+    control.write_all_at(&u64::from(ignore).to_ne_bytes(), IGNORE_SYNCS_OFFSET)
 }
 
 /// Cuts the power of one node, which must not run. `dir` holds its `data`; `data_stays`: whether
@@ -133,12 +133,19 @@ pub fn lie(mirror: &Path, lies: bool) -> io::Result<()> {
 ///
 /// # Errors
 /// The mirror cannot be trusted, or the disk refuses; then nothing says what the directory holds.
-pub fn cut(node: u64, mirror: &Path, dir: &Path, unsynced: Unsynced, data_stays: bool) -> Result<Taken, CutError> {
-    let broken = |why: String| CutError::Mirror { node, why };
-    let counted = counted(mirror).map_err(|error| broken(format!("it does not run under the library: {error}")))?;
-    if counted.problems > 0 {
+pub fn cut(
+    node: u64,
+    mirror: &Path,
+    dir: &Path,
+    unsynced: UnsyncedDataModel,
+    data_stays: bool,
+) -> Result<PowerCutLoss, PowerCutError> {
+    let mirror_error = |reason: String| PowerCutError::Mirror { node, reason };
+    let counters =
+        read_counters(mirror).map_err(|error| mirror_error(format!("it does not run under the library: {error}")))?;
+    if counters.problems > 0 {
         let problems = fs::read_to_string(mirror.join("problems")).unwrap_or_default();
-        return Err(broken(format!("the library could not follow it: {problems}")));
+        return Err(mirror_error(format!("the library could not follow it: {problems}")));
     }
     let data = dir.join("data");
     let present = files_by_object(mirror, &data);
@@ -146,25 +153,25 @@ pub fn cut(node: u64, mirror: &Path, dir: &Path, unsynced: Unsynced, data_stays:
         .iter()
         .find(|(_, path)| **path == data)
         .map(|(object, _)| *object);
-    let mut rebuilt = Rebuilt {
+    let mut rebuilder = DirectoryRebuilder {
         present,
         rng: match unsynced {
-            Unsynced::Lost => None,
-            Unsynced::Torn { seed } => Some(SeededRng::new(seed ^ node)),
+            UnsyncedDataModel::Lost => None,
+            UnsyncedDataModel::Torn { seed } => Some(SeededRng::new(seed ^ node)),
         },
         mirror: mirror.to_owned(),
-        taken: Taken::default(),
+        loss: PowerCutLoss::default(),
     };
     let new = dir.join("data.after-cut");
     fs::create_dir(&new)?;
-    rebuilt.directory(PARENT, &new)?;
+    rebuilder.directory(PARENT, &new)?;
     if data_stays && !new.join("data").exists() {
-        let object = of_data.ok_or_else(|| broken("it has no data directory".into()))?;
-        rebuilt.present.remove(&object);
+        let object = of_data.ok_or_else(|| mirror_error("it has no data directory".into()))?;
+        rebuilder.present.remove(&object);
         fs::create_dir(new.join("data"))?;
-        rebuilt.directory(object, &new.join("data"))?;
+        rebuilder.directory(object, &new.join("data"))?;
     }
-    rebuilt.taken.names_lost += rebuilt.present.len() as u64;
+    rebuilder.loss.names_lost += rebuilder.present.len() as u64;
     fs::remove_dir_all(&data)?;
     if new.join("data").exists() {
         fs::rename(new.join("data"), &data)?;
@@ -172,11 +179,11 @@ pub fn cut(node: u64, mirror: &Path, dir: &Path, unsynced: Unsynced, data_stays:
     fs::remove_dir(&new)?;
     // The next process finds no mirror and takes what is there as durable.
     fs::remove_dir_all(mirror)?;
-    Ok(rebuilt.taken)
+    Ok(rebuilder.loss)
 }
 
-impl Taken {
-    pub fn add(&mut self, other: Taken) {
+impl PowerCutLoss {
+    pub fn add(&mut self, other: PowerCutLoss) {
         self.bytes += other.bytes;
         self.pages += other.pages;
         self.pages_lost += other.pages_lost;
@@ -185,15 +192,15 @@ impl Taken {
     }
 }
 
-struct Rebuilt {
+struct DirectoryRebuilder {
     mirror: PathBuf,
     /// What was there before the cut and not yet looked at.
     present: BTreeMap<u64, PathBuf>,
     rng: Option<SeededRng>,
-    taken: Taken,
+    loss: PowerCutLoss,
 }
 
-impl Rebuilt {
+impl DirectoryRebuilder {
     /// Writes the durable content of directory `object` into `to`.
     fn directory(&mut self, object: u64, to: &Path) -> io::Result<()> {
         let listing = fs::read_to_string(self.mirror.join("dirs").join(object.to_string())).unwrap_or_default();
@@ -204,9 +211,9 @@ impl Rebuilt {
                 return Err(io::Error::other(format!("the mirror is damaged: {line:?}")));
             };
             let before = self.present.remove(&object);
-            let had = before.as_ref().and_then(|path| path.file_name());
-            if had.is_none_or(|now| now != name) {
-                self.taken.names_returned += 1;
+            let previous_name = before.as_ref().and_then(|path| path.file_name());
+            if previous_name.is_none_or(|now| now != name) {
+                self.loss.names_returned += 1;
             }
             let path = to.join(name);
             if kind == "d" {
@@ -225,17 +232,17 @@ impl Rebuilt {
         let written = before.and_then(|path| fs::read(path).ok());
         if let Some(written) = &written {
             let (pages, lost) = tear(&mut bytes, written, self.rng.as_mut());
-            self.taken.pages += pages;
-            self.taken.pages_lost += lost;
+            self.loss.pages += pages;
+            self.loss.pages_lost += lost;
         }
         if let Some(written) = written.filter(|written| written.len() > bytes.len()) {
             let unsynced = written.len() - bytes.len();
-            let kept = self
+            let surviving = self
                 .rng
                 .as_mut()
                 .map_or(0, |rng| rng.below(unsynced as u64 + 1) as usize);
-            bytes.extend_from_slice(&written[bytes.len()..][..kept]);
-            self.taken.bytes += (unsynced - kept) as u64;
+            bytes.extend_from_slice(&written[bytes.len()..][..surviving]);
+            self.loss.bytes += (unsynced - surviving) as u64;
         }
         fs::write(to, bytes)
     }
@@ -253,7 +260,7 @@ fn tear(durable: &mut [u8], written: &[u8], mut rng: Option<&mut SeededRng>) -> 
         }
         pages += 1;
         if let Some(rng) = rng.as_deref_mut() {
-            let piece = if rng.hit(TORN) { SECTOR } else { PAGE };
+            let piece = if rng.hit(TORN_FRACTION) { SECTOR } else { PAGE };
             for (old, new) in old.chunks_mut(piece).zip(new.chunks(piece)) {
                 if rng.hit(0.5) {
                     old.copy_from_slice(new);
@@ -274,17 +281,17 @@ fn files_by_object(mirror: &Path, data: &Path) -> BTreeMap<u64, PathBuf> {
     };
     let objects: BTreeMap<u64, u64> = map.lines().filter_map(numbers).collect();
     let mut found = BTreeMap::new();
-    let mut waiting = vec![data.to_owned()];
-    while let Some(path) = waiting.pop() {
-        let Ok(about) = fs::symlink_metadata(&path) else {
+    let mut pending = vec![data.to_owned()];
+    while let Some(path) = pending.pop() {
+        let Ok(metadata) = fs::symlink_metadata(&path) else {
             continue;
         };
-        if let Some(object) = objects.get(&about.ino()) {
+        if let Some(object) = objects.get(&metadata.ino()) {
             found.insert(*object, path.clone());
         }
-        if about.is_dir() {
+        if metadata.is_dir() {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-            waiting.extend(entries.map(|entry| entry.path()));
+            pending.extend(entries.map(|entry| entry.path()));
         }
     }
     found
@@ -297,7 +304,7 @@ mod tests {
     /// Ten thousand pages of which every second one was written over: each is the old or the new one, or
     /// sectors of both, and every kind is met.
     #[test]
-    fn what_was_written_over_arrives_in_any_part() {
+    fn overwritten_pages_are_kept_lost_or_torn() {
         const PAGES: usize = 10_000;
         let mut disk = vec![1; PAGES * PAGE];
         let mut written = disk.clone();

@@ -11,7 +11,7 @@ use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 
 /// How long a killed process may take to disappear. SIGKILL cannot be refused, only delayed.
-const DEATH_WAIT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
@@ -19,7 +19,7 @@ pub enum ProcessError {
     #[error("process {pid} is gone or is not the one that was meant")]
     Gone { pid: u32 },
     #[error("process {pid} is still there {waited:?} after SIGKILL")]
-    StillThere { pid: u32, waited: Duration },
+    StillRunning { pid: u32, waited: Duration },
     #[error("failed to {what} process {pid}: {source}")]
     System {
         what: &'static str,
@@ -32,17 +32,17 @@ pub enum ProcessError {
 
 /// One particular process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Process {
+pub struct ProcessHandle {
     pub pid: u32,
     /// Clock ticks since boot; together with the pid it is unique.
     started_ticks: u64,
 }
 
-impl Process {
+impl ProcessHandle {
     /// # Errors
     /// `Gone`: no such process.
-    pub fn of(pid: u32) -> Result<Self, ProcessError> {
-        let stat = Stat::read(pid).ok_or(ProcessError::Gone { pid })?;
+    pub fn from_pid(pid: u32) -> Result<Self, ProcessError> {
+        let stat = ProcStat::read(pid).ok_or(ProcessError::Gone { pid })?;
         Ok(Self {
             pid,
             started_ticks: stat.started_ticks,
@@ -55,7 +55,7 @@ impl Process {
     }
 
     /// The process that had this pid at that time, whether it still lives or not.
-    pub fn known(pid: u32, started_ticks: u64) -> Self {
+    pub fn from_parts(pid: u32, started_ticks: u64) -> Self {
         Self { pid, started_ticks }
     }
 
@@ -64,19 +64,19 @@ impl Process {
     /// The first thread of a process that is killed may be a zombie while others have not got to
     /// their end yet: until the last of them has, its files are open and its ports taken.
     pub fn is_alive(&self) -> bool {
-        Stat::read(self.pid).is_some_and(|stat| stat.started_ticks == self.started_ticks && !stat.has_ended())
+        ProcStat::read(self.pid).is_some_and(|stat| stat.started_ticks == self.started_ticks && !stat.has_exited())
     }
 
     /// Whether it was killed and has not got to its end yet: soon it is gone.
-    pub fn is_ending(&self) -> bool {
-        Stat::read(self.pid).is_some_and(|stat| {
-            stat.started_ticks == self.started_ticks && matches!(stat.state, 'Z' | 'X') && !stat.has_ended()
+    pub fn is_exiting(&self) -> bool {
+        ProcStat::read(self.pid).is_some_and(|stat| {
+            stat.started_ticks == self.started_ticks && matches!(stat.state, 'Z' | 'X') && !stat.has_exited()
         })
     }
 
     /// CPU time used so far, all threads, user and system.
     pub fn cpu_time(&self) -> Option<Duration> {
-        let stat = Stat::read(self.pid).filter(|stat| stat.started_ticks == self.started_ticks)?;
+        let stat = ProcStat::read(self.pid).filter(|stat| stat.started_ticks == self.started_ticks)?;
         // Linux reports these in units of 1/100 s on every architecture (USER_HZ).
         Some(Duration::from_millis(stat.cpu_ticks * 10))
     }
@@ -112,7 +112,7 @@ impl Process {
 
     /// Whether it was stopped (SIGSTOP) and not continued.
     pub fn is_stopped(&self) -> bool {
-        Stat::read(self.pid).is_some_and(|stat| stat.started_ticks == self.started_ticks && stat.state == 'T')
+        ProcStat::read(self.pid).is_some_and(|stat| stat.started_ticks == self.started_ticks && stat.state == 'T')
     }
 
     /// Whether its command line names this file.
@@ -125,15 +125,15 @@ impl Process {
     /// `kill -9`, and returns when the process has ended.
     ///
     /// # Errors
-    /// As [`Process::signal`]; `StillThere` when the kernel does not let it end.
+    /// As [`ProcessHandle::signal`]; `StillRunning` when the kernel does not let it end.
     pub fn kill(&self) -> Result<(), ProcessError> {
         self.signal(Signal::SIGKILL)?;
-        let end = Instant::now() + DEATH_WAIT;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         while self.is_alive() {
-            if Instant::now() >= end {
-                return Err(ProcessError::StillThere {
+            if Instant::now() >= deadline {
+                return Err(ProcessError::StillRunning {
                     pid: self.pid,
-                    waited: DEATH_WAIT,
+                    waited: EXIT_TIMEOUT,
                 });
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -144,13 +144,13 @@ impl Process {
 
 /// Names this start of the machine: pids and their start times mean nothing in another one. Empty where
 /// the kernel does not tell.
-pub fn boot() -> String {
-    let told = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    told.trim().to_owned()
+pub fn boot_id() -> String {
+    let contents = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    contents.trim().to_owned()
 }
 
 /// Processes whose command line names a file called `name` below `dir`.
-pub fn with_argument_below(dir: &std::path::Path, name: &str) -> Vec<Process> {
+pub fn with_argument_below(dir: &std::path::Path, name: &str) -> Vec<ProcessHandle> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
     };
@@ -164,28 +164,28 @@ pub fn with_argument_below(dir: &std::path::Path, name: &str) -> Vec<Process> {
     entries
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter_map(|pid| Process::of(pid).ok().filter(|_| below(pid)))
+        .filter_map(|pid| ProcessHandle::from_pid(pid).ok().filter(|_| below(pid)))
         .collect()
 }
 
 /// What one line of /proc says.
-struct Stat {
+struct ProcStat {
     state: char,
     cpu_ticks: u64,
     threads: u64,
     started_ticks: u64,
 }
 
-impl Stat {
-    fn read(pid: u32) -> Option<Stat> {
+impl ProcStat {
+    fn read(pid: u32) -> Option<ProcStat> {
         Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }
 
-    fn parse(text: &str) -> Option<Stat> {
+    fn parse(text: &str) -> Option<ProcStat> {
         // The name is in parentheses and may hold anything; the fields start after the last one.
         let fields: Vec<&str> = text[text.rfind(')')? + 1..].split_whitespace().collect();
         let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
-        Some(Stat {
+        Some(ProcStat {
             state: fields.first()?.chars().next()?,
             cpu_ticks: number(11)? + number(12)?,
             threads: number(17)?,
@@ -193,13 +193,13 @@ impl Stat {
         })
     }
 
-    fn has_ended(&self) -> bool {
+    fn has_exited(&self) -> bool {
         matches!(self.state, 'Z' | 'X') && self.threads <= 1
     }
 }
 
 /// Something that breaks and can be mended. Healing twice, or before injecting, does nothing.
-pub trait Fault {
+pub trait ProcessFault {
     /// # Errors
     /// Nothing is broken, or it is not known to be: the drill says nothing about the product.
     fn inject(&mut self) -> Result<(), ProcessError>;
@@ -210,14 +210,14 @@ pub trait Fault {
 
 /// `kill -9` of a process; healed by starting it again. Dropping it heals it.
 pub struct ProcessKill<S: FnMut() -> Result<u32, String>> {
-    victim: Process,
+    victim: ProcessHandle,
     start: S,
     injected: bool,
 }
 
 impl<S: FnMut() -> Result<u32, String>> ProcessKill<S> {
     /// `start` starts the process again and returns its pid once it runs.
-    pub fn new(victim: Process, start: S) -> Self {
+    pub fn new(victim: ProcessHandle, start: S) -> Self {
         Self {
             victim,
             start,
@@ -226,12 +226,12 @@ impl<S: FnMut() -> Result<u32, String>> ProcessKill<S> {
     }
 
     /// The process of the moment: after healing, the new one.
-    pub fn process(&self) -> Process {
+    pub fn process(&self) -> ProcessHandle {
         self.victim
     }
 }
 
-impl<S: FnMut() -> Result<u32, String>> Fault for ProcessKill<S> {
+impl<S: FnMut() -> Result<u32, String>> ProcessFault for ProcessKill<S> {
     fn inject(&mut self) -> Result<(), ProcessError> {
         self.victim.kill()?;
         self.injected = true;
@@ -244,7 +244,7 @@ impl<S: FnMut() -> Result<u32, String>> Fault for ProcessKill<S> {
         }
         self.injected = false;
         let pid = (self.start)().map_err(ProcessError::Start)?;
-        self.victim = Process::of(pid)?;
+        self.victim = ProcessHandle::from_pid(pid)?;
         Ok(())
     }
 }
@@ -259,12 +259,12 @@ impl<S: FnMut() -> Result<u32, String>> Drop for ProcessKill<S> {
 
 /// SIGSTOP of a process: it holds its sockets and answers nothing. Dropping it heals it.
 pub struct ProcessPause {
-    victim: Process,
+    victim: ProcessHandle,
     injected: bool,
 }
 
 impl ProcessPause {
-    pub fn new(victim: Process) -> Self {
+    pub fn new(victim: ProcessHandle) -> Self {
         Self {
             victim,
             injected: false,
@@ -272,7 +272,7 @@ impl ProcessPause {
     }
 }
 
-impl Fault for ProcessPause {
+impl ProcessFault for ProcessPause {
     fn inject(&mut self) -> Result<(), ProcessError> {
         self.victim.signal(Signal::SIGSTOP)?;
         self.injected = true;
@@ -307,27 +307,27 @@ mod tests {
 
     /// The name in the parentheses may hold anything.
     #[test]
-    fn a_process_has_ended_when_its_last_thread_has() {
+    fn process_has_exited_only_after_last_thread() {
         let ended = |threads: u32| {
             let stat = format!("42 (a) S 9 (b)) Z 1 42 42 0 -1 0 1 0 0 0 3 4 0 0 20 0 {threads} 0 98765 1 1");
-            let stat = Stat::parse(&stat).unwrap();
+            let stat = ProcStat::parse(&stat).unwrap();
             assert_eq!((stat.cpu_ticks, stat.started_ticks), (7, 98765));
-            stat.has_ended()
+            stat.has_exited()
         };
         assert!(ended(1) && !ended(2));
         for cut in ["", "1 (x", "1 (x) S", "1 (x) S 1 2 3"] {
-            assert!(Stat::parse(cut).is_none(), "{cut}");
+            assert!(ProcStat::parse(cut).is_none(), "{cut}");
         }
     }
 
     /// A pid that was given to another process is left alone.
     #[test]
-    fn another_process_of_the_same_pid_is_not_killed() {
+    fn reused_pid_is_not_killed() {
         let mut child = sleeper();
-        let mut process = Process::of(child.id()).unwrap();
+        let mut process = ProcessHandle::from_pid(child.id()).unwrap();
         process.started_ticks += 1;
         assert!(matches!(process.kill(), Err(ProcessError::Gone { .. })));
-        assert!(Process::of(child.id()).unwrap().is_alive());
+        assert!(ProcessHandle::from_pid(child.id()).unwrap().is_alive());
         child.kill().unwrap();
         child.wait().unwrap();
     }
@@ -337,7 +337,7 @@ mod tests {
     fn kill_is_always_healed() {
         let mut first = sleeper();
         let mut second = None;
-        let victim = Process::of(first.id()).unwrap();
+        let victim = ProcessHandle::from_pid(first.id()).unwrap();
         {
             let start = || {
                 let child = sleeper();
@@ -350,7 +350,7 @@ mod tests {
             assert!(!victim.is_alive());
         }
         let mut second = second.expect("dropping the fault heals it");
-        assert!(Process::of(second.id()).unwrap().is_alive());
+        assert!(ProcessHandle::from_pid(second.id()).unwrap().is_alive());
         second.kill().unwrap();
         first.wait().unwrap();
         second.wait().unwrap();
@@ -360,17 +360,17 @@ mod tests {
     #[test]
     fn pause_is_always_healed() {
         let mut child = sleeper();
-        let process = Process::of(child.id()).unwrap();
+        let process = ProcessHandle::from_pid(child.id()).unwrap();
         {
             let mut fault = ProcessPause::new(process);
             fault.inject().unwrap();
-            let end = Instant::now() + Duration::from_secs(5);
-            while Stat::read(child.id()).unwrap().state != 'T' {
-                assert!(Instant::now() < end);
+            let deadline = Instant::now() + Duration::from_secs(5);
+            while ProcStat::read(child.id()).unwrap().state != 'T' {
+                assert!(Instant::now() < deadline);
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
-        assert_ne!(Stat::read(child.id()).unwrap().state, 'T');
+        assert_ne!(ProcStat::read(child.id()).unwrap().state, 'T');
         child.kill().unwrap();
         child.wait().unwrap();
     }

@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-pub use actors::wire::cluster::{ClusterFile, NodeEntry};
+pub use actors::wire::cluster::{LocalClusterFile, NodeEntry};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::process::{Process, ProcessError};
+use crate::process::{ProcessError, ProcessHandle};
 
 /// Variables that may speak of another cluster than the one in the directory.
-const OF_ANOTHER: [&str; 3] = ["HOLDFAST_URL", "HOLDFAST_TOKEN", "HOLDFAST_TENANT"];
+const CLUSTER_SELECTION_VARS: [&str; 3] = ["HOLDFAST_URL", "HOLDFAST_TOKEN", "HOLDFAST_TENANT"];
 /// `cluster start`, `up` and `repair` have shorter deadlines of their own, but for repairs.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(180);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Site {
+pub struct TargetCluster {
     /// `holdfast` itself.
     pub program: PathBuf,
     /// An older version, with which the cluster began.
@@ -34,7 +34,7 @@ pub struct Site {
     /// Variables for nodes that are started.
     pub env: Vec<(String, String)>,
     pub token: String,
-    pub nodes: Vec<SiteNode>,
+    pub nodes: Vec<TargetNode>,
     /// Where the preloaded library keeps what was synced, if the nodes run under it.
     pub mirror: Option<PathBuf>,
     /// Where the clocks of the nodes are, if a preloaded library gives them one each.
@@ -55,7 +55,7 @@ pub struct Site {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteNode {
+pub struct TargetNode {
     pub id: u64,
     /// `ip:port`.
     pub http: String,
@@ -64,7 +64,7 @@ pub struct SiteNode {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum SiteError {
+pub enum TargetClusterError {
     #[error("node {node}: {source}")]
     Process {
         node: u64,
@@ -73,8 +73,8 @@ pub enum SiteError {
     },
     #[error("{0}")]
     Unknown(String),
-    #[error("holdfast {command}: {why}")]
-    Command { command: String, why: String },
+    #[error("holdfast {command}: {reason}")]
+    Command { command: String, reason: String },
     #[error("{path}: {source}")]
     File {
         path: PathBuf,
@@ -83,7 +83,7 @@ pub enum SiteError {
     },
 }
 
-impl SiteError {
+impl TargetClusterError {
     pub fn file(path: &Path, source: std::io::Error) -> Self {
         Self::File {
             path: path.to_owned(),
@@ -94,26 +94,26 @@ impl SiteError {
 
 /// # Errors
 /// It is missing, or is none.
-pub fn cluster_file(dir: &Path) -> Result<ClusterFile, SiteError> {
+pub fn cluster_file(dir: &Path) -> Result<LocalClusterFile, TargetClusterError> {
     let path = dir.join("cluster.json");
-    let bytes = fs::read(&path).map_err(|error| SiteError::file(&path, error))?;
-    serde_json::from_slice(&bytes).map_err(|error| SiteError::file(&path, std::io::Error::other(error)))
+    let bytes = fs::read(&path).map_err(|error| TargetClusterError::file(&path, error))?;
+    serde_json::from_slice(&bytes).map_err(|error| TargetClusterError::file(&path, std::io::Error::other(error)))
 }
 
-impl Site {
+impl TargetCluster {
     /// A local cluster, from its directory.
     ///
     /// # Errors
     /// There is none.
-    pub fn local(program: &Path, dir: &Path, env: Vec<(String, String)>) -> Result<Self, SiteError> {
-        let dir = std::path::absolute(dir).map_err(|error| SiteError::file(dir, error))?;
+    pub fn local(program: &Path, dir: &Path, env: Vec<(String, String)>) -> Result<Self, TargetClusterError> {
+        let dir = std::path::absolute(dir).map_err(|error| TargetClusterError::file(dir, error))?;
         let file = cluster_file(&dir)?;
         Ok(Self {
             program: program.to_owned(),
             former: None,
             env,
             token: file.token,
-            nodes: file.nodes.iter().map(SiteNode::from).collect(),
+            nodes: file.nodes.iter().map(TargetNode::from).collect(),
             dir: Some(dir),
             mirror: None,
             clocks: None,
@@ -128,12 +128,12 @@ impl Site {
     ///
     /// # Errors
     /// It is gone, or another cluster's.
-    fn file(&self) -> Result<ClusterFile, SiteError> {
+    fn file(&self) -> Result<LocalClusterFile, TargetClusterError> {
         let dir = self.directory()?;
         let file = cluster_file(dir)?;
         match self.cluster.is_empty() || self.cluster == file.cluster_id {
             true => Ok(file),
-            false => Err(SiteError::Unknown(format!(
+            false => Err(TargetClusterError::Unknown(format!(
                 "another cluster is in {} now",
                 dir.display()
             ))),
@@ -150,7 +150,7 @@ impl Site {
     }
 
     /// Whether both mean one cluster.
-    pub fn is_same(&self, other: &Site) -> bool {
+    pub fn is_same(&self, other: &TargetCluster) -> bool {
         match self.cluster.is_empty() || other.cluster.is_empty() {
             true => self.dir.is_some() && self.dir == other.dir,
             false => self.cluster == other.cluster,
@@ -158,7 +158,7 @@ impl Site {
     }
 
     /// Its directory or an address, for people.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         let address = || {
             self.nodes
                 .first()
@@ -169,10 +169,10 @@ impl Site {
 
     /// # Errors
     /// It is known by address only.
-    pub fn directory(&self) -> Result<&Path, SiteError> {
+    pub fn directory(&self) -> Result<&Path, TargetClusterError> {
         let dir = self.dir.as_deref();
         dir.ok_or_else(|| {
-            SiteError::Unknown("this cluster is known by address only: its processes are out of reach".into())
+            TargetClusterError::Unknown("this cluster is known by address only: its processes are out of reach".into())
         })
     }
 
@@ -180,60 +180,60 @@ impl Site {
     ///
     /// # Errors
     /// There is no such node.
-    pub fn entry(&self, id: u64) -> Result<NodeEntry, SiteError> {
+    pub fn entry(&self, id: u64) -> Result<NodeEntry, TargetClusterError> {
         let file = self.file()?;
         let found = file.nodes.into_iter().find(|node| node.id == id);
-        found.ok_or_else(|| SiteError::Unknown(format!("there is no node {id}")))
+        found.ok_or_else(|| TargetClusterError::Unknown(format!("there is no node {id}")))
     }
 
     /// Everybody who is in the cluster now.
-    pub fn current(&self) -> Vec<SiteNode> {
+    pub fn current_nodes(&self) -> Vec<TargetNode> {
         match self.file() {
-            Ok(file) => file.nodes.iter().map(SiteNode::from).collect(),
+            Ok(file) => file.nodes.iter().map(TargetNode::from).collect(),
             Err(_) => self.nodes.clone(),
         }
     }
 
     /// # Errors
     /// There is no such node.
-    pub fn node(&self, id: u64) -> Result<SiteNode, SiteError> {
-        let found = self.current().into_iter().find(|node| node.id == id);
-        found.ok_or_else(|| SiteError::Unknown(format!("there is no node {id}")))
+    pub fn node(&self, id: u64) -> Result<TargetNode, TargetClusterError> {
+        let found = self.current_nodes().into_iter().find(|node| node.id == id);
+        found.ok_or_else(|| TargetClusterError::Unknown(format!("there is no node {id}")))
     }
 
     /// The process that runs a node now.
     ///
     /// # Errors
     /// None does, or it is not on this host.
-    pub fn process(&self, id: u64) -> Result<Process, SiteError> {
+    pub fn process(&self, id: u64) -> Result<ProcessHandle, TargetClusterError> {
         let entry = self.entry(id)?;
-        let gone = || SiteError::Unknown(format!("node {id} does not run"));
-        let process =
-            Process::of(entry.pid.ok_or_else(gone)?).map_err(|source| SiteError::Process { node: id, source })?;
+        let not_running = || TargetClusterError::Unknown(format!("node {id} does not run"));
+        let process = ProcessHandle::from_pid(entry.pid.ok_or_else(not_running)?)
+            .map_err(|source| TargetClusterError::Process { node: id, source })?;
         // A pid alone may be somebody else's by now.
         let is_same = match entry.pid_started {
             Some(at) => at == process.started_ticks(),
             None => process.has_argument(&entry.config),
         };
         let same = is_same && process.is_alive();
-        same.then_some(process).ok_or_else(gone)
+        same.then_some(process).ok_or_else(not_running)
     }
 
     /// Runs `holdfast ARGUMENTS --dir DIR`, one at a time: they hold the directory's lock.
     ///
     /// # Errors
     /// It did not end well, with what it said.
-    pub fn command(&self, arguments: &[&str]) -> Result<String, SiteError> {
-        static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
-        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        self.command_beside(arguments)
+    pub fn command(&self, arguments: &[&str]) -> Result<String, TargetClusterError> {
+        static COMMAND_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let _guard = COMMAND_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        self.command_concurrent(arguments)
     }
 
-    /// As [`Site::command`], beside whatever else runs.
+    /// As [`TargetCluster::command`], beside whatever else runs.
     ///
     /// # Errors
-    /// As [`Site::command`].
-    pub fn command_beside(&self, arguments: &[&str]) -> Result<String, SiteError> {
+    /// As [`TargetCluster::command`].
+    pub fn command_concurrent(&self, arguments: &[&str]) -> Result<String, TargetClusterError> {
         // Where none is yet, the command makes it.
         if !self.cluster.is_empty() {
             self.file()?;
@@ -241,14 +241,14 @@ impl Site {
         self.command_at(self.directory()?, arguments)
     }
 
-    /// As [`Site::command_beside`], with another `--dir`.
+    /// As [`TargetCluster::command_concurrent`], with another `--dir`.
     ///
     /// # Errors
-    /// As [`Site::command`].
-    pub fn command_at(&self, dir: &Path, arguments: &[&str]) -> Result<String, SiteError> {
-        let failed = |why: String| SiteError::Command {
+    /// As [`TargetCluster::command`].
+    pub fn command_at(&self, dir: &Path, arguments: &[&str]) -> Result<String, TargetClusterError> {
+        let failed = |reason: String| TargetClusterError::Command {
             command: arguments.join(" "),
-            why,
+            reason,
         };
         let log = std::env::temp_dir().join(format!(
             "holdfast-chaos-{}-{:?}.log",
@@ -257,24 +257,26 @@ impl Site {
         ));
         // Undoing must not fail for want of room for a log.
         let output = File::create(&log).or_else(|_| File::options().write(true).open("/dev/null"));
-        let output = output.map_err(|error| SiteError::file(&log, error))?;
-        let errors = output.try_clone().map_err(|error| SiteError::file(&log, error))?;
+        let output = output.map_err(|error| TargetClusterError::file(&log, error))?;
+        let errors = output
+            .try_clone()
+            .map_err(|error| TargetClusterError::file(&log, error))?;
         let mut command = Command::new(&self.program);
         command
             .args(arguments)
             .arg("--dir")
             .arg(dir)
             .envs(self.env.iter().map(|(name, value)| (name, value)));
-        for name in OF_ANOTHER {
+        for name in CLUSTER_SELECTION_VARS {
             command.env_remove(name);
         }
         let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
         let mut child = child.map_err(|error| failed(error.to_string()))?;
-        let end = Instant::now() + COMMAND_DEADLINE;
+        let deadline = Instant::now() + COMMAND_DEADLINE;
         let status = loop {
             match child.try_wait() {
                 Ok(Some(status)) => break Some(status),
-                Ok(None) if Instant::now() < end => std::thread::sleep(POLL),
+                Ok(None) if Instant::now() < deadline => std::thread::sleep(POLL),
                 _ => {
                     let _ = child.kill();
                     let _ = child.wait();
@@ -292,7 +294,7 @@ impl Site {
     }
 }
 
-impl From<&NodeEntry> for SiteNode {
+impl From<&NodeEntry> for TargetNode {
     fn from(entry: &NodeEntry) -> Self {
         Self {
             id: entry.id,
@@ -322,17 +324,17 @@ pub enum HttpError {
 }
 
 /// Requests to particular nodes, one at a time. Every thread has its own.
-pub struct Http {
+pub struct NodeHttpClient {
     client: reqwest::Client,
     runtime: tokio::runtime::Runtime,
     token: String,
 }
 
-impl Http {
+impl NodeHttpClient {
     /// # Errors
     /// The system gives no runtime or no client.
-    pub fn new(token: &str) -> Result<Self, SiteError> {
-        let failed = |why: String| SiteError::Unknown(format!("no HTTP client: {why}"));
+    pub fn new(token: &str) -> Result<Self, TargetClusterError> {
+        let failed = |reason: String| TargetClusterError::Unknown(format!("no HTTP client: {reason}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let client = reqwest::Client::builder()
             .no_proxy()
@@ -348,8 +350,8 @@ impl Http {
     /// For another thread.
     ///
     /// # Errors
-    /// As [`Http::new`].
-    pub fn again(&self) -> Result<Self, SiteError> {
+    /// As [`NodeHttpClient::new`].
+    pub fn try_clone(&self) -> Result<Self, TargetClusterError> {
         Self::new(&self.token)
     }
 
@@ -418,7 +420,7 @@ impl Http {
     /// See [`HttpError`].
     pub fn text(&self, node: &str, path: &str) -> Result<String, HttpError> {
         let request = self.client.get(format!("http://{node}{path}")).bearer_auth(&self.token);
-        let answer = async {
+        let response = async {
             request
                 .timeout(REQUEST_DEADLINE)
                 .send()
@@ -428,7 +430,7 @@ impl Http {
                 .await
         };
         self.runtime
-            .block_on(answer)
+            .block_on(response)
             .map_err(|error| HttpError::Unknown(error.to_string()))
     }
 }
@@ -436,9 +438,9 @@ impl Http {
 /// What a problem document says, or the beginning of anything else.
 fn detail(text: &str) -> String {
     let problem: Option<Value> = serde_json::from_str(text).ok();
-    let said = problem.as_ref().and_then(|problem| {
+    let message = problem.as_ref().and_then(|problem| {
         let detail = problem.get("detail").or_else(|| problem.get("title"));
         detail?.as_str()
     });
-    said.unwrap_or(text).chars().take(300).collect()
+    message.unwrap_or(text).chars().take(300).collect()
 }

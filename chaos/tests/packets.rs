@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use chaos::deed::{Between, Direction, Fate, Outcome, Rules};
-use chaos::site::{Site, SiteNode};
+use chaos::fault_step::{InjectionOutcome, PacketDirection, PacketEffect, PacketRules, TrafficPeer};
+use chaos::site::{TargetCluster, TargetNode};
 use socket2::{Domain, Socket, Type};
 
 const INSIDE: &str = "HOLDFAST_TEST_NETWORK";
@@ -20,14 +20,14 @@ fn address(node: u64) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 1, node as u8)
 }
 
-fn site() -> Site {
-    let node = |id| SiteNode {
+fn site() -> TargetCluster {
+    let node = |id| TargetNode {
         id,
         http: format!("{}:80", address(id)),
         mqtt: format!("{}:{PORT}", address(id)),
         zone: String::new(),
     };
-    Site {
+    TargetCluster {
         program: "/bin/true".into(),
         former: None,
         dir: None,
@@ -66,81 +66,85 @@ fn connect(from: Ipv4Addr, to: u64) -> std::io::Result<TcpStream> {
 }
 
 /// How long it takes until so many bytes are back.
-fn ask(stream: &mut TcpStream, bytes: usize) -> std::io::Result<Duration> {
-    let began = Instant::now();
+fn round_trip(stream: &mut TcpStream, bytes: usize) -> std::io::Result<Duration> {
+    let started = Instant::now();
     let mut writing = stream.try_clone()?;
     let written = std::thread::spawn(move || writing.write_all(&vec![7; bytes]));
     stream.read_exact(&mut vec![0; bytes])?;
     written.join().unwrap()?;
-    Ok(began.elapsed())
+    Ok(started.elapsed())
 }
 
 /// Node 1 suffers `fate` while `meanwhile` looks; `None`: this kernel cannot do it, and says why.
-fn during<T>(of: (Between, Direction), fate: Fate, meanwhile: impl FnOnce() -> T) -> Option<T> {
+fn with_fault<T>(
+    traffic: (TrafficPeer, PacketDirection),
+    effect: PacketEffect,
+    check: impl FnOnce() -> T,
+) -> Option<T> {
     let site = site();
-    let rules = Rules::plan(&site, 1, "7-packet.test-1", of, fate).unwrap();
-    let found = match rules.install(&site, 1, of, fate) {
-        Outcome::Installed(_) => Some(meanwhile()),
-        Outcome::Skipped(why) if why.contains("no netem") => None,
-        other => panic!("{fate:?}: {other:?}"),
+    let rules = PacketRules::plan(&site, 1, "7-packet.test-1", traffic, effect).unwrap();
+    let found = match rules.install(&site, 1, traffic, effect) {
+        InjectionOutcome::Installed(_) => Some(check()),
+        InjectionOutcome::Skipped(reason) if reason.contains("no netem") => None,
+        other => panic!("{effect:?}: {other:?}"),
     };
     rules.remove().unwrap();
     rules.remove().expect("undoing twice changes nothing");
     found
 }
 
-fn inside() {
+fn run_in_namespace() {
     (1..=3).for_each(echo);
     let client = Ipv4Addr::LOCALHOST;
-    let well = |from| ask(&mut connect(from, 1).unwrap(), 100).unwrap();
-    well(address(2));
-    let peers = (Between::Peers, Direction::Both);
+    let assert_reachable = |from| round_trip(&mut connect(from, 1).unwrap(), 100).unwrap();
+    assert_reachable(address(2));
+    let peers = (TrafficPeer::Peers, PacketDirection::Both);
 
-    during(peers, Fate::Lost { percent: 100 }, || {
+    with_fault(peers, PacketEffect::Lost { percent: 100 }, || {
         let lost = connect(address(2), 1).unwrap_err();
         assert_eq!(lost.kind(), ErrorKind::TimedOut, "{lost}");
-        ask(&mut connect(address(3), 2).unwrap(), 100).expect("others talk to each other");
-        well(client);
+        round_trip(&mut connect(address(3), 2).unwrap(), 100).expect("others talk to each other");
+        assert_reachable(client);
     });
-    well(address(2));
+    assert_reachable(address(2));
 
-    let one = (Between::Peer(2), Direction::In);
-    during(one, Fate::Refused { percent: 100 }, || {
+    let one = (TrafficPeer::Peer(2), PacketDirection::In);
+    with_fault(one, PacketEffect::Refused { percent: 100 }, || {
         let refused = connect(address(2), 1).unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused, "{refused}");
-        well(address(3));
+        assert_reachable(address(3));
     });
-    well(address(2));
+    assert_reachable(address(2));
 
-    let clients = (Between::Clients, Direction::Both);
-    during(clients, Fate::Lost { percent: 100 }, || {
+    let clients = (TrafficPeer::Clients, PacketDirection::Both);
+    with_fault(clients, PacketEffect::Lost { percent: 100 }, || {
         assert!(connect(client, 1).is_err());
-        well(address(2));
-        ask(&mut connect(client, 2).unwrap(), 100).expect("clients of other nodes notice nothing");
+        assert_reachable(address(2));
+        round_trip(&mut connect(client, 2).unwrap(), 100).expect("clients of other nodes notice nothing");
     });
-    well(client);
+    assert_reachable(client);
 
     // What is beyond the burst has to wait; a loaded machine only makes it longer.
-    let slow = Fate::Paced {
+    let slow = PacketEffect::Paced {
         bytes_per_second: 200_000,
     };
-    let took = during(peers, slow, || {
-        ask(&mut connect(address(2), 1).unwrap(), 600_000).unwrap()
+    let took = with_fault(peers, slow, || {
+        round_trip(&mut connect(address(2), 1).unwrap(), 600_000).unwrap()
     });
     assert!(took.unwrap() >= Duration::from_millis(1_500), "{took:?}");
 
-    let late = Fate::Late { ms: 150, jitter_ms: 0 };
-    match during(peers, late, || well(address(2))) {
+    let late = PacketEffect::Late { ms: 150, jitter_ms: 0 };
+    match with_fault(peers, late, || assert_reachable(address(2))) {
         Some(took) => assert!(took >= Duration::from_millis(250), "{took:?}"),
         None => eprintln!("not tested: this kernel has no netem"),
     }
-    well(address(2));
+    assert_reachable(address(2));
 }
 
 #[test]
-fn packets_suffer_as_long_as_they_shall_and_no_others_do() {
+fn packet_faults_affect_only_their_targets_until_removed() {
     if std::env::var_os(INSIDE).is_some() {
-        return inside();
+        return run_in_namespace();
     }
     let tools = "PATH=$PATH:/usr/sbin:/sbin; command -v unshare && command -v ip && command -v nft && command -v tc";
     let found = Command::new("sh").args(["-c", tools]).output().unwrap();
@@ -148,23 +152,25 @@ fn packets_suffer_as_long_as_they_shall_and_no_others_do() {
         found.status.success(),
         "ip, nft or tc is missing: apt-get install iproute2 nftables"
     );
-    let can = "ip link set lo up && nft list tables && tc qdisc show dev lo";
-    let tried = Command::new("unshare").args(["--net", "--", "sh", "-c", can]).output();
+    let probe = "ip link set lo up && nft list tables && tc qdisc show dev lo";
+    let tried = Command::new("unshare")
+        .args(["--net", "--", "sh", "-c", probe])
+        .output();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
         return eprintln!("not tested: it takes root and a kernel with nftables: {tried:?}");
     }
-    let again = "ip link set lo up && exec \"$0\" \"$@\"";
+    let reexec = "ip link set lo up && exec \"$0\" \"$@\"";
     let ran = Command::new("unshare")
-        .args(["--net", "--", "sh", "-c", again])
+        .args(["--net", "--", "sh", "-c", reexec])
         .arg(std::env::current_exe().unwrap())
         .args([
             "--exact",
-            "packets_suffer_as_long_as_they_shall_and_no_others_do",
+            "packet_faults_affect_only_their_targets_until_removed",
             "--nocapture",
         ])
         .env(INSIDE, "1")
         .output()
         .unwrap();
-    let said = [ran.stdout, ran.stderr].concat();
-    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&said));
+    let combined_output = [ran.stdout, ran.stderr].concat();
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&combined_output));
 }

@@ -12,14 +12,14 @@ use std::time::Duration;
 use actors::id::NodeId;
 use actors::time::{Clock, Timestamp};
 use bytes::Bytes;
-use cluster::config::Secret;
+use cluster::config::ClusterSecret;
 use cluster::faults::Faults;
 use cluster::transport::*;
 use tokio::time::Instant;
 
-struct RuntimeClock(Instant);
+struct BenchmarkClock(Instant);
 
-impl Clock for RuntimeClock {
+impl Clock for BenchmarkClock {
     fn now(&self) -> Timestamp {
         Timestamp(self.monotonic_ms())
     }
@@ -29,27 +29,27 @@ impl Clock for RuntimeClock {
     }
 }
 
-struct Echo;
+struct EchoHandler;
 
-impl Handler for Echo {
-    fn request(&self, _: NodeId, _: Class, _: u8, body: Bytes, answer: Answer) {
+impl TransportHandler for EchoHandler {
+    fn request(&self, _: NodeId, _: TrafficClass, _: u8, body: Bytes, answer: PeerResponder) {
         answer.send(body);
     }
-    fn notice(&self, _: NodeId, _: Class, _: u8, _: Bytes) {}
+    fn on_message(&self, _: NodeId, _: TrafficClass, _: u8, _: Bytes) {}
     fn peer(&self, _: NodeId, _: PeerEvent) {}
 }
 
-struct Everybody;
+struct AdmitAllPeers;
 
-impl PeerLedger for Everybody {
-    fn admit(&self, _: NodeId, _: Run) -> Admission {
-        Admission::Admitted
+impl PeerLedger for AdmitAllPeers {
+    fn admit(&self, _: NodeId, _: NodeRun) -> PeerAdmission {
+        PeerAdmission::Admitted
     }
 }
 
 fn node(id: NodeId, listener: TcpListener, peers: &[(NodeId, SocketAddr)]) -> Transport {
     let next = AtomicU64::new(id << 32);
-    let clock: Arc<dyn Clock> = Arc::new(RuntimeClock(Instant::now()));
+    let clock: Arc<dyn Clock> = Arc::new(BenchmarkClock(Instant::now()));
     let config = TransportConfig {
         cluster_id: "cost".to_owned(),
         node_id: id,
@@ -57,7 +57,7 @@ fn node(id: NodeId, listener: TcpListener, peers: &[(NodeId, SocketAddr)]) -> Tr
         node_uuid: u128::from(id),
         starts: 1,
         quarantined: false,
-        secret: Secret(b"cost".to_vec()),
+        secret: ClusterSecret(b"cost".to_vec()),
         listen: listener.local_addr().unwrap(),
         peers: peers.iter().map(|(id, at)| (*id, (*at).into())).collect(),
         queue_bytes_max: TransportConfig::QUEUE_BYTES_MAX,
@@ -69,38 +69,38 @@ fn node(id: NodeId, listener: TcpListener, peers: &[(NodeId, SocketAddr)]) -> Tr
         nonces: Arc::new(move || u128::from(next.fetch_add(1, Ordering::Relaxed)).to_le_bytes()),
     };
     let connector = Arc::new(TcpConnector::with_listener(listener));
-    Transport::start(config, connector, Arc::new(Echo), Arc::new(Everybody)).unwrap()
+    Transport::start(config, connector, Arc::new(EchoHandler), Arc::new(AdmitAllPeers)).unwrap()
 }
 
 fn cpu() -> Duration {
     let usage = nix::sys::resource::getrusage(nix::sys::resource::UsageWho::RUSAGE_SELF).unwrap();
-    let of = |t: nix::sys::time::TimeVal| Duration::new(t.tv_sec() as u64, t.tv_usec() as u32 * 1_000);
-    of(usage.user_time()) + of(usage.system_time())
+    let to_duration = |t: nix::sys::time::TimeVal| Duration::new(t.tv_sec() as u64, t.tv_usec() as u32 * 1_000);
+    to_duration(usage.user_time()) + to_duration(usage.system_time())
 }
 
 /// Asks again whenever an answer comes, until `left` is used up.
-fn ask(transport: Transport, left: Arc<AtomicU64>, finished: Arc<tokio::sync::Semaphore>) {
-    let again = transport.clone();
+fn send_requests(transport: Transport, remaining: Arc<AtomicU64>, finished: Arc<tokio::sync::Semaphore>) {
+    let next_sender = transport.clone();
     let done = Box::new(move |answer: Result<Bytes, SendError>| {
         answer.unwrap();
         finished.add_permits(1);
-        if left
+        if remaining
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
             .is_ok()
         {
-            ask(again, left, finished);
+            send_requests(next_sender, remaining, finished);
         }
     });
     let body = Bytes::from_static(&[7; 1024]);
-    transport.request_with(2, Class::Append, 0, body, Duration::from_secs(10), done);
+    transport.request_with(2, TrafficClass::Append, 0, body, Duration::from_secs(10), done);
 }
 
 async fn measure(one: &Transport, in_flight: u64, requests: u64) {
     let finished = Arc::new(tokio::sync::Semaphore::new(0));
-    let left = Arc::new(AtomicU64::new(requests - in_flight));
+    let remaining = Arc::new(AtomicU64::new(requests - in_flight));
     let (frames, started, cpu_before) = (one.counters().frames_sent, Instant::now(), cpu());
     for _ in 0..in_flight {
-        ask(one.clone(), left.clone(), finished.clone());
+        send_requests(one.clone(), remaining.clone(), finished.clone());
     }
     let _all = finished.acquire_many(u32::try_from(requests).unwrap()).await.unwrap();
     let (wall, cpu) = (started.elapsed().as_secs_f64(), (cpu() - cpu_before).as_secs_f64());
@@ -120,7 +120,7 @@ async fn main() {
     );
     let peers = [(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())];
     let (one, two) = (node(1, a, &peers), node(2, b, &peers));
-    while one.notify(2, Class::Append, 0, Bytes::new()).is_err() {
+    while one.notify(2, TrafficClass::Append, 0, Bytes::new()).is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     measure(&one, 64, 20_000).await;

@@ -5,27 +5,27 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use actors::feed::Topic;
+use actors::feed::FeedTopic;
 
-use crate::api::{FeedGroupKey, FeedPart};
+use crate::api::{FeedGroupKey, FeedPartition};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConsumerPosition {
     /// Members of the group subscribe to these topics; their offsets are known only from commits.
-    Subscribed(Vec<Topic>),
+    Subscribed(Vec<FeedTopic>),
     /// A reader that never commits gets this offset next.
-    Reading(FeedPart, u64),
+    Reading(FeedPartition, u64),
 }
 
 #[derive(Debug, Default)]
-struct Entries {
+struct ConsumerEntries {
     next_id: u64,
     consumers: BTreeMap<u64, (FeedGroupKey, ConsumerPosition)>,
 }
 
 /// Clones share their entries.
 #[derive(Clone, Debug, Default)]
-pub struct ActiveConsumers(Arc<Mutex<Entries>>);
+pub struct ActiveConsumers(Arc<Mutex<ConsumerEntries>>);
 
 /// Removes its entry when it is dropped.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl ActiveConsumers {
         consumers.any(|(key, position)| key == group && matches!(position, ConsumerPosition::Subscribed(_)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Entries> {
+    fn lock(&self) -> MutexGuard<'_, ConsumerEntries> {
         self.0.lock().expect("no holder of this lock panics")
     }
 }

@@ -8,12 +8,12 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Address {
+pub enum NodeAddress {
     At(SocketAddr),
     Named { host: String, port: u16 },
 }
 
-impl Address {
+impl NodeAddress {
     /// `host` is an IP address or what [`is_host`] takes.
     pub fn new(host: &str, port: u16) -> Self {
         match host.parse() {
@@ -41,19 +41,19 @@ impl Address {
     }
 }
 
-impl From<SocketAddr> for Address {
+impl From<SocketAddr> for NodeAddress {
     fn from(address: SocketAddr) -> Self {
         Self::At(address)
     }
 }
 
-impl From<([u8; 4], u16)> for Address {
+impl From<([u8; 4], u16)> for NodeAddress {
     fn from(address: ([u8; 4], u16)) -> Self {
         Self::At(address.into())
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for NodeAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::At(address) => address.fmt(f),
@@ -64,22 +64,22 @@ impl fmt::Display for Address {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write HOST:PORT, with an IP address or a name as HOST")]
-pub struct NoAddress;
+pub struct InvalidNodeAddress;
 
-impl FromStr for Address {
-    type Err = NoAddress;
+impl FromStr for NodeAddress {
+    type Err = InvalidNodeAddress;
 
-    fn from_str(text: &str) -> Result<Self, NoAddress> {
+    fn from_str(text: &str) -> Result<Self, InvalidNodeAddress> {
         if let Ok(address) = text.parse() {
             return Ok(Self::At(address));
         }
-        let (host, port) = text.rsplit_once(':').ok_or(NoAddress)?;
+        let (host, port) = text.rsplit_once(':').ok_or(InvalidNodeAddress)?;
         if !is_host(host) || !port.starts_with(|c: char| c.is_ascii_digit()) {
-            return Err(NoAddress);
+            return Err(InvalidNodeAddress);
         }
         Ok(Self::Named {
             host: host.to_ascii_lowercase(),
-            port: port.parse().map_err(|_| NoAddress)?,
+            port: port.parse().map_err(|_| InvalidNodeAddress)?,
         })
     }
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_reads_back_as_it_was_written() {
+    fn address_round_trips() {
         for text in [
             "127.0.0.1:7400",
             "[::1]:7400",
@@ -112,13 +112,13 @@ mod tests {
             "holdfast-0.holdfast-peers.iot.svc.cluster.local.:7400",
             "my_stack_node-1:65535",
         ] {
-            assert_eq!(text.parse::<Address>().map(|a| a.to_string()), Ok(text.to_owned()));
+            assert_eq!(text.parse::<NodeAddress>().map(|a| a.to_string()), Ok(text.to_owned()));
         }
-        assert_eq!("Node-1:80".parse::<Address>().unwrap().to_string(), "node-1:80");
+        assert_eq!("Node-1:80".parse::<NodeAddress>().unwrap().to_string(), "node-1:80");
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_addresses_are_rejected() {
         for text in [
             "",
             ":",
@@ -137,7 +137,7 @@ mod tests {
             "node..x:80",
             ".:80",
         ] {
-            assert_eq!(text.parse::<Address>(), Err(NoAddress), "{text:?}");
+            assert_eq!(text.parse::<NodeAddress>(), Err(InvalidNodeAddress), "{text:?}");
         }
     }
 }

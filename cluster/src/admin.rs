@@ -17,7 +17,7 @@ mod tokens;
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::id::{NodeId, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::CallError;
@@ -27,49 +27,51 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use definitions::DefinitionChanged;
-pub use enrollments::{DropEnrollment, EnrollmentDropped, Enrollments, PutEnrollment, ReadEnrollments};
+pub use enrollments::{DeleteEnrollment, EnrollmentDeleted, Enrollments, PutEnrollment, ReadEnrollments};
 pub use erasures::ErasuresChanged;
 pub use fair_share::check_image_share;
 pub use images::ImageChanged;
-pub use jobs::{CreateJob, JobCreated, JobSteered, PutConfiguration, SteerJob, Steering};
-pub use nodes::{lacks_majority, Admitted, Newcomer, Rebalance, Rebalancing, Remove, Removing};
+pub use jobs::{ControlJob, CreateJob, JobControlAction, JobControlled, JobCreated, PutConfiguration};
+pub use nodes::{
+    lacks_majority, NodeAdmitted, NodeJoinRequest, NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode,
+};
 pub use policies::{ReadPolicy, StoredPolicy};
 pub use tokens::{
     AddApiToken, AddFirstApiToken, ApiTokenAdded, CreateToken, RevokeApiToken, RevokeToken, TokenCreated, TokenRevoked,
-    TOKEN_LIFE_MS,
+    JOIN_TOKEN_LIFETIME_MS,
 };
 
-use crate::audit::{Asked, Kind, Note};
+use crate::audit::{AuditContext, AuditEvent, AuditRecordKind};
 use crate::catalog::{
-    write_catalog, Access, Catalog, CatalogCommand, DefinitionChange, Definitions, ErasureChange, ImageChange, Images,
-    Jobs, PolicyChange, Tenant, TenantChange, Tenants,
+    write_catalog, AccessControl, Catalog, CatalogCommand, DefinitionChange, Definitions, ErasureChange, ImageChange,
+    ImageRegistry, JobRegistry, PolicyChange, TenantChange, TenantRecord, Tenants,
 };
 use crate::one_of::one_of;
-use crate::raft::group::{Group, ProposeError};
-use crate::transport::Nonces;
+use crate::raft::group::{ProposeError, RaftGroup};
+use crate::transport::NonceSource;
 
 /// Attempts at a change that others keep getting ahead of.
-const ATTEMPTS: usize = 20;
+const ATTEMPTS_MAX: usize = 20;
 
 /// What somebody asks of the cluster as a whole; its fields are what is sent.
-pub trait AdminRequest: Into<AdminAsk> {
-    type Done: Into<AdminDone> + TryFrom<AdminDone, Error = AdminDone>;
+pub trait AdminRequest: Into<AnyAdminRequest> {
+    type Response: Into<AnyAdminResponse> + TryFrom<AnyAdminResponse, Error = AnyAdminResponse>;
 
     /// Decides it where the catalog is led, on a catalog that is up to date.
-    fn decide(self, admin: &Admin) -> impl Future<Output = Result<Self::Done, AdminError>> + Send;
+    fn decide(self, admin: &CatalogAdmin) -> impl Future<Output = Result<Self::Response, AdminError>> + Send;
 }
 
 macro_rules! requests {
     ($($name:ident($request:ty),)*) => {
         one_of! {
             /// Any [`AdminRequest`].
-            AdminAsk { $($name($request),)* }
+            AnyAdminRequest { $($name($request),)* }
         }
 
-        impl AdminAsk {
-            async fn decide(self, admin: &Admin) -> Result<AdminDone, AdminError> {
+        impl AnyAdminRequest {
+            async fn decide(self, admin: &CatalogAdmin) -> Result<AnyAdminResponse, AdminError> {
                 match self {
-                    $(Self::$name(request) => request.decide(admin).await.map(AdminDone::from),)*
+                    $(Self::$name(request) => request.decide(admin).await.map(AnyAdminResponse::from),)*
                 }
             }
         }
@@ -77,13 +79,13 @@ macro_rules! requests {
 }
 
 requests! {
-    Admit(Newcomer),
-    Remove(Remove),
-    Rebalance(Rebalance),
+    Admit(NodeJoinRequest),
+    Remove(RemoveNode),
+    Rebalance(RebalanceReplicas),
     CreateToken(CreateToken),
     RevokeToken(RevokeToken),
     PutEnrollment(PutEnrollment),
-    DropEnrollment(DropEnrollment),
+    DropEnrollment(DeleteEnrollment),
     ReadEnrollments(ReadEnrollments),
     AddApiToken(AddApiToken),
     RevokeApiToken(RevokeApiToken),
@@ -92,7 +94,7 @@ requests! {
     ChangePolicy(PolicyChange),
     ReadPolicy(ReadPolicy),
     CreateJob(Box<CreateJob>),
-    SteerJob(SteerJob),
+    SteerJob(ControlJob),
     ChangeImage(ImageChange),
     ChangeDefinition(Box<DefinitionChange>),
     ChangeErasures(ErasureChange),
@@ -100,28 +102,28 @@ requests! {
 
 one_of! {
     /// What came of any [`AdminRequest`].
-    AdminDone {
-        Admitted(Admitted),
-        Removing(Removing),
-        Rebalancing(Rebalancing),
+    AnyAdminResponse {
+        Admitted(NodeAdmitted),
+        Removing(NodeRemovalStarted),
+        Rebalancing(RebalanceStarted),
         TokenCreated(TokenCreated),
         TokenRevoked(TokenRevoked),
         Enrollments(Enrollments),
-        EnrollmentDropped(EnrollmentDropped),
+        EnrollmentDropped(EnrollmentDeleted),
         ApiTokenAdded(ApiTokenAdded),
-        TenantChanged(Box<Tenant>),
+        TenantChanged(Box<TenantRecord>),
         Policy(StoredPolicy),
         JobCreated(JobCreated),
-        JobSteered(JobSteered),
+        JobSteered(JobControlled),
         Image(ImageChanged),
         Definition(Box<DefinitionChanged>),
         Erasures(ErasuresChanged),
     }
 }
 
-impl AdminAsk {
+impl AnyAdminRequest {
     /// Whether a late first attempt could undo, or do again, what somebody saw done since.
-    pub fn acts_twice(&self) -> bool {
+    pub fn is_retry_unsafe(&self) -> bool {
         matches!(
             self,
             Self::CreateToken(_)
@@ -142,13 +144,13 @@ impl AdminAsk {
 /// Why nothing was done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{reason}")]
-pub struct Denied {
-    pub kind: DeniedKind,
+pub struct AdminRejection {
+    pub kind: AdminRejectionKind,
     pub reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeniedKind {
+pub enum AdminRejectionKind {
     /// There is no such node, token, group or tenant.
     NotFound,
     /// It would break a promise of the cluster as it is now.
@@ -161,15 +163,15 @@ pub enum DeniedKind {
     Stale,
 }
 
-fn denied(kind: DeniedKind, reason: impl Into<String>) -> AdminError {
-    AdminError::Denied(Denied {
+fn rejected(kind: AdminRejectionKind, reason: impl Into<String>) -> AdminError {
+    AdminError::Rejected(AdminRejection {
         kind,
         reason: reason.into(),
     })
 }
 
 pub enum AdminError {
-    Denied(Denied),
+    Rejected(AdminRejection),
     Call(CallError),
 }
 
@@ -181,33 +183,33 @@ impl From<CallError> for AdminError {
 
 /// Works where the catalog is led.
 #[derive(Clone)]
-pub struct Admin {
+pub struct CatalogAdmin {
     pub catalog: watch::Receiver<Arc<Catalog>>,
-    pub access: watch::Receiver<Arc<Access>>,
+    pub access: watch::Receiver<Arc<AccessControl>>,
     pub tenants: watch::Receiver<Arc<Tenants>>,
-    pub images: watch::Receiver<Arc<Images>>,
+    pub images: watch::Receiver<Arc<ImageRegistry>>,
     /// The feature level that is used.
     pub level: watch::Receiver<Level>,
-    pub jobs: watch::Receiver<Arc<Jobs>>,
+    pub jobs: watch::Receiver<Arc<JobRegistry>>,
     pub definitions: watch::Receiver<Arc<Definitions>>,
     /// The catalog's; not open yet at the very start, and never in quarantine.
-    pub group: Arc<OnceLock<Group>>,
+    pub group: Arc<OnceLock<RaftGroup>>,
     /// Whether a node runs and is heard, this one included.
     pub is_connected: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
     pub clock: Arc<dyn Clock>,
     /// Chance for tokens.
-    pub nonces: Nonces,
+    pub nonces: NonceSource,
     pub policy: LivePolicy,
     /// Held from the check of a tenant's share until the change is applied, so that concurrent requests cannot exceed it.
     pub share_lock: Arc<tokio::sync::Mutex<()>>,
     /// Who asks; what is changed for nobody is not audited.
-    pub by: Option<By>,
+    pub by: Option<AuditOrigin>,
 }
 
-impl Admin {
+impl CatalogAdmin {
     /// The same, for somebody whose changes the audit log shall tell of.
     #[must_use]
-    pub fn on_behalf_of(&self, by: By) -> Self {
+    pub fn on_behalf_of(&self, by: AuditOrigin) -> Self {
         Self {
             by: Some(by),
             ..self.clone()
@@ -217,11 +219,11 @@ impl Admin {
     /// Writes notes into the audit log; written twice they stand there twice.
     ///
     /// # Errors
-    /// As [`Self::answer`].
-    pub async fn note(&self, notes: Vec<Note>) -> Result<(), CallError> {
-        let command = CatalogCommand::Noted {
+    /// As [`Self::execute`].
+    pub async fn append_audit(&self, notes: Vec<AuditEvent>) -> Result<(), CallError> {
+        let command = CatalogCommand::AuditNotes {
             at: self.clock.now(),
-            keep: self.policy.get().audit_keep(),
+            keep: self.policy.get().audit_retention(),
             notes,
         };
         // A note is no change that anybody asked for.
@@ -229,12 +231,12 @@ impl Admin {
     }
 
     /// Whoever is shown secrets is recorded first.
-    async fn note_shown(&self, tenant: TenantId, object: String) -> Result<(), CallError> {
+    async fn audit_secret_read(&self, tenant: TenantId, object: String) -> Result<(), CallError> {
         let Some(by) = self.by.clone() else { return Ok(()) };
         let now = self.clock.now();
-        let note = Note {
+        let record = AuditEvent {
             tenant,
-            kind: Kind::Read,
+            kind: AuditRecordKind::Read,
             by,
             object,
             before: String::new(),
@@ -243,39 +245,42 @@ impl Admin {
             until: now,
             count: 1,
         };
-        self.note(vec![note]).await
+        self.append_audit(vec![record]).await
     }
 
     /// # Errors
     /// `NotLeader` or `Unknown` when the catalog could not be written; what was denied is no error.
-    pub async fn answer(&self, ask: AdminAsk) -> Result<Result<AdminDone, Denied>, CallError> {
+    pub async fn execute(
+        &self,
+        request: AnyAdminRequest,
+    ) -> Result<Result<AnyAdminResponse, AdminRejection>, CallError> {
         // Decides on nothing that is out of date.
-        self.up_to_date().await?;
+        self.sync_catalog().await?;
         let decided = async {
-            if !ask.uses_shared_limit() {
-                return ask.decide(self).await;
+            if !request.uses_shared_limit() {
+                return request.decide(self).await;
             }
             let _exclusive = self.share_lock.lock().await;
-            ask.check_share(self)?;
-            ask.decide(self).await
+            request.check_share(self)?;
+            request.decide(self).await
         };
         match decided.await {
-            Ok(done) => Ok(Ok(done)),
-            Err(AdminError::Denied(denied)) => Ok(Err(denied)),
+            Ok(response) => Ok(Ok(response)),
+            Err(AdminError::Rejected(rejection)) => Ok(Err(rejection)),
             Err(AdminError::Call(error)) => Err(error),
         }
     }
 
     /// # Errors
     /// This node does not lead the catalog.
-    pub async fn up_to_date(&self) -> Result<(), CallError> {
+    pub async fn sync_catalog(&self) -> Result<(), CallError> {
         self.group()?.read_index().await.map_err(|leader| CallError::NotLeader {
             shard: ShardId::CATALOG,
             leader,
         })
     }
 
-    fn group(&self) -> Result<Group, CallError> {
+    fn group(&self) -> Result<RaftGroup, CallError> {
         let unknown = CallError::NotLeader {
             shard: ShardId::CATALOG,
             leader: None,
@@ -283,7 +288,7 @@ impl Admin {
         self.group.get().cloned().ok_or(unknown)
     }
 
-    pub fn now(&self) -> Arc<Catalog> {
+    pub fn current_catalog(&self) -> Arc<Catalog> {
         self.catalog.borrow().clone()
     }
 
@@ -295,10 +300,10 @@ impl Admin {
         let command = match &self.by {
             None => command,
             Some(by) => CatalogCommand::Audited {
-                asked: Box::new(Asked {
-                    by: by.clone().bounded(),
+                asked: Box::new(AuditContext {
+                    by: by.clone().truncated(),
                     at: self.clock.now(),
-                    keep: self.policy.get().audit_keep(),
+                    keep: self.policy.get().audit_retention(),
                 }),
                 command: Box::new(command),
             },
@@ -313,7 +318,7 @@ impl Admin {
                 shard: ShardId::CATALOG,
                 leader,
             }),
-            Err(ProposeError::NotNow) => Err(CallError::NotLeader {
+            Err(ProposeError::LeaseExpired) => Err(CallError::NotLeader {
                 shard: ShardId::CATALOG,
                 leader: None,
             }),

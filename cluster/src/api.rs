@@ -4,14 +4,14 @@ mod alarms;
 mod consumer_sessions;
 mod dead_letters;
 mod feed;
+mod job_executions;
 mod live;
 mod methods;
 mod search;
-mod shares;
 
 use std::collections::BTreeMap;
 
-use actors::device::{DeviceView, Message, Outcome, TakenMessage};
+use actors::device::{CloudToDeviceMessage, DeliveryOutcome, DeviceView, TakenMessage};
 use actors::id::{DeviceId, NodeId, ShardId};
 use actors::level::Level;
 use actors::ports::Downlink;
@@ -19,35 +19,35 @@ use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use serde::{Deserialize, Serialize};
 
-use crate::fitness::Unfit;
+use crate::fitness::NodeHealthIssue;
 pub use alarms::{
-    AlarmPage, AlarmQuery, AlarmTold, DeviceAlarms, DeviceNotices, GroupSums, NoticePage, NoticePlace, NoticeQuery,
-    RuleWatch, RULE_GROUPS_MAX,
+    AlarmEntry, AlarmPage, AlarmQuery, DeviceAlarms, DeviceNotifications, GroupAggregates, NotificationCursor,
+    NotificationPage, NotificationQuery, RuleNodeStats, RULE_GROUPS_MAX,
 };
 pub use consumer_sessions::{ConsumerSession, SessionAction, SessionCommit};
 pub use dead_letters::{
-    DeadLetter, DeadLetterChange, DeadLetterCount, DeadLetterCounts, DeadLetterHeader, DeadLetterId, DeadLetterPage,
-    DeadLetterQuery, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
+    DeadLetterChange, DeadLetterCount, DeadLetterCounts, DeadLetterHeader, DeadLetterId, DeadLetterPage,
+    DeadLetterQuery, DeadLetterRecord, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
 pub use feed::{
-    partition_lag, FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FeedRun,
-    CURSOR_NOTE_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX, ROUTE_GROUP_PREFIX,
+    partition_lag, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedRun, FeedStart,
+    CURSOR_METADATA_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX, ROUTE_GROUP_PREFIX,
 };
-pub use live::{Interest, LiveEntry, LiveItem, LivePage, LiveQuery};
-pub use methods::{MethodAnswer, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};
+pub use job_executions::{JobExecutionEntry, JobExecutionPage, JobExecutionQuery};
+pub use live::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};
+pub use methods::{DeviceMethodResponse, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};
 pub use search::{
-    CountQuery, DeviceCount, DeviceQuery, FindQuery, FoundDevice, FoundPage, ListQuery, SentCountQuery, COUNTED_BY_MAX,
-    GROUPS_MAX,
+    CountQuery, DeviceCount, DeviceQuery, FindQuery, FoundDevice, FoundPage, ListQuery, WireCountQuery, GROUPS_MAX,
+    GROUP_BY_MAX,
 };
-pub use shares::{SharePage, ShareQuery, ShareTold};
 
 /// Receives notes for connections this node holds. Called from any thread; must not block.
 pub trait DownlinkSink: Send + Sync + 'static {
-    fn deliver(&self, note: Downlink);
+    fn deliver(&self, downlink: Downlink);
 
     /// Notes of shards that `from` leads were lost on their way; whoever holds connections asks
     /// again.
-    fn missed(&self, from: NodeId) {
+    fn on_downlinks_lost(&self, from: NodeId) {
         let _ = from;
     }
 
@@ -64,7 +64,7 @@ pub type ArbiterHandle = actix_rt::ArbiterHandle;
 
 /// Why a node does not start. Each variant has its own exit code in `node`.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum ClusterStartError {
     /// The directory belongs to another cluster or node, or its id was used before (exit 74).
     #[error("{0}")]
     Identity(String),
@@ -84,12 +84,12 @@ pub enum StartError {
     Other(String),
     /// Damage was met and written down: the next start, at once, does what there is to do.
     #[error("{0}")]
-    BeginAnew(String),
+    RestartRequired(String),
 }
 
 /// Where a node takes clients in, by the names of its listeners: `HOST:PORT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Doors(pub BTreeMap<String, String>);
+pub struct ListenerAddresses(pub BTreeMap<String, String>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TelemetryQuery {
@@ -107,7 +107,7 @@ pub struct TelemetryRow {
     pub enqueued_at: Timestamp,
     pub receipt: Receipt,
     pub will: bool,
-    pub telemetry: actors::device::Telemetry,
+    pub telemetry: actors::device::TelemetryMessage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,7 +148,7 @@ pub enum MessageState {
     /// Handed to the live connection, and not settled.
     Delivering,
     Dead {
-        reason: Outcome,
+        reason: DeliveryOutcome,
         at: Timestamp,
     },
 }
@@ -163,7 +163,7 @@ pub struct MessageRow {
     pub deliveries: u16,
     /// Of the write that queued it first.
     pub receipt: Receipt,
-    pub message: Message,
+    pub message: CloudToDeviceMessage,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,7 +178,7 @@ pub struct MessagePage {
 pub struct FeedbackRow {
     pub seq: u64,
     pub message_id: String,
-    pub outcome: Outcome,
+    pub outcome: DeliveryOutcome,
     pub at: Timestamp,
     pub enqueued_at: Timestamp,
     pub deliveries: u16,
@@ -203,7 +203,7 @@ pub struct TakeMessages {
 /// What it gets, in the order of delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagesTaken {
-    pub messages: Vec<(TakenMessage, Message)>,
+    pub messages: Vec<(TakenMessage, CloudToDeviceMessage)>,
     /// There is more in the queue.
     pub more: bool,
     /// So many became dead letters instead.
@@ -241,14 +241,14 @@ pub struct ClusterStatus {
     pub cluster_id: String,
     /// The node that answers.
     pub answered_by: NodeId,
-    pub nodes: Vec<NodeStatus>,
-    pub shards: Vec<ShardStatus>,
+    pub nodes: Vec<ClusterNodeStatus>,
+    pub shards: Vec<ShardGroupStatus>,
     /// The catalog group, in the same shape.
-    pub catalog: ShardStatus,
+    pub catalog: ShardGroupStatus,
     pub replication: u8,
     /// What is left to do until every replica is where it shall be.
     #[serde(default)]
-    pub moving: Option<MovingStatus>,
+    pub moving: Option<ReplicaMoveProgress>,
     /// The id the next node gets.
     pub next_node: NodeId,
     /// The feature level that is used; see `docs/upgrade.md`.
@@ -261,7 +261,7 @@ pub struct ClusterStatus {
 
 /// Replicas on their way.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MovingStatus {
+pub struct ReplicaMoveProgress {
     pub since: Timestamp,
     /// Replicas to be brought to new nodes, since then, and how many are there.
     pub total: u32,
@@ -278,7 +278,7 @@ pub struct TokenStatus {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NodeStatus {
+pub struct ClusterNodeStatus {
     pub id: NodeId,
     pub zone: String,
     pub state: NodeState,
@@ -300,7 +300,7 @@ pub struct NodeStatus {
     pub scrub: Option<ScrubReport>,
     /// What holds it back, as it says itself.
     #[serde(default)]
-    pub unfit: Vec<Unfit>,
+    pub unfit: Vec<NodeHealthIssue>,
     /// Whether devices should be sent to it.
     #[serde(default)]
     pub ready: bool,
@@ -317,7 +317,7 @@ pub struct ScrubReport {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ShardStatus {
+pub struct ShardGroupStatus {
     pub id: ShardId,
     pub leader: Option<NodeId>,
     pub term: u64,
@@ -334,7 +334,7 @@ pub struct ShardStatus {
     pub target: Vec<NodeId>,
 }
 
-impl ShardStatus {
+impl ShardGroupStatus {
     /// Of a shard of which nothing is known.
     pub fn unknown(id: ShardId) -> Self {
         Self {
@@ -353,7 +353,7 @@ impl ShardStatus {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaDigest {
+pub struct ReplicaStateDigest {
     pub node: NodeId,
     pub applied: Option<u64>,
     /// Hex of xxh3-128 over every row of the shard.

@@ -9,18 +9,18 @@ use std::thread::JoinHandle;
 /// Jobs that may wait; a further one is refused (its caller retries later).
 const JOBS_MAX: usize = 256;
 
-type Job = Box<dyn FnOnce() + Send>;
+type BackgroundJob = Box<dyn FnOnce() + Send>;
 
-pub struct Background {
-    tx: Mutex<Option<SyncSender<Job>>>,
+pub struct BackgroundWorker {
+    tx: Mutex<Option<SyncSender<BackgroundJob>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl Background {
+impl BackgroundWorker {
     /// # Errors
     /// The process may not start another thread.
     pub fn start(name: &str) -> io::Result<Self> {
-        let (tx, rx) = sync_channel::<Job>(JOBS_MAX);
+        let (tx, rx) = sync_channel::<BackgroundJob>(JOBS_MAX);
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             while let Ok(job) = rx.recv() {
                 // One failed job must not end the others; its caller sees a dropped reply.
@@ -38,11 +38,11 @@ impl Background {
     /// Queues a job and says whether it was taken: a full or stopped queue drops it.
     pub fn run(&self, job: impl FnOnce() + Send + 'static) -> bool {
         let tx = self.tx.lock().expect("no holder of this lock panics").clone();
-        let taken = tx.is_some_and(|tx| tx.try_send(Box::new(job)).is_ok());
-        if !taken {
+        let accepted = tx.is_some_and(|tx| tx.try_send(Box::new(job)).is_ok());
+        if !accepted {
             tracing::warn!("background job refused: queue full or stopped");
         }
-        taken
+        accepted
     }
 
     /// Runs a job and waits for its result.

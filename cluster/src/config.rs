@@ -8,9 +8,9 @@ use std::time::Duration;
 use actors::id::NodeId;
 use actors::shell::LivePolicy;
 
-use crate::address::Address;
+use crate::address::NodeAddress;
 use crate::transport::tls::PeerTls;
-pub use crate::transport::Secret;
+pub use crate::transport::ClusterSecret;
 
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
@@ -19,15 +19,15 @@ pub struct ClusterConfig {
     /// Names the cluster; peers and directories of another one are refused.
     pub cluster_id: String,
     /// Shared by all nodes; proves a peer in the transport's handshake.
-    pub secret: Secret,
+    pub secret: ClusterSecret,
     pub node_id: NodeId,
     /// Where this node listens for the others.
     pub listen: SocketAddr,
     /// This node, as it tells of itself.
-    pub me: Member,
+    pub me: ClusterMember,
     /// The founders, this node included; empty for a node that joined later. Once the cluster is
     /// made, the catalog says who belongs to it.
-    pub members: Vec<Member>,
+    pub members: Vec<ClusterMember>,
     /// What an empty directory is to be called; `None`: by chance.
     pub fresh_uuid: Option<u128>,
     pub data_dir: PathBuf,
@@ -88,10 +88,10 @@ impl Default for FeedLimits {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct ClusterMember {
     pub id: NodeId,
-    pub peer: Address,
-    pub mqtt: Address,
-    pub http: Address,
+    pub peer: NodeAddress,
+    pub mqtt: NodeAddress,
+    pub http: NodeAddress,
     pub zone: String,
 }

@@ -5,11 +5,11 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-use crate::api::StartError;
+use crate::api::ClusterStartError;
 
 /// Why this node cannot go on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fatal {
+pub struct FatalError {
     pub reason: String,
     pub kind: FatalKind,
 }
@@ -17,18 +17,18 @@ pub struct Fatal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FatalKind {
     /// What lies on the disk is damaged or cannot be read.
-    Damage,
+    Corruption,
     /// The disk fails. Starting again does not mend it.
     Disk,
     /// A part has stopped, or the machine had too little of something for a moment: a new process most
     /// likely does better.
-    Passing,
+    Transient,
 }
 
 /// Called from any thread, perhaps more than once; the first reason counts.
-pub type OnFatal = Arc<dyn Fn(Fatal) + Send + Sync>;
+pub type OnFatal = Arc<dyn Fn(FatalError) + Send + Sync>;
 
-impl Fatal {
+impl FatalError {
     pub fn disk(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
@@ -36,23 +36,23 @@ impl Fatal {
         }
     }
 
-    pub fn passing(reason: impl Into<String>) -> Self {
+    pub fn transient(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
-            kind: FatalKind::Passing,
+            kind: FatalKind::Transient,
         }
     }
 
     /// Judged by the error that is at the bottom of it.
-    pub fn of(what: impl fmt::Display, error: &(dyn Error + 'static)) -> Self {
+    pub fn from_error(context: impl fmt::Display, error: &(dyn Error + 'static)) -> Self {
         Self {
-            reason: format!("{what}: {error}"),
+            reason: format!("{context}: {error}"),
             kind: kind_of(error),
         }
     }
 }
 
-impl fmt::Display for Fatal {
+impl fmt::Display for FatalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.reason)
     }
@@ -61,29 +61,29 @@ impl fmt::Display for Fatal {
 fn kind_of(error: &(dyn Error + 'static)) -> FatalKind {
     let mut next = Some(error);
     while let Some(error) = next {
-        if let Some(StartError::Corrupt { .. } | StartError::Identity(_)) = error.downcast_ref() {
-            return FatalKind::Damage;
+        if let Some(ClusterStartError::Corrupt { .. } | ClusterStartError::Identity(_)) = error.downcast_ref() {
+            return FatalKind::Corruption;
         }
         if let Some(error) = error.downcast_ref::<io::Error>() {
-            return match is_damage(error) {
-                true => FatalKind::Damage,
-                false if is_shortage(error) => FatalKind::Passing,
+            return match is_corruption(error) {
+                true => FatalKind::Corruption,
+                false if is_resource_exhaustion(error) => FatalKind::Transient,
                 false => FatalKind::Disk,
             };
         }
         next = error.source();
     }
-    FatalKind::Passing
+    FatalKind::Transient
 }
 
 /// Whether an error means that bytes which were durable are damaged or gone.
-pub fn is_damage(error: &io::Error) -> bool {
+pub fn is_corruption(error: &io::Error) -> bool {
     // RocksDB meets a file that somebody has removed only when it opens it.
     error.kind() == io::ErrorKind::InvalidData || error.to_string().contains("No such file or directory")
 }
 
 /// Too little memory, or too few descriptors or threads: of this process or of the machine, just now.
-pub fn is_shortage(error: &io::Error) -> bool {
+pub fn is_resource_exhaustion(error: &io::Error) -> bool {
     const CODES: [i32; 4] = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EAGAIN];
     // RocksDB tells its errors as text.
     const TEXTS: [&str; 4] = [
@@ -107,40 +107,47 @@ mod tests {
 
     /// Whoever starts nodes again leaves one down whose disk has failed, and no other.
     #[test]
-    fn only_what_is_the_disks_fault_counts_as_such() {
+    fn only_disk_errors_are_classified_as_disk_failures() {
         let os = io::Error::from_raw_os_error;
-        let told = |text: &str| io::Error::other(text.to_owned());
+        let with_text = |text: &str| io::Error::other(text.to_owned());
         for (error, kind) in [
             (os(libc::EIO), FatalKind::Disk),
             (os(libc::EROFS), FatalKind::Disk),
             (os(libc::ENOSPC), FatalKind::Disk),
-            (os(libc::EMFILE), FatalKind::Passing),
-            (os(libc::ENFILE), FatalKind::Passing),
-            (os(libc::ENOMEM), FatalKind::Passing),
+            (os(libc::EMFILE), FatalKind::Transient),
+            (os(libc::ENFILE), FatalKind::Transient),
+            (os(libc::ENOMEM), FatalKind::Transient),
             (
-                told("IO error: While fdatasync: x.sst: Input/output error"),
+                with_text("IO error: While fdatasync: x.sst: Input/output error"),
                 FatalKind::Disk,
             ),
             (
-                told("IO error: While open a file: x.sst: Too many open files"),
-                FatalKind::Passing,
+                with_text("IO error: While open a file: x.sst: Too many open files"),
+                FatalKind::Transient,
             ),
-            (io::Error::new(io::ErrorKind::InvalidData, "a block"), FatalKind::Damage),
+            (
+                io::Error::new(io::ErrorKind::InvalidData, "a block"),
+                FatalKind::Corruption,
+            ),
         ] {
-            assert_eq!(Fatal::of("flusher", &error).kind, kind, "{error}");
+            assert_eq!(FatalError::from_error("flusher", &error).kind, kind, "{error}");
             let text = error.to_string();
-            let wrapped = StartError::Disk {
+            let wrapped = ClusterStartError::Disk {
                 what: "reading".into(),
                 source: error,
             };
-            assert_eq!(Fatal::of("replicas", &wrapped).kind, kind, "{text}, wrapped");
+            assert_eq!(
+                FatalError::from_error("replicas", &wrapped).kind,
+                kind,
+                "{text}, wrapped"
+            );
         }
-        let corrupt = StartError::Corrupt {
+        let corrupt = ClusterStartError::Corrupt {
             dir: "data".into(),
             reason: "a block".into(),
         };
-        assert_eq!(Fatal::of("replicas", &corrupt).kind, FatalKind::Damage);
-        let stopped = StartError::Other("the task ended without a result".into());
-        assert_eq!(Fatal::of("replicas", &stopped).kind, FatalKind::Passing);
+        assert_eq!(FatalError::from_error("replicas", &corrupt).kind, FatalKind::Corruption);
+        let stopped = ClusterStartError::Other("the task ended without a result".into());
+        assert_eq!(FatalError::from_error("replicas", &stopped).kind, FatalKind::Transient);
     }
 }

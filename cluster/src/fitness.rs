@@ -1,10 +1,10 @@
 //! Why this node should not lead, or should not be sent devices: one list for all who speak of it.
 //!
-//! Code that finds such a reason reports it with [`Fitness::note`], and again when the reason has gone. Everything else
+//! Code that finds such a reason reports it with [`NodeHealth::report`], and again when the reason has gone. Everything else
 //! follows from the list: the leader balancer (`node/leader_balancer.rs`) gives leaderships to nodes that may have them,
 //! peers choose successors by it, and `/readyz`, the cluster status, `holdfast_node_unfit` and its alert repeat it.
 //!
-//! To add a reason: append a variant to [`Reason`] with its row in [`Reason::row`], call `note` as often as you like
+//! To add a reason: append a variant to [`UnhealthyReason`] with its row in [`UnhealthyReason::info`], call `note` as often as you like
 //! from whatever watches it, and say in `docs/operations.md` under "HoldfastNodeUnfit" what to do about it.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ const DETAIL_MAX: usize = 300;
 /// Whether devices should be sent to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Devices {
+pub enum DeviceAdmission {
     Welcome,
     /// Better to others, as long as there is another one that is well.
     Elsewhere,
@@ -27,7 +27,7 @@ pub enum Devices {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum UnhealthyReason {
     Quarantined,
     Removed,
     Stopping,
@@ -53,16 +53,16 @@ pub enum Reason {
 }
 
 /// What a reason means.
-struct Row {
+struct ReasonInfo {
     /// In metrics and documents.
     name: &'static str,
     /// For everybody, as it stands in `/readyz`.
-    says: &'static str,
+    description: &'static str,
     may_lead: bool,
-    devices: Devices,
+    devices: DeviceAdmission,
 }
 
-impl Reason {
+impl UnhealthyReason {
     pub const ALL: [Self; 22] = [
         Self::Quarantined,
         Self::Removed,
@@ -88,9 +88,9 @@ impl Reason {
         Self::PeerCertificate,
     ];
 
-    fn row(self) -> Row {
-        use Devices::{Elsewhere, No, Welcome};
-        let (name, says, may_lead, devices) = match self {
+    fn info(self) -> ReasonInfo {
+        use DeviceAdmission::{Elsewhere, No, Welcome};
+        let (name, description, may_lead, devices) = match self {
             Self::Quarantined => ("quarantined", "the node is quarantined", false, No),
             Self::Removed => ("removed", "the node was removed from the cluster", false, No),
             Self::Stopping => ("stopping", "the node is stopping", false, No),
@@ -139,9 +139,9 @@ impl Reason {
                 Welcome,
             ),
         };
-        Row {
+        ReasonInfo {
             name,
-            says,
+            description,
             may_lead,
             devices,
         }
@@ -149,164 +149,164 @@ impl Reason {
 
     /// As metrics and documents call it.
     pub fn name(self) -> &'static str {
-        self.row().name
+        self.info().name
     }
 }
 
 /// A reason as it is told to others; they may be older, and not know it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unfit {
-    /// [`Reason::name`]
+pub struct NodeHealthIssue {
+    /// [`UnhealthyReason::name`]
     pub reason: String,
     /// For everybody.
     pub says: String,
     /// What was found, for those who run the cluster: it may name files and peers. May be empty.
     pub detail: String,
     pub may_lead: bool,
-    pub devices: Devices,
+    pub devices: DeviceAdmission,
 }
 
-impl Unfit {
-    fn new(reason: Reason, detail: &str) -> Self {
-        let row = reason.row();
+impl NodeHealthIssue {
+    fn new(reason: UnhealthyReason, detail: &str) -> Self {
+        let info = reason.info();
         Self {
-            reason: row.name.to_owned(),
-            says: row.says.to_owned(),
+            reason: info.name.to_owned(),
+            says: info.description.to_owned(),
             detail: detail.to_owned(),
-            may_lead: row.may_lead,
-            devices: row.devices,
+            may_lead: info.may_lead,
+            devices: info.devices,
         }
     }
 }
 
 /// What holds this node back at present.
-pub struct Fitness {
-    noted: watch::Sender<BTreeMap<Reason, String>>,
+pub struct NodeHealth {
+    issues: watch::Sender<BTreeMap<UnhealthyReason, String>>,
 }
 
-impl Default for Fitness {
+impl Default for NodeHealth {
     fn default() -> Self {
         // From the start on, so that an alert sees them change.
-        for reason in Reason::ALL {
+        for reason in UnhealthyReason::ALL {
             gauge(reason).set(0.0);
         }
         Self {
-            noted: watch::channel(BTreeMap::new()).0,
+            issues: watch::channel(BTreeMap::new()).0,
         }
     }
 }
 
-impl Fitness {
+impl NodeHealth {
     /// `found`: what there is to say of it (may be empty); `None`: it is not so, or no longer. Cheap when nothing has
     /// changed.
-    pub fn note(&self, reason: Reason, found: Option<String>) {
+    pub fn report(&self, reason: UnhealthyReason, found: Option<String>) {
         let found = found.map(|detail| detail.chars().take(DETAIL_MAX).collect::<String>());
-        self.noted.send_if_modified(|noted| {
-            let known = noted.get(&reason);
+        self.issues.send_if_modified(|issues| {
+            let known = issues.get(&reason);
             if known == found.as_ref() {
                 return false;
             }
             match (known, &found) {
                 (None, Some(detail)) => {
                     match reason {
-                        Reason::Starting | Reason::Draining | Reason::Stopping => {
-                            tracing::info!(reason = reason.name(), "{}", reason.row().says);
+                        UnhealthyReason::Starting | UnhealthyReason::Draining | UnhealthyReason::Stopping => {
+                            tracing::info!(reason = reason.name(), "{}", reason.info().description);
                         }
-                        _ => tracing::warn!(reason = reason.name(), detail, "{}", reason.row().says),
+                        _ => tracing::warn!(reason = reason.name(), detail, "{}", reason.info().description),
                     }
                     gauge(reason).set(1.0);
                 }
                 (Some(_), None) => {
-                    tracing::info!(reason = reason.name(), "no longer: {}", reason.row().says);
+                    tracing::info!(reason = reason.name(), "no longer: {}", reason.info().description);
                     gauge(reason).set(0.0);
                 }
                 _ => {}
             }
             match found {
-                Some(detail) => noted.insert(reason, detail),
-                None => noted.remove(&reason),
+                Some(detail) => issues.insert(reason, detail),
+                None => issues.remove(&reason),
             };
             true
         });
     }
 
     /// All that is noted, the gravest first.
-    pub fn now(&self) -> Vec<Unfit> {
-        let noted = self.noted.borrow();
-        noted
+    pub fn current(&self) -> Vec<NodeHealthIssue> {
+        let issues = self.issues.borrow();
+        issues
             .iter()
-            .map(|(reason, detail)| Unfit::new(*reason, detail))
+            .map(|(reason, detail)| NodeHealthIssue::new(*reason, detail))
             .collect()
     }
 
-    pub fn has(&self, reason: Reason) -> bool {
-        self.noted.borrow().contains_key(&reason)
+    pub fn has(&self, reason: UnhealthyReason) -> bool {
+        self.issues.borrow().contains_key(&reason)
     }
 
     pub fn may_lead(&self) -> bool {
-        self.noted.borrow().keys().all(|reason| reason.row().may_lead)
+        self.issues.borrow().keys().all(|reason| reason.info().may_lead)
     }
 
-    pub fn changes(&self) -> watch::Receiver<BTreeMap<Reason, String>> {
-        self.noted.subscribe()
+    pub fn changes(&self) -> watch::Receiver<BTreeMap<UnhealthyReason, String>> {
+        self.issues.subscribe()
     }
 }
 
-fn gauge(reason: Reason) -> metrics::Gauge {
+fn gauge(reason: UnhealthyReason) -> metrics::Gauge {
     metrics::gauge!("holdfast_node_unfit", "reason" => reason.name())
 }
 
 /// Why no devices should be sent to a node, of all that holds it back. `elsewhere`: another one is well.
-pub fn unready(unfit: Vec<Unfit>, elsewhere: bool) -> Vec<Unfit> {
-    let keeps_away = |unfit: &Unfit| match unfit.devices {
-        Devices::Welcome => false,
-        Devices::Elsewhere => elsewhere,
-        Devices::No => true,
+pub fn unready(unfit: Vec<NodeHealthIssue>, elsewhere: bool) -> Vec<NodeHealthIssue> {
+    let blocks_devices = |unfit: &NodeHealthIssue| match unfit.devices {
+        DeviceAdmission::Welcome => false,
+        DeviceAdmission::Elsewhere => elsewhere,
+        DeviceAdmission::No => true,
     };
-    unfit.into_iter().filter(keeps_away).collect()
+    unfit.into_iter().filter(blocks_devices).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn names(unfit: &[Unfit]) -> Vec<&str> {
+    fn names(unfit: &[NodeHealthIssue]) -> Vec<&str> {
         unfit.iter().map(|unfit| unfit.reason.as_str()).collect()
     }
 
     #[test]
-    fn what_is_noted_stands_there_until_it_is_gone() {
-        let fitness = Fitness::default();
-        assert!(fitness.may_lead() && fitness.now().is_empty());
-        let mut changes = fitness.changes();
-        fitness.note(Reason::Clock, Some("two hours ahead".into()));
-        fitness.note(Reason::Clock, Some("two hours ahead".into()));
-        fitness.note(Reason::Draining, Some(String::new()));
-        assert_eq!(names(&fitness.now()), ["draining", "clock"]);
-        assert!(!fitness.may_lead());
+    fn issue_is_listed_until_cleared() {
+        let health = NodeHealth::default();
+        assert!(health.may_lead() && health.current().is_empty());
+        let mut changes = health.changes();
+        health.report(UnhealthyReason::Clock, Some("two hours ahead".into()));
+        health.report(UnhealthyReason::Clock, Some("two hours ahead".into()));
+        health.report(UnhealthyReason::Draining, Some(String::new()));
+        assert_eq!(names(&health.current()), ["draining", "clock"]);
+        assert!(!health.may_lead());
         assert!(changes.has_changed().unwrap());
         changes.mark_unchanged();
-        fitness.note(Reason::Draining, None);
-        fitness.note(Reason::Clock, None);
-        fitness.note(Reason::Certificate, Some("in five days".into()));
-        assert!(fitness.may_lead(), "a worry is no reason to give way");
-        assert_eq!(names(&fitness.now()), ["certificate"]);
+        health.report(UnhealthyReason::Draining, None);
+        health.report(UnhealthyReason::Clock, None);
+        health.report(UnhealthyReason::Certificate, Some("in five days".into()));
+        assert!(health.may_lead(), "a worry is no reason to give way");
+        assert_eq!(names(&health.current()), ["certificate"]);
     }
 
     /// When all nodes have the same trouble, devices are still better off with one of them.
     #[test]
-    fn trouble_that_all_have_sends_nobody_away() {
-        let fitness = Fitness::default();
-        fitness.note(Reason::DiskLow, Some(String::new()));
-        assert_eq!(names(&unready(fitness.now(), true)), ["disk_low"]);
-        assert!(unready(fitness.now(), false).is_empty());
-        fitness.note(Reason::DiskFull, Some(String::new()));
-        assert_eq!(names(&unready(fitness.now(), false)), ["disk_full"]);
+    fn cluster_wide_issue_keeps_node_ready() {
+        let health = NodeHealth::default();
+        health.report(UnhealthyReason::DiskLow, Some(String::new()));
+        assert_eq!(names(&unready(health.current(), true)), ["disk_low"]);
+        assert!(unready(health.current(), false).is_empty());
+        health.report(UnhealthyReason::DiskFull, Some(String::new()));
+        assert_eq!(names(&unready(health.current(), false)), ["disk_full"]);
     }
 
     #[test]
-    fn every_reason_has_a_name_of_its_own() {
-        let names: std::collections::BTreeSet<_> = Reason::ALL.iter().map(|reason| reason.name()).collect();
-        assert_eq!(names.len(), Reason::ALL.len());
+    fn reason_names_are_unique() {
+        let names: std::collections::BTreeSet<_> = UnhealthyReason::ALL.iter().map(|reason| reason.name()).collect();
+        assert_eq!(names.len(), UnhealthyReason::ALL.len());
     }
 }

@@ -17,9 +17,9 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::device::{Command, Refusal, RootId};
-use actors::id::{DeviceKey, Gateway, NodeId, ShardId, TenantId};
+use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
 use actors::shell::LivePolicy;
@@ -28,27 +28,31 @@ use actors::wire::receipt::Receipt;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use crate::admin::{self, AdminAsk, AdminDone, Denied};
+use crate::admin::{self, AdminRejection, AnyAdminRequest, AnyAdminResponse};
 use crate::api::{
-    ArbiterHandle, ClusterStatus, DownlinkSink, FeedbackPage, MessagePage, MessageQuery, MessagesTaken, ReceiptState,
-    ReplicaDigest, StartError, TakeMessages, TelemetryPage, TelemetryQuery,
+    ArbiterHandle, ClusterStartError, ClusterStatus, DownlinkSink, FeedbackPage, MessagePage, MessageQuery,
+    MessagesTaken, ReceiptState, ReplicaStateDigest, TakeMessages, TelemetryPage, TelemetryQuery,
 };
-use crate::audit::{self, AuditAsk, AuditTold, ChainId, Found, Head, Note, Search};
+use crate::audit::{
+    self, AuditChainHead, AuditEvent, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId,
+};
 use crate::backup;
-use crate::catalog::{Access, Catalog, CatalogCommand, Definitions, Images, Tenants};
+use crate::catalog::{AccessControl, Catalog, CatalogCommand, Definitions, ImageRegistry, Tenants};
 use crate::config::ClusterConfig;
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::faults::Faults;
-use crate::fitness::{Fitness, Reason, Unfit};
+use crate::fitness::{NodeHealth, NodeHealthIssue, UnhealthyReason};
 use crate::freshness::Freshness;
 use crate::images::ImageStore;
-use crate::node::start::{start, Running};
-use crate::quota::{Counted, Ledger};
+use crate::node::start::{start, RunningNode};
+use crate::quota::{QuotaKind, QuotaTracker};
 use crate::raft::log::watermarks;
-use crate::requests::catalog::{AskAdmin, AskAdminFor, ChangeCatalog, ChangeCatalogFor, ReadAudit, WriteNotes};
-use crate::requests::devices::{Feedback, HandOver, Messages, ReadReceipt, Telemetry};
-use crate::requests::protocol::{Ask, AskResult};
-use crate::requests::replicas::{DigestAt, MarkDigest};
+use crate::requests::catalog::{
+    AdminCall, AuditedAdminCall, AuditedCatalogChange, ChangeCatalog, ReadAudit, WriteAuditRecords,
+};
+use crate::requests::devices::{ReadDeviceMessages, ReadFeedback, ReadReceipt, ReadTelemetry, TakeDeviceMessages};
+use crate::requests::protocol::{AnyRequest, RpcResult};
+use crate::requests::replicas::{GetDigest, MarkDigest};
 use crate::router::TraceSource;
 use crate::storage::log_watermark;
 use crate::storage::shard_watermarks;
@@ -56,16 +60,16 @@ use crate::storage::shard_watermarks;
 /// Between attempts of a call that was certainly not committed.
 const RETRY_PAUSE: Duration = Duration::from_millis(15);
 /// How long requests of peers that were being served may take to end before their group does.
-const ANSWERS_OUT: Duration = Duration::from_millis(50);
+const PEER_REQUEST_GRACE: Duration = Duration::from_millis(50);
 /// Groups whose audit records are searched at the same time: each may find 2 MiB, of which little is
 /// left beside what others find.
-const SEARCHED_AT_ONCE: usize = 4;
+const AUDIT_SEARCH_CONCURRENCY: usize = 4;
 
 /// One node's part of the cluster. Cheap to clone, usable from any thread.
 #[derive(Clone)]
 pub struct Cluster {
-    pub(crate) running: Arc<Running>,
-    methods: Arc<methods::Budget>,
+    pub(crate) running: Arc<RunningNode>,
+    methods: Arc<methods::MethodCallBudget>,
 }
 
 impl Cluster {
@@ -73,19 +77,19 @@ impl Cluster {
     /// actix `System`. Returns before the shards serve; see [`Self::wait_ready`].
     ///
     /// # Errors
-    /// See [`StartError`]; nothing is left running.
+    /// See [`ClusterStartError`]; nothing is left running.
     pub async fn start(
         config: ClusterConfig,
         clock: Arc<dyn Clock>,
         downlinks: Arc<dyn DownlinkSink>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, ClusterStartError> {
         let running = Arc::new(start(config, clock, downlinks).await?);
-        let methods = Arc::new(methods::Budget::new(&running.tenants));
+        let methods = Arc::new(methods::MethodCallBudget::new(&running.tenants));
         Ok(Self { running, methods })
     }
 
     /// This run of this node, as sessions record it.
-    pub fn gateway(&self) -> Gateway {
+    pub fn gateway(&self) -> GatewayId {
         self.running.me
     }
 
@@ -116,23 +120,23 @@ impl Cluster {
     /// `TenantFull` for a new device of a tenant that has as many as it may.
     pub async fn call(&self, device: &DeviceKey, command: Command, deadline: Duration) -> CallResult {
         let end = Instant::now() + deadline;
-        if matches!(command.plain(), Command::PutDevice { .. }) {
-            self.check_room(device, deadline).await?;
+        if matches!(command.without_audit(), Command::PutDevice { .. }) {
+            self.check_device_quota(device, deadline).await?;
         }
-        self.carry_out(device, command, end).await
+        self.execute(device, command, end).await
     }
 
     /// # Errors
     /// The device would be one too many.
-    async fn check_room(&self, device: &DeviceKey, deadline: Duration) -> Result<(), CallError> {
+    async fn check_device_quota(&self, device: &DeviceKey, deadline: Duration) -> Result<(), CallError> {
         let quotas = &self.running.quotas;
-        if quotas.has_room(device.tenant).await {
+        if quotas.admit_device(device.tenant).await {
             return Ok(());
         }
-        let known = self.carry_out(device, Command::ReadDevice, Instant::now() + deadline);
+        let known = self.execute(device, Command::ReadDevice, Instant::now() + deadline);
         match known.await {
             Err(CallError::Refused(Refusal::NotRegistered)) => {
-                quotas.meter(device.tenant).refused(Counted::Devices);
+                quotas.meter(device.tenant).refused(QuotaKind::Devices);
                 let max = quotas.quota(device.tenant).devices.unwrap_or_default();
                 Err(CallError::Refused(Refusal::TenantFull { max }))
             }
@@ -140,7 +144,7 @@ impl Cluster {
         }
     }
 
-    async fn carry_out(&self, device: &DeviceKey, command: Command, end: Instant) -> CallResult {
+    async fn execute(&self, device: &DeviceKey, command: Command, end: Instant) -> CallResult {
         loop {
             let (tx, rx) = oneshot::channel();
             let reply = ReplyTo::new(move |result| {
@@ -151,12 +155,12 @@ impl Cluster {
                 Ok(result) => result.unwrap_or(Err(CallError::Unknown)),
                 Err(_) => return Err(CallError::Unknown),
             };
-            let again = match &result {
+            let should_retry = match &result {
                 Err(CallError::NotLeader { .. } | CallError::Overloaded { .. }) => true,
-                Err(CallError::Unknown) => command.plain().only_reads(),
+                Err(CallError::Unknown) => command.without_audit().is_read_only(),
                 _ => false,
             };
-            if !again || Instant::now() + RETRY_PAUSE >= end {
+            if !should_retry || Instant::now() + RETRY_PAUSE >= end {
                 return result;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -173,11 +177,11 @@ impl Cluster {
         query: TelemetryQuery,
         deadline: Duration,
     ) -> Result<TelemetryPage, CallError> {
-        let ask = Telemetry {
+        let request = ReadTelemetry {
             key: device.clone(),
             query,
         };
-        self.running.asking.leader(self.shard_of(device), ask, deadline).await
+        self.running.rpc.leader(self.shard_of(device), request, deadline).await
     }
 
     /// Messages to a device with their content, read after a linearizable look at the device.
@@ -190,11 +194,11 @@ impl Cluster {
         query: MessageQuery,
         deadline: Duration,
     ) -> Result<MessagePage, CallError> {
-        let ask = Messages {
+        let request = ReadDeviceMessages {
             key: device.clone(),
             query,
         };
-        self.running.asking.leader(self.shard_of(device), ask, deadline).await
+        self.running.rpc.leader(self.shard_of(device), request, deadline).await
     }
 
     /// What became of a device's messages, in the order of their ends.
@@ -207,12 +211,12 @@ impl Cluster {
         (after_seq, limit): (u64, u32),
         deadline: Duration,
     ) -> Result<FeedbackPage, CallError> {
-        let ask = Feedback {
+        let request = ReadFeedback {
             key: device.clone(),
             after_seq,
             limit,
         };
-        self.running.asking.leader(self.shard_of(device), ask, deadline).await
+        self.running.rpc.leader(self.shard_of(device), request, deadline).await
     }
 
     /// Hands messages over to a connection; asking again is harmless.
@@ -225,11 +229,11 @@ impl Cluster {
         take: TakeMessages,
         deadline: Duration,
     ) -> Result<MessagesTaken, CallError> {
-        let ask = HandOver {
+        let request = TakeDeviceMessages {
             key: device.clone(),
             take,
         };
-        self.running.asking.leader(self.shard_of(device), ask, deadline).await
+        self.running.rpc.leader(self.shard_of(device), request, deadline).await
     }
 
     /// What became of the write a receipt names.
@@ -241,7 +245,7 @@ impl Cluster {
             return Ok(ReceiptState::Absent);
         }
         self.running
-            .asking
+            .rpc
             .leader(receipt.shard, ReadReceipt(receipt), deadline)
             .await
     }
@@ -256,30 +260,25 @@ impl Cluster {
         shard: ShardId,
         index: Option<u64>,
         deadline: Duration,
-    ) -> Result<Vec<ReplicaDigest>, CallError> {
+    ) -> Result<Vec<ReplicaStateDigest>, CallError> {
         let catalog = self.running.catalog.borrow().clone();
         let placement = catalog
             .placement(shard)
             .ok_or(CallError::NotLeader { shard, leader: None })?;
         let index = match index {
             Some(index) => index,
-            None => {
-                self.running
-                    .asking
-                    .leader(shard, MarkDigest { shard }, deadline)
-                    .await?
-            }
+            None => self.running.rpc.leader(shard, MarkDigest { shard }, deadline).await?,
         };
         let digests = placement.voters.iter().map(|node| async move {
-            let ask = DigestAt { shard, index };
-            let digest = self.running.asking.node(*node, ask, deadline).await;
+            let request = GetDigest { shard, index };
+            let digest = self.running.rpc.node(*node, request, deadline).await;
             digest.unwrap_or_else(|error| failed_digest(*node, &error.to_string()))
         });
         Ok(futures::future::join_all(digests).await)
     }
 
     pub async fn status(&self) -> ClusterStatus {
-        status::of(&self.running).await
+        status::collect_status(&self.running).await
     }
 
     /// Asks whoever leads the catalog for a change of the cluster as a whole.
@@ -291,28 +290,28 @@ impl Cluster {
     /// The audit log tells of what is changed by somebody, in the commit that changes it.
     pub async fn admin(
         &self,
-        by: Option<By>,
-        ask: AdminAsk,
+        by: Option<AuditOrigin>,
+        request: AnyAdminRequest,
         deadline: Duration,
-    ) -> Result<Result<AdminDone, Denied>, CallError> {
-        if matches!(ask, AdminAsk::Remove(_) | AdminAsk::Rebalance(_)) {
+    ) -> Result<Result<AnyAdminResponse, AdminRejection>, CallError> {
+        if matches!(request, AnyAdminRequest::Remove(_) | AnyAdminRequest::Rebalance(_)) {
             if let Some(denied) = self.lacks_majority() {
                 return Ok(Err(denied));
             }
         }
-        let asking = &self.running.asking;
+        let rpc = &self.running.rpc;
         match by {
-            None => asking.leader(ShardId::CATALOG, AskAdmin(ask), deadline).await,
+            None => rpc.leader(ShardId::CATALOG, AdminCall(request), deadline).await,
             Some(by) => {
-                let (by, ask) = (Box::new(by), Box::new(ask));
-                let ask = AskAdminFor { by, ask };
-                asking.leader(ShardId::CATALOG, ask, deadline).await
+                let (by, request) = (Box::new(by), Box::new(request));
+                let request = AuditedAdminCall { by, ask: request };
+                rpc.leader(ShardId::CATALOG, request, deadline).await
             }
         }
     }
 
     /// Without a majority nothing can be decided, however long it is tried.
-    fn lacks_majority(&self) -> Option<Denied> {
+    fn lacks_majority(&self) -> Option<AdminRejection> {
         let voters = self.running.service.catalog.get()?.voters();
         admin::lacks_majority(&voters, &|id| self.running.peers.is_connected(id))
     }
@@ -321,8 +320,8 @@ impl Cluster {
     ///
     /// # Errors
     /// `NotLeader` when it was not reached, `Unknown` when it did not answer.
-    pub async fn ask(&self, node: NodeId, ask: Ask, deadline: Duration) -> AskResult {
-        self.running.asking.any(node, ask, deadline).await
+    pub async fn send_request(&self, node: NodeId, request: AnyRequest, deadline: Duration) -> RpcResult {
+        self.running.rpc.any(node, request, deadline).await
     }
 
     /// Marks a node as draining (or not) in the catalog. The drained node moves its leaderships
@@ -332,22 +331,22 @@ impl Cluster {
     /// `NotLeader` when the catalog has no leader; nothing was changed.
     pub async fn set_draining(
         &self,
-        by: Option<By>,
+        by: Option<AuditOrigin>,
         (node, draining): (NodeId, bool),
         deadline: Duration,
     ) -> Result<(), CallError> {
         let command = CatalogCommand::SetDraining { node, draining };
-        let asking = &self.running.asking;
+        let rpc = &self.running.rpc;
         // A node that the catalog does not know cannot be marked.
         let _refused = match by {
             None => {
-                let ask = ChangeCatalog(command);
-                asking.leader(ShardId::CATALOG, ask, deadline).await?
+                let request = ChangeCatalog(command);
+                rpc.leader(ShardId::CATALOG, request, deadline).await?
             }
             Some(by) => {
                 let (by, command) = (Box::new(by), Box::new(command));
-                let ask = ChangeCatalogFor { by, command };
-                asking.leader(ShardId::CATALOG, ask, deadline).await?
+                let request = AuditedCatalogChange { by, command };
+                rpc.leader(ShardId::CATALOG, request, deadline).await?
             }
         };
         Ok(())
@@ -363,20 +362,20 @@ impl Cluster {
     ///
     /// # Errors
     /// `NotLeader` when the catalog has no leader; nothing was changed.
-    pub async fn raise_level(&self, by: By, deadline: Duration) -> Result<Level, CallError> {
+    pub async fn raise_level(&self, by: AuditOrigin, deadline: Duration) -> Result<Level, CallError> {
         let used = *self.running.level.borrow();
-        let level = self.running.catalog.borrow().spoken();
+        let level = self.running.catalog.borrow().common_level();
         if level <= used {
             // Not even asked for: a member of an older version could not read the question in the log.
             return Ok(used);
         }
-        let ask = ChangeCatalogFor {
+        let request = AuditedCatalogChange {
             by: Box::new(by),
-            command: Box::new(CatalogCommand::Raise(level)),
+            command: Box::new(CatalogCommand::RaiseLevel(level)),
         };
-        let asking = &self.running.asking;
+        let rpc = &self.running.rpc;
         // Refused when a node of an older version has come meanwhile.
-        let raised = asking.leader(ShardId::CATALOG, ask, deadline).await?;
+        let raised = rpc.leader(ShardId::CATALOG, request, deadline).await?;
         Ok(raised.map_or(used, |()| level))
     }
 
@@ -384,23 +383,28 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Self::admin`].
-    pub async fn note(&self, notes: Vec<Note>, deadline: Duration) -> Result<(), CallError> {
-        let ask = WriteNotes(notes);
-        self.running.asking.leader(ShardId::CATALOG, ask, deadline).await
+    pub async fn write_audit_notes(&self, notes: Vec<AuditEvent>, deadline: Duration) -> Result<(), CallError> {
+        let request = WriteAuditRecords(notes);
+        self.running.rpc.leader(ShardId::CATALOG, request, deadline).await
     }
 
     /// What the audit log says: behind everything committed, or on the replica of `node` as it is.
     ///
     /// # Errors
     /// As for a read; `NotLeader` also for a node without a replica.
-    pub async fn audit(&self, ask: AuditAsk, node: Option<NodeId>, deadline: Duration) -> Result<AuditTold, CallError> {
-        let asking = &self.running.asking;
-        let shard = ask.shard();
+    pub async fn audit(
+        &self,
+        request: AuditReadRequest,
+        node: Option<NodeId>,
+        deadline: Duration,
+    ) -> Result<AuditReadResponse, CallError> {
+        let rpc = &self.running.rpc;
+        let shard = request.shard();
         let replica = node.is_some();
-        let ask = ReadAudit { ask, replica };
+        let request = ReadAudit { ask: request, replica };
         match node {
-            Some(node) => asking.node(node, ask, deadline).await,
-            None => asking.leader(shard, ask, deadline).await,
+            Some(node) => rpc.node(node, request, deadline).await,
+            None => rpc.leader(shard, request, deadline).await,
         }
     }
 
@@ -408,13 +412,15 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Self::find_devices`].
-    pub async fn audit_search(&self, search: Search, deadline: Duration) -> Result<Found, CallError> {
+    pub async fn audit_search(&self, search: AuditSearch, deadline: Duration) -> Result<AuditSearchResult, CallError> {
         let end = Instant::now() + deadline;
         let groups: Vec<ShardId> = self.groups().collect();
-        let mut found = Found::default();
-        for some in groups.chunks(SEARCHED_AT_ONCE) {
-            let left = end.saturating_duration_since(Instant::now());
-            let parts = some.iter().map(|shard| self.audit_search_in(*shard, &search, left));
+        let mut found = AuditSearchResult::default();
+        for chunk in groups.chunks(AUDIT_SEARCH_CONCURRENCY) {
+            let remaining = end.saturating_duration_since(Instant::now());
+            let parts = chunk
+                .iter()
+                .map(|shard| self.audit_search_in(*shard, &search, remaining));
             let mut parts = futures::future::try_join_all(parts).await?;
             parts.push(found);
             found = audit::merge(parts, search.limit);
@@ -422,10 +428,18 @@ impl Cluster {
         Ok(found)
     }
 
-    async fn audit_search_in(&self, shard: ShardId, search: &Search, deadline: Duration) -> Result<Found, CallError> {
+    async fn audit_search_in(
+        &self,
+        shard: ShardId,
+        search: &AuditSearch,
+        deadline: Duration,
+    ) -> Result<AuditSearchResult, CallError> {
         let search = Box::new(search.clone());
-        match self.audit(AuditAsk::Find { shard, search }, None, deadline).await? {
-            AuditTold::Found(found) => Ok(found),
+        match self
+            .audit(AuditReadRequest::Find { shard, search }, None, deadline)
+            .await?
+        {
+            AuditReadResponse::Found(found) => Ok(found),
             _ => Err(CallError::Unknown),
         }
     }
@@ -440,12 +454,15 @@ impl Cluster {
         tenants: Vec<TenantId>,
         node: Option<NodeId>,
         deadline: Duration,
-    ) -> Result<Vec<(ChainId, Head)>, CallError> {
+    ) -> Result<Vec<(ChainId, AuditChainHead)>, CallError> {
         let parts = self.groups().map(|shard| {
             let tenants = tenants.clone();
             async move {
-                match self.audit(AuditAsk::Heads { shard, tenants }, node, deadline).await {
-                    Ok(AuditTold::Heads(heads)) => Ok(heads),
+                match self
+                    .audit(AuditReadRequest::Heads { shard, tenants }, node, deadline)
+                    .await
+                {
+                    Ok(AuditReadResponse::Heads(heads)) => Ok(heads),
                     Ok(_) => Err(CallError::Unknown),
                     Err(CallError::NotLeader { .. }) if node.is_some() => Ok(Vec::new()),
                     Err(error) => Err(error),
@@ -469,7 +486,7 @@ impl Cluster {
 
     /// Who may ask what, as far as this node has applied it; nobody at the very start and in
     /// quarantine.
-    pub fn access(&self) -> tokio::sync::watch::Receiver<Arc<Access>> {
+    pub fn access(&self) -> tokio::sync::watch::Receiver<Arc<AccessControl>> {
         self.running.access.clone()
     }
 
@@ -480,7 +497,7 @@ impl Cluster {
     }
 
     /// Which images of firmware there are, as far as this node has applied it.
-    pub fn images(&self) -> tokio::sync::watch::Receiver<Arc<Images>> {
+    pub fn images(&self) -> tokio::sync::watch::Receiver<Arc<ImageRegistry>> {
         self.running.images.clone()
     }
 
@@ -495,7 +512,7 @@ impl Cluster {
     }
 
     /// What tenants use, and how much of it they may.
-    pub fn quotas(&self) -> Arc<Ledger> {
+    pub fn quotas(&self) -> Arc<QuotaTracker> {
         self.running.quotas.clone()
     }
 
@@ -512,11 +529,11 @@ impl Cluster {
         // `UseRoot` has no timestamp. This entry has one, so a restore to an earlier time ends before the rotation.
         let is_rotation = self.running.root.borrow().is_some();
         if is_rotation {
-            self.note(Vec::new(), deadline).await?;
+            self.write_audit_notes(Vec::new(), deadline).await?;
         }
-        let ask = ChangeCatalog(CatalogCommand::UseRoot(root));
-        let told = self.running.asking.leader(ShardId::CATALOG, ask, deadline);
-        told.await.map(|_| ())
+        let request = ChangeCatalog(CatalogCommand::UseRoot(root));
+        let response = self.running.rpc.leader(ShardId::CATALOG, request, deadline);
+        response.await.map(|_| ())
     }
 
     /// Whether this node is marked as draining: gateways refuse connections and `/readyz` fails.
@@ -535,20 +552,20 @@ impl Cluster {
         self.quarantine().is_some() || self.draining() && self.running.leader_balancer.drained.load(Ordering::Acquire)
     }
 
-    /// What holds this node back. Whoever finds something else that does notes it here; see [`Fitness`].
-    pub fn fitness(&self) -> Arc<Fitness> {
-        self.running.peers.fitness.clone()
+    /// What holds this node back. Whoever finds something else that does notes it here; see [`NodeHealth`].
+    pub fn health(&self) -> Arc<NodeHealth> {
+        self.running.peers.health.clone()
     }
 
     /// Why devices should be sent to other nodes, if they should. Trouble of single shards is none.
-    pub fn unready(&self) -> Vec<Unfit> {
-        self.running.fitness_monitor.check();
+    pub fn unready(&self) -> Vec<NodeHealthIssue> {
+        self.running.health_monitor.check();
         self.running.peers.unready()
     }
 
     /// Whether every shard is known to have a leader, and this node's catalog lets it serve devices.
     pub fn ready(&self) -> bool {
-        self.running.router.all_led() && self.freshness().serves_devices()
+        self.running.router.all_have_leaders() && self.freshness().serves_devices()
     }
 
     /// Whether this node has every catalog change older than [`crate::freshness::LEASE`], such as a revocation.
@@ -587,7 +604,7 @@ impl Cluster {
 
     /// Whether the catalog has a leader that this node can hear, so that what was decided lately is known here.
     /// A learner takes a dead one for the leader until it hears of the next.
-    pub fn hears_catalog(&self) -> bool {
+    pub fn is_connected_to_catalog(&self) -> bool {
         let leader = self.leader(ShardId::CATALOG);
         leader.is_some_and(|leader| self.running.peers.is_connected(leader)) && !self.freshness().is_overdue()
     }
@@ -602,7 +619,10 @@ impl Cluster {
         let running = &self.running;
         let end = Instant::now() + deadline;
         running.leader_balancer.leaving.store(true, Ordering::Release);
-        running.peers.fitness.note(Reason::Stopping, Some(String::new()));
+        running
+            .peers
+            .health
+            .report(UnhealthyReason::Stopping, Some(String::new()));
         // Nothing that a drill holds up may hold up the stop.
         running.faults.heal_all();
         let others = running
@@ -623,7 +643,7 @@ impl Cluster {
         // Whoever still asks a group that has ended would be told of an error where there is none.
         shards.iter().for_each(|shard| running.peers.remove(*shard));
         running.transport.shutdown();
-        tokio::time::sleep(ANSWERS_OUT).await;
+        tokio::time::sleep(PEER_REQUEST_GRACE).await;
         for group in groups {
             group.shutdown().await;
         }
@@ -634,8 +654,8 @@ impl Cluster {
             let flushed = state.flush();
             log.close();
             // What was queued is on the disk now, or the log has failed and claims no more.
-            log_watermark::note(&dir, log.durable_changes())?;
-            shard_watermarks::note(&dir, &watermarks(&*log, &shards)?).and(flushed)
+            log_watermark::record(&dir, log.durable_changes())?;
+            shard_watermarks::record(&dir, &watermarks(&*log, &shards)?).and(flushed)
         });
         if let Ok(Err(error)) = closed.await {
             tracing::warn!(%error, "state was not flushed; the next start replays the log");
@@ -647,7 +667,7 @@ impl Cluster {
     }
 
     /// Why this node takes no telemetry, if it does not.
-    pub fn refuses_telemetry(&self) -> Option<&'static str> {
+    pub fn telemetry_rejection_reason(&self) -> Option<&'static str> {
         let env = &self.running.replicas.env;
         if env.disk.level() > crate::storage::reserve::DiskLevel::Ample {
             return Some("disk_nearly_full");
@@ -660,11 +680,14 @@ impl Cluster {
     pub fn set_memory_pressure(&self, pressed: bool, full: bool) {
         let env = &self.running.replicas.env;
         env.memory_pressure.store(pressed, Ordering::Relaxed);
-        let fitness = &self.running.peers.fitness;
+        let health = &self.running.peers.health;
         if full {
-            fitness.note(Reason::Memory, Some("limits.memory_bytes_max is reached".into()));
+            health.report(
+                UnhealthyReason::Memory,
+                Some("limits.memory_bytes_max is reached".into()),
+            );
         } else if !pressed {
-            fitness.note(Reason::Memory, None);
+            health.report(UnhealthyReason::Memory, None);
         }
         if env.memory_full.swap(full, Ordering::Relaxed) != full {
             tracing::warn!(full, "memory limit: telemetry is refused while it is full");
@@ -689,7 +712,7 @@ impl Cluster {
 
     /// Resolves, with the reason, when a part failed that ends the process (a failed fsync, a
     /// corrupt replica).
-    pub async fn fatal(&self) -> Fatal {
+    pub async fn fatal(&self) -> FatalError {
         let mut fatal = self.running.fatal.clone();
         let reason = fatal
             .wait_for(Option::is_some)
@@ -715,8 +738,8 @@ impl Cluster {
     /// Resolves, with the reason, when damage was met: it is written down beside the data, and this
     /// process must restart, so that the start does what there is to do.
     pub async fn must_restart(&self) -> String {
-        let mut again = self.running.again.clone();
-        let reason = again
+        let mut restart = self.running.restart_reason.clone();
+        let reason = restart
             .wait_for(Option::is_some)
             .await
             .ok()
@@ -728,8 +751,8 @@ impl Cluster {
     }
 
     /// What this node has for backups.
-    pub fn backup_source(&self) -> backup::Source {
-        backup::Source::new(self.running.clone())
+    pub fn backup_source(&self) -> backup::BackupSource {
+        backup::BackupSource::new(self.running.clone())
     }
 
     /// Fsyncs of the log since the start; for metrics.
@@ -738,8 +761,8 @@ impl Cluster {
     }
 }
 
-fn failed_digest(node: NodeId, reason: &str) -> ReplicaDigest {
-    ReplicaDigest {
+fn failed_digest(node: NodeId, reason: &str) -> ReplicaStateDigest {
+    ReplicaStateDigest {
         node,
         applied: None,
         digest: None,

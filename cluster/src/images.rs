@@ -12,10 +12,10 @@ use actors::id::ImageId;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::background::Background;
+use crate::background::BackgroundWorker;
 use crate::catalog::images::IMAGE_BYTES_MAX;
 use crate::disk::DiskGuard;
-use crate::storage::images::{ImageFiles, Part};
+use crate::storage::images::{ImageFiles, PartialImage};
 
 /// Images that are sent to this node at the same time.
 pub const UPLOADS_MAX: usize = 4;
@@ -24,17 +24,17 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// Others go first.
 const NICE: i32 = 10;
 
-type Whole = Mutex<BTreeMap<ImageId, u64>>;
+type CompleteImages = Mutex<BTreeMap<ImageId, u64>>;
 
 pub struct ImageStore {
     /// `None`: this node takes no part in anything.
     files: Option<ImageFiles>,
     /// Those that are whole, with their bytes.
-    whole: Arc<Whole>,
+    complete: Arc<CompleteImages>,
     /// Images of the catalog that no connected node could supply at the last attempt.
     unavailable: Mutex<BTreeSet<ImageId>>,
-    reads: Background,
-    writes: Background,
+    reads: BackgroundWorker,
+    writes: BackgroundWorker,
     disk: Arc<DiskGuard>,
     uploads: Arc<Semaphore>,
     number: AtomicU64,
@@ -44,7 +44,7 @@ pub struct ImageStore {
 
 /// Why an image is not taken.
 #[derive(Debug, thiserror::Error)]
-pub enum NotTaken {
+pub enum ImageUploadError {
     #[error("{UPLOADS_MAX} images are being sent to this node already")]
     Busy,
     #[error("the disk of this node is nearly full")]
@@ -54,9 +54,9 @@ pub enum NotTaken {
     #[error("there are no bytes")]
     Empty,
     #[error("the bytes have the digest {0}")]
-    OtherDigest(ImageId),
+    DigestMismatch(ImageId),
     #[error("this node takes part in nothing")]
-    Absent,
+    Quarantined,
     #[error("the disk failed: {0}")]
     Disk(#[from] io::Error),
 }
@@ -66,27 +66,27 @@ impl ImageStore {
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub fn alone(dir: &Path) -> io::Result<Self> {
-        Self::open(Some(dir), Arc::new(DiskGuard::watching(dir.to_owned())))
+    pub fn standalone(dir: &Path) -> io::Result<Self> {
+        Self::open(Some(dir), Arc::new(DiskGuard::read_only(dir.to_owned())))
     }
 
     /// # Errors
     /// The directory cannot be used, or the process may not start another thread.
     pub(crate) fn open(data_dir: Option<&Path>, disk: Arc<DiskGuard>) -> io::Result<Self> {
-        let (files, whole) = match data_dir.map(ImageFiles::open).transpose()? {
-            Some((files, whole)) => (Some(files), whole),
+        let (files, complete) = match data_dir.map(ImageFiles::open).transpose()? {
+            Some((files, complete)) => (Some(files), complete),
             None => (None, BTreeMap::new()),
         };
         let store = Self {
             files,
-            whole: Arc::new(Mutex::new(whole)),
+            complete: Arc::new(Mutex::new(complete)),
             unavailable: Mutex::default(),
-            reads: Background::start("image-reads")?,
-            writes: Background::start("image-writes")?,
+            reads: BackgroundWorker::start("image-reads")?,
+            writes: BackgroundWorker::start("image-writes")?,
             disk,
             uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
             number: AtomicU64::new(0),
-            rate: AtomicU64::new(RATE),
+            rate: AtomicU64::new(DEFAULT_RATE),
         };
         store.writes.run(|| {
             if let Err(error) = rustix::process::nice(NICE) {
@@ -98,7 +98,7 @@ impl ImageStore {
 
     /// Bytes of an image that is here.
     pub fn size(&self, id: ImageId) -> Option<u64> {
-        self.whole().get(&id).copied()
+        self.complete().get(&id).copied()
     }
 
     /// Whether neither this node nor a connected one has the image, as after a restore: backups contain no images.
@@ -117,7 +117,7 @@ impl ImageStore {
 
     /// Those that are here.
     pub fn all(&self) -> Vec<ImageId> {
-        self.whole().keys().copied().collect()
+        self.complete().keys().copied().collect()
     }
 
     /// At most `bytes` of an image from `offset` on; fewer only at its end.
@@ -135,24 +135,28 @@ impl ImageStore {
     ///
     /// # Errors
     /// Why it cannot.
-    pub async fn begin(self: &Arc<Self>, bytes: Option<u64>) -> Result<Upload, NotTaken> {
-        let files = self.files.clone().ok_or(NotTaken::Absent)?;
+    pub async fn start_upload(self: &Arc<Self>, bytes: Option<u64>) -> Result<ImageUpload, ImageUploadError> {
+        let files = self.files.clone().ok_or(ImageUploadError::Quarantined)?;
         if bytes.is_some_and(|bytes| bytes > IMAGE_BYTES_MAX) {
-            return Err(NotTaken::TooLarge);
+            return Err(ImageUploadError::TooLarge);
         }
-        if !self.disk.has_room_for(bytes.unwrap_or(0)) {
-            return Err(NotTaken::DiskFull);
+        if !self.disk.has_space_for(bytes.unwrap_or(0)) {
+            return Err(ImageUploadError::DiskFull);
         }
-        let place = self.uploads.clone().try_acquire_owned().map_err(|_| NotTaken::Busy)?;
+        let permit = self
+            .uploads
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| ImageUploadError::Busy)?;
         let number = self.number.fetch_add(1, Ordering::Relaxed);
-        let part = self.writes.call(move || files.begin(number)).await??;
-        Ok(Upload {
+        let part = self.writes.call(move || files.start_upload(number)).await??;
+        Ok(ImageUpload {
             store: self.clone(),
             path: part.path().to_owned(),
             part: Some(part),
             block: Vec::new(),
             bytes: 0,
-            _place: place,
+            _permit: permit,
         })
     }
 
@@ -160,15 +164,15 @@ impl ImageStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub async fn resume(&self, id: ImageId) -> io::Result<Part> {
+    pub async fn resume(&self, id: ImageId) -> io::Result<PartialImage> {
         let files = self.files.clone().ok_or(io::ErrorKind::NotFound)?;
         self.writes.call(move || files.resume(id)).await?
     }
 
     /// # Errors
     /// The disk failed, or has no room.
-    pub async fn write(&self, mut part: Part, bytes: Bytes) -> io::Result<Part> {
-        if !self.disk.has_room_for(bytes.len() as u64) {
+    pub async fn write(&self, mut part: PartialImage, bytes: Bytes) -> io::Result<PartialImage> {
+        if !self.disk.has_space_for(bytes.len() as u64) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let written = self.writes.call(move || part.write(&bytes).map(|()| part));
@@ -179,15 +183,15 @@ impl ImageStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub async fn finish(&self, mut part: Part, wanted: Option<ImageId>) -> io::Result<ImageId> {
+    pub async fn finish(&self, mut part: PartialImage, expected: Option<ImageId>) -> io::Result<ImageId> {
         let files = self.files.clone().ok_or(io::ErrorKind::NotFound)?;
         // There as well, because whoever waits for it may go away.
-        let whole = self.whole.clone();
+        let complete = self.complete.clone();
         let finished = self.writes.call(move || {
             let id = part.finish()?;
-            if wanted.is_none_or(|wanted| wanted == id) {
-                files.keep(part.path(), id)?;
-                locked(&whole).insert(id, part.bytes());
+            if expected.is_none_or(|expected| expected == id) {
+                files.commit(part.path(), id)?;
+                locked(&complete).insert(id, part.bytes());
             } else {
                 ImageFiles::discard(part.path())?;
             }
@@ -197,12 +201,12 @@ impl ImageStore {
     }
 
     /// Deletes an image, and the parts of all but those in `wanted`.
-    pub fn tidy(&self, gone: Vec<ImageId>, wanted: BTreeMap<ImageId, u64>) {
+    pub fn remove_unused(&self, obsolete: Vec<ImageId>, expected: BTreeMap<ImageId, u64>) {
         let Some(files) = self.files.clone() else { return };
-        self.whole().retain(|id, _| !gone.contains(id));
+        self.complete().retain(|id, _| !obsolete.contains(id));
         self.writes.run(move || {
-            let removed = gone.iter().try_for_each(|id| files.remove(*id));
-            if let Err(error) = removed.and_then(|()| files.drop_parts(|id| wanted.contains_key(&id))) {
+            let removed = obsolete.iter().try_for_each(|id| files.remove(*id));
+            if let Err(error) = removed.and_then(|()| files.remove_partials(|id| expected.contains_key(&id))) {
                 tracing::warn!(%error, "images that nobody needs are still on the disk");
             }
         });
@@ -217,37 +221,37 @@ impl ImageStore {
         self.rate.store(bytes_per_sec.max(1), Ordering::Relaxed);
     }
 
-    fn whole(&self) -> MutexGuard<'_, BTreeMap<ImageId, u64>> {
-        locked(&self.whole)
+    fn complete(&self) -> MutexGuard<'_, BTreeMap<ImageId, u64>> {
+        locked(&self.complete)
     }
 }
 
-fn locked(whole: &Whole) -> MutexGuard<'_, BTreeMap<ImageId, u64>> {
+fn locked(complete: &CompleteImages) -> MutexGuard<'_, BTreeMap<ImageId, u64>> {
     // Nothing panics while it holds this lock; a poisoned one is as good.
-    whole.lock().unwrap_or_else(PoisonError::into_inner)
+    complete.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Until the configuration says another one.
-const RATE: u64 = 20_000_000;
+const DEFAULT_RATE: u64 = 20_000_000;
 
 /// An image on its way here. Dropped before its end, nothing of it stays.
-pub struct Upload {
+pub struct ImageUpload {
     store: Arc<ImageStore>,
     path: PathBuf,
-    part: Option<Part>,
+    part: Option<PartialImage>,
     /// Waits for more, to be written together.
     block: Vec<u8>,
     bytes: u64,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Upload {
+impl ImageUpload {
     /// # Errors
     /// Why no more is taken; the image has to be sent anew.
-    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), NotTaken> {
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), ImageUploadError> {
         self.bytes += bytes.len() as u64;
         if self.bytes > IMAGE_BYTES_MAX {
-            return Err(NotTaken::TooLarge);
+            return Err(ImageUploadError::TooLarge);
         }
         self.block.extend_from_slice(bytes);
         match self.block.len() >= BLOCK_BYTES {
@@ -256,10 +260,10 @@ impl Upload {
         }
     }
 
-    async fn flush(&mut self) -> Result<(), NotTaken> {
+    async fn flush(&mut self) -> Result<(), ImageUploadError> {
         let block = Bytes::from(std::mem::take(&mut self.block));
-        let part = self.part.take().ok_or_else(broken)?;
-        let written = self.store.write(part, block).await.map_err(not_written)?;
+        let part = self.part.take().ok_or_else(already_failed)?;
+        let written = self.store.write(part, block).await.map_err(write_error)?;
         self.part = Some(written);
         Ok(())
     }
@@ -268,33 +272,33 @@ impl Upload {
     ///
     /// # Errors
     /// It is another one than `wanted`, or as for [`Self::write`].
-    pub async fn finish(mut self, wanted: Option<ImageId>) -> Result<(ImageId, u64), NotTaken> {
+    pub async fn finish(mut self, expected: Option<ImageId>) -> Result<(ImageId, u64), ImageUploadError> {
         if self.bytes == 0 {
-            return Err(NotTaken::Empty);
+            return Err(ImageUploadError::Empty);
         }
         self.flush().await?;
-        let part = self.part.take().ok_or_else(broken)?;
-        let id = self.store.finish(part, wanted).await.map_err(not_written)?;
-        match wanted.is_none_or(|wanted| wanted == id) {
+        let part = self.part.take().ok_or_else(already_failed)?;
+        let id = self.store.finish(part, expected).await.map_err(write_error)?;
+        match expected.is_none_or(|expected| expected == id) {
             true => Ok((id, self.bytes)),
-            false => Err(NotTaken::OtherDigest(id)),
+            false => Err(ImageUploadError::DigestMismatch(id)),
         }
     }
 }
 
 /// A write before this one failed.
-fn broken() -> NotTaken {
-    NotTaken::Disk(io::ErrorKind::BrokenPipe.into())
+fn already_failed() -> ImageUploadError {
+    ImageUploadError::Disk(io::ErrorKind::BrokenPipe.into())
 }
 
-fn not_written(error: io::Error) -> NotTaken {
+fn write_error(error: io::Error) -> ImageUploadError {
     match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => NotTaken::DiskFull,
-        _ => NotTaken::Disk(error),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ImageUploadError::DiskFull,
+        _ => ImageUploadError::Disk(error),
     }
 }
 
-impl Drop for Upload {
+impl Drop for ImageUpload {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.path);
         // Behind whatever is still being written; of an image that was finished, nothing has this name any more.
@@ -314,20 +318,24 @@ mod tests {
     use crate::storage::fault::DiskFaults;
 
     #[derive(Default)]
-    struct Filled(AtomicBool);
+    struct FullDiskFault(AtomicBool);
 
-    impl DiskFaults for Filled {
-        fn takes_the_room(&self) -> bool {
+    impl DiskFaults for FullDiskFault {
+        fn simulates_full_disk(&self) -> bool {
             self.0.load(Ordering::Relaxed)
         }
     }
 
-    async fn send(store: &Arc<ImageStore>, bytes: &[u8], wanted: Option<ImageId>) -> Result<ImageId, NotTaken> {
-        let mut upload = store.begin(None).await?;
+    async fn send(
+        store: &Arc<ImageStore>,
+        bytes: &[u8],
+        expected: Option<ImageId>,
+    ) -> Result<ImageId, ImageUploadError> {
+        let mut upload = store.start_upload(None).await?;
         for part in bytes.chunks(700_000) {
             upload.write(part).await?;
         }
-        upload.finish(wanted).await.map(|(id, _)| id)
+        upload.finish(expected).await.map(|(id, _)| id)
     }
 
     fn files(dir: &Path) -> usize {
@@ -335,9 +343,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_image_is_here_whole_or_not_at_all() {
+    async fn upload_is_atomic() {
         let dir = tempfile::tempdir().unwrap();
-        let faults = Arc::new(Filled::default());
+        let faults = Arc::new(FullDiskFault::default());
         let guard = Arc::new(DiskGuard::new(dir.path().to_owned(), Some(faults.clone())));
         let store = Arc::new(ImageStore::open(Some(dir.path()), guard.clone()).unwrap());
         let bytes = vec![7; 3_000_000];
@@ -346,43 +354,46 @@ mod tests {
         assert_eq!(store.read(id, 2_999_999, 9).await.unwrap(), [7][..]);
 
         let other = send(&store, b"other", Some(id)).await;
-        assert!(matches!(other, Err(NotTaken::OtherDigest(_))), "{other:?}");
-        assert!(matches!(send(&store, b"", None).await, Err(NotTaken::Empty)));
+        assert!(matches!(other, Err(ImageUploadError::DigestMismatch(_))), "{other:?}");
+        assert!(matches!(send(&store, b"", None).await, Err(ImageUploadError::Empty)));
         assert!(matches!(
-            store.begin(Some(IMAGE_BYTES_MAX + 1)).await,
-            Err(NotTaken::TooLarge)
+            store.start_upload(Some(IMAGE_BYTES_MAX + 1)).await,
+            Err(ImageUploadError::TooLarge)
         ));
 
         // The disk fills up while an image comes.
-        let mut upload = store.begin(None).await.unwrap();
+        let mut upload = store.start_upload(None).await.unwrap();
         upload.write(&bytes[..1]).await.unwrap();
         faults.0.store(true, Ordering::Relaxed);
-        guard.look(0);
+        guard.poll(0);
         let refused = upload.write(&bytes).await;
-        assert!(matches!(refused, Err(NotTaken::DiskFull)), "{refused:?}");
+        assert!(matches!(refused, Err(ImageUploadError::DiskFull)), "{refused:?}");
         drop(upload);
-        assert!(matches!(store.begin(None).await, Err(NotTaken::DiskFull)));
+        assert!(matches!(
+            store.start_upload(None).await,
+            Err(ImageUploadError::DiskFull)
+        ));
         faults.0.store(false, Ordering::Relaxed);
-        guard.look(0);
+        guard.poll(0);
 
         // Whatever was queued before is done by then.
         store.writes.call(|| ()).await.unwrap();
         assert_eq!((files(dir.path()), store.all()), (1, vec![id]));
-        store.tidy(vec![id], BTreeMap::new());
+        store.remove_unused(vec![id], BTreeMap::new());
         store.writes.call(|| ()).await.unwrap();
         assert_eq!((files(dir.path()), store.all()), (0, vec![]));
     }
 
     #[tokio::test]
-    async fn more_than_a_few_are_not_taken_at_once() {
+    async fn concurrent_uploads_are_limited() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Arc::new(ImageStore::alone(dir.path()).unwrap());
+        let store = Arc::new(ImageStore::standalone(dir.path()).unwrap());
         let mut taken = Vec::new();
         for _ in 0..UPLOADS_MAX {
-            taken.push(store.begin(None).await.unwrap());
+            taken.push(store.start_upload(None).await.unwrap());
         }
-        assert!(matches!(store.begin(None).await, Err(NotTaken::Busy)));
+        assert!(matches!(store.start_upload(None).await, Err(ImageUploadError::Busy)));
         taken.pop();
-        store.begin(None).await.unwrap();
+        store.start_upload(None).await.unwrap();
     }
 }

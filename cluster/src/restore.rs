@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::id::ShardId;
 use actors::restore::RestoreState;
 use actors::time::Timestamp;
 use serde_json::json;
 
-use crate::admin::AdminAsk;
-use crate::audit::{Kind, Note, CLUSTER};
+use crate::admin::AnyAdminRequest;
+use crate::audit::{AuditEvent, AuditRecordKind, CLUSTER};
 use crate::catalog::Definitions;
 use crate::Cluster;
 
@@ -54,12 +54,15 @@ async fn record_start(cluster: &Cluster, definitions: &Definitions, audited_at: 
         ..definitions.restore()
     };
     if audited_at.is_none() {
-        if let Err(error) = cluster.note(audit_notes(cluster, state, now), DEADLINE).await {
+        if let Err(error) = cluster
+            .write_audit_notes(audit_records(cluster, state, now), DEADLINE)
+            .await
+        {
             return tracing::debug!(%error, "failed to write the audit record of the restore; retrying");
         }
         *audited_at = Some(now);
     }
-    let update = AdminAsk::ChangeDefinition(Box::new(definitions.restore_update(state)));
+    let update = AnyAdminRequest::ChangeDefinition(Box::new(definitions.restore_update(state)));
     match cluster.admin(None, update, DEADLINE).await {
         Ok(Ok(_)) => tracing::warn!(
             "the cluster was restored from a backup: jobs and outbound actions are paused until `holdfast backup resume`"
@@ -69,18 +72,18 @@ async fn record_start(cluster: &Cluster, definitions: &Definitions, audited_at: 
 }
 
 /// One record for the cluster and one for each tenant, whose auditors see only their own chains.
-fn audit_notes(cluster: &Cluster, state: RestoreState, now: Timestamp) -> Vec<Note> {
+fn audit_records(cluster: &Cluster, state: RestoreState, now: Timestamp) -> Vec<AuditEvent> {
     let tenants = cluster.tenants().borrow().clone();
     let mut after = json!(state);
     after["restored_to"] = json!(state.restored_to.map(|point| point.to_string()));
-    let note = |tenant| Note {
+    let record = |tenant| AuditEvent {
         tenant,
-        kind: Kind::Changed,
-        by: By {
+        kind: AuditRecordKind::Changed,
+        by: AuditOrigin {
             who: AUDIT_ACTOR.to_owned(),
             node: cluster.gateway().node,
             what: "backup restore".to_owned(),
-            ..By::default()
+            ..AuditOrigin::default()
         },
         object: "cluster".to_owned(),
         before: String::new(),
@@ -90,5 +93,5 @@ fn audit_notes(cluster: &Cluster, state: RestoreState, now: Timestamp) -> Vec<No
         count: 1,
     };
     let all = std::iter::once(CLUSTER).chain(tenants.all().map(|tenant| tenant.id));
-    all.map(note).collect()
+    all.map(record).collect()
 }

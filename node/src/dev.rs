@@ -5,69 +5,71 @@
 use std::path::PathBuf;
 
 use node_base::observe::logs::FILTER_DEFAULT;
-use node_cli::cluster::{check_ports, look, running, Directory, Plan, ALLOW_DRILLS, DEFAULT_BASE_PORT};
-use node_cli::failure::{Exit, Failure};
-use node_cli::output::{self, Output};
+use node_cli::cluster::{
+    check_ports, find_by_pid, running, ClusterDirectory, LocalClusterPlan, ALLOW_DRILLS, DEFAULT_BASE_PORT,
+};
+use node_cli::failure::{CliError, Exit};
+use node_cli::output::{self, OutputMode};
 use node_cli::{bad_config, console, environment, DevArgs};
 
-use super::node::ended;
+use super::node::to_cli_error;
 use crate::serve;
 
 const SHARDS: u16 = 4;
 
-pub fn run(args: &DevArgs, output: Output) -> Result<(), Failure> {
+pub fn run(args: &DevArgs, output: OutputMode) -> Result<(), CliError> {
     #[cfg(feature = "planted")]
     node_cli::planted::choose()?;
     match &args.data {
         Some(data) => run_in(data.clone(), args, output),
         None => {
-            let made = tempfile::Builder::new().prefix("holdfast-dev-").tempdir();
-            let temporary = made.map_err(|e| Failure::disk("cannot make a temporary directory", &e))?;
-            let ended = run_in(temporary.path().to_owned(), args, output);
+            let created = tempfile::Builder::new().prefix("holdfast-dev-").tempdir();
+            let temporary = created.map_err(|e| CliError::disk("cannot make a temporary directory", &e))?;
+            let result = run_in(temporary.path().to_owned(), args, output);
             remove(temporary)?;
-            ended
+            result
         }
     }
 }
 
 /// Background work may still be writing its last file.
-fn remove(temporary: tempfile::TempDir) -> Result<(), Failure> {
+fn remove(temporary: tempfile::TempDir) -> Result<(), CliError> {
     let path = temporary.keep();
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
         match std::fs::remove_dir_all(&path) {
             Ok(()) => return Ok(()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            Err(error) if tries == REMOVE_TRIES => {
-                return Err(Failure::disk(format!("cannot remove {}", path.display()), &error));
+            Err(error) if attempts == REMOVE_ATTEMPTS => {
+                return Err(CliError::disk(format!("cannot remove {}", path.display()), &error));
             }
             Err(_) => std::thread::sleep(std::time::Duration::from_millis(100)),
         }
-        tries += 1;
+        attempts += 1;
     }
 }
 
-const REMOVE_TRIES: u32 = 20;
+const REMOVE_ATTEMPTS: u32 = 20;
 
-fn run_in(path: PathBuf, args: &DevArgs, output: Output) -> Result<(), Failure> {
-    let found = Directory::find(&path)?;
-    let lock = Directory::lock(&path)?;
+fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliError> {
+    let found = ClusterDirectory::find(&path)?;
+    let lock = ClusterDirectory::lock(&path)?;
     let mut directory = match found {
         Some(directory) if directory.file.nodes.len() == 1 => directory,
         Some(directory) => {
-            let what = format!(
+            let message = format!(
                 "{} holds a cluster of {} nodes",
                 directory.path.display(),
                 directory.file.nodes.len()
             );
-            return Err(Failure::new(Exit::BadInput, what)
+            return Err(CliError::new(Exit::BadInput, message)
                 .advise("start it with `holdfast cluster up`, or name another --data"));
         }
         None => {
             let base_port = args.base_port.unwrap_or(DEFAULT_BASE_PORT);
-            Directory::design(
+            ClusterDirectory::plan_new(
                 &path,
-                Plan {
+                LocalClusterPlan {
                     nodes: 1,
                     base_port,
                     shards: SHARDS,
@@ -77,11 +79,11 @@ fn run_in(path: PathBuf, args: &DevArgs, output: Output) -> Result<(), Failure> 
             )?
         }
     };
-    move_ports(&mut directory, args)?;
-    let me = running_here();
+    apply_ports(&mut directory, args)?;
+    let me = current_process();
     let node = &mut directory.file.nodes[0];
     if let Some(other) = running(node) {
-        return Err(Failure::new(
+        return Err(CliError::new(
             Exit::Unavailable,
             format!("{} is in use by process {}", path.display(), other.pid),
         )
@@ -90,8 +92,8 @@ fn run_in(path: PathBuf, args: &DevArgs, output: Output) -> Result<(), Failure> 
     node.pid = me.map(|(pid, _)| pid);
     node.pid_started = me.map(|(_, started)| started);
     check_ports(node)?;
-    directory.refuse_data_of_the_original()?;
-    directory.former_token = None;
+    directory.ensure_own_data()?;
+    directory.previous_token = None;
     directory.save()?;
     directory.write_node_files()?;
     drop(lock);
@@ -103,27 +105,27 @@ fn run_in(path: PathBuf, args: &DevArgs, output: Output) -> Result<(), Failure> 
     if config.log.filter == FILTER_DEFAULT {
         config.log.filter = "warn,openraft=error".to_owned();
     }
-    let shown = directory.clone();
-    let events = serve::Events {
+    let snapshot = directory.clone();
+    let events = serve::LifecycleHooks {
         serving: Some(Box::new(move |_| {
             // This thread runs the node, which is asked for the link.
             std::thread::spawn(move || {
-                let link = (output == Output::Table).then(|| console::link_to(&shown));
-                print_endpoints(&shown, link.flatten().as_deref(), output);
+                let link = (output == OutputMode::Table).then(|| console::local_link_blocking(&snapshot));
+                print_endpoints(&snapshot, link.flatten().as_deref(), output);
             });
         })),
     };
-    let ended = serve::run(config, events).map_err(ended);
+    let ended = serve::run(config, events).map_err(to_cli_error);
     directory.record_process(directory.file.nodes[0].id, None)?;
     ended
 }
 
 /// Of a single node nobody else has to know the ports, so they may change from run to run.
-fn move_ports(directory: &mut Directory, args: &DevArgs) -> Result<(), Failure> {
-    let wanted = args.base_port.map(|base_port| {
-        Directory::design(
+fn apply_ports(directory: &mut ClusterDirectory, args: &DevArgs) -> Result<(), CliError> {
+    let requested = args.base_port.map(|base_port| {
+        ClusterDirectory::plan_new(
             &directory.path,
-            Plan {
+            LocalClusterPlan {
                 nodes: 1,
                 base_port,
                 shards: SHARDS,
@@ -132,32 +134,32 @@ fn move_ports(directory: &mut Directory, args: &DevArgs) -> Result<(), Failure> 
             },
         )
     });
-    let wanted = wanted.transpose()?.map(|design| design.file.nodes[0].clone());
+    let requested = requested.transpose()?.map(|design| design.file.nodes[0].clone());
     let node = &mut directory.file.nodes[0];
     let before = node.clone();
-    if let Some(wanted) = wanted {
-        (node.mqtt, node.http, node.peer, node.ws) = (wanted.mqtt, wanted.http, wanted.peer, wanted.ws);
-        node.kafka = node.kafka.and(wanted.kafka);
-        node.amqp = node.amqp.and(wanted.amqp);
-        node.tls = node.tls.and(wanted.tls);
+    if let Some(requested) = requested {
+        (node.mqtt, node.http, node.peer, node.ws) = (requested.mqtt, requested.http, requested.peer, requested.ws);
+        node.kafka = node.kafka.and(requested.kafka);
+        node.amqp = node.amqp.and(requested.amqp);
+        node.tls = node.tls.and(requested.tls);
     }
     node.mqtt = args.mqtt.unwrap_or(node.mqtt);
     node.http = args.http.unwrap_or(node.http);
     if *node != before && node.config.exists() {
         let removed = std::fs::remove_file(&node.config);
-        removed.map_err(|e| Failure::disk(format!("cannot replace {}", node.config.display()), &e))?;
+        removed.map_err(|e| CliError::disk(format!("cannot replace {}", node.config.display()), &e))?;
     }
     Ok(())
 }
 
-fn running_here() -> Option<(u32, u64)> {
-    look(std::process::id()).map(|me| (me.pid, me.started))
+fn current_process() -> Option<(u32, u64)> {
+    find_by_pid(std::process::id()).map(|me| (me.pid, me.started))
 }
 
-fn print_endpoints(directory: &Directory, console: Option<&str>, output: Output) {
+fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>, output: OutputMode) {
     let file = &directory.file;
     let node = &file.nodes[0];
-    if output == Output::Json {
+    if output == OutputMode::Json {
         return output::json(&serde_json::to_value(file).expect("plain data becomes JSON"));
     }
     let (host, port, dir) = (node.mqtt.ip(), node.mqtt.port(), directory.path.display());
@@ -170,15 +172,15 @@ fn print_endpoints(directory: &Directory, console: Option<&str>, output: Output)
         );
         operators = format!("\x20            https://{}\n", tls.https);
     }
-    let back_ends = node.kafka.map(|address| {
+    let kafka_line = node.kafka.map(|address| {
         format!("\x20 back ends  {address}   (Kafka's protocol, SASL PLAIN: any user, the token as password)\n")
     });
-    let back_ends = back_ends.unwrap_or_default();
+    let kafka_line = kafka_line.unwrap_or_default();
     output::line(&format!(
         "holdfast serves; Ctrl-C stops it\n\
          \x20 devices    mqtt://{}   (development mode: no credentials, this machine only)\n\
          \x20            ws://{}/mqtt\n{devices}\
-         \x20 operators  http://{}\n{operators}{back_ends}\
+         \x20 operators  http://{}\n{operators}{kafka_line}\
          \x20 console    {}   (signs you in, once)\n\
          \x20 token      {}\n\
          \x20 data       {dir}\n\

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 /// Does what the command line says; the exit code says how it ended.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let program = node_cli::Program {
+    let program = node_cli::NodeEntryPoints {
         node: node::run,
         dev: dev::run,
     };

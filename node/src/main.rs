@@ -5,6 +5,6 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    node_base::version::is_of(commit::commit!());
+    node_base::version::set_commit(commit::commit!());
     node::run(std::env::args_os())
 }

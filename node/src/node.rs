@@ -1,21 +1,21 @@
 //! `holdfast node`: one production node.
 
-use cluster::api::StartError;
-use cluster::fatal::{is_shortage, FatalKind};
+use cluster::api::ClusterStartError;
+use cluster::fatal::{is_resource_exhaustion, FatalKind};
 use node_base::config;
-use node_cli::failure::{Exit, Failure};
+use node_cli::failure::{CliError, Exit};
 use node_cli::{bad_config, NodeArgs};
 
 use crate::serve::{self, ServeError};
 
-pub fn run(args: &NodeArgs) -> Result<(), Failure> {
+pub fn run(args: &NodeArgs) -> Result<(), CliError> {
     #[cfg(feature = "planted")]
     node_cli::planted::choose()?;
     let config = config::load(&args.config).map_err(bad_config)?;
     if args.exit_with_stdin {
         std::thread::spawn(exit_with_stdin);
     }
-    serve::run(config, serve::Events::default()).map_err(ended)
+    serve::run(config, serve::LifecycleHooks::default()).map_err(to_cli_error)
 }
 
 /// The kernel closes the parent's end of the pipe however the parent ends.
@@ -24,23 +24,24 @@ fn exit_with_stdin() {
     let _ = nix::sys::signal::raise(nix::sys::signal::Signal::SIGKILL);
 }
 
-const SHORTAGE: &str = "start it again, as a service manager does; if that does not help, allow it more open files \
+const RESOURCE_EXHAUSTION_ADVICE: &str =
+    "start it again, as a service manager does; if that does not help, allow it more open files \
                         (`ulimit -n`, LimitNOFILE=) or memory";
 
 /// The exit code of each way a node can end by itself.
-pub fn ended(error: ServeError) -> Failure {
+pub fn to_cli_error(error: ServeError) -> CliError {
     let (exit, advice) = match &error {
-        ServeError::Disk { source, .. } | ServeError::Start(StartError::Disk { source, .. }) if is_shortage(source) => {
-            (Exit::Internal, SHORTAGE)
+        ServeError::Disk { source, .. } | ServeError::Start(ClusterStartError::Disk { source, .. }) if is_resource_exhaustion(source) => {
+            (Exit::Internal, RESOURCE_EXHAUSTION_ADVICE)
         }
-        ServeError::Disk { source, .. } | ServeError::Start(StartError::Disk { source, .. }) => {
-            return Failure::disk("the node cannot use its disk", source).because(&error);
+        ServeError::Disk { source, .. } | ServeError::Start(ClusterStartError::Disk { source, .. }) => {
+            return CliError::disk("the node cannot use its disk", source).because(&error);
         }
         ServeError::InUse { .. } => (
             Exit::Unavailable,
             "stop that process, or give this node a data directory of its own",
         ),
-        ServeError::Listen { .. } | ServeError::Start(StartError::Listen { .. }) => (
+        ServeError::Listen { .. } | ServeError::Start(ClusterStartError::Listen { .. }) => (
             Exit::Unavailable,
             "stop what uses the port (`ss -ltnp` names it), or choose another one",
         ),
@@ -48,7 +49,7 @@ pub fn ended(error: ServeError) -> Failure {
             Exit::BadInput,
             "raise the limit of whoever starts it: `ulimit -n`, LimitNOFILE of a systemd unit",
         ),
-        ServeError::Begun { .. } => (
+        ServeError::AlreadyBootstrapped { .. } => (
             Exit::BadInput,
             "put its data back, restore it (`holdfast backup restore --this-node`), or let it join the cluster under a \
              new id (`holdfast cluster rejoin`); to begin another cluster, make an empty file of that name",
@@ -62,7 +63,7 @@ pub fn ended(error: ServeError) -> Failure {
             Exit::BadInput,
             "issue and install a certificate for this node id, then start the node again (docs/repair.md)",
         ),
-        ServeError::BeginsForEver { .. } => (
+        ServeError::BootstrapFileNotRemovable { .. } => (
             Exit::BadInput,
             "let this user write in the directory of that file, or keep the file where it may and name that with \
              cluster.begin_file; otherwise the node would begin a second, empty cluster whenever its data is not there",
@@ -72,16 +73,16 @@ pub fn ended(error: ServeError) -> Failure {
             "check cluster.join, cluster.join_ca_file where it names https:// addresses, and the token; \
              `holdfast cluster token create` makes a new one",
         ),
-        ServeError::Start(StartError::Identity(_)) => (
+        ServeError::Start(ClusterStartError::Identity(_)) => (
             Exit::Disk,
             "give each node the data directory that it was started with, or an empty one",
         ),
-        ServeError::Start(StartError::Corrupt { .. }) => (
+        ServeError::Start(ClusterStartError::Corrupt { .. }) => (
             Exit::Disk,
             "where other replicas have the data, replace this node by one with a new id and an empty disk; otherwise \
              restore its directory from a copy that was made while it was stopped",
         ),
-        ServeError::Fatal(fatal) if fatal.kind == FatalKind::Passing => (
+        ServeError::Fatal(fatal) if fatal.kind == FatalKind::Transient => (
             Exit::Internal,
             "start it again, as a service manager does: it most likely serves then. If it ends so again, please report \
              it with the log",
@@ -91,16 +92,16 @@ pub fn ended(error: ServeError) -> Failure {
             "look at the disk and the log; the other nodes go on serving",
         ),
         // Written down: the next start knows what to do.
-        ServeError::BeginAnew(_) | ServeError::Start(StartError::BeginAnew(_)) => {
+        ServeError::RestartRequired(_) | ServeError::Start(ClusterStartError::RestartRequired(_)) => {
             (Exit::Internal, "start it again: it rebuilds what is damaged")
         }
-        ServeError::Unfit(_) => (Exit::BadInput, "fix the configuration, then start it again"),
-        ServeError::Start(StartError::Other(_)) | ServeError::Internal { .. } => (
+        ServeError::ConfigMismatch(_) => (Exit::BadInput, "fix the configuration, then start it again"),
+        ServeError::Start(ClusterStartError::Other(_)) | ServeError::Internal { .. } => (
             Exit::Internal,
             "this is a bug in holdfast: please report it with the log",
         ),
     };
-    Failure::new(exit, "the node does not run")
+    CliError::new(exit, "the node does not run")
         .because(error)
         .advise(advice)
 }
@@ -109,7 +110,7 @@ pub fn ended(error: ServeError) -> Failure {
 mod tests {
     use std::io::Error;
 
-    use cluster::fatal::Fatal;
+    use cluster::fatal::FatalError;
 
     use super::*;
 
@@ -125,46 +126,59 @@ mod tests {
 
     /// A node that a restart would mend must not stay down until somebody looks.
     #[test]
-    fn only_ends_that_a_restart_does_not_mend_keep_a_node_down() {
+    fn only_permanent_failures_prevent_a_restart() {
         let disk = |code| {
             let (what, source) = ("reading".to_owned(), Error::from_raw_os_error(code));
-            ServeError::Start(StartError::Disk { what, source })
+            ServeError::Start(ClusterStartError::Disk { what, source })
         };
-        let fatal = |code| ServeError::Fatal(Fatal::of("log write failed", &Error::from_raw_os_error(code)));
+        let fatal = |code| {
+            ServeError::Fatal(FatalError::from_error(
+                "log write failed",
+                &Error::from_raw_os_error(code),
+            ))
+        };
         for (error, exit, down) in [
             (fatal(libc::EIO), Exit::Disk, true),
             (fatal(libc::EROFS), Exit::Disk, true),
             (fatal(libc::EMFILE), Exit::Internal, false),
             (fatal(libc::ENOMEM), Exit::Internal, false),
             (
-                ServeError::Fatal(Fatal::passing("shard 3 has stopped: panicked")),
+                ServeError::Fatal(FatalError::transient("shard 3 has stopped: panicked")),
                 Exit::Internal,
                 false,
             ),
-            (ServeError::Fatal(Fatal::disk("state is damaged")), Exit::Disk, true),
+            (
+                ServeError::Fatal(FatalError::disk("state is damaged")),
+                Exit::Disk,
+                true,
+            ),
             (disk(libc::EACCES), Exit::Disk, true),
             (disk(libc::EIO), Exit::Disk, true),
             (disk(libc::EMFILE), Exit::Internal, false),
             (disk(libc::EAGAIN), Exit::Internal, false),
-            (ServeError::BeginAnew("state is damaged".into()), Exit::Internal, false),
-            (ServeError::Unfit("no root key".into()), Exit::BadInput, true),
+            (
+                ServeError::RestartRequired("state is damaged".into()),
+                Exit::Internal,
+                false,
+            ),
+            (ServeError::ConfigMismatch("no root key".into()), Exit::BadInput, true),
             (ServeError::PeerCertificate("names node 2".into()), Exit::BadInput, true),
             (ServeError::Join("nobody answers".into()), Exit::Unavailable, false),
             (
-                ServeError::Start(StartError::Identity("another node's".into())),
+                ServeError::Start(ClusterStartError::Identity("another node's".into())),
                 Exit::Disk,
                 true,
             ),
             (
-                ServeError::Start(StartError::Other("a task panicked".into())),
+                ServeError::Start(ClusterStartError::Other("a task panicked".into())),
                 Exit::Internal,
                 false,
             ),
         ] {
             let text = error.to_string();
-            let ended = ended(error);
-            assert_eq!((ended.exit, stays_down(ended.exit)), (exit, down), "{text}");
-            assert!(!ended.advice.is_empty(), "{text}");
+            let failure = to_cli_error(error);
+            assert_eq!((failure.exit, stays_down(failure.exit)), (exit, down), "{text}");
+            assert!(!failure.advice.is_empty(), "{text}");
         }
     }
 }

@@ -8,18 +8,18 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::common::{eventually, holdfast, holdfast_with, run, text};
-use node_cli::cluster::{look, running, Directory, Plan};
+use node_cli::cluster::{find_by_pid, running, ClusterDirectory, LocalClusterPlan};
 use serde_json::Value;
 
-fn made(path: &Path, nodes: u16) -> Directory {
-    let plan = Plan {
+fn create_cluster(path: &Path, nodes: u16) -> ClusterDirectory {
+    let plan = LocalClusterPlan {
         nodes,
         base_port: 18_830,
         shards: 16,
         own_addresses: false,
         zones: None,
     };
-    let directory = Directory::design(path, plan).expect("a plan");
+    let directory = ClusterDirectory::plan_new(path, plan).expect("a plan");
     // Without its lock: a process that another test forks meanwhile would hold a copy, and keep commands away.
     fs::create_dir(path).expect("made");
     directory.save().expect("saved");
@@ -28,10 +28,10 @@ fn made(path: &Path, nodes: u16) -> Directory {
 }
 
 #[test]
-fn cluster_json_has_the_shape_that_others_read() {
+fn cluster_json_format_is_stable() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    made(&path, 3);
+    create_cluster(&path, 3);
     let file = path.join("cluster.json");
     let read: Value = serde_json::from_slice(&fs::read(&file).expect("read")).expect("JSON");
     assert_eq!(
@@ -58,10 +58,10 @@ fn cluster_json_has_the_shape_that_others_read() {
 }
 
 #[test]
-fn secrets_are_for_their_owner_only() {
+fn secrets_are_readable_only_by_owner() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    made(&path, 2);
+    create_cluster(&path, 2);
     for name in [
         "cluster.json",
         "secret",
@@ -78,7 +78,7 @@ fn secrets_are_for_their_owner_only() {
 fn the_nodes_accept_their_files_and_agree() {
     for (nodes, replication) in [(1, 1), (2, 1), (3, 3), (4, 3), (5, 3)] {
         let dir = tempfile::tempdir().expect("temp dir");
-        let directory = made(&dir.path().join("c"), nodes);
+        let directory = create_cluster(&dir.path().join("c"), nodes);
         assert_eq!(directory.file.replication, replication, "{nodes} nodes");
         for node in &directory.file.nodes {
             let file = fs::read_to_string(&node.config).expect("read");
@@ -99,75 +99,77 @@ fn the_nodes_accept_their_files_and_agree() {
 
 /// Later on the same file would make another cluster out of an empty directory.
 #[test]
-fn the_first_node_of_a_cluster_is_let_begin_it_once() {
+fn init_creates_the_bootstrap_file() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    holdfast_with(&["cluster", "init", "--dir", text(&path)]).with(0, &[]);
-    let config = Directory::open(&path).expect("a cluster").file.nodes[0].config.clone();
+    holdfast_with(&["cluster", "init", "--dir", text(&path)]).assert_exit(0, &[]);
+    let config = ClusterDirectory::open(&path).expect("a cluster").file.nodes[0]
+        .config
+        .clone();
     let file = fs::read_to_string(&config).expect("read");
     let (config, _) = node_base::config::parse(&config, &file, BTreeMap::new()).expect("accepted");
-    assert!(config.cluster.begin_file.expect("named").exists());
+    assert!(config.cluster.bootstrap_file.expect("named").exists());
 }
 
 #[test]
-fn what_an_operator_edited_stays_and_a_lost_secret_is_not_invented() {
+fn edited_config_is_kept_and_lost_secret_is_an_error() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let directory = made(&dir.path().join("c"), 1);
+    let directory = create_cluster(&dir.path().join("c"), 1);
     let config = &directory.file.nodes[0].config;
     fs::write(config, "# mine").expect("written");
     directory.write_node_files().expect("written");
     assert_eq!(fs::read_to_string(config).expect("read"), "# mine");
     fs::create_dir(directory.file.nodes[0].data_dir()).expect("the node was started once");
     fs::remove_file(directory.path.join("secret")).expect("removed");
-    let refused = directory.write_node_files().expect_err("refused");
-    assert!(refused.to_string().contains("secret is gone"), "{refused}");
+    let error = directory.write_node_files().expect_err("refused");
+    assert!(error.to_string().contains("secret is gone"), "{error}");
 }
 
 #[test]
-fn nodes_ports_and_shards_are_fixed_once_made() {
+fn nodes_ports_and_shards_are_immutable() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    made(&path, 3);
+    create_cluster(&path, 3);
     for (option, value) in [("--nodes", "5"), ("--base-port", "20000"), ("--shards", "8")] {
-        let ended = holdfast_with(&["cluster", "up", "--dir", text(&path), option, value]);
-        ended.with(65, &[option, "fixed when a cluster is made"]);
+        let result = holdfast_with(&["cluster", "up", "--dir", text(&path), option, value]);
+        result.assert_exit(65, &[option, "fixed when a cluster is made"]);
     }
 }
 
 #[test]
-fn two_commands_do_not_work_on_one_directory_at_once() {
+fn concurrent_commands_on_one_directory_are_rejected() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    made(&path, 1);
-    let _lock = Directory::lock(&path).expect("free");
-    holdfast_with(&["cluster", "up", "--dir", text(&path)]).with(69, &["is being worked on"]);
-    holdfast_with(&["cluster", "down", "--dir", text(&path)]).with(69, &["is being worked on"]);
+    create_cluster(&path, 1);
+    let _lock = ClusterDirectory::lock(&path).expect("free");
+    holdfast_with(&["cluster", "up", "--dir", text(&path)]).assert_exit(69, &["is being worked on"]);
+    holdfast_with(&["cluster", "down", "--dir", text(&path)]).assert_exit(69, &["is being worked on"]);
 }
 
 #[test]
 fn a_stopped_cluster_is_reported_as_such() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    made(&path, 3);
-    let ended = holdfast_with(&["cluster", "status", "--dir", text(&path), "--output", "json"]).with(69, &[]);
-    let status: Value = serde_json::from_str(&ended.stdout).expect("JSON");
+    create_cluster(&path, 3);
+    let result = holdfast_with(&["cluster", "status", "--dir", text(&path), "--output", "json"]).assert_exit(69, &[]);
+    let status: Value = serde_json::from_str(&result.stdout).expect("JSON");
     assert_eq!(status["healthy"], false);
     assert_eq!(status["nodes"][0]["state"], "stopped");
     assert_eq!(status["health_issues"], status["worries"]);
-    let worries = status["worries"].to_string();
-    assert!(worries.contains("holdfast cluster start 1 --dir"), "{worries}");
-    holdfast_with(&["cluster", "stop", "1", "--dir", text(&path)]).with(0, &[]);
-    holdfast_with(&["cluster", "down", "--dir", text(&path)]).with(0, &[]);
-    holdfast_with(&["cluster", "stop", "4", "--dir", text(&path)]).with(64, &["there is no node 4", "1, 2, 3"]);
+    let issues = status["worries"].to_string();
+    assert!(issues.contains("holdfast cluster start 1 --dir"), "{issues}");
+    holdfast_with(&["cluster", "stop", "1", "--dir", text(&path)]).assert_exit(0, &[]);
+    holdfast_with(&["cluster", "down", "--dir", text(&path)]).assert_exit(0, &[]);
+    holdfast_with(&["cluster", "stop", "4", "--dir", text(&path)]).assert_exit(64, &["there is no node 4", "1, 2, 3"]);
 }
 
 /// A process in place of node 1, as `cluster.json` would name it.
-fn stand_in(directory: &mut Directory, program: &str, arguments: &[&str]) -> std::process::Child {
+fn stand_in(directory: &mut ClusterDirectory, program: &str, arguments: &[&str]) -> std::process::Child {
     let child = std::process::Command::new(program)
         .args(arguments)
         .spawn()
         .expect("started");
-    let process = look(child.id()).expect("it runs");
+    let process = find_by_pid(child.id()).expect("it runs");
     directory
         .record_process(1, Some((process.pid, process.started)))
         .expect("saved");
@@ -175,18 +177,18 @@ fn stand_in(directory: &mut Directory, program: &str, arguments: &[&str]) -> std
 }
 
 fn recorded_pid(path: &Path) -> Option<u32> {
-    Directory::open(path).expect("a cluster").file.nodes[0].pid
+    ClusterDirectory::open(path).expect("a cluster").file.nodes[0].pid
 }
 
 #[test]
-fn stopping_a_node_ends_its_process_and_forgets_it() {
+fn stop_terminates_process_and_clears_pid() {
     for command in [&["stop", "1"][..], &["down"]] {
         let dir = tempfile::tempdir().expect("temp dir");
         let path = dir.path().join("c");
-        let mut directory = made(&path, 1);
+        let mut directory = create_cluster(&path, 1);
         let mut child = stand_in(&mut directory, "sleep", &["600"]);
-        let ended = run(holdfast().arg("cluster").args(command).args(["--dir", text(&path)]));
-        ended.with(0, &[]);
+        let result = run(holdfast().arg("cluster").args(command).args(["--dir", text(&path)]));
+        result.assert_exit(0, &[]);
         assert!(!child.wait().expect("ended").success(), "by a signal");
         assert_eq!(recorded_pid(&path), None);
     }
@@ -196,56 +198,56 @@ fn stopping_a_node_ends_its_process_and_forgets_it() {
 fn a_paused_node_is_stopped_too() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    let mut directory = made(&path, 1);
+    let mut directory = create_cluster(&path, 1);
     let mut child = stand_in(&mut directory, "sleep", &["600"]);
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).expect("a pid"));
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGSTOP).expect("paused");
-    holdfast_with(&["cluster", "stop", "1", "--dir", text(&path)]).with(0, &[]);
+    holdfast_with(&["cluster", "stop", "1", "--dir", text(&path)]).assert_exit(0, &[]);
     assert!(!child.wait().expect("ended").success());
 }
 
 /// A pid of `cluster.json` may belong to somebody else by now: the start time tells.
 #[test]
-fn a_stranger_with_the_pid_of_a_node_is_left_alone() {
+fn process_with_reused_pid_is_not_stopped() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    let mut directory = made(&path, 1);
-    let mut stranger = stand_in(&mut directory, "sleep", &["600"]);
-    let process = look(stranger.id()).expect("it runs");
+    let mut directory = create_cluster(&path, 1);
+    let mut unrelated = stand_in(&mut directory, "sleep", &["600"]);
+    let process = find_by_pid(unrelated.id()).expect("it runs");
     directory
         .record_process(1, Some((process.pid, process.started - 1)))
         .expect("saved");
-    let ended = holdfast_with(&["cluster", "stop", "1", "--dir", text(&path)]).with(0, &[]);
-    assert!(ended.stdout.contains("does not run"), "{}", ended.stdout);
-    holdfast_with(&["cluster", "down", "--dir", text(&path)]).with(0, &[]);
-    assert!(look(process.pid).is_some(), "still there");
-    stranger.kill().and_then(|()| stranger.wait()).expect("ended");
+    let result = holdfast_with(&["cluster", "stop", "1", "--dir", text(&path)]).assert_exit(0, &[]);
+    assert!(result.stdout.contains("does not run"), "{}", result.stdout);
+    holdfast_with(&["cluster", "down", "--dir", text(&path)]).assert_exit(0, &[]);
+    assert!(find_by_pid(process.pid).is_some(), "still there");
+    unrelated.kill().and_then(|()| unrelated.wait()).expect("ended");
 }
 
 #[test]
 fn a_running_node_is_not_started_again() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("c");
-    let mut directory = made(&path, 1);
+    let mut directory = create_cluster(&path, 1);
     let mut child = stand_in(&mut directory, "sleep", &["600"]);
-    let ended = holdfast_with(&["cluster", "start", "1", "--dir", text(&path)]).with(0, &[]);
+    let result = holdfast_with(&["cluster", "start", "1", "--dir", text(&path)]).assert_exit(0, &[]);
     assert!(
-        ended.stdout.contains(&format!("runs already (pid {})", child.id())),
+        result.stdout.contains(&format!("runs already (pid {})", child.id())),
         "{}",
-        ended.stdout
+        result.stdout
     );
     child.kill().and_then(|()| child.wait()).expect("ended");
 }
 
 /// `cluster.json` may have lost the pid (a crash between start and write): the lock tells.
 #[test]
-fn a_node_that_cluster_json_does_not_know_of_is_found_by_its_lock() {
+fn unrecorded_node_is_found_by_its_lock() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let directory = made(&dir.path().join("c"), 1);
+    let directory = create_cluster(&dir.path().join("c"), 1);
     let node = &directory.file.nodes[0];
     assert_eq!(running(node), None);
     fs::create_dir(node.data_dir()).expect("made");
-    let lock = node_base::lock::take(&node.data_dir()).expect("free");
+    let lock = node_base::lock::acquire(&node.data_dir()).expect("free");
     assert_eq!(running(node).map(|found| found.pid), Some(std::process::id()));
     drop(lock);
     // A process that another test forks just now holds a copy of the lock until it has started.

@@ -23,24 +23,24 @@ fn node_toml(dir: &Path, port: u16) -> String {
 
 #[test]
 fn a_mistyped_command_is_a_usage_error_with_a_suggestion() {
-    holdfast_with(&["clustre", "up"]).with(64, &["similar subcommand exists: 'cluster'"]);
-    holdfast_with(&["cluster", "up", "--node", "3"]).with(64, &["similar argument exists: '--nodes'"]);
-    holdfast_with(&["cluster", "up", "--nodes", "0"]).with(64, &["1..=64"]);
-    holdfast_with(&["device", "twin", "a", "--desired", "[1]"]).with(64, &["must be a JSON object"]);
-    holdfast_with(&["node"]).with(64, &["--config"]);
-    holdfast_with(&[]).with(64, &["Usage"]);
+    holdfast_with(&["clustre", "up"]).assert_exit(64, &["similar subcommand exists: 'cluster'"]);
+    holdfast_with(&["cluster", "up", "--node", "3"]).assert_exit(64, &["similar argument exists: '--nodes'"]);
+    holdfast_with(&["cluster", "up", "--nodes", "0"]).assert_exit(64, &["1..=64"]);
+    holdfast_with(&["device", "twin", "a", "--desired", "[1]"]).assert_exit(64, &["must be a JSON object"]);
+    holdfast_with(&["node"]).assert_exit(64, &["--config"]);
+    holdfast_with(&[]).assert_exit(64, &["Usage"]);
 }
 
 #[test]
-fn help_is_an_answer_with_an_example() {
+fn help_succeeds_and_has_an_example() {
     for command in [
         &["--help"][..],
         &["cluster", "up", "--help"],
         &["node", "--help"],
         &["device", "twin", "--help"],
     ] {
-        let ended = holdfast_with(command).with(0, &[]);
-        assert!(ended.stdout.contains("Example"), "{command:?}: {}", ended.stdout);
+        let result = holdfast_with(command).assert_exit(0, &[]);
+        assert!(result.stdout.contains("Example"), "{command:?}: {}", result.stdout);
     }
 }
 
@@ -53,13 +53,13 @@ fn an_unknown_key_is_named_with_file_and_line() {
         node_toml(&dir.path().join("data"), 2000).replace("shards", "shrads"),
     )
     .expect("written");
-    let place = format!("{}:7: cluster.shrads: unknown key; did you mean `shards`?", text(&file));
-    holdfast_with(&["node", "--config", text(&file)]).with(65, &[&place, "what to do"]);
-    holdfast_with(&["config", "check", text(&file)]).with(65, &[&place]);
-    let ended = holdfast_with(&["config", "check", text(&file), "--output", "json"]).with(65, &[]);
-    let answer: serde_json::Value = serde_json::from_str(&ended.stdout).expect("JSON");
-    assert_eq!(answer["accepted"], false);
-    assert_eq!(answer["problems"][0]["line"], 7);
+    let expected = format!("{}:7: cluster.shrads: unknown key; did you mean `shards`?", text(&file));
+    holdfast_with(&["node", "--config", text(&file)]).assert_exit(65, &[&expected, "what to do"]);
+    holdfast_with(&["config", "check", text(&file)]).assert_exit(65, &[&expected]);
+    let result = holdfast_with(&["config", "check", text(&file), "--output", "json"]).assert_exit(65, &[]);
+    let report: serde_json::Value = serde_json::from_str(&result.stdout).expect("JSON");
+    assert_eq!(report["accepted"], false);
+    assert_eq!(report["problems"][0]["line"], 7);
     assert!(!dir.path().join("data").exists(), "nothing was touched");
 }
 
@@ -70,25 +70,25 @@ fn an_override_is_named_like_a_key() {
     fs::write(&file, node_toml(&dir.path().join("data"), 2000)).expect("written");
     let mut command = holdfast();
     command.args(["config", "check", text(&file)]);
-    run(&mut command).with(0, &[]);
-    run(command.env("HOLDFAST_RAFT_HEARTBEAT_MS", "1")).with(65, &["HOLDFAST_RAFT_HEARTBEAT_MS", "10..=10000"]);
+    run(&mut command).assert_exit(0, &[]);
+    run(command.env("HOLDFAST_RAFT_HEARTBEAT_MS", "1")).assert_exit(65, &["HOLDFAST_RAFT_HEARTBEAT_MS", "10..=10000"]);
 }
 
 #[test]
 fn a_missing_file_is_named() {
-    holdfast_with(&["node", "--config", "/no/such/node.toml"]).with(65, &["/no/such/node.toml", "No such file"]);
+    holdfast_with(&["node", "--config", "/no/such/node.toml"]).assert_exit(65, &["/no/such/node.toml", "No such file"]);
 }
 
 #[test]
-fn a_directory_that_cannot_be_made_is_a_disk_error() {
+fn uncreatable_directory_is_a_disk_error() {
     let dir = tempfile::tempdir().expect("temp dir");
     let file = dir.path().join("node.toml");
     let below_nothing = dir.path().join("missing/data");
     fs::write(&file, node_toml(&below_nothing, 2000)).expect("written");
-    holdfast_with(&["node", "--config", text(&file)]).with(74, &[text(&below_nothing), "check the path"]);
+    holdfast_with(&["node", "--config", text(&file)]).assert_exit(74, &[text(&below_nothing), "check the path"]);
     let below_a_file = file.join("data");
     fs::write(&file, node_toml(&below_a_file, 2000)).expect("written");
-    holdfast_with(&["node", "--config", text(&file)]).with(74, &[text(&below_a_file)]);
+    holdfast_with(&["node", "--config", text(&file)]).assert_exit(74, &[text(&below_a_file)]);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn no_permission_is_a_disk_error() {
     // `fs::copy`: whatever another test starts at the same moment would have the copy open for writing as well, and
     // until it lets go the copy cannot be run.
     let program = dir.path().join("holdfast");
-    run(std::process::Command::new("cp").args([env!("CARGO_BIN_EXE_holdfast"), text(&program)])).with(0, &[]);
+    run(std::process::Command::new("cp").args([env!("CARGO_BIN_EXE_holdfast"), text(&program)])).assert_exit(0, &[]);
     set_mode(&program, 0o755);
     let as_user = |arguments: &[&str]| {
         let mut command = std::process::Command::new(&program);
@@ -117,30 +117,30 @@ fn no_permission_is_a_disk_error() {
         run(&mut command)
     };
     as_user(&["node", "--config", text(&file)])
-        .with(74, &[text(&locked), "Permission denied", "give this user access"]);
+        .assert_exit(74, &[text(&locked), "Permission denied", "give this user access"]);
     let cluster = locked.join("cluster");
-    as_user(&["cluster", "up", "--dir", text(&cluster)]).with(74, &[text(&cluster), "Permission denied"]);
+    as_user(&["cluster", "up", "--dir", text(&cluster)]).assert_exit(74, &[text(&cluster), "Permission denied"]);
 }
 
 #[test]
-fn a_data_directory_in_use_is_refused_with_the_process_that_uses_it() {
+fn locked_data_directory_reports_the_process() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = dir.path().join("data");
     fs::create_dir(&data).expect("made");
-    let _lock = node_base::lock::take(&data).expect("free");
+    let _lock = node_base::lock::acquire(&data).expect("free");
     let file = dir.path().join("node.toml");
     fs::write(&file, node_toml(&data, 2000)).expect("written");
     let me = format!("process {}", std::process::id());
-    holdfast_with(&["node", "--config", text(&file)]).with(69, &[text(&data), &me]);
+    holdfast_with(&["node", "--config", text(&file)]).assert_exit(69, &[text(&data), &me]);
 }
 
 #[test]
 fn a_taken_port_is_found_before_anything_is_started() {
     let dir = tempfile::tempdir().expect("temp dir");
     let cluster = dir.path().join("cluster");
-    let (base, mut held) = free_base_port(30);
-    let taken = held.remove(11); // node 2, HTTP
-    drop(held);
+    let (base, mut listeners) = free_base_port(30);
+    let taken = listeners.remove(11); // node 2, HTTP
+    drop(listeners);
     let up = [
         "cluster",
         "up",
@@ -150,12 +150,12 @@ fn a_taken_port_is_found_before_anything_is_started() {
         &base.to_string(),
         "--detach",
     ];
-    let words = [
+    let expected_texts = [
         &format!("node 2 cannot listen on 127.0.0.1:{}", base + 11),
         "nothing was started",
         "--base-port",
     ];
-    holdfast_with(&up).with(69, &words);
+    holdfast_with(&up).assert_exit(69, &expected_texts);
     assert!(
         !cluster.join("cluster.json").exists(),
         "another base port may be chosen"
@@ -168,28 +168,28 @@ fn a_taken_port_is_found_before_anything_is_started() {
 fn a_node_whose_port_is_taken_names_it() {
     let dir = tempfile::tempdir().expect("temp dir");
     let file = dir.path().join("node.toml");
-    let (base, mut held) = free_base_port(3);
+    let (base, mut listeners) = free_base_port(3);
     fs::write(&file, node_toml(&dir.path().join("data"), base)).expect("written");
-    let taken = held.remove(1);
-    drop(held);
-    let words = [
+    let taken = listeners.remove(1);
+    drop(listeners);
+    let expected_texts = [
         &format!("cannot listen on 127.0.0.1:{} (http)", base + 1),
         "Address already in use",
         "stop what uses",
     ];
-    holdfast_with(&["node", "--config", text(&file)]).with(69, &words);
+    holdfast_with(&["node", "--config", text(&file)]).assert_exit(69, &expected_texts);
     drop(taken);
 }
 
 #[test]
-fn a_directory_of_something_else_is_refused() {
+fn unrelated_directory_is_rejected() {
     let dir = tempfile::tempdir().expect("temp dir");
     fs::write(dir.path().join("thesis.txt"), "years of work").expect("written");
-    let ended = holdfast_with(&["cluster", "up", "--dir", text(dir.path())]);
-    ended.with(65, &["no cluster directory", "thesis.txt", "--dir"]);
+    let result = holdfast_with(&["cluster", "up", "--dir", text(dir.path())]);
+    result.assert_exit(65, &["no cluster directory", "thesis.txt", "--dir"]);
     fs::write(dir.path().join("cluster.json"), "{").expect("written");
     for command in ["up", "down", "status"] {
-        holdfast_with(&["cluster", command, "--dir", text(dir.path())]).with(65, &["describes no cluster"]);
+        holdfast_with(&["cluster", command, "--dir", text(dir.path())]).assert_exit(65, &["describes no cluster"]);
     }
     assert_eq!(
         fs::read_dir(dir.path()).expect("listed").count(),
@@ -208,15 +208,15 @@ fn commands_without_a_cluster_say_how_to_get_one() {
         &["cluster", "stop", "1"],
         &["device", "get", "a"],
     ] {
-        let ended = run(holdfast().args(command).args(["--dir", text(&missing)]));
-        ended.with(69, &["there is no cluster", "holdfast cluster up"]);
+        let result = run(holdfast().args(command).args(["--dir", text(&missing)]));
+        result.assert_exit(69, &["there is no cluster", "holdfast cluster up"]);
     }
     assert!(!missing.exists());
 }
 
 /// Otherwise a node of another cluster would be removed than the one that was named.
 #[test]
-fn a_directory_that_is_typed_counts_before_an_address_in_the_environment() {
+fn dir_option_overrides_url_variable() {
     let dir = tempfile::tempdir().expect("temp dir");
     let missing = dir.path().join("missing");
     let url = "http://127.0.0.1:9";
@@ -235,35 +235,35 @@ fn a_directory_that_is_typed_counts_before_an_address_in_the_environment() {
         &["log", "level", "--node", "2"],
     ] {
         let typed = [command, &["--dir", text(&missing)]].concat();
-        with_address(&typed).with(69, &["there is no cluster", text(&missing)]);
+        with_address(&typed).assert_exit(69, &["there is no cluster", text(&missing)]);
         let both = [&typed[..], &["--url", url]].concat();
-        with_address(&both).with(64, &["--dir and --url"]);
+        with_address(&both).assert_exit(64, &["--dir and --url"]);
     }
-    with_address(&["device", "get", "a"]).with(69, &["no node answers", url]);
-    with_address(&["log", "level", "--node", "2"]).with(64, &["--node", url, "--dir"]);
-    holdfast_with(&["device", "get", "a", "--url", url]).with(64, &["no token is given", "--token"]);
-    holdfast_with(&["cluster", "repair", "2", "--no-wait"]).with(64, &["--no-wait needs --url"]);
+    with_address(&["device", "get", "a"]).assert_exit(69, &["no node answers", url]);
+    with_address(&["log", "level", "--node", "2"]).assert_exit(64, &["--node", url, "--dir"]);
+    holdfast_with(&["device", "get", "a", "--url", url]).assert_exit(64, &["no token is given", "--token"]);
+    holdfast_with(&["cluster", "repair", "2", "--no-wait"]).assert_exit(64, &["--no-wait needs --url"]);
 }
 
 #[test]
-fn status_looks_at_a_directory_in_the_environment_before_an_address_there() {
+fn status_prefers_dir_variable_over_url_variable() {
     let dir = tempfile::tempdir().expect("temp dir");
     let missing = dir.path().join("missing");
     let url = "http://127.0.0.1:9";
     let mut status = holdfast();
     status.args(["cluster", "status"]);
     status.env("HOLDFAST_URL", url).env("HOLDFAST_TOKEN", "t");
-    run(&mut status).with(69, &["no node answers", url]);
-    run(status.env("HOLDFAST_DIR", &missing)).with(69, &["there is no cluster", text(&missing)]);
-    run(status.args(["--url", url])).with(69, &["no node answers", url]);
+    run(&mut status).assert_exit(69, &["no node answers", url]);
+    run(status.env("HOLDFAST_DIR", &missing)).assert_exit(69, &["there is no cluster", text(&missing)]);
+    run(status.args(["--url", url])).assert_exit(69, &["no node answers", url]);
 }
 
 #[test]
-fn nobody_listening_is_unavailable() {
-    let (base, held) = free_base_port(1);
-    drop(held);
+fn connection_refused_is_unavailable() {
+    let (base, listeners) = free_base_port(1);
+    drop(listeners);
     let url = format!("http://127.0.0.1:{base}");
-    let ended = holdfast_with(&["device", "get", "a", "--url", &url, "--token", "t"]);
-    ended.with(69, &["no node answers", "Connection refused"]);
-    holdfast_with(&["device", "get", "a", "--url", "nonsense", "--token", "t"]).with(64, &["is no URL"]);
+    let result = holdfast_with(&["device", "get", "a", "--url", &url, "--token", "t"]);
+    result.assert_exit(69, &["no node answers", "Connection refused"]);
+    holdfast_with(&["device", "get", "a", "--url", "nonsense", "--token", "t"]).assert_exit(64, &["is no URL"]);
 }

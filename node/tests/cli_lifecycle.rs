@@ -7,21 +7,21 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::common::{eventually, free_base_port, holdfast, run, text, Ended};
+use crate::common::{eventually, free_base_port, holdfast, run, text, CliRunResult};
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 use serde_json::{json, Value};
 
-struct Local {
+struct LifecycleFixture {
     // Declared before the directory: the nodes must be gone when it is removed.
-    down: Down,
+    down: ClusterShutdownGuard,
     dir: tempfile::TempDir,
 }
 
 /// Ends the nodes also when the test fails.
-struct Down(std::path::PathBuf);
+struct ClusterShutdownGuard(std::path::PathBuf);
 
-impl Drop for Down {
+impl Drop for ClusterShutdownGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for node in 1..=3 {
@@ -38,10 +38,10 @@ impl Drop for Down {
     }
 }
 
-impl Local {
+impl LifecycleFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("temp dir");
-        let down = Down(dir.path().join("c"));
+        let down = ClusterShutdownGuard(dir.path().join("c"));
         Self { down, dir }
     }
 
@@ -50,14 +50,14 @@ impl Local {
         &self.down.0
     }
 
-    fn cluster(&self, arguments: &[&str]) -> Ended {
+    fn cluster(&self, arguments: &[&str]) -> CliRunResult {
         run(holdfast()
             .arg("cluster")
             .args(arguments)
             .args(["--dir", text(self.path())]))
     }
 
-    fn device(&self, arguments: &[&str]) -> Ended {
+    fn device(&self, arguments: &[&str]) -> CliRunResult {
         run(holdfast()
             .arg("device")
             .args(arguments)
@@ -77,28 +77,28 @@ impl Local {
         let file = self.dir.path().join("bundle.tar.gz");
         let mut command = holdfast();
         command.args(["support-bundle", "--output", "json", "--dir", text(self.path())]);
-        let made = run(command.arg("--file").arg(&file)).with(0, &[]);
-        let made: Value = serde_json::from_str(&made.stdout).expect("JSON");
-        let missing = made["missing"].as_array().expect("a list").iter();
+        let created = run(command.arg("--file").arg(&file)).assert_exit(0, &[]);
+        let created: Value = serde_json::from_str(&created.stdout).expect("JSON");
+        let missing = created["missing"].as_array().expect("a list").iter();
         let is_ours = |entry: &&Value| !entry["what"].as_str().is_some_and(|what| what.contains("/process/"));
         missing.filter(is_ours).cloned().collect()
     }
 
     fn status(&self, code: i32) -> Value {
-        let ended = self.cluster(&["status", "--output", "json"]).with(code, &[]);
-        serde_json::from_str(&ended.stdout).expect("JSON")
+        let result = self.cluster(&["status", "--output", "json"]).assert_exit(code, &[]);
+        serde_json::from_str(&result.stdout).expect("JSON")
     }
 }
 
 #[test]
-fn a_cluster_lives_through_its_commands_and_keeps_what_it_acknowledged() {
-    let local = Local::new();
-    let (base, held) = free_base_port(30);
-    drop(held);
+fn acknowledged_data_survives_the_cluster_lifecycle() {
+    let local = LifecycleFixture::new();
+    let (base, listeners) = free_base_port(30);
+    drop(listeners);
     let base = base.to_string();
     local
         .cluster(&["up", "--nodes", "3", "--shards", "4", "--base-port", &base, "--detach"])
-        .with(0, &[]);
+        .assert_exit(0, &[]);
     let status = local.status(0);
     assert_eq!(status["healthy"], true);
     assert_eq!(
@@ -107,54 +107,54 @@ fn a_cluster_lives_through_its_commands_and_keeps_what_it_acknowledged() {
     );
     let mut status = holdfast();
     status.args(["cluster", "status", "--dir", text(local.path())]);
-    run(status.env("HOLDFAST_TOKEN", "another-cluster's")).with(0, &[]);
-    let made = local.cluster(&["token", "create"]).with(0, &["valid until"]);
-    let is_token = made.stdout.starts_with("hfj-") && made.stdout.lines().count() == 1;
-    assert!(is_token, "not the token alone: {}", made.stdout);
+    run(status.env("HOLDFAST_TOKEN", "another-cluster's")).assert_exit(0, &[]);
+    let created = local.cluster(&["token", "create"]).assert_exit(0, &["valid until"]);
+    let is_token = created.stdout.starts_with("hfj-") && created.stdout.lines().count() == 1;
+    assert!(is_token, "not the token alone: {}", created.stdout);
     assert_eq!(local.missing_in_a_bundle(), json!([]));
-    local.device(&["create", "lamp"]).with(0, &[]);
+    local.device(&["create", "lamp"]).assert_exit(0, &[]);
     local
         .device(&["twin", "lamp", "--desired", r#"{"lit":true}"#])
-        .with(0, &[]);
+        .assert_exit(0, &[]);
 
-    local.cluster(&["drain", "2"]).with(0, &[]);
+    local.cluster(&["drain", "2"]).assert_exit(0, &[]);
     let drained = local.status(0);
     assert_eq!(
         (&drained["nodes"][1]["state"], &drained["nodes"][1]["leads"]),
         (&"draining".into(), &0.into())
     );
-    local.device(&["get", "lamp"]).with(0, &[]);
-    local.cluster(&["undrain", "2"]).with(0, &[]);
+    local.device(&["get", "lamp"]).assert_exit(0, &[]);
+    local.cluster(&["undrain", "2"]).assert_exit(0, &[]);
 
-    local.cluster(&["stop", "1"]).with(0, &[]);
+    local.cluster(&["stop", "1"]).assert_exit(0, &[]);
     assert_eq!(local.pids().len(), 2);
     assert_eq!(local.status(69)["nodes"][0]["state"], "stopped");
-    local.device(&["get", "lamp"]).with(0, &[]);
-    local.cluster(&["start", "1"]).with(0, &[]);
+    local.device(&["get", "lamp"]).assert_exit(0, &[]);
+    local.cluster(&["start", "1"]).assert_exit(0, &[]);
     assert_eq!(local.pids().len(), 3);
 
     for pid in local.pids() {
         kill(pid, Signal::SIGKILL).expect("killed");
     }
-    local.cluster(&["up", "--detach"]).with(0, &[]);
-    let twin = local.device(&["twin", "lamp", "--output", "json"]).with(0, &[]);
+    local.cluster(&["up", "--detach"]).assert_exit(0, &[]);
+    let twin = local.device(&["twin", "lamp", "--output", "json"]).assert_exit(0, &[]);
     let twin: Value = serde_json::from_str(&twin.stdout).expect("JSON");
     assert_eq!(twin["desired"]["lit"], true);
 
     let before = local.pids();
-    local.cluster(&["up", "--detach"]).with(0, &[]);
+    local.cluster(&["up", "--detach"]).assert_exit(0, &[]);
     assert_eq!(local.pids(), before, "what runs is not started again");
-    local.cluster(&["down"]).with(0, &[]);
+    local.cluster(&["down"]).assert_exit(0, &[]);
     assert!(local.pids().is_empty());
-    assert!(before.iter().all(|pid| !runs(*pid)), "no process is left");
+    assert!(before.iter().all(|pid| !is_running(*pid)), "no process is left");
 }
 
 /// Ctrl-C reaches the command alone: each node has a process group of its own.
 #[test]
 fn an_interrupted_start_leaves_no_node_behind() {
-    let local = Local::new();
-    let (base, held) = free_base_port(30);
-    drop(held);
+    let local = LifecycleFixture::new();
+    let (base, listeners) = free_base_port(30);
+    drop(listeners);
     let mut up = holdfast()
         .args(["cluster", "up", "--nodes", "3", "--shards", "4"])
         .args(["--base-port", &base.to_string(), "--dir", text(local.path())])
@@ -167,14 +167,14 @@ fn an_interrupted_start_leaves_no_node_behind() {
     let pid = Pid::from_raw(i32::try_from(up.id()).expect("a pid"));
     kill(pid, Signal::SIGINT).expect("asked");
     assert_eq!(up.wait().expect("ended").code(), Some(0));
-    assert!(nodes.iter().all(|pid| !runs(*pid)), "no process is left");
+    assert!(nodes.iter().all(|pid| !is_running(*pid)), "no process is left");
 }
 
 #[test]
 fn a_data_directory_of_another_node_or_cluster_is_refused() {
-    let local = Local::new();
-    let (base, held) = free_base_port(10);
-    drop(held);
+    let local = LifecycleFixture::new();
+    let (base, listeners) = free_base_port(10);
+    drop(listeners);
     local
         .cluster(&[
             "up",
@@ -186,8 +186,8 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
             &base.to_string(),
             "--detach",
         ])
-        .with(0, &[]);
-    local.cluster(&["down"]).with(0, &[]);
+        .assert_exit(0, &[]);
+    local.cluster(&["down"]).assert_exit(0, &[]);
     let config = local.path().join("node-1/node.toml");
     let other = fs::read_to_string(&config)
         .expect("read")
@@ -197,15 +197,15 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
     fs::write(&config, other).expect("written");
     local
         .cluster(&["start", "1"])
-        .with(74, &["node 1 ended while it was started", "cluster"]);
+        .assert_exit(74, &["node 1 ended while it was started", "cluster"]);
 }
 
 /// One node without a directory: serves, says where, stops when asked, leaves nothing behind.
 #[test]
-fn dev_serves_at_once_and_leaves_nothing_behind() {
+fn dev_serves_immediately_and_cleans_up() {
     let temporary = tempfile::tempdir().expect("temp dir");
-    let (base, held) = free_base_port(10);
-    drop(held);
+    let (base, listeners) = free_base_port(10);
+    drop(listeners);
     let mut dev = holdfast()
         .args(["dev", "--base-port", &base.to_string()])
         .env("TMPDIR", temporary.path())
@@ -214,23 +214,23 @@ fn dev_serves_at_once_and_leaves_nothing_behind() {
         .spawn()
         .expect("started");
     let mut lines = BufReader::new(dev.stdout.take().expect("piped"));
-    let mut said = String::new();
-    while !said.contains("mosquitto_pub") && lines.read_line(&mut said).expect("readable") > 0 {}
-    assert!(said.contains(&format!("mqtt://127.0.0.1:{base}")), "{said}");
+    let mut output = String::new();
+    while !output.contains("mosquitto_pub") && lines.read_line(&mut output).expect("readable") > 0 {}
+    assert!(output.contains(&format!("mqtt://127.0.0.1:{base}")), "{output}");
     let data = fs::read_dir(temporary.path())
         .expect("listed")
         .next()
         .expect("its directory")
         .expect("entry")
         .path();
-    run(holdfast().args(["device", "create", "d", "--dir", text(&data)])).with(0, &[]);
+    run(holdfast().args(["device", "create", "d", "--dir", text(&data)])).assert_exit(0, &[]);
     let pid = Pid::from_raw(i32::try_from(dev.id()).expect("a pid"));
     kill(pid, Signal::SIGTERM).expect("asked");
-    lines.read_to_string(&mut said).expect("readable");
+    lines.read_to_string(&mut output).expect("readable");
     assert_eq!(dev.wait().expect("ended").code(), Some(0));
     assert_eq!(fs::read_dir(temporary.path()).expect("listed").count(), 0);
 }
 
-fn runs(pid: Pid) -> bool {
-    u32::try_from(pid.as_raw()).is_ok_and(|pid| node_cli::cluster::look(pid).is_some())
+fn is_running(pid: Pid) -> bool {
+    u32::try_from(pid.as_raw()).is_ok_and(|pid| node_cli::cluster::find_by_pid(pid).is_some())
 }

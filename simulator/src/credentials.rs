@@ -20,9 +20,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
 
 use crate::drive::ingest::escape;
-use crate::drive::tls::Shown;
-use crate::scenario::{CredentialsSpec, Present};
-use crate::table::{BadTable, Row, Table, Wanted};
+use crate::drive::tls::SimClientIdentity;
+use crate::scenario::{CredentialsSpec, KeyPresentation};
+use crate::table::{CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 
 /// Bytes of a key of a device or group, as the product takes them.
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=64;
@@ -32,15 +32,15 @@ const SECRET_FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// A key that does not print itself.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Key(Vec<u8>);
+pub struct SimDeviceKey(Vec<u8>);
 
-impl fmt::Debug for Key {
+impl fmt::Debug for SimDeviceKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key(…)")
     }
 }
 
-impl Key {
+impl SimDeviceKey {
     /// # Errors
     /// It is no base64 of 16 to 64 bytes.
     fn parse(text: &str) -> Result<Self, String> {
@@ -69,29 +69,29 @@ impl Key {
 }
 
 #[derive(Clone, Debug)]
-enum Source {
-    Group(Key),
-    Each(Arc<BTreeMap<String, Key>>),
+enum FleetSecretSource {
+    Group(SimDeviceKey),
+    PerDevice(Arc<BTreeMap<String, SimDeviceKey>>),
     Certificates(PathBuf),
 }
 
 /// What the devices of one fleet prove who they are with.
 #[derive(Clone, Debug)]
-pub struct Credentials {
-    source: Source,
-    present: Present,
+pub struct FleetCredentials {
+    source: FleetSecretSource,
+    present: KeyPresentation,
     lifetime_secs: u64,
 }
 
 /// What a cluster is told about a device before it connects.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Told {
-    Key(String),
+pub enum RegisteredCredential {
+    SimDeviceKey(String),
     /// SHA-256 of the certificate, in hexadecimal digits.
     Thumbprint(String),
 }
 
-impl Credentials {
+impl FleetCredentials {
     /// # Errors
     /// Where below the table, and why: a file is missing, can be read by others, or holds no keys.
     pub fn load(spec: &CredentialsSpec, base: &Path) -> Result<Self, (&'static str, String)> {
@@ -102,19 +102,23 @@ impl Credentials {
             &spec.certificates,
         ) {
             (Some(file), None, None, None) => {
-                let text = secret(&base.join(file)).map_err(|why| (".group_key_file", why))?;
-                let key = Key::parse(&text).map_err(|why| (".group_key_file", format!("{file}: the key {why}")))?;
-                Source::Group(key)
+                let text = read_secret(&base.join(file)).map_err(|reason| (".group_key_file", reason))?;
+                let key = SimDeviceKey::parse(&text)
+                    .map_err(|reason| (".group_key_file", format!("{file}: the key {reason}")))?;
+                FleetSecretSource::Group(key)
             }
             (None, Some(name), None, None) => {
                 let text = env::var(name).map_err(|_| (".group_key_env", format!("{name} is not set")))?;
-                Source::Group(Key::parse(&text).map_err(|why| (".group_key_env", format!("{name}: the key {why}")))?)
+                FleetSecretSource::Group(
+                    SimDeviceKey::parse(&text)
+                        .map_err(|reason| (".group_key_env", format!("{name}: the key {reason}")))?,
+                )
             }
             (None, None, Some(file), None) => {
-                let place = base.join(file);
-                private(&place).map_err(|why| (".keys_file", why))?;
-                Source::Each(Arc::new(
-                    keys(&place).map_err(|why| (".keys_file", format!("{file}: {why}")))?,
+                let path = base.join(file);
+                check_permissions(&path).map_err(|reason| (".keys_file", reason))?;
+                FleetSecretSource::PerDevice(Arc::new(
+                    keys(&path).map_err(|reason| (".keys_file", format!("{file}: {reason}")))?,
                 ))
             }
             (None, None, None, Some(dir)) => {
@@ -122,11 +126,11 @@ impl Credentials {
                 if !dir.is_dir() {
                     return Err((".certificates", format!("{} is no directory", dir.display())));
                 }
-                Source::Certificates(dir)
+                FleetSecretSource::Certificates(dir)
             }
             _ => {
-                let why = "needs exactly one of group_key_file, group_key_env, keys_file and certificates";
-                return Err(("", why.into()));
+                let reason = "needs exactly one of group_key_file, group_key_env, keys_file and certificates";
+                return Err(("", reason.into()));
             }
         };
         Ok(Self {
@@ -137,11 +141,11 @@ impl Credentials {
     }
 
     /// The key of a device; `None`: it has none.
-    pub fn key(&self, device: &str) -> Option<Key> {
+    pub fn key(&self, device: &str) -> Option<SimDeviceKey> {
         match &self.source {
-            Source::Group(key) => Some(Key(key.sign(device))),
-            Source::Each(keys) => keys.get(device).cloned(),
-            Source::Certificates(_) => None,
+            FleetSecretSource::Group(key) => Some(SimDeviceKey(key.sign(device))),
+            FleetSecretSource::PerDevice(keys) => keys.get(device).cloned(),
+            FleetSecretSource::Certificates(_) => None,
         }
     }
 
@@ -149,8 +153,8 @@ impl Credentials {
     pub fn password(&self, device: &str, now_unix_secs: u64) -> Option<String> {
         let key = self.key(device)?;
         Some(match self.present {
-            Present::Key => key.expose(),
-            Present::Token => token(&key, device, now_unix_secs + self.lifetime_secs),
+            KeyPresentation::Key => key.expose(),
+            KeyPresentation::Token => token(&key, device, now_unix_secs + self.lifetime_secs),
         })
     }
 
@@ -158,42 +162,42 @@ impl Credentials {
     ///
     /// # Errors
     /// Its files are missing, can be read by others, or are of no use.
-    pub fn certificate(&self, device: &str) -> Result<Option<Shown>, String> {
-        let Source::Certificates(dir) = &self.source else {
+    pub fn certificate(&self, device: &str) -> Result<Option<SimClientIdentity>, String> {
+        let FleetSecretSource::Certificates(dir) = &self.source else {
             return Ok(None);
         };
-        let place = dir.join(format!("device-{device}.pem"));
-        let bytes = fs::read(&place).map_err(|error| format!("{}: {error}", place.display()))?;
-        let text = text::decode(&bytes).map_err(|error| format!("{}:{}: {error}", place.display(), error.line()))?;
-        let blocks = pem::blocks(&text).map_err(|bad| format!("{}:{}: {}", place.display(), bad.line, bad.reason))?;
+        let path = dir.join(format!("device-{device}.pem"));
+        let bytes = fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let text = text::decode(&bytes).map_err(|error| format!("{}:{}: {error}", path.display(), error.line()))?;
+        let blocks = pem::blocks(&text).map_err(|bad| format!("{}:{}: {}", path.display(), bad.line, bad.reason))?;
         let certificates = blocks.into_iter().filter(|block| block.label == "CERTIFICATE");
         let chain: Vec<_> = certificates.map(|block| CertificateDer::from(block.der)).collect();
         if chain.is_empty() {
-            return Err(format!("{}: holds no certificate in PEM form", place.display()));
+            return Err(format!("{}: holds no certificate in PEM form", path.display()));
         }
-        let place = dir.join(format!("device-{device}.key"));
-        let key = PrivateKeyDer::from_pem_slice(secret(&place)?.as_bytes())
-            .map_err(|_| format!("{}: holds no private key in PEM form", place.display()))?;
-        Ok(Some(Shown { chain, key }))
+        let path = dir.join(format!("device-{device}.key"));
+        let key = PrivateKeyDer::from_pem_slice(read_secret(&path)?.as_bytes())
+            .map_err(|_| format!("{}: holds no private key in PEM form", path.display()))?;
+        Ok(Some(SimClientIdentity { chain, key }))
     }
 
     /// # Errors
     /// The device has nothing to be told of.
-    pub fn told(&self, device: &str) -> Result<Told, String> {
-        if let Some(shown) = self.certificate(device)? {
-            let digest = Sha256::digest(&shown.chain[0]);
-            return Ok(Told::Thumbprint(
+    pub fn registered_credential(&self, device: &str) -> Result<RegisteredCredential, String> {
+        if let Some(identity) = self.certificate(device)? {
+            let digest = Sha256::digest(&identity.chain[0]);
+            return Ok(RegisteredCredential::Thumbprint(
                 digest.iter().map(|byte| format!("{byte:02x}")).collect(),
             ));
         }
         let key = self.key(device);
-        key.map(|key| Told::Key(key.expose()))
+        key.map(|key| RegisteredCredential::SimDeviceKey(key.expose()))
             .ok_or_else(|| format!("the file of keys has none for {device}"))
     }
 }
 
 /// `SharedAccessSignature sr=devices%2FID&sig=…&se=…`
-fn token(key: &Key, device: &str, expires_unix_secs: u64) -> String {
+fn token(key: &SimDeviceKey, device: &str, expires_unix_secs: u64) -> String {
     let resource = escape(&format!("devices/{device}"));
     let signature = STANDARD.encode(key.sign(&format!("{resource}\n{expires_unix_secs}")));
     format!(
@@ -203,57 +207,57 @@ fn token(key: &Key, device: &str, expires_unix_secs: u64) -> String {
 }
 
 /// The text of a file that others cannot read, and only its owner can change.
-fn secret(path: &Path) -> Result<String, String> {
-    private(path)?;
+fn read_secret(path: &Path) -> Result<String, String> {
+    check_permissions(path)?;
     fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Refuses a file that others can read or change.
-fn private(path: &Path) -> Result<(), String> {
-    let failed = |why: String| format!("{}: {why}", path.display());
-    let about = fs::metadata(path).map_err(|error| failed(error.to_string()))?;
-    if about.permissions().mode() & 0o037 != 0 {
+fn check_permissions(path: &Path) -> Result<(), String> {
+    let failed = |reason: String| format!("{}: {reason}", path.display());
+    let metadata = fs::metadata(path).map_err(|error| failed(error.to_string()))?;
+    if metadata.permissions().mode() & 0o037 != 0 {
         return Err(failed("others can read or change it; chmod 0600".into()));
     }
-    if about.len() > SECRET_FILE_BYTES_MAX {
+    if metadata.len() > SECRET_FILE_BYTES_MAX {
         return Err(failed(format!("is larger than {SECRET_FILE_BYTES_MAX} bytes")));
     }
     Ok(())
 }
 
-const COLUMNS: [Wanted; 2] = [
-    Wanted {
+const COLUMNS: [CsvColumnSpec; 2] = [
+    CsvColumnSpec {
         name: "device",
-        others: &["deviceid", "devicename", "id"],
+        aliases: &["deviceid", "devicename", "id"],
     },
-    Wanted {
+    CsvColumnSpec {
         name: "key",
-        others: &["primarykey", "symmetrickey"],
+        aliases: &["primarykey", "symmetrickey"],
     },
 ];
 
 /// What is wrong in a row is not repeated: it may be a key.
-fn keys(path: &Path) -> Result<BTreeMap<String, Key>, BadTable> {
-    let table = Table::open(path, &COLUMNS)?;
-    let (mut rows, mut row) = (table.rows()?, Row::default());
+fn keys(path: &Path) -> Result<BTreeMap<String, SimDeviceKey>, CsvTableError> {
+    let table = CsvTable::open(path, &COLUMNS)?;
+    let (mut rows, mut row) = (table.rows()?, CsvTableRow::default());
     let mut found = BTreeMap::new();
     while rows.next(&mut row)? {
-        table.fits(&row)?;
-        let refuse = |reason: String| BadTable::at(row.line, reason);
+        table.check_width(&row)?;
+        let invalid = |reason: String| CsvTableError::at(row.line, reason);
         let cell = |at: usize| row.cell(table.columns[at]).map_or("", str::trim);
         if cell(0).is_empty() {
-            return Err(refuse("the cell of the device is empty".into()));
+            return Err(invalid("the cell of the device is empty".into()));
         }
-        let key = Key::parse(cell(1)).map_err(|why| refuse(format!("the key {why}")))?;
+        let key = SimDeviceKey::parse(cell(1)).map_err(|why| invalid(format!("the key {why}")))?;
         if found.insert(cell(0).to_owned(), key).is_some() {
-            return Err(refuse("the device has a key already".into()));
+            return Err(invalid("the device has a key already".into()));
         }
         if found.len() > KEYS_MAX {
-            return Err(BadTable::new(format!("holds more than {KEYS_MAX} keys")));
+            return Err(CsvTableError::new(format!("holds more than {KEYS_MAX} keys")));
         }
     }
     match found.is_empty() {
-        true => Err(BadTable::new("holds no keys")),
+        true => Err(CsvTableError::new("holds no keys")),
         false => Ok(found),
     }
 }
@@ -262,7 +266,7 @@ fn keys(path: &Path) -> Result<BTreeMap<String, Key>, BadTable> {
 mod tests {
     use super::*;
 
-    fn written(name: &str, text: &str, mode: u32) -> tempfile::TempDir {
+    fn dir_with_file(name: &str, text: &str, mode: u32) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(name);
         fs::write(&path, text).unwrap();
@@ -279,10 +283,10 @@ mod tests {
 
     /// The example of Azure's documentation of derived device keys; OpenSSL says the same.
     #[test]
-    fn keys_are_derived_and_tokens_signed_as_the_world_does() {
+    fn key_derivation_and_tokens_match_azure() {
         let text = "8isrFI1sGsIlvvFSSFRiMfCNzv21fjbE/+ah/lSh3lF8e2YG1Te7w1KpZhJFFXJrqYKi9yegxkqIChbqOS9Egw==\n";
-        let dir = written("group.key", text, 0o600);
-        let credentials = Credentials::load(&group(), dir.path()).unwrap();
+        let dir = dir_with_file("group.key", text, 0o600);
+        let credentials = FleetCredentials::load(&group(), dir.path()).unwrap();
         let key = credentials.key("sn-007-888-abc-mac-a1-b2-c3-d4-e5-f6").unwrap();
         assert_eq!(key.expose(), "Jsm0lyGpjaVYVP2g3FnmnmG9dI/9qU24wNoykUmermc=");
         assert_eq!(format!("{credentials:?}").matches("Key(…)").count(), 1);
@@ -292,59 +296,65 @@ mod tests {
             "{token}"
         );
         assert!(token.ends_with("&se=4600"), "{token}");
-        let plain = Credentials {
-            present: Present::Key,
+        let plain = FleetCredentials {
+            present: KeyPresentation::Key,
             ..credentials
         };
         assert_eq!(plain.password("lamp", 0).unwrap(), plain.key("lamp").unwrap().expose());
     }
 
     #[test]
-    fn a_file_names_each_device() {
+    fn loads_per_device_keys_from_file() {
         let spec = CredentialsSpec {
             keys_file: Some("keys.csv".into()),
             ..Default::default()
         };
         let key = STANDARD.encode([7; 32]);
-        let dir = written("keys.csv", &format!("device,key\na,{key}\nb, {key}\n"), 0o600);
-        let credentials = Credentials::load(&spec, dir.path()).unwrap();
-        assert_eq!(credentials.told("b"), Ok(Told::Key(key.clone())));
-        assert!(credentials.told("c").is_err() && credentials.password("c", 0).is_none());
-        for (text, why) in [
+        let dir = dir_with_file("keys.csv", &format!("device,key\na,{key}\nb, {key}\n"), 0o600);
+        let credentials = FleetCredentials::load(&spec, dir.path()).unwrap();
+        assert_eq!(
+            credentials.registered_credential("b"),
+            Ok(RegisteredCredential::SimDeviceKey(key.clone()))
+        );
+        assert!(credentials.registered_credential("c").is_err() && credentials.password("c", 0).is_none());
+        for (text, expected) in [
             (format!("device,key\na,{key}\na,{key}\n"), "line 3"),
             ("device,key\na,zzz\n".into(), "base64"),
             ("device,key\na,QUE=\n".into(), "2 bytes"),
             (format!("who,what\na,{key}\n"), "no column device, key"),
             ("device,key\n".into(), "no keys"),
         ] {
-            let dir = written("keys.csv", &text, 0o600);
-            let (place, reason) = Credentials::load(&spec, dir.path()).unwrap_err();
-            assert!(place == ".keys_file" && reason.contains(why), "{text}: {reason}");
+            let dir = dir_with_file("keys.csv", &text, 0o600);
+            let (key_path, reason) = FleetCredentials::load(&spec, dir.path()).unwrap_err();
+            assert!(
+                key_path == ".keys_file" && reason.contains(expected),
+                "{text}: {reason}"
+            );
             assert!(!reason.contains(&key) && !reason.contains("zzz"), "{reason}");
         }
     }
 
     #[test]
-    fn files_that_others_can_read_or_change_are_refused() {
-        for (mode, taken) in [
+    fn rejects_files_with_loose_permissions() {
+        for (mode, accepted) in [
             (0o600, true),
             (0o640, true),
             (0o660, false),
             (0o644, false),
             (0o602, false),
         ] {
-            let dir = written("group.key", &STANDARD.encode([1; 32]), mode);
-            match Credentials::load(&group(), dir.path()) {
-                Ok(_) => assert!(taken, "{mode:o}"),
+            let dir = dir_with_file("group.key", &STANDARD.encode([1; 32]), mode);
+            match FleetCredentials::load(&group(), dir.path()) {
+                Ok(_) => assert!(accepted, "{mode:o}"),
                 Err((place, reason)) => {
                     assert!(
-                        !taken && place == ".group_key_file" && reason.contains("others"),
+                        !accepted && place == ".group_key_file" && reason.contains("others"),
                         "{mode:o}: {reason}"
                     );
                 }
             }
         }
-        let none = Credentials::load(&CredentialsSpec::default(), Path::new(".")).unwrap_err();
+        let none = FleetCredentials::load(&CredentialsSpec::default(), Path::new(".")).unwrap_err();
         assert!(none.1.contains("exactly one"), "{}", none.1);
     }
 }

@@ -21,22 +21,22 @@ const RECEIPT_PROPERTY: &str = "holdfast-receipt";
 pub const MESSAGE_ID_PROPERTY: &str = "message-id";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Version {
+pub enum SimMqttVersion {
     V311,
     V5,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum ProtocolError {
+pub enum SimProtocolError {
     #[error("the server sent a packet that cannot be read: {0}")]
-    Unreadable(String),
+    Decode(String),
     #[error("a packet cannot be written: {0}")]
-    Unwritable(String),
+    Encode(String),
 }
 
 /// What a PUBACK says of a publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SimPubackOutcome {
     /// Durable; with the receipt when the server gave one that reads as one.
     Stored(Option<Receipt>),
     /// MQTT 5 reason code from 0x80.
@@ -45,7 +45,7 @@ pub enum Outcome {
 
 /// What the server sent, in the words of both versions.
 #[derive(Debug)]
-pub enum Incoming {
+pub enum SimIncomingPacket {
     Connected {
         session_present: bool,
         receive_maximum: u16,
@@ -56,7 +56,7 @@ pub enum Incoming {
     },
     Acknowledged {
         packet_id: NonZeroU16,
-        outcome: Outcome,
+        outcome: SimPubackOutcome,
     },
     Subscribed {
         refused: bool,
@@ -73,12 +73,12 @@ pub enum Incoming {
 }
 
 /// One device's encoder and decoder; keeps a partly read packet between reads.
-pub enum Codec {
+pub enum SimMqttCodec {
     V311(v3::Codec),
     V5(v5::Codec),
 }
 
-pub struct Opening<'a> {
+pub struct SimConnectOptions<'a> {
     pub client_id: &'a str,
     pub clean_start: bool,
     pub keep_alive_secs: u16,
@@ -87,44 +87,49 @@ pub struct Opening<'a> {
     pub password: Option<&'a str>,
 }
 
-impl Codec {
-    pub fn new(version: Version) -> Self {
+impl SimMqttCodec {
+    pub fn new(version: SimMqttVersion) -> Self {
         match version {
-            Version::V311 => Self::V311(v3::Codec::new(PACKET_BYTES_MAX)),
-            Version::V5 => Self::V5(v5::Codec::new(PACKET_BYTES_MAX, 0)),
+            SimMqttVersion::V311 => Self::V311(v3::Codec::new(PACKET_BYTES_MAX)),
+            SimMqttVersion::V5 => Self::V5(v5::Codec::new(PACKET_BYTES_MAX, 0)),
         }
     }
 
     /// # Errors
     /// As for every writer here: the packet breaks a limit of the protocol; nothing usable was written.
-    pub fn connect(&mut self, opening: &Opening<'_>, out: &mut BytesMut) -> Result<(), ProtocolError> {
-        let three = || v3::Connect {
+    pub fn connect(&mut self, options: &SimConnectOptions<'_>, out: &mut BytesMut) -> Result<(), SimProtocolError> {
+        let v311_packet = || v3::Connect {
             protocol: Protocol(MQTT_LEVEL_311),
-            clean_session: opening.clean_start,
-            keep_alive: opening.keep_alive_secs,
-            client_id: opening.client_id.into(),
-            username: opening.username.map(ByteString::from),
-            password: opening.password.map(|text| Bytes::copy_from_slice(text.as_bytes())),
+            clean_session: options.clean_start,
+            keep_alive: options.keep_alive_secs,
+            client_id: options.client_id.into(),
+            username: options.username.map(ByteString::from),
+            password: options.password.map(|text| Bytes::copy_from_slice(text.as_bytes())),
             ..Default::default()
         };
-        let five = || v5::Connect {
-            clean_start: opening.clean_start,
-            keep_alive: opening.keep_alive_secs,
-            session_expiry_interval_secs: opening.session_expiry_secs,
-            client_id: opening.client_id.into(),
-            username: opening.username.map(ByteString::from),
-            password: opening.password.map(|text| Bytes::copy_from_slice(text.as_bytes())),
+        let v5_packet = || v5::Connect {
+            clean_start: options.clean_start,
+            keep_alive: options.keep_alive_secs,
+            session_expiry_interval_secs: options.session_expiry_secs,
+            client_id: options.client_id.into(),
+            username: options.username.map(ByteString::from),
+            password: options.password.map(|text| Bytes::copy_from_slice(text.as_bytes())),
             ..Default::default()
         };
-        self.write(|| three().into(), || five().into(), out)
+        self.write(|| v311_packet().into(), || v5_packet().into(), out)
     }
 
     /// Subscribes to one filter with QoS 1.
     ///
     /// # Errors
     /// As [`Codec::connect`].
-    pub fn subscribe(&mut self, packet_id: NonZeroU16, filter: &str, out: &mut BytesMut) -> Result<(), ProtocolError> {
-        let three = || v3::Packet::Subscribe {
+    pub fn subscribe(
+        &mut self,
+        packet_id: NonZeroU16,
+        filter: &str,
+        out: &mut BytesMut,
+    ) -> Result<(), SimProtocolError> {
+        let v311_packet = || v3::Packet::Subscribe {
             packet_id,
             topic_filters: vec![(filter.into(), QoS::AtLeastOnce)],
         };
@@ -132,7 +137,7 @@ impl Codec {
             qos: QoS::AtLeastOnce,
             ..Default::default()
         };
-        let five = || {
+        let v5_packet = || {
             v5::Packet::Subscribe(v5::Subscribe {
                 packet_id,
                 id: None,
@@ -140,25 +145,25 @@ impl Codec {
                 topic_filters: vec![(filter.into(), options)],
             })
         };
-        self.write(three, five, out)
+        self.write(v311_packet, v5_packet, out)
     }
 
     /// # Errors
     /// As [`Codec::connect`].
-    pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), ProtocolError> {
-        let five = || {
+    pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), SimProtocolError> {
+        let v5_packet = || {
             v5::Packet::PublishAck(v5::PublishAck {
                 packet_id,
                 ..Default::default()
             })
         };
-        self.write(|| v3::Packet::PublishAck { packet_id }, five, out)
+        self.write(|| v3::Packet::PublishAck { packet_id }, v5_packet, out)
     }
 
     /// # Errors
     /// As [`Codec::connect`].
-    pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), ProtocolError> {
-        let five = || {
+    pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), SimProtocolError> {
+        let v5_packet = || {
             v5::Packet::Disconnect(v5::Disconnect {
                 reason_code: v5::DisconnectReasonCode::NormalDisconnection,
                 session_expiry_interval_secs: None,
@@ -167,78 +172,78 @@ impl Codec {
                 user_properties: Vec::new(),
             })
         };
-        self.write(|| v3::Packet::Disconnect, five, out)
+        self.write(|| v3::Packet::Disconnect, v5_packet, out)
     }
 
     /// Takes the next whole packet out of `input`; `None` when more bytes are needed.
     ///
     /// # Errors
     /// The bytes are not MQTT of this version; the connection is of no further use.
-    pub fn read(&mut self, input: &mut BytesMut) -> Result<Option<Incoming>, ProtocolError> {
-        let unreadable = |e: rmqtt_codec::error::DecodeError| ProtocolError::Unreadable(format!("{e:?}"));
+    pub fn read(&mut self, input: &mut BytesMut) -> Result<Option<SimIncomingPacket>, SimProtocolError> {
+        let decode_error = |e: rmqtt_codec::error::DecodeError| SimProtocolError::Decode(format!("{e:?}"));
         Ok(match self {
             Self::V311(codec) => codec
                 .decode(input)
-                .map_err(unreadable)?
+                .map_err(decode_error)?
                 .map(|(packet, _)| from_v311(packet)),
             Self::V5(codec) => codec
                 .decode(input)
-                .map_err(unreadable)?
+                .map_err(decode_error)?
                 .map(|(packet, _)| from_v5(packet)),
         })
     }
 
     fn write(
         &mut self,
-        three: impl FnOnce() -> v3::Packet,
-        five: impl FnOnce() -> v5::Packet,
+        v311_packet: impl FnOnce() -> v3::Packet,
+        v5_packet: impl FnOnce() -> v5::Packet,
         out: &mut BytesMut,
-    ) -> Result<(), ProtocolError> {
+    ) -> Result<(), SimProtocolError> {
         match self {
-            Self::V311(codec) => codec.encode(three(), out),
-            Self::V5(codec) => codec.encode(five(), out),
+            Self::V311(codec) => codec.encode(v311_packet(), out),
+            Self::V5(codec) => codec.encode(v5_packet(), out),
         }
-        .map_err(unwritable)
+        .map_err(encode_error)
     }
 }
 
-fn unwritable(error: rmqtt_codec::error::EncodeError) -> ProtocolError {
-    ProtocolError::Unwritable(format!("{error:?}"))
+fn encode_error(error: rmqtt_codec::error::EncodeError) -> SimProtocolError {
+    SimProtocolError::Encode(format!("{error:?}"))
 }
 
-fn from_v311(packet: v3::Packet) -> Incoming {
+fn from_v311(packet: v3::Packet) -> SimIncomingPacket {
     match packet {
         v3::Packet::ConnectAck(ack) => match u8::from(ack.return_code) {
-            0 => Incoming::Connected {
+            0 => SimIncomingPacket::Connected {
                 session_present: ack.session_present,
                 receive_maximum: u16::MAX,
             },
-            code => Incoming::ConnectRefused {
+            code => SimIncomingPacket::ConnectRefused {
                 code,
                 is_final: code != 3,
             },
         },
-        v3::Packet::PublishAck { packet_id } => Incoming::Acknowledged {
+        v3::Packet::PublishAck { packet_id } => SimIncomingPacket::Acknowledged {
             packet_id,
-            outcome: Outcome::Stored(None),
+            outcome: SimPubackOutcome::Stored(None),
         },
-        v3::Packet::SubscribeAck { status, .. } => Incoming::Subscribed {
+        v3::Packet::SubscribeAck { status, .. } => SimIncomingPacket::Subscribed {
             refused: status.contains(&v3::SubscribeReturnCode::Failure),
         },
         v3::Packet::Publish(publish) => message(*publish),
-        _ => Incoming::Other,
+        _ => SimIncomingPacket::Other,
     }
 }
 
-fn from_v5(packet: v5::Packet) -> Incoming {
+fn from_v5(packet: v5::Packet) -> SimIncomingPacket {
     match packet {
         v5::Packet::ConnectAck(ack) => match u8::from(ack.reason_code) {
-            0 => Incoming::Connected {
+            0 => SimIncomingPacket::Connected {
                 session_present: ack.session_present,
                 receive_maximum: ack.receive_max.get(),
             },
             // Unavailable, busy, use another server, rate: come again. The rest is for ever.
-            code => Incoming::ConnectRefused {
+            code => SimIncomingPacket::ConnectRefused {
                 code,
                 is_final: !matches!(code, 0x88 | 0x89 | 0x97 | 0x9c | 0x9f),
             },
@@ -246,28 +251,28 @@ fn from_v5(packet: v5::Packet) -> Incoming {
         v5::Packet::PublishAck(ack) => {
             let code = u8::from(ack.reason_code);
             let outcome = if code < 0x80 {
-                Outcome::Stored(receipt(&ack.properties))
+                SimPubackOutcome::Stored(receipt(&ack.properties))
             } else {
-                Outcome::Refused(code)
+                SimPubackOutcome::Refused(code)
             };
-            Incoming::Acknowledged {
+            SimIncomingPacket::Acknowledged {
                 packet_id: ack.packet_id,
                 outcome,
             }
         }
-        v5::Packet::SubscribeAck(ack) => Incoming::Subscribed {
+        v5::Packet::SubscribeAck(ack) => SimIncomingPacket::Subscribed {
             refused: ack.status.iter().any(|status| u8::from(*status) >= 0x80),
         },
         v5::Packet::Publish(publish) => message(*publish),
-        v5::Packet::Disconnect(bye) => Incoming::Disconnected {
-            code: u8::from(bye.reason_code),
+        v5::Packet::Disconnect(disconnect) => SimIncomingPacket::Disconnected {
+            code: u8::from(disconnect.reason_code),
         },
-        _ => Incoming::Other,
+        _ => SimIncomingPacket::Other,
     }
 }
 
-fn message(publish: Publish) -> Incoming {
-    Incoming::Message {
+fn message(publish: Publish) -> SimIncomingPacket {
+    SimIncomingPacket::Message {
         topic: publish.topic,
         payload: publish.payload,
         packet_id: publish.packet_id,

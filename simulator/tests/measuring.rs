@@ -6,11 +6,11 @@ mod support;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use simulator::history::summary::{summarise, Frame};
-use simulator::report::{compute, Report, Verdict};
-use support::{drive, Manner, Quiet, Stub};
+use simulator::history::summary::{summarise, SummaryContext};
+use simulator::report::{compute, SimulatorReport, SimulatorVerdict};
+use support::{run_scenario, SilentWatcher, Stub, StubBehavior};
 
-fn report(dir: &std::path::Path) -> Report {
+fn report(dir: &std::path::Path) -> SimulatorReport {
     compute(dir, None, Some("test".into())).unwrap().0
 }
 
@@ -24,23 +24,23 @@ fn scenario(stub: &Stub, run: &str, fleet: &str, seconds: u32) -> String {
 /// A server that does nothing for 400 ms of each 2 s: a fifth of all messages meets a stall. With
 /// an open loop the 99th percentile says so; a closed loop sends less meanwhile and hides it.
 #[test]
-fn a_stall_is_in_the_percentiles_of_an_open_loop_only() {
-    let manner = Manner {
+fn only_open_loop_percentiles_show_a_stall() {
+    let behavior = StubBehavior {
         stall: Some((Duration::from_millis(2_000), Duration::from_millis(400))),
         ..Default::default()
     };
-    let stub = Stub::start(manner);
+    let stub = Stub::start(behavior);
     let dir = tempfile::tempdir().unwrap();
     // A machine that does much else delays the generator too; it gets more chances to be calm.
-    let calm_run = |name: &str, run: &str, fleet: &str, is_calm: &dyn Fn(&Report) -> bool| {
+    let undisturbed_run = |name: &str, run: &str, fleet: &str, is_undisturbed: &dyn Fn(&SimulatorReport) -> bool| {
         let attempts = (0..5).map(|attempt| {
             let out = dir.path().join(format!("{name}-{attempt}"));
-            drive(&scenario(&stub, run, fleet, 8), &out, &mut Quiet::default());
+            run_scenario(&scenario(&stub, run, fleet, 8), &out, &mut SilentWatcher::default());
             report(&out)
         });
         let mut seen = Vec::new();
         for report in attempts {
-            if is_calm(&report) {
+            if is_undisturbed(&report) {
                 return report;
             }
             seen.push((report.send_lag_ms.p99, report.latency_ms.p90, report.latency_ms.p99));
@@ -48,7 +48,7 @@ fn a_stall_is_in_the_percentiles_of_an_open_loop_only() {
         panic!("{name}: send lag p99, latency p90 and p99 in ms: {seen:?}")
     };
     // What waits for the server is the server's delay, not the generator's.
-    let open = calm_run("open", "", "count = 20\nrate = 500\nwindow = 2", &|open| {
+    let open = undisturbed_run("open", "", "count = 20\nrate = 500\nwindow = 2", &|open| {
         open.send_lag_ms.p99 < open.latency_ms.p99 / 2.0
     });
     assert!(
@@ -64,7 +64,7 @@ fn a_stall_is_in_the_percentiles_of_an_open_loop_only() {
     );
     assert_eq!(open.run.loop_mode, "open");
 
-    let closed = calm_run("closed", "loop = \"closed\"", "count = 20\nwindow = 1", &|closed| {
+    let closed = undisturbed_run("closed", "loop = \"closed\"", "count = 20\nwindow = 1", &|closed| {
         closed.latency_ms.p90 < open.latency_ms.p90 / 2.0
     });
     assert!(
@@ -83,18 +83,18 @@ fn a_stall_is_in_the_percentiles_of_an_open_loop_only() {
 /// What was outstanding when a device went into a tunnel is answered behind it; the tunnel is not
 /// in its latency.
 #[test]
-fn an_absence_is_not_the_servers_delay() {
-    let manner = Manner {
+fn offline_time_is_not_server_latency() {
+    let behavior = StubBehavior {
         stall: Some((Duration::from_millis(1_000), Duration::from_millis(300))),
         ..Default::default()
     };
-    let stub = Stub::start(manner);
+    let stub = Stub::start(behavior);
     let dir = tempfile::tempdir().unwrap();
     let text = scenario(&stub, "", "count = 60\nrate = 600", 14).replace("\"constant\"", "\"tunnels\"")
         + "[profile.tunnels]\ntitle = \"x\"\n[profile.tunnels.connectivity]\nonline_secs = { uniform = [1, 3] }\noffline_secs = 9\n\
            [[profile.tunnels.stream]]\ninterval = \"1s\"\npayload = \"${n}\"\n";
     let out = dir.path().join("run");
-    drive(&text, &out, &mut Quiet::default());
+    run_scenario(&text, &out, &mut SilentWatcher::default());
     let report = report(&out);
     assert!(
         report.counts.left >= 60 && report.counts.resent > 0,
@@ -109,17 +109,17 @@ fn an_absence_is_not_the_servers_delay() {
 /// Devices without a queue drop what falls due while a stalled server holds their window, and
 /// count it; the others send it all, later. Both account for the same plan.
 #[test]
-fn devices_without_a_queue_drop_what_finds_no_room() {
-    let manner = Manner {
+fn overflow_drop_drops_messages_when_window_is_full() {
+    let behavior = StubBehavior {
         stall: Some((Duration::from_millis(2_000), Duration::from_millis(600))),
         ..Default::default()
     };
-    let stub = Stub::start(manner);
+    let stub = Stub::start(behavior);
     let dir = tempfile::tempdir().unwrap();
     let counts = |name: &str, overflow: &str| {
         let out = dir.path().join(name);
         let fleet = format!("count = 10\nrate = 300\nwindow = 2\noverflow = {overflow}");
-        drive(&scenario(&stub, "", &fleet, 7), &out, &mut Quiet::default());
+        run_scenario(&scenario(&stub, "", &fleet, 7), &out, &mut SilentWatcher::default());
         report(&out).counts
     };
     let (wait, drop) = (counts("wait", "\"wait\""), counts("drop", "\"drop\""));
@@ -128,23 +128,23 @@ fn devices_without_a_queue_drop_what_finds_no_room() {
     assert_eq!(drop.acked, drop.sent);
     // Three stalls of 600 ms, of which the windows hold 20 messages each.
     assert!(drop.dropped > 300, "{} dropped", drop.dropped);
-    let patient = counts("patient", "\"drop\"\nstale_after = \"400ms\"");
-    assert_eq!(patient.sent + patient.dropped, wait.sent);
+    let delayed_drop = counts("patient", "\"drop\"\nstale_after = \"400ms\"");
+    assert_eq!(delayed_drop.sent + delayed_drop.dropped, wait.sent);
     assert!(
-        (1..drop.dropped).contains(&patient.dropped),
+        (1..drop.dropped).contains(&delayed_drop.dropped),
         "{} dropped",
-        patient.dropped
+        delayed_drop.dropped
     );
 }
 
 /// An open loop sends what was planned, when it was planned, and every number of the report is in
 /// the history.
 #[test]
-fn what_was_planned_is_sent_and_what_is_reported_is_recorded() {
-    let stub = Stub::start(Manner::default());
+fn open_loop_follows_plan_and_report_matches_history() {
+    let stub = Stub::start(StubBehavior::default());
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
-    let file = drive(
+    let file = run_scenario(
         &scenario(
             &stub,
             "threads = 2",
@@ -152,16 +152,16 @@ fn what_was_planned_is_sent_and_what_is_reported_is_recorded() {
             4,
         ),
         &out,
-        &mut Quiet::default(),
+        &mut SilentWatcher::default(),
     );
     assert_eq!(file.incomplete, None);
     let report = report(&out);
-    assert_eq!(report.verdict, Verdict::Pass, "{:?}", report.reasons);
+    assert_eq!(report.verdict, SimulatorVerdict::Pass, "{:?}", report.reasons);
     // 50 devices begin within 25 ms, each at a place of its own within its 50 ms.
     assert!((3_900..=4_000).contains(&report.counts.sent), "{}", report.counts.sent);
     assert_eq!(report.counts.acked, report.counts.sent);
     assert_eq!(stub.publishes.load(Ordering::Relaxed), report.counts.sent);
-    let summary = summarise(&out.join("history"), &Frame::default()).unwrap();
+    let summary = summarise(&out.join("history"), &SummaryContext::default()).unwrap();
     assert_eq!(summary.counts.acked, report.counts.acked);
     assert_eq!(
         summary.latency.value_at_quantile(0.99) as f64 / 1e3,
@@ -173,18 +173,18 @@ fn what_was_planned_is_sent_and_what_is_reported_is_recorded() {
 /// A server that refuses half of the devices for good: the others are not held up, the refusals are
 /// counted by their code, and the threshold that asks for it fails the run.
 #[test]
-fn half_of_the_devices_refused() {
-    let stub = Stub::start(Manner {
+fn rejected_devices_do_not_block_the_others() {
+    let stub = Stub::start(StubBehavior {
         refuse_odd: Some(0x87),
         ..Default::default()
     });
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = scenario(&stub, "", "count = 40\nrate = 200", 3) + "[thresholds]\nconnected_share_min = 0.9\n";
-    drive(&text, &out, &mut Quiet::default());
+    run_scenario(&text, &out, &mut SilentWatcher::default());
     let report = report(&out);
     assert_eq!(report.run.connected_at_end, 20);
-    assert_eq!(report.verdict, Verdict::Violation);
+    assert_eq!(report.verdict, SimulatorVerdict::Violation);
     assert!(report.reasons[0].contains("50.0 %"), "{:?}", report.reasons);
     assert!(
         report.errors.keys().any(|kind| kind.contains("0x87")),
@@ -207,26 +207,26 @@ fn half_of_the_devices_refused() {
 /// The server dies at half time and does not come back: who waited in vain is in the percentiles, so that a limit is
 /// broken; without one there is no verdict, and never a pass.
 #[test]
-fn a_server_that_dies_is_no_pass() {
+fn server_crash_never_passes() {
     for (limits, verdict, reason) in [
         (
             "[thresholds]\nlatency_p99 = \"900ms\"\n",
-            Verdict::Violation,
+            SimulatorVerdict::Violation,
             "latency p99",
         ),
-        ("", Verdict::HarnessFailure, "nothing was acknowledged after"),
+        ("", SimulatorVerdict::HarnessFailure, "nothing was acknowledged after"),
     ] {
-        let stub = Stub::start(Manner::default());
+        let stub = Stub::start(StubBehavior::default());
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("run");
         let text = scenario(&stub, "drain = \"1s\"", "count = 10\nrate = 200", 4) + limits;
         let publishes = stub.publishes.clone();
-        let death = std::thread::spawn(move || {
+        let killer = std::thread::spawn(move || {
             support::eventually("nothing is sent", || publishes.load(Ordering::Relaxed) >= 400);
             drop(stub);
         });
-        drive(&text, &out, &mut Quiet::default());
-        death.join().unwrap();
+        run_scenario(&text, &out, &mut SilentWatcher::default());
+        killer.join().unwrap();
         let report = report(&out);
         assert_eq!(report.verdict, verdict, "{:?}", report.reasons);
         assert!(report.reasons[0].starts_with(reason), "{:?}", report.reasons);
@@ -239,22 +239,22 @@ fn a_server_that_dies_is_no_pass() {
 
 /// The server says that another client took the sessions: the run tells it at once and gives no verdict.
 #[test]
-fn somebody_else_on_the_same_ids_is_told() {
-    let stub = Stub::start(Manner {
-        takes_over: Some(50),
+fn session_takeover_is_reported() {
+    let stub = Stub::start(StubBehavior {
+        takeover_every: Some(50),
         ..Default::default()
     });
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
-    let mut watcher = Quiet::default();
-    drive(&scenario(&stub, "", "count = 5\nrate = 200", 2), &out, &mut watcher);
+    let mut watcher = SilentWatcher::default();
+    run_scenario(&scenario(&stub, "", "count = 5\nrate = 200", 2), &out, &mut watcher);
     assert!(
         watcher.notes.iter().any(|note| note.contains("another client")),
         "{:?}",
         watcher.notes
     );
     let report = report(&out);
-    assert_eq!(report.verdict, Verdict::HarnessFailure, "{:?}", report.reasons);
+    assert_eq!(report.verdict, SimulatorVerdict::HarnessFailure, "{:?}", report.reasons);
     assert!(
         report.reasons[0].contains("somebody else's doing"),
         "{:?}",
@@ -265,35 +265,35 @@ fn somebody_else_on_the_same_ids_is_told() {
 /// Stopped in the middle: what is outstanding is awaited, the report says what is missing, and
 /// there is no verdict.
 #[test]
-fn a_stopped_run_says_so() {
-    let stub = Stub::start(Manner::default());
+fn stopped_run_is_reported_as_incomplete() {
+    let stub = Stub::start(StubBehavior::default());
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
-    let mut watcher = Quiet {
+    let mut watcher = SilentWatcher {
         stop_after_us: Some(1_000_000),
         ..Default::default()
     };
-    let file = drive(&scenario(&stub, "", "count = 10\nrate = 100", 600), &out, &mut watcher);
+    let file = run_scenario(&scenario(&stub, "", "count = 10\nrate = 100", 600), &out, &mut watcher);
     assert!(
         file.incomplete.as_deref().unwrap().contains("of 600 s"),
         "{:?}",
         file.incomplete
     );
     let report = report(&out);
-    assert_eq!(report.verdict, Verdict::HarnessFailure);
+    assert_eq!(report.verdict, SimulatorVerdict::HarnessFailure);
     assert_eq!((report.counts.unknown, report.counts.acked), (0, report.counts.sent));
     assert!(report.counts.acked > 20);
 }
 
 /// A reconnect storm takes the connections of its share; devices come back and nothing is lost.
 #[test]
-fn storms_take_connections_and_give_them_back() {
-    let stub = Stub::start(Manner::default());
+fn devices_reconnect_after_a_storm() {
+    let stub = Stub::start(StubBehavior::default());
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = scenario(&stub, "backoff = \"10ms\"", "count = 60\nrate = 300", 1)
         + "[[phase]]\nkind = \"reconnect-storm\"\nshare = 0.5\nduration = \"3s\"\n";
-    drive(&text, &out, &mut Quiet::default());
+    run_scenario(&text, &out, &mut SilentWatcher::default());
     let report = report(&out);
     assert!((20..=40).contains(&report.counts.left), "{}", report.counts.left);
     assert_eq!(report.counts.connects, 60 + report.counts.left);
@@ -305,17 +305,17 @@ fn storms_take_connections_and_give_them_back() {
 /// latency counts from when it was due.
 #[test]
 fn a_storm_does_not_hide_a_stall() {
-    let manner = Manner {
+    let behavior = StubBehavior {
         stall: Some((Duration::from_secs(8), Duration::from_secs(3))),
         ..Default::default()
     };
-    let stub = Stub::start(manner);
+    let stub = Stub::start(behavior);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     // The server stalls from its fifth to its eighth second; the storm comes towards the end of that.
     let text = scenario(&stub, "", "count = 5\nrate = 250\nwindow = 2", 7)
         + "[[phase]]\nkind = \"reconnect-storm\"\nduration = \"3s\"\n";
-    drive(&text, &out, &mut Quiet::default());
+    run_scenario(&text, &out, &mut SilentWatcher::default());
     let report = report(&out);
     assert_eq!(report.counts.left, 5, "{:?}", report.counts);
     assert_eq!(report.counts.acked, report.counts.sent);
@@ -324,19 +324,19 @@ fn a_storm_does_not_hide_a_stall() {
 
 /// What an audit found of a run that was stopped says nothing about what comes when it is gone on with.
 #[test]
-fn a_run_that_goes_on_forgets_its_audit() {
-    let stub = Stub::start(Manner::default());
+fn resumed_run_discards_its_audit() {
+    let stub = Stub::start(StubBehavior::default());
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = scenario(&stub, "", "count = 2\nrate = 20", 600);
-    let stopped = || Quiet {
+    let stopped = || SilentWatcher {
         stop_after_us: Some(0),
         ..Default::default()
     };
-    drive(&text, &out, &mut stopped());
+    run_scenario(&text, &out, &mut stopped());
     let audit = out.join("audit.json");
     std::fs::write(&audit, "{}").unwrap();
-    let options = simulator::run::Options {
+    let options = simulator::run::SimRunOptions {
         out: out.clone(),
         run: 8,
         worker: Vec::new(),
@@ -353,7 +353,7 @@ fn a_run_that_goes_on_forgets_its_audit() {
 /// CPU per message is what counts: 16.6 µs of the fleet's thread are 60,000 a second on one core.
 #[test]
 #[ignore = "measures the machine"]
-fn measure_what_one_thread_drives() {
+fn measure_single_thread_throughput() {
     for (title, fleet, run) in [
         (
             "QoS 1, open loop, 10,000/s",
@@ -376,7 +376,7 @@ fn measure_what_one_thread_drives() {
             "",
         ),
     ] {
-        let stub = Stub::start(Manner::default());
+        let stub = Stub::start(StubBehavior::default());
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("run");
         let cpu = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
@@ -391,7 +391,7 @@ fn measure_what_one_thread_drives() {
                 std::thread::sleep(Duration::from_millis(20));
             }
         });
-        drive(&scenario(&stub, run, fleet, 10), &out, &mut Quiet::default());
+        run_scenario(&scenario(&stub, run, fleet, 10), &out, &mut SilentWatcher::default());
         done.store(true, Ordering::Relaxed);
         sampler.join().unwrap();
         let report = report(&out);
@@ -425,7 +425,7 @@ fn fleet_cpu_us() -> u64 {
 #[test]
 #[ignore = "takes minutes: --ignored"]
 fn memory_is_flat_over_five_million_operations() {
-    let stub = Stub::start(Manner::default());
+    let stub = Stub::start(StubBehavior::default());
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = scenario(&stub, "", "count = 500\nrate = 40000\nwindow = 16", 130);
@@ -433,17 +433,17 @@ fn memory_is_flat_over_five_million_operations() {
     let (sink, publishes) = (samples.clone(), stub.publishes.clone());
     let watcher = std::thread::spawn(move || loop {
         let done = publishes.load(Ordering::Relaxed);
-        sink.lock().unwrap().push((done, support::resident()));
+        sink.lock().unwrap().push((done, support::resident_bytes()));
         if done >= 5_000_000 {
             return;
         }
         std::thread::sleep(Duration::from_millis(200));
     });
-    drive(&text, &out, &mut Quiet::default());
+    run_scenario(&text, &out, &mut SilentWatcher::default());
     watcher.join().unwrap();
     let samples = samples.lock().unwrap();
     // The machine's other work makes the fleet catch up in bursts, so single samples say little.
-    let middle = |from: u64, to: u64| {
+    let median = |from: u64, to: u64| {
         let mut inside: Vec<u64> = samples
             .iter()
             .filter(|s| (from..to).contains(&s.0))
@@ -452,7 +452,7 @@ fn memory_is_flat_over_five_million_operations() {
         inside.sort_unstable();
         inside[inside.len() / 2]
     };
-    let (early, late) = (middle(1_500_000, 2_500_000), middle(4_000_000, 5_000_000));
+    let (early, late) = (median(1_500_000, 2_500_000), median(4_000_000, 5_000_000));
     println!(
         "resident around 2 M: {} KiB, around 4.5 M: {} KiB",
         early / 1024,

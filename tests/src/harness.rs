@@ -12,8 +12,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use actors::wire::cluster::{ClusterFile, NodeEntry};
-use chaos::process::{with_argument_below, Process};
+use actors::wire::cluster::{LocalClusterFile, NodeEntry};
+use chaos::process::{with_argument_below, ProcessHandle};
 use nix::sys::signal::Signal;
 use serde::de::DeserializeOwned;
 use serde::Deserialize;
@@ -52,7 +52,7 @@ pub fn eventually<T>(what: &str, deadline: Duration, mut condition: impl FnMut()
     loop {
         match condition() {
             Ok(value) => return value,
-            Err(why) if Instant::now() >= end => panic!("{what}: not within {deadline:?}; {why}"),
+            Err(reason) if Instant::now() >= end => panic!("{what}: not within {deadline:?}; {reason}"),
             Err(_) => std::thread::sleep(POLL),
         }
     }
@@ -93,24 +93,24 @@ pub fn program() -> PathBuf {
 
 /// `GET /api/v1/cluster`, as one node answers it.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Status {
-    pub nodes: Vec<NodeStatus>,
-    pub shards: Vec<ShardStatus>,
-    pub catalog: ShardStatus,
+pub struct HarnessClusterStatus {
+    pub nodes: Vec<HarnessNodeStatus>,
+    pub shards: Vec<HarnessShardStatus>,
+    pub catalog: HarnessShardStatus,
     pub replication: u8,
     /// Replicas that are being moved.
-    pub rebalance: Option<Rebalance>,
+    pub rebalance: Option<HarnessRebalanceStatus>,
     pub moves: Vec<serde_json::Value>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct Rebalance {
+pub struct HarnessRebalanceStatus {
     pub replicas_total: u32,
     pub replicas_done: u32,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct NodeStatus {
+pub struct HarnessNodeStatus {
     pub id: u64,
     pub state: String,
     pub leads: u32,
@@ -120,7 +120,7 @@ pub struct NodeStatus {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct ShardStatus {
+pub struct HarnessShardStatus {
     pub id: u16,
     pub leader: Option<u64>,
     pub term: u64,
@@ -133,12 +133,12 @@ pub struct ShardStatus {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct ShardDigest {
-    replicas: Vec<ReplicaDigest>,
+struct HarnessShardDigest {
+    replicas: Vec<HarnessReplicaDigest>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct ReplicaDigest {
+struct HarnessReplicaDigest {
     node: u64,
     applied: Option<u64>,
     digest: Option<String>,
@@ -147,30 +147,30 @@ struct ReplicaDigest {
 
 /// What cluster to start.
 #[derive(Default)]
-pub struct Plan {
+pub struct TestClusterOptions {
     pub nodes: u16,
     /// Variables for the nodes, on top of the test's own.
     pub env: Vec<(String, String)>,
 }
 
-pub struct Cluster {
-    pub file: ClusterFile,
+pub struct TestCluster {
+    pub file: LocalClusterFile,
     dir: PathBuf,
     env: BTreeMap<String, String>,
     http: reqwest::Client,
     runtime: tokio::runtime::Runtime,
     temporary: Option<TempDir>,
-    _turn: MutexGuard<'static, ()>,
+    _exclusive: MutexGuard<'static, ()>,
 }
 
-impl Cluster {
+impl TestCluster {
     /// `nodes` running nodes, every shard with a leader.
     pub fn up(nodes: u16) -> Self {
-        Self::start_plan(Plan { nodes, env: Vec::new() })
+        Self::start_with(TestClusterOptions { nodes, env: Vec::new() })
     }
 
-    pub fn start_plan(plan: Plan) -> Self {
-        let mut cluster = Self::design(plan);
+    pub fn start_with(plan: TestClusterOptions) -> Self {
+        let mut cluster = Self::allocate(plan);
         let (nodes, base) = (
             cluster.file.nodes.len().to_string(),
             cluster.file.nodes[0].mqtt.port().to_string(),
@@ -181,8 +181,8 @@ impl Cluster {
     }
 
     /// A cluster with a directory and ports and no process yet.
-    fn design(plan: Plan) -> Self {
-        let turn = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    fn allocate(plan: TestClusterOptions) -> Self {
+        let guard = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let temporary = tempfile::Builder::new()
             .prefix("holdfast-test-")
             .tempdir()
@@ -217,9 +217,9 @@ impl Cluster {
                 data: None,
             }
         };
-        let file = ClusterFile {
+        let file = LocalClusterFile {
             nodes: (1..=plan.nodes).map(entry).collect(),
-            ..ClusterFile::default()
+            ..LocalClusterFile::default()
         };
         Self {
             file,
@@ -231,7 +231,7 @@ impl Cluster {
                 .expect("a runtime"),
             temporary: Some(temporary),
             dir,
-            _turn: turn,
+            _exclusive: guard,
         }
     }
 
@@ -263,27 +263,27 @@ impl Cluster {
         &self.runtime
     }
 
-    pub fn process(&self, id: u64) -> Process {
+    pub fn process(&self, id: u64) -> ProcessHandle {
         let pid = self.node(id).pid.unwrap_or_else(|| panic!("node {id} has no process"));
-        Process::of(pid).unwrap_or_else(|error| panic!("node {id}: {error}\n{}", self.log_tail(id)))
+        ProcessHandle::from_pid(pid).unwrap_or_else(|error| panic!("node {id}: {error}\n{}", self.log_tail(id)))
     }
 
     /// Nodes whose process is there.
     pub fn running(&self) -> Vec<u64> {
-        let runs = |node: &&NodeEntry| {
+        let is_running = |node: &&NodeEntry| {
             node.pid
-                .and_then(|pid| Process::of(pid).ok())
+                .and_then(|pid| ProcessHandle::from_pid(pid).ok())
                 .is_some_and(|p| p.is_alive())
         };
-        self.file.nodes.iter().filter(runs).map(|node| node.id).collect()
+        self.file.nodes.iter().filter(is_running).map(|node| node.id).collect()
     }
 
     /// Fails with the end of their logs if nodes have ended by themselves.
     #[track_caller]
-    pub fn assert_all_run(&self) {
+    pub fn assert_all_running(&self) {
         let running = self.running();
-        let ended = self.ids().into_iter().filter(|id| !running.contains(id));
-        let logs: Vec<String> = ended.map(|id| self.log_tail(id)).collect();
+        let exited = self.ids().into_iter().filter(|id| !running.contains(id));
+        let logs: Vec<String> = exited.map(|id| self.log_tail(id)).collect();
         assert!(logs.is_empty(), "a node has ended\n{}", logs.join("\n"));
     }
 
@@ -296,7 +296,7 @@ impl Cluster {
 
     /// `kill -9` of every node that runs, all signals before any wait.
     pub fn kill_all(&self) {
-        let processes: Vec<Process> = self.running().into_iter().map(|id| self.process(id)).collect();
+        let processes: Vec<ProcessHandle> = self.running().into_iter().map(|id| self.process(id)).collect();
         for process in &processes {
             process
                 .signal(Signal::SIGKILL)
@@ -349,14 +349,14 @@ impl Cluster {
 
     /// Runs a command of the program on this cluster.
     pub fn command(&self, arguments: &[&str]) {
-        if let Err(why) = self.try_command(arguments) {
+        if let Err(reason) = self.try_command(arguments) {
             let logs: Vec<String> = self.ids().into_iter().map(|id| self.log_tail(id)).collect();
-            panic!("{why}\n{}", logs.join("\n"));
+            panic!("{reason}\n{}", logs.join("\n"));
         }
     }
 
     /// As [`Self::command`]; returns what it printed as its result.
-    pub fn ask(&self, arguments: &[&str]) -> String {
+    pub fn command_output(&self, arguments: &[&str]) -> String {
         self.command(arguments);
         fs::read_to_string(self.dir.with_extension("out")).unwrap_or_default()
     }
@@ -452,7 +452,7 @@ impl Cluster {
     ///
     /// # Errors
     /// It does not answer.
-    pub fn status_of(&self, id: u64) -> Result<Status, String> {
+    pub fn status_of(&self, id: u64) -> Result<HarnessClusterStatus, String> {
         self.get(id, "/api/v1/cluster")
     }
 
@@ -460,7 +460,7 @@ impl Cluster {
     ///
     /// # Errors
     /// None answers.
-    pub fn status(&self) -> Result<Status, String> {
+    pub fn status(&self) -> Result<HarnessClusterStatus, String> {
         let mut last = "no node runs".to_owned();
         for id in self.running() {
             match self.status_of(id) {
@@ -475,7 +475,7 @@ impl Cluster {
     pub fn leaders(&self) -> Vec<u64> {
         eventually("every shard has a leader", Duration::from_secs(60), || {
             let (status, running) = (self.status()?, self.running());
-            let leader = |shard: &ShardStatus| {
+            let leader = |shard: &HarnessShardStatus| {
                 let leader = shard.leader.filter(|id| running.contains(id));
                 leader.ok_or_else(|| format!("shard {} is led by {:?}", shard.id, shard.leader))
             };
@@ -510,15 +510,15 @@ impl Cluster {
 
     /// All replicas of every shard have the same digest at the same index. Waits for replicas that
     /// still catch up; two different digests at one index fail at once.
-    pub fn digests_agree(&self, deadline: Duration) {
+    pub fn assert_digests_agree(&self, deadline: Duration) {
         let replicas = self.file.nodes.len().min(3);
         for shard in 0..self.file.shards {
             eventually(&format!("replicas of shard {shard} agree"), deadline, || {
-                let asked = *self.running().first().ok_or("no node runs")?;
+                let node_id = *self.running().first().ok_or("no node runs")?;
                 let path = format!("/api/v1/cluster/shards/{shard}/digest?timeout_ms=10000");
-                let answer: ShardDigest = self.get(asked, &path)?;
+                let response: HarnessShardDigest = self.get(node_id, &path)?;
                 let mut found: BTreeMap<u64, BTreeMap<String, u64>> = BTreeMap::new();
-                for replica in &answer.replicas {
+                for replica in &response.replicas {
                     match (&replica.digest, replica.applied) {
                         (Some(digest), Some(applied)) => {
                             found.entry(applied).or_default().insert(digest.clone(), replica.node);
@@ -527,10 +527,13 @@ impl Cluster {
                     }
                 }
                 for (index, digests) in &found {
-                    assert!(digests.len() == 1, "shard {shard} differs at index {index}: {answer:?}");
+                    assert!(
+                        digests.len() == 1,
+                        "shard {shard} differs at index {index}: {response:?}"
+                    );
                 }
-                let complete = answer.replicas.len() == replicas && found.len() == 1;
-                complete.then_some(()).ok_or_else(|| format!("{answer:?}"))
+                let complete = response.replicas.len() == replicas && found.len() == 1;
+                complete.then_some(()).ok_or_else(|| format!("{response:?}"))
             });
         }
     }
@@ -569,7 +572,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         // Twice, for a process that was only just being started when the first look was taken.
         for _ in 0..2 {
@@ -589,9 +592,9 @@ impl Drop for Cluster {
 }
 
 /// A command that ends with its test, however that ends: by SIGKILL, so that it has no say in it.
-pub struct Running(pub Child);
+pub struct ChildGuard(pub Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

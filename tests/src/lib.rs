@@ -6,8 +6,8 @@
 pub mod clients;
 
 // Faults: clusters of real processes, what breaks them, and who judges.
-pub mod courier;
 pub mod harness;
+pub mod message_workload;
 pub mod powercut;
 pub mod register;
 pub mod sim;

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-pub use chaos::powercut::{Counted, Taken, Unsynced};
+pub use chaos::powercut::{PowerCutLoss, ShimCounters, UnsyncedDataModel};
 
-use crate::harness::{self, Cluster};
+use crate::harness::{self, TestCluster};
 
 pub struct PowerCut {
     files: TempDir,
     env: Vec<(String, String)>,
     /// The data directory itself stays, whether or not its parent was ever synced.
-    data_stays: bool,
+    keeps_data_dir: bool,
 }
 
 const HOLD_AT: u64 = 5 * 8;
@@ -31,15 +31,15 @@ impl PowerCut {
         Self {
             files,
             env,
-            data_stays: true,
+            keeps_data_dir: true,
         }
     }
 
     /// From now on the name of the data directory counts like any other: it is gone unless the
     /// directory that holds it was synced.
     #[must_use]
-    pub fn data_must_be_synced_too(mut self) -> Self {
-        self.data_stays = false;
+    pub fn require_data_dir_sync(mut self) -> Self {
+        self.keeps_data_dir = false;
         self
     }
 
@@ -49,12 +49,12 @@ impl PowerCut {
     }
 
     /// A running cluster whose power can be cut.
-    pub fn cluster(&self, nodes: u16, env: &[(&str, &str)]) -> Cluster {
-        let more = env
+    pub fn cluster(&self, nodes: u16, env: &[(&str, &str)]) -> TestCluster {
+        let extra = env
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let env = self.env().into_iter().chain(more).collect();
-        Cluster::start_plan(harness::Plan { nodes, env })
+        let env = self.env().into_iter().chain(extra).collect();
+        TestCluster::start_with(harness::TestClusterOptions { nodes, env })
     }
 
     fn mirror(&self, node: u64) -> PathBuf {
@@ -62,8 +62,8 @@ impl PowerCut {
     }
 
     /// What the shim of a node has seen so far.
-    pub fn counted(&self, node: u64) -> Counted {
-        let counted = chaos::powercut::counted(&self.mirror(node));
+    pub fn counted(&self, node: u64) -> ShimCounters {
+        let counted = chaos::powercut::read_counters(&self.mirror(node));
         counted.unwrap_or_else(|error| panic!("node {node} does not run under the shim: {error}"))
     }
 
@@ -75,7 +75,7 @@ impl PowerCut {
     }
 
     /// The shim saw this node write and sync, and nothing that it cannot follow.
-    pub fn assert_followed(&self, node: u64) {
+    pub fn assert_tracked(&self, node: u64) {
         let counted = self.counted(node);
         let problems = fs::read_to_string(self.mirror(node).join("problems")).unwrap_or_default();
         assert_eq!(counted.problems, 0, "node {node}: {problems}");
@@ -84,18 +84,18 @@ impl PowerCut {
     }
 
     /// Cuts the power of every node. None may run.
-    pub fn cut(&self, cluster: &Cluster, unsynced: Unsynced) -> Taken {
+    pub fn cut(&self, cluster: &TestCluster, unsynced: UnsyncedDataModel) -> PowerCutLoss {
         assert!(cluster.running().is_empty(), "the power goes for all nodes at once");
-        let mut taken = Taken::default();
+        let mut lost = PowerCutLoss::default();
         for id in cluster.ids() {
-            self.assert_followed(id);
-            taken.add(self.cut_node(id, &cluster.node(id).dir, unsynced));
+            self.assert_tracked(id);
+            lost.add(self.cut_node(id, &cluster.node(id).dir, unsynced));
         }
-        taken
+        lost
     }
 
-    fn cut_node(&self, id: u64, dir: &Path, unsynced: Unsynced) -> Taken {
-        let cut = chaos::powercut::cut(id, &self.mirror(id), dir, unsynced, self.data_stays);
+    fn cut_node(&self, id: u64, dir: &Path, unsynced: UnsyncedDataModel) -> PowerCutLoss {
+        let cut = chaos::powercut::cut(id, &self.mirror(id), dir, unsynced, self.keeps_data_dir);
         cut.unwrap_or_else(|error| panic!("{error}"))
     }
 }

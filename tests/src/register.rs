@@ -17,7 +17,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde::Deserialize;
 
-use crate::harness::{client, Cluster};
+use crate::harness::{client, TestCluster};
 
 /// Operations one run records; far above what a test does.
 const OPS_MAX: usize = 2_000_000;
@@ -27,7 +27,7 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(12);
 const PACE: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RegisterOpKind {
     /// `write` is what was written.
     Write,
     /// `write` is what was read.
@@ -36,8 +36,8 @@ pub enum Kind {
 
 /// One operation on one device.
 #[derive(Clone, Debug)]
-pub struct Op {
-    pub kind: Kind,
+pub struct RegisterOp {
+    pub kind: RegisterOpKind,
     pub node: usize,
     /// Since the history's start.
     pub began: Duration,
@@ -50,13 +50,13 @@ pub struct Op {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct History {
-    pub devices: BTreeMap<String, Vec<Op>>,
+pub struct RegisterHistory {
+    pub devices: BTreeMap<String, Vec<RegisterOp>>,
     /// Requests that were not answered with 2xx.
     pub failures: Vec<String>,
 }
 
-impl History {
+impl RegisterHistory {
     pub fn operations(&self) -> usize {
         self.devices.values().map(Vec::len).sum()
     }
@@ -65,55 +65,61 @@ impl History {
     #[track_caller]
     pub fn assert_linearizable(&self) {
         for (device, ops) in &self.devices {
-            let broken = violations(ops);
-            assert!(broken.is_empty(), "{device}: {broken:#?}");
+            let problems = violations(ops);
+            assert!(problems.is_empty(), "{device}: {problems:#?}");
         }
     }
 }
 
 /// What one device's history breaks, in words; empty if nothing.
-pub fn violations(ops: &[Op]) -> Vec<String> {
-    let mut broken = Vec::new();
-    let mut written: BTreeMap<u64, &Op> = BTreeMap::new();
-    for op in ops.iter().filter(|op| op.kind == Kind::Write && op.ended.is_some()) {
+pub fn violations(ops: &[RegisterOp]) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut written: BTreeMap<u64, &RegisterOp> = BTreeMap::new();
+    for op in ops
+        .iter()
+        .filter(|op| op.kind == RegisterOpKind::Write && op.ended.is_some())
+    {
         if let Some(other) = written.insert(op.version, op) {
-            broken.push(format!(
+            problems.push(format!(
                 "A: version {} was given to writes {} and {}",
                 op.version, other.write, op.write
             ));
         }
     }
-    for read in ops.iter().filter(|op| op.kind == Kind::Read && op.ended.is_some()) {
+    for read in ops
+        .iter()
+        .filter(|op| op.kind == RegisterOpKind::Read && op.ended.is_some())
+    {
         match written.get(&read.version) {
             Some(write) if write.write != read.write => {
                 let (v, w, r) = (read.version, write.write, read.write);
-                broken.push(format!("A: version {v} is write {w}, a read of it returned {r}"));
+                problems.push(format!("A: version {v} is write {w}, a read of it returned {r}"));
             }
             Some(write) if read.ended < Some(write.began) => {
-                broken.push(format!("B: version {} was read before its write began", read.version));
+                problems.push(format!("B: version {} was read before its write began", read.version));
             }
             Some(_) => {}
             None => {
                 // Then a write of unknown outcome made it, or nobody did.
-                let maker = |op: &&Op| op.kind == Kind::Write && op.write == read.write;
-                match ops.iter().find(maker) {
+                let is_source = |op: &&RegisterOp| op.kind == RegisterOpKind::Write && op.write == read.write;
+                match ops.iter().find(is_source) {
                     _ if read.write == 0 => {}
                     Some(write) if write.ended.is_none() && Some(write.began) <= read.ended => {}
-                    Some(write) => broken.push(format!(
+                    Some(write) => problems.push(format!(
                         "A: write {} got version {}, a read returned it as {}",
                         write.write, write.version, read.version
                     )),
-                    None => broken.push(format!("B: a read returned {}, which nobody wrote", read.write)),
+                    None => problems.push(format!("B: a read returned {}, which nobody wrote", read.write)),
                 }
             }
         }
     }
-    broken.extend(going_back(ops));
-    broken
+    problems.extend(stale_operations(ops));
+    problems
 }
 
 /// Rule C.
-fn going_back(ops: &[Op]) -> Vec<String> {
+fn stale_operations(ops: &[RegisterOp]) -> Vec<String> {
     let mut ends: Vec<(Duration, u64)> = ops.iter().filter_map(|op| Some((op.ended?, op.version))).collect();
     ends.sort_unstable();
     let mut highest = 0;
@@ -121,47 +127,47 @@ fn going_back(ops: &[Op]) -> Vec<String> {
         highest = highest.max(*version);
         *version = highest;
     }
-    let mut broken = Vec::new();
+    let mut problems = Vec::new();
     for op in ops.iter().filter(|op| op.ended.is_some()) {
         let before = ends.partition_point(|(end, _)| *end < op.began);
         let seen = before.checked_sub(1).map_or(0, |last| ends[last].1);
         let stale = match op.kind {
-            Kind::Read => op.version < seen,
-            Kind::Write => op.version <= seen,
+            RegisterOpKind::Read => op.version < seen,
+            RegisterOpKind::Write => op.version <= seen,
         };
         if stale {
-            broken.push(format!("C: version {seen} had been returned before {op:?} began"));
+            problems.push(format!("C: version {seen} had been returned before {op:?} began"));
         }
     }
-    broken
+    problems
 }
 
 /// Operators at work until they are stopped.
-pub struct Operators {
+pub struct RegisterWorkload {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
-    threads: Vec<JoinHandle<History>>,
+    threads: Vec<JoinHandle<RegisterHistory>>,
 }
 
-impl Operators {
+impl RegisterWorkload {
     /// Registers `devices` twins and lets `operators` of them loose on all nodes.
-    pub fn start(cluster: &Cluster, prefix: &str, devices: usize, operators: u64) -> Self {
+    pub fn start(cluster: &TestCluster, prefix: &str, devices: usize, operators: u64) -> Self {
         let names: Arc<Vec<String>> = Arc::new((0..devices).map(|i| format!("{prefix}-{i}")).collect());
         let http = client(REQUEST_DEADLINE);
         for name in names.iter() {
             let url = format!("http://{}/api/v1/devices/{name}", cluster.http()[0]);
             let put = http.put(url).bearer_auth(&cluster.file.token);
-            let answer = cluster
+            let response = cluster
                 .runtime()
                 .block_on(async { put.send().await?.error_for_status() });
-            answer.unwrap_or_else(|error| panic!("device {name} cannot be registered: {error}"));
+            response.unwrap_or_else(|error| panic!("device {name} cannot be registered: {error}"));
         }
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let next_write = Arc::new(AtomicU64::new(1));
         let start = Instant::now();
         let threads = (0..operators)
             .map(|number| {
-                let operator = Operator {
+                let operator = RegisterClient {
                     nodes: cluster.http(),
                     token: cluster.file.token.clone(),
                     names: names.clone(),
@@ -170,7 +176,7 @@ impl Operators {
                     random: SmallRng::seed_from_u64(number),
                     next_write: next_write.clone(),
                     start,
-                    history: History::default(),
+                    history: RegisterHistory::default(),
                 };
                 let (stop, done) = (stop.clone(), done.clone());
                 std::thread::spawn(move || operator.run(&stop, &done))
@@ -184,27 +190,27 @@ impl Operators {
         self.done.load(Ordering::Relaxed)
     }
 
-    pub fn finish(mut self) -> History {
+    pub fn finish(mut self) -> RegisterHistory {
         self.stop.store(true, Ordering::Relaxed);
-        let mut whole = History::default();
+        let mut merged = RegisterHistory::default();
         for thread in self.threads.drain(..) {
             let part = thread.join().expect("operators do not panic");
-            whole.failures.extend(part.failures);
+            merged.failures.extend(part.failures);
             for (device, ops) in part.devices {
-                whole.devices.entry(device).or_default().extend(ops);
+                merged.devices.entry(device).or_default().extend(ops);
             }
         }
-        whole
+        merged
     }
 }
 
-impl Drop for Operators {
+impl Drop for RegisterWorkload {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
-struct Operator {
+struct RegisterClient {
     nodes: Vec<SocketAddr>,
     token: String,
     names: Arc<Vec<String>>,
@@ -212,25 +218,25 @@ struct Operator {
     random: SmallRng,
     next_write: Arc<AtomicU64>,
     start: Instant,
-    history: History,
+    history: RegisterHistory,
 }
 
 #[derive(Deserialize)]
-struct Twin {
+struct RegisterTwin {
     version: u64,
     #[serde(default)]
     desired: serde_json::Value,
 }
 
-enum Answer {
-    Yes(Twin),
+enum RegisterOutcome {
+    Applied(RegisterTwin),
     /// Nothing was done.
-    No(String),
+    NotApplied(String),
     Unknown(String),
 }
 
-impl Operator {
-    fn run(mut self, stop: &AtomicBool, done: &AtomicU64) -> History {
+impl RegisterClient {
+    fn run(mut self, stop: &AtomicBool, done: &AtomicU64) -> RegisterHistory {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -252,25 +258,25 @@ impl Operator {
         let node = self.node;
         let name = self.names[self.random.random_range(0..self.names.len())].clone();
         let kind = if self.random.random_bool(0.4) {
-            Kind::Write
+            RegisterOpKind::Write
         } else {
-            Kind::Read
+            RegisterOpKind::Read
         };
         let url = format!("http://{}/api/v1/devices/{name}/twin", self.nodes[node]);
         let write = match kind {
-            Kind::Write => self.next_write.fetch_add(1, Ordering::Relaxed),
-            Kind::Read => 0,
+            RegisterOpKind::Write => self.next_write.fetch_add(1, Ordering::Relaxed),
+            RegisterOpKind::Read => 0,
         };
         let request = match kind {
-            Kind::Write => http
+            RegisterOpKind::Write => http
                 .patch(url)
                 .json(&serde_json::json!({ "desired": { "write": write } })),
-            Kind::Read => http.get(url),
+            RegisterOpKind::Read => http.get(url),
         };
         let began = self.start.elapsed();
-        let answer = ask(request.bearer_auth(&self.token)).await;
+        let response = execute(request.bearer_auth(&self.token)).await;
         let ended = self.start.elapsed();
-        let op = |ended, version, write| Op {
+        let op = |ended, version, write| RegisterOp {
             kind,
             node,
             began,
@@ -278,45 +284,48 @@ impl Operator {
             version,
             write,
         };
-        let (op, failure) = match answer {
-            Answer::Yes(twin) => {
+        let (op, failure) = match response {
+            RegisterOutcome::Applied(twin) => {
                 let read = twin
                     .desired
                     .get("write")
                     .and_then(serde_json::Value::as_u64)
                     .unwrap_or(0);
-                let of = if kind == Kind::Write { write } else { read };
-                (Some(op(Some(ended), twin.version, of)), None)
+                let value = if kind == RegisterOpKind::Write { write } else { read };
+                (Some(op(Some(ended), twin.version, value)), None)
             }
-            Answer::Unknown(why) => ((kind == Kind::Write).then(|| op(None, 0, write)), Some(why)),
-            Answer::No(why) => (None, Some(why)),
+            RegisterOutcome::Unknown(reason) => (
+                (kind == RegisterOpKind::Write).then(|| op(None, 0, write)),
+                Some(reason),
+            ),
+            RegisterOutcome::NotApplied(reason) => (None, Some(reason)),
         };
         self.history.devices.entry(name.clone()).or_default().extend(op);
-        if let Some(why) = failure {
+        if let Some(reason) = failure {
             let at = ended.as_millis();
             self.history
                 .failures
-                .push(format!("{at} ms, {kind:?} of {name} at node {}: {why}", node + 1));
+                .push(format!("{at} ms, {kind:?} of {name} at node {}: {reason}", node + 1));
         }
     }
 }
 
-async fn ask(request: reqwest::RequestBuilder) -> Answer {
-    let answer = match request.send().await {
-        Ok(answer) => answer,
+async fn execute(request: reqwest::RequestBuilder) -> RegisterOutcome {
+    let response = match request.send().await {
+        Ok(response) => response,
         // Nothing was sent if there was no connection.
-        Err(error) if error.is_connect() => return Answer::No(error.to_string()),
-        Err(error) => return Answer::Unknown(format!("{error:?}")),
+        Err(error) if error.is_connect() => return RegisterOutcome::NotApplied(error.to_string()),
+        Err(error) => return RegisterOutcome::Unknown(format!("{error:?}")),
     };
-    let status = answer.status();
+    let status = response.status();
     match status.as_u16() {
-        200..=299 => match answer.json().await {
-            Ok(twin) => Answer::Yes(twin),
-            Err(error) => Answer::Unknown(error.to_string()),
+        200..=299 => match response.json().await {
+            Ok(twin) => RegisterOutcome::Applied(twin),
+            Err(error) => RegisterOutcome::Unknown(error.to_string()),
         },
-        429 | 503 => Answer::No(status.to_string()),
+        429 | 503 => RegisterOutcome::NotApplied(status.to_string()),
         // 504 says so itself; anything else was not to be expected and is taken as the worst.
-        _ => Answer::Unknown(format!("{status}: {}", answer.text().await.unwrap_or_default())),
+        _ => RegisterOutcome::Unknown(format!("{status}: {}", response.text().await.unwrap_or_default())),
     }
 }
 
@@ -326,13 +335,17 @@ mod tests {
 
     /// `w2@10-20=3`: write 2 began at 10, ended at 20, got version 3; `r`: a read returned write 2
     /// as version 3; `w2@10-?`: unknown.
-    fn op(text: &str) -> Op {
+    fn op(text: &str) -> RegisterOp {
         let (what, rest) = text.split_once('@').unwrap();
         let (times, version) = rest.split_once('=').unwrap_or((rest, "0"));
         let (began, ended) = times.split_once('-').unwrap();
         let ms = |text: &str| Duration::from_millis(text.parse().unwrap());
-        Op {
-            kind: if what.starts_with('w') { Kind::Write } else { Kind::Read },
+        RegisterOp {
+            kind: if what.starts_with('w') {
+                RegisterOpKind::Write
+            } else {
+                RegisterOpKind::Read
+            },
             node: 0,
             began: ms(began),
             ended: (ended != "?").then(|| ms(ended)),
@@ -343,7 +356,7 @@ mod tests {
 
     #[track_caller]
     fn check(history: &str, rules: &str) {
-        let ops: Vec<Op> = history.split_whitespace().map(op).collect();
+        let ops: Vec<RegisterOp> = history.split_whitespace().map(op).collect();
         let found: String = violations(&ops)
             .iter()
             .map(|text| text.chars().next().unwrap())
@@ -352,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_register_may_do_passes() {
+    fn linearizable_histories_pass() {
         check("w1@0-10=1 r1@20-30=1 w2@40-50=2 r2@60-70=2", "");
         check("w1@0-10=1 w2@20-90=2 r2@30-40=2 r2@45-60=2", ""); // seen before it was answered
         check("w1@0-10=1 w2@20-?  r2@30-40=2", ""); // unknown and done

@@ -8,8 +8,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::{eventually, Cluster};
-use crate::witness::{read_back, Findings, Fleet, FleetConfig, Ledger, Load, Progress, ReadBack, Timing, Verdict};
+use crate::harness::{eventually, TestCluster};
+use crate::witness::{
+    read_back, FleetConfig, ReadBackConfig, WitnessFindings, WitnessFleet, WitnessLedger, WitnessLoad, WitnessProgress,
+    WitnessTiming, WitnessVerdict,
+};
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(60);
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(90);
@@ -20,22 +23,22 @@ pub const WINDOW: u16 = 16;
 
 /// Who sends how much.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct WorkloadPlan {
     /// Each run on one cluster needs a prefix of its own.
     pub prefix: String,
     pub devices: usize,
-    pub load: Load,
+    pub load: WitnessLoad,
     pub payload_bytes: usize,
     pub twin_interval: Option<Duration>,
 }
 
-impl Plan {
+impl WorkloadPlan {
     /// 48 devices (three per shard of a local cluster), as fast as answers come, four at a time.
     pub fn busy(prefix: &str) -> Self {
         Self {
             prefix: prefix.to_owned(),
             devices: 48,
-            load: Load::Closed { window: 4 },
+            load: WitnessLoad::Closed { window: 4 },
             payload_bytes: 128,
             twin_interval: Some(Duration::from_millis(500)),
         }
@@ -43,19 +46,19 @@ impl Plan {
 }
 
 pub struct Workload {
-    fleet: Fleet,
+    fleet: WitnessFleet,
 }
 
 impl Workload {
     /// Connects the fleet and lets it publish.
-    pub fn start(cluster: &Cluster, plan: Plan) -> Self {
+    pub fn start(cluster: &TestCluster, plan: WorkloadPlan) -> Self {
         let devices = plan.devices;
-        let fleet = Fleet::start(FleetConfig {
+        let fleet = WitnessFleet::start(FleetConfig {
             endpoints: cluster.mqtt(),
             devices,
             device_prefix: plan.prefix,
             load: plan.load,
-            timing: Timing {
+            timing: WitnessTiming {
                 twin_interval: plan.twin_interval,
                 ..Default::default()
             },
@@ -68,25 +71,25 @@ impl Workload {
         assert!(
             fleet.wait_connected(devices, CONNECT_DEADLINE),
             "only {} of {devices} devices connected",
-            Progress::read(&fleet.progress.connected)
+            WitnessProgress::read(&fleet.progress.connected)
         );
         fleet.publish();
         Self { fleet }
     }
 
     pub fn acknowledged(&self) -> u64 {
-        Progress::read(&self.fleet.progress.acknowledged)
+        WitnessProgress::read(&self.fleet.progress.acknowledged)
     }
 
     /// Waits until the fleet has got `more` acknowledgements from now on.
     #[track_caller]
-    pub fn acknowledge(&self, more: u64) {
-        self.acknowledge_within(more, PROGRESS_DEADLINE);
+    pub fn wait_for_acks(&self, more: u64) {
+        self.wait_for_acks_within(more, PROGRESS_DEADLINE);
     }
 
-    /// As [`Self::acknowledge`], for many.
+    /// As [`Self::wait_for_acks`], for many.
     #[track_caller]
-    pub fn acknowledge_within(&self, more: u64, deadline: Duration) {
+    pub fn wait_for_acks_within(&self, more: u64, deadline: Duration) {
         let goal = self.acknowledged() + more;
         eventually("the fleet makes progress", deadline, || {
             let now = self.acknowledged();
@@ -98,7 +101,7 @@ impl Workload {
 
     /// Waits until each shard that has devices acknowledged something after this call.
     #[track_caller]
-    pub fn every_shard_acknowledges(&self) {
+    pub fn wait_for_acks_on_all_shards(&self) {
         let called = self.fleet.progress.started.elapsed();
         eventually("every shard acknowledges", PROGRESS_DEADLINE, || {
             let now = self.fleet.progress.started.elapsed();
@@ -127,17 +130,17 @@ impl Workload {
     }
 
     /// Devices that were told never to come back.
-    pub fn final_refusals(&self) -> u64 {
-        Progress::read(&self.fleet.progress.final_refusals)
+    pub fn permanent_rejections(&self) -> u64 {
+        WitnessProgress::read(&self.fleet.progress.permanent_rejections)
     }
 
     /// Ends the fleet after its outstanding messages were answered, and returns what it saw.
-    pub fn finish(self) -> Arc<Ledger> {
+    pub fn finish(self) -> Arc<WitnessLedger> {
         Arc::new(self.fleet.finish(DRAIN).expect("the fleet's record is complete").ledger)
     }
 
     /// Ends the fleet at once: what is outstanding stays unknown.
-    pub fn abandon(self) -> Arc<Ledger> {
+    pub fn abandon(self) -> Arc<WitnessLedger> {
         Arc::new(
             self.fleet
                 .finish(Duration::ZERO)
@@ -148,17 +151,17 @@ impl Workload {
 
     /// Ends the fleet and holds the product to its promises.
     #[track_caller]
-    pub fn finish_and_judge(self, cluster: &Cluster) -> Findings {
-        judge(cluster, self.finish())
+    pub fn finish_and_verify(self, cluster: &TestCluster) -> WitnessFindings {
+        verify(cluster, self.finish())
     }
 }
 
 /// Reads everything back and fails the test unless every fact holds.
 #[track_caller]
-pub fn judge(cluster: &Cluster, ledger: Arc<Ledger>) -> Findings {
+pub fn verify(cluster: &TestCluster, ledger: Arc<WitnessLedger>) -> WitnessFindings {
     let findings = findings(cluster, ledger);
-    let verdict = Verdict::of(&findings);
-    assert!(matches!(verdict, Verdict::Pass), "{verdict:#?}\n{findings:#?}");
+    let verdict = WitnessVerdict::of(&findings);
+    assert!(matches!(verdict, WitnessVerdict::Pass), "{verdict:#?}\n{findings:#?}");
     println!(
         "judged: {} messages and {} reports acknowledged, {} stored, {} unknown were stored",
         findings.acknowledged, findings.twin_acknowledged, findings.stored, findings.unknown_stored
@@ -167,8 +170,8 @@ pub fn judge(cluster: &Cluster, ledger: Arc<Ledger>) -> Findings {
 }
 
 /// Reads everything back and says what holds, whatever it is.
-pub fn findings(cluster: &Cluster, ledger: Arc<Ledger>) -> Findings {
-    let from = ReadBack {
+pub fn findings(cluster: &TestCluster, ledger: Arc<WitnessLedger>) -> WitnessFindings {
+    let from = ReadBackConfig {
         nodes: cluster.http(),
         token: cluster.file.token.clone(),
         request_deadline: READ_DEADLINE,

@@ -8,14 +8,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use chaos::process::with_argument_below;
-use holdfast_tests::harness::{eventually, program, Running};
+use holdfast_tests::harness::{eventually, program, ChildGuard};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(180);
 
-struct Bench(tempfile::TempDir);
+struct DisasterFixture(tempfile::TempDir);
 
-impl Bench {
+impl DisasterFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("tmp")).unwrap();
@@ -55,7 +55,7 @@ impl Bench {
         self.0.path().join("out")
     }
 
-    fn nothing_is_left(&self) {
+    fn assert_cleaned_up(&self) {
         eventually("nothing is left", DEADLINE, || {
             let entries = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
             let root = self.root();
@@ -73,12 +73,12 @@ impl Bench {
 }
 
 #[test]
-fn a_lost_cluster_comes_back_from_its_backup_and_the_fleet_goes_on() {
-    let bench = Bench::new();
-    let ran = bench.drill("1s").output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
-    assert_eq!(ran.status.code(), Some(0), "{said}");
-    let result: Value = serde_json::from_slice(&fs::read(bench.out().join("result.json")).unwrap()).unwrap();
+fn lost_cluster_is_restored_and_fleet_continues() {
+    let fixture = DisasterFixture::new();
+    let ran = fixture.drill("1s").output().unwrap();
+    let output = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
+    assert_eq!(ran.status.code(), Some(0), "{output}");
+    let result: Value = serde_json::from_slice(&fs::read(fixture.out().join("result.json")).unwrap()).unwrap();
     let rulings = result["rulings"].as_array().unwrap();
     for invariant in [
         "acked_survive",
@@ -98,30 +98,30 @@ fn a_lost_cluster_comes_back_from_its_backup_and_the_fleet_goes_on() {
     // A restore that lost nothing had nothing to count, and one that kept nothing proves nothing.
     assert!(number(acked) > number(lost) + 100, "{findings:#}");
     assert!(number(stored) + number(lost) >= number(acked), "{findings:#}");
-    bench.nothing_is_left();
+    fixture.assert_cleaned_up();
 }
 
 #[test]
-fn a_drill_that_is_killed_while_the_cluster_is_lost_leaves_nothing_behind() {
-    let bench = Bench::new();
-    let mut command = bench.drill("50m");
+fn drill_killed_during_cluster_loss_cleans_up() {
+    let fixture = DisasterFixture::new();
+    let mut command = fixture.drill("50m");
     command.stdout(Stdio::null()).stderr(Stdio::null());
-    let running = Running(command.spawn().unwrap());
+    let running = ChildGuard(command.spawn().unwrap());
     eventually("the cluster is lost", DEADLINE, || {
-        let log = fs::read_to_string(bench.out().join("faults.jsonl")).unwrap_or_default();
+        let log = fs::read_to_string(fixture.out().join("faults.jsonl")).unwrap_or_default();
         log.contains("\"installed\"").then_some(()).ok_or(log)
     });
     drop(running);
-    bench.nothing_is_left();
+    fixture.assert_cleaned_up();
 }
 
 #[test]
-fn a_backup_that_lost_its_full_backups_is_repaired_before_the_cluster_is_lost() {
-    let bench = Bench::new();
-    let ran = bench.run(Path::new("damaged-backup")).output().unwrap();
+fn missing_full_backups_are_repaired_before_cluster_loss() {
+    let fixture = DisasterFixture::new();
+    let ran = fixture.run(Path::new("damaged-backup")).output().unwrap();
     let output = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
     assert_eq!(ran.status.code(), Some(0), "{output}");
-    let faults = fs::read_to_string(bench.out().join("faults.jsonl")).unwrap();
+    let faults = fs::read_to_string(fixture.out().join("faults.jsonl")).unwrap();
     assert!(faults.contains("full backups were deleted"), "{faults}");
-    bench.nothing_is_left();
+    fixture.assert_cleaned_up();
 }

@@ -8,44 +8,48 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use holdfast_tests::harness::{self, client, eventually, eventually_true, program, Cluster, Running};
-use holdfast_tests::workload::{Plan, Workload};
+use holdfast_tests::harness::{self, client, eventually, eventually_true, program, ChildGuard, TestCluster};
+use holdfast_tests::workload::{Workload, WorkloadPlan};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// One drill at a time: they share the machine's cores, and each wants a cluster that is well.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+static DRILL_LOCK: Mutex<()> = Mutex::new(());
 
-struct Bench {
+struct DrillFixture {
     dir: tempfile::TempDir,
-    _turn: MutexGuard<'static, ()>,
+    _guard: MutexGuard<'static, ()>,
 }
 
-impl Bench {
+impl DrillFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("tmp")).unwrap();
         Self {
             dir,
-            _turn: ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner),
+            _guard: DRILL_LOCK.lock().unwrap_or_else(PoisonError::into_inner),
         }
     }
 
     /// Runs a drill to its verdict. A bench that broke says nothing about the product, so it is
     /// tried again.
-    fn verdict(&self, drill: &Path, more: &[&str], token: &str) -> (String, Option<i32>) {
-        let mut told = (String::new(), None);
+    fn verdict(&self, drill: &Path, extra_args: &[&str], token: &str) -> (String, Option<i32>) {
+        let mut outcome = (String::new(), None);
         for _ in 0..3 {
             let _ = fs::remove_dir_all(self.out());
-            let ran = self.command(drill, more).env("HOLDFAST_TOKEN", token).output().unwrap();
-            told = (String::from_utf8_lossy(&ran.stdout).into_owned(), ran.status.code());
-            if told.1 != Some(75) {
+            let ran = self
+                .command(drill, extra_args)
+                .env("HOLDFAST_TOKEN", token)
+                .output()
+                .unwrap();
+            outcome = (String::from_utf8_lossy(&ran.stdout).into_owned(), ran.status.code());
+            if outcome.1 != Some(75) {
                 break;
             }
-            println!("{}\n{}", told.0, String::from_utf8_lossy(&ran.stderr));
+            println!("{}\n{}", outcome.0, String::from_utf8_lossy(&ran.stderr));
         }
-        told
+        outcome
     }
 
     fn out(&self) -> PathBuf {
@@ -56,14 +60,14 @@ impl Bench {
         self.dir.path().join("state")
     }
 
-    fn command(&self, drill: &Path, more: &[&str]) -> Command {
+    fn command(&self, drill: &Path, extra_args: &[&str]) -> Command {
         let mut command = Command::new(program());
         command
             .args(["chaos", "run"])
             .arg(drill)
             .arg("--out")
             .arg(self.out())
-            .args(more);
+            .args(extra_args);
         command.env("HOLDFAST_WARDEN_STATE", self.state()).stdin(Stdio::null());
         // Whatever it makes for itself is seen there, and nowhere else.
         command.env("TMPDIR", self.dir.path().join("tmp"));
@@ -81,18 +85,18 @@ impl Bench {
             .output()
             .unwrap();
         let text = String::from_utf8(shipped.stdout).unwrap();
-        let (mut kept, mut keep) = (String::new(), true);
+        let (mut filtered, mut keep) = (String::new(), true);
         for line in text.lines() {
             if line.starts_with('[') {
                 keep = !line.starts_with("[thresholds");
             }
             if keep {
-                kept += line;
-                kept.push('\n');
+                filtered += line;
+                filtered.push('\n');
             }
         }
         let path = self.dir.path().join(format!("{name}.toml"));
-        fs::write(&path, kept).unwrap();
+        fs::write(&path, filtered).unwrap();
         path
     }
 
@@ -112,10 +116,10 @@ impl Bench {
     }
 
     /// A drill, once its fault is there.
-    fn begin(&self, drill: &Path, more: &[&str]) -> Running {
-        let mut command = self.command(drill, more);
+    fn start_until_fault(&self, drill: &Path, extra_args: &[&str]) -> ChildGuard {
+        let mut command = self.command(drill, extra_args);
         command.stderr(Stdio::null()).stdout(Stdio::null());
-        let mut running = Running(command.spawn().unwrap());
+        let mut running = ChildGuard(command.spawn().unwrap());
         eventually("the fault is there", DEADLINE, || {
             if let Some(status) = running.0.try_wait().unwrap() {
                 panic!("the drill ended before: {status}");
@@ -131,34 +135,36 @@ impl Bench {
     }
 
     /// Clusters, disks and files that drills have made for themselves.
-    fn temporary(&self) -> Vec<PathBuf> {
+    fn temp_entries(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.dir.path().join("tmp")).unwrap();
         entries.map(|entry| entry.unwrap().path()).collect()
     }
 }
 
 #[track_caller]
-fn ruling<'a>(result: &'a Value, name: &str) -> &'a Value {
+fn invariant_result<'a>(result: &'a Value, name: &str) -> &'a Value {
     let rulings = result["rulings"].as_array().unwrap();
-    let found = rulings.iter().find(|ruling| ruling["invariant"] == name);
+    let found = rulings
+        .iter()
+        .find(|invariant_result| invariant_result["invariant"] == name);
     found.unwrap_or_else(|| panic!("{name} was not judged: {result:#}"))
 }
 
 /// A drill that ships, on a cluster of its own: it passes, says so in every form, and leaves nothing.
 /// Its thresholds are left out: how fast a machine is that runs tests is no promise of anybody's.
 #[test]
-fn a_shipped_drill_passes_and_leaves_nothing_behind() {
-    let bench = Bench::new();
-    let drill = bench.without_thresholds("leader-churn");
-    let (said, code) = bench.verdict(&drill, &["--brief"], "");
-    assert_eq!(code, Some(0), "{said}");
-    let last = said.lines().last().unwrap();
-    assert!(last.starts_with("verdict: pass"), "{said}");
+fn built_in_drill_passes_and_cleans_up() {
+    let fixture = DrillFixture::new();
+    let drill = fixture.without_thresholds("leader-churn");
+    let (output, code) = fixture.verdict(&drill, &["--brief"], "");
+    assert_eq!(code, Some(0), "{output}");
+    let last = output.lines().last().unwrap();
+    assert!(last.starts_with("verdict: pass"), "{output}");
     assert!(
-        said.contains("again: holdfast chaos run ") && said.contains("--seed 1 --brief"),
-        "{said}"
+        output.contains("again: holdfast chaos run ") && output.contains("--seed 1 --brief"),
+        "{output}"
     );
-    let result = bench.result();
+    let result = fixture.result();
     assert_eq!(result["verdict"], "pass");
     for invariant in [
         "acked_survive",
@@ -167,7 +173,7 @@ fn a_shipped_drill_passes_and_leaves_nothing_behind() {
         "replicas_agree",
         "one_owner_per_term",
     ] {
-        assert_eq!(ruling(&result, invariant)["holds"], "yes", "{result:#}");
+        assert_eq!(invariant_result(&result, invariant)["holds"], "yes", "{result:#}");
     }
     let faults = result["faults"].as_array().unwrap();
     let installed: Vec<&Value> = faults.iter().filter(|fault| fault["outcome"] == "installed").collect();
@@ -175,7 +181,7 @@ fn a_shipped_drill_passes_and_leaves_nothing_behind() {
     assert!(installed
         .iter()
         .all(|fault| fault["problem"].is_null() && fault["healed_by"].is_string()));
-    let page = fs::read_to_string(bench.out().join("report.html")).unwrap();
+    let page = fs::read_to_string(fixture.out().join("report.html")).unwrap();
     for text in ["Passed", "Availability of every shard", "process.kill", "acked_survive"] {
         assert!(page.contains(text), "the report does not say {text:?}");
     }
@@ -183,43 +189,43 @@ fn a_shipped_drill_passes_and_leaves_nothing_behind() {
         !page.contains("src=\"http") && !page.contains("href=\"http"),
         "the report needs something from elsewhere"
     );
-    assert_eq!(bench.journals(), 0, "a journal is left");
-    assert_eq!(bench.temporary(), Vec::<PathBuf>::new());
+    assert_eq!(fixture.journals(), 0, "a journal is left");
+    assert_eq!(fixture.temp_entries(), Vec::<PathBuf>::new());
     let again = Command::new(program())
         .args(["chaos", "report"])
-        .arg(bench.out())
+        .arg(fixture.out())
         .output()
         .unwrap();
     assert_eq!(again.status.code(), Some(0));
     // A verdict is not overwritten.
-    let refused = bench.command(&drill, &["--brief"]).output().unwrap();
+    let refused = fixture.command(&drill, &["--brief"]).output().unwrap();
     assert_eq!(refused.status.code(), Some(65), "{refused:?}");
 }
 
 /// A job goes on while the leaders die, and then all nodes: what it promises was judged, and held.
 #[test]
-fn a_job_survives_everybody() {
-    let bench = Bench::new();
-    let drill = bench.without_thresholds("job-under-fire");
-    let (said, code) = bench.verdict(&drill, &["--brief"], "");
-    assert_eq!(code, Some(0), "{said}");
-    let result = bench.result();
+fn job_survives_killing_all_nodes() {
+    let fixture = DrillFixture::new();
+    let drill = fixture.without_thresholds("job-under-fire");
+    let (output, code) = fixture.verdict(&drill, &["--brief"], "");
+    assert_eq!(code, Some(0), "{output}");
+    let result = fixture.result();
     for invariant in ["counts_add_up", "at_most_once", "every_share_ends"] {
-        assert_eq!(ruling(&result, invariant)["holds"], "yes", "{result:#}");
+        assert_eq!(invariant_result(&result, invariant)["holds"], "yes", "{result:#}");
     }
 }
 
 #[test]
-fn each_crossing_is_one_alarm_while_everybody_dies() {
-    let bench = Bench::new();
-    let drill = bench.without_thresholds("alarms-under-fire");
-    let (said, code) = bench.verdict(&drill, &["--brief"], "");
-    assert_eq!(code, Some(0), "{said}");
-    let result = bench.result();
-    let ruling = ruling(&result, "one_alarm");
-    assert_eq!(ruling["holds"], "yes", "{result:#}");
-    for judged in ["notices", "patches of twins"] {
-        assert!(ruling.to_string().contains(judged), "{ruling:#}");
+fn each_crossing_raises_one_alarm_despite_node_kills() {
+    let fixture = DrillFixture::new();
+    let drill = fixture.without_thresholds("alarms-under-fire");
+    let (output, code) = fixture.verdict(&drill, &["--brief"], "");
+    assert_eq!(code, Some(0), "{output}");
+    let result = fixture.result();
+    let find_invariant = invariant_result(&result, "one_alarm");
+    assert_eq!(find_invariant["holds"], "yes", "{result:#}");
+    for checked in ["notices", "patches of twins"] {
+        assert!(find_invariant.to_string().contains(checked), "{find_invariant:#}");
     }
 }
 
@@ -227,11 +233,11 @@ fn each_crossing_is_one_alarm_while_everybody_dies() {
 /// verdict is a violation that names invariant, device and receipt.
 #[test]
 fn a_planted_loss_is_a_violation() {
-    let (bench, cluster) = (Bench::new(), Cluster::up(3));
-    let drill = bench.drill("kind = \"process.pause\"\non = \"idlest\"\nat = \"2s\"\nfor = \"3s\"");
+    let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
+    let drill = fixture.drill("kind = \"process.pause\"\non = \"idlest\"\nat = \"2s\"\nfor = \"3s\"");
     let dir = cluster.dir().to_str().unwrap().to_owned();
-    let mut running = bench.begin(&drill, &["--dir", &dir]);
-    let scenario = fs::read_to_string(bench.out().join("run/scenario.toml")).unwrap();
+    let mut running = fixture.start_until_fault(&drill, &["--dir", &dir]);
+    let scenario = fs::read_to_string(fixture.out().join("run/scenario.toml")).unwrap();
     let id = scenario.lines().find_map(|line| line.strip_prefix("id = \"")).unwrap();
     let victim = id.trim_end_matches('"').replace("${n}", "7");
     eventually("the device is deleted", DEADLINE, || {
@@ -246,10 +252,10 @@ fn a_planted_loss_is_a_violation() {
         answer.map(drop).map_err(|error| error.to_string())
     });
     let status = running.0.wait().unwrap();
-    let result = bench.result();
+    let result = fixture.result();
     assert_eq!(status.code(), Some(1), "{result:#}");
     assert_eq!(result["verdict"], "violation");
-    let lost = ruling(&result, "acked_survive");
+    let lost = invariant_result(&result, "acked_survive");
     assert_eq!(lost["holds"], "no", "{result:#}");
     let breaches = lost["breaches"].as_array().unwrap();
     assert!(
@@ -264,19 +270,19 @@ fn a_planted_loss_is_a_violation() {
         result["reasons"][0].as_str().unwrap().contains("acked_survive"),
         "{result:#}"
     );
-    assert_eq!(ruling(&result, "replicas_agree")["holds"], "yes");
+    assert_eq!(invariant_result(&result, "replicas_agree")["holds"], "yes");
 }
 
 /// `kill -9` of a drill in the middle of a fault: its warden mends and goes.
 #[test]
 fn a_killed_drill_heals() {
-    let (bench, cluster) = (Bench::new(), Cluster::up(3));
-    let drill = bench.drill_for(
+    let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
+    let drill = fixture.drill_for(
         "50m",
         "kind = \"process.pause\"\non = \"node:2\"\nat = \"1s\"\nfor = \"50m\"",
     );
     let dir = cluster.dir().to_str().unwrap().to_owned();
-    let running = bench.begin(&drill, &["--dir", &dir]);
+    let running = fixture.start_until_fault(&drill, &["--dir", &dir]);
     let paused = cluster.process(2);
     eventually_true("node 2 is paused", DEADLINE, || paused.is_stopped());
     drop(running);
@@ -284,92 +290,99 @@ fn a_killed_drill_heals() {
         cluster.status_of(2).map(drop)
     });
     eventually("the warden is done", DEADLINE, || {
-        let left = bench.journals();
+        let left = fixture.journals();
         (left == 0).then_some(()).ok_or(format!("{left} journals"))
     });
 }
 
 /// Somebody stops a node that no fault of the drill concerns: that is no violation, and the drill says who.
 #[test]
-fn what_somebody_else_stops_is_not_charged_to_the_product() {
+fn external_node_stop_is_not_a_violation() {
     let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    let (bench, cluster) = (Bench::new(), Cluster::start_plan(harness::Plan { nodes: 3, env }));
-    let drill = bench.drill("kind = \"link.latency\"\non = \"node:1\"\nat = \"1s\"\nfor = \"3s\"");
+    let (fixture, cluster) = (
+        DrillFixture::new(),
+        TestCluster::start_with(harness::TestClusterOptions { nodes: 3, env }),
+    );
+    let drill = fixture.drill("kind = \"link.latency\"\non = \"node:1\"\nat = \"1s\"\nfor = \"3s\"");
     let text = fs::read_to_string(&drill)
         .unwrap()
         .replace("settle = \"90s\"", "settle = \"3s\"");
     fs::write(&drill, text).unwrap();
     let dir = cluster.dir().to_str().unwrap().to_owned();
-    let mut running = bench.begin(&drill, &["--dir", &dir]);
+    let mut running = fixture.start_until_fault(&drill, &["--dir", &dir]);
     let stopped = Command::new(program())
         .args(["cluster", "stop", "3", "--dir", &dir])
         .output()
         .unwrap();
     assert!(stopped.status.success(), "{stopped:?}");
     assert_eq!(running.0.wait().unwrap().code(), Some(75));
-    let result = bench.result();
+    let result = fixture.result();
     let reasons = result["reasons"].to_string();
     assert!(reasons.contains("somebody else: node 3 was stopped"), "{result:#}");
 }
 
 /// The warden is killed in the middle of a fault: the node goes on at once, and the drill judges nothing.
 #[test]
-fn a_drill_whose_warden_is_killed_heals_and_says_so() {
-    let (bench, cluster) = (Bench::new(), Cluster::up(3));
-    let drill = bench.drill_for(
+fn killed_fault_agent_is_reported_and_fault_healed() {
+    let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
+    let drill = fixture.drill_for(
         "50m",
         "kind = \"process.pause\"\non = \"node:2\"\nat = \"1s\"\nfor = \"50m\"",
     );
     let dir = cluster.dir().to_str().unwrap().to_owned();
-    let mut running = bench.begin(&drill, &["--dir", &dir]);
+    let mut running = fixture.start_until_fault(&drill, &["--dir", &dir]);
     let paused = cluster.process(2);
     eventually_true("node 2 is paused", DEADLINE, || paused.is_stopped());
-    let left = chaos::warden::leftovers(&bench.state()).unwrap();
-    left[0].warden.expect("a drill has a warden").kill().unwrap();
+    let left = chaos::agent::pending_cleanups(&fixture.state()).unwrap();
+    left[0].agent.expect("a drill has a warden").kill().unwrap();
     eventually_true("node 2 goes on", DEADLINE, || !paused.is_stopped());
     assert_eq!(running.0.wait().unwrap().code(), Some(75));
-    let result = bench.result();
+    let result = fixture.result();
     assert_eq!(result["faults"][0]["healed_by"], "journal", "{result:#}");
     assert!(
         result["reasons"].to_string().contains("the warden has ended"),
         "{result:#}"
     );
-    assert_eq!(bench.journals(), 0, "a journal is left");
+    assert_eq!(fixture.journals(), 0, "a journal is left");
 }
 
 /// A threshold that is broken for longer than allowed ends the drill: long before its fault would.
 #[test]
-fn a_drill_that_hurts_too_much_heals_and_ends() {
-    let (bench, cluster) = (Bench::new(), Cluster::up(3));
-    let drill = bench.drill_for(
+fn abort_threshold_heals_faults_and_stops_drill() {
+    let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
+    let drill = fixture.drill_for(
         "50m",
         "kind = \"process.pause\"\non = \"all\"\nat = \"1s\"\nfor = \"50m\"\n[abort]\nthroughput_share_min = 0.5\nwithin = \"2s\"",
     );
     let dir = cluster.dir().to_str().unwrap().to_owned();
-    let (said, code) = bench.verdict(&drill, &["--dir", &dir], "");
-    assert_eq!(code, Some(1), "{said}");
-    let result = bench.result();
-    assert_eq!(ruling(&result, "not_aborted")["holds"], "no", "{result:#}");
-    assert_eq!(ruling(&result, "faults_healed")["holds"], "yes", "{result:#}");
-    assert_eq!(ruling(&result, "serves_again")["holds"], "yes", "{result:#}");
+    let (output, code) = fixture.verdict(&drill, &["--dir", &dir], "");
+    assert_eq!(code, Some(1), "{output}");
+    let result = fixture.result();
+    assert_eq!(invariant_result(&result, "not_aborted")["holds"], "no", "{result:#}");
+    assert_eq!(invariant_result(&result, "faults_healed")["holds"], "yes", "{result:#}");
+    assert_eq!(invariant_result(&result, "serves_again")["holds"], "yes", "{result:#}");
     assert!(cluster.ids().iter().all(|id| !cluster.process(*id).is_stopped()));
 }
 
 /// The same with a cluster of its own: that is gone as well, processes and directory.
 #[test]
-fn a_killed_drill_takes_its_own_cluster_with_it() {
-    let bench = Bench::new();
-    let drill = bench.drill_for(
+fn killed_drill_removes_its_own_cluster() {
+    let fixture = DrillFixture::new();
+    let drill = fixture.drill_for(
         "50m",
         "kind = \"process.kill\"\non = \"node:2\"\nat = \"1s\"\nfor = \"50m\"",
     );
-    let running = bench.begin(&drill, &[]);
-    let made = bench.temporary();
-    let nodes = || chaos::process::with_argument_below(&bench.dir.path().canonicalize().unwrap(), "node.toml");
-    assert!(!made.is_empty() && nodes().len() == 2, "{made:?}, {:?}", nodes());
+    let running = fixture.start_until_fault(&drill, &[]);
+    let temp_files = fixture.temp_entries();
+    let nodes = || chaos::process::with_argument_below(&fixture.dir.path().canonicalize().unwrap(), "node.toml");
+    assert!(
+        !temp_files.is_empty() && nodes().len() == 2,
+        "{temp_files:?}, {:?}",
+        nodes()
+    );
     drop(running);
     eventually("nothing is left", DEADLINE, || {
-        let left = (bench.journals(), bench.temporary(), nodes());
+        let left = (fixture.journals(), fixture.temp_entries(), nodes());
         match left {
             (0, files, processes) if files.is_empty() && processes.is_empty() => Ok(()),
             left => Err(format!("{left:?}")),
@@ -379,17 +392,17 @@ fn a_killed_drill_takes_its_own_cluster_with_it() {
 
 /// Two that begin at the same moment find the same ports free, and only one of them can have them.
 #[test]
-fn two_drills_at_once_do_not_take_each_others_ports() {
-    let bench = Bench::new();
-    let drill = bench.drill_for("2s", "kind = \"process.pause\"\nat = \"1s\"\nfor = \"500ms\"");
+fn concurrent_drills_use_different_ports() {
+    let fixture = DrillFixture::new();
+    let drill = fixture.drill_for("2s", "kind = \"process.pause\"\nat = \"1s\"\nfor = \"500ms\"");
     let drills: Vec<_> = (0..2)
         .map(|number| {
-            let out = bench.dir.path().join(format!("out-{number}"));
+            let out = fixture.dir.path().join(format!("out-{number}"));
             let mut command = Command::new(program());
             command.args(["chaos", "run"]).arg(&drill).arg("--out").arg(out);
             command
-                .env("HOLDFAST_WARDEN_STATE", bench.state())
-                .env("TMPDIR", bench.dir.path().join("tmp"))
+                .env("HOLDFAST_WARDEN_STATE", fixture.state())
+                .env("TMPDIR", fixture.dir.path().join("tmp"))
                 .stdin(Stdio::null())
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped());
@@ -398,62 +411,62 @@ fn two_drills_at_once_do_not_take_each_others_ports() {
         .collect();
     for drill in drills {
         let ended = drill.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&ended.stderr).into_owned();
+        let output = String::from_utf8_lossy(&ended.stderr).into_owned();
         assert!(
-            said.contains("1-process.pause") && !said.contains("does not start"),
-            "{said}"
+            output.contains("1-process.pause") && !output.contains("does not start"),
+            "{output}"
         );
     }
-    assert_eq!((bench.journals(), bench.temporary()), (0, Vec::new()));
+    assert_eq!((fixture.journals(), fixture.temp_entries()), (0, Vec::new()));
 }
 
 /// A cluster that is known by address only, and has traffic of its own: both hold.
 #[test]
-fn a_running_cluster_is_drilled_by_address_beside_its_own_traffic() {
-    let (bench, cluster) = (Bench::new(), Cluster::up(3));
-    let own = Workload::start(&cluster, Plan::busy("own"));
-    own.acknowledge(500);
-    let drill = bench.drill("kind = \"operator.drain\"\non = \"busiest\"\nat = \"1s\"\nfor = \"4s\"");
+fn drill_by_url_runs_alongside_other_traffic() {
+    let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
+    let own = Workload::start(&cluster, WorkloadPlan::busy("own"));
+    own.wait_for_acks(500);
+    let drill = fixture.drill("kind = \"operator.drain\"\non = \"busiest\"\nat = \"1s\"\nfor = \"4s\"");
     let url = format!("http://{}", cluster.http()[0]);
-    let (said, code) = bench.verdict(&drill, &["--url", &url], &cluster.file.token);
-    assert_eq!(code, Some(0), "{said}");
-    let result = bench.result();
+    let (output, code) = fixture.verdict(&drill, &["--url", &url], &cluster.file.token);
+    assert_eq!(code, Some(0), "{output}");
+    let result = fixture.result();
     assert_eq!(result["faults"][0]["outcome"], "installed", "{result:#}");
-    let judged = Command::new(program())
+    let checked = Command::new(program())
         .args(["chaos", "check"])
-        .arg(bench.out())
+        .arg(fixture.out())
         .output()
         .unwrap();
     assert_eq!(
-        judged.status.code(),
+        checked.status.code(),
         Some(0),
         "{}",
-        String::from_utf8_lossy(&judged.stdout)
+        String::from_utf8_lossy(&checked.stdout)
     );
-    own.finish_and_judge(&cluster);
+    own.finish_and_verify(&cluster);
 }
 
 /// Mistakes are found before anything is started; a dry run starts nothing.
 #[test]
-fn nothing_is_started_for_a_mistake_or_a_dry_run() {
-    let bench = Bench::new();
-    let wrong = bench.drill("kind = \"process.kil\"\nat = \"1s\"");
-    let refused = bench.command(&wrong, &[]).output().unwrap();
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(65), "{said}");
+fn invalid_drill_and_dry_run_start_nothing() {
+    let fixture = DrillFixture::new();
+    let wrong = fixture.drill("kind = \"process.kil\"\nat = \"1s\"");
+    let refused = fixture.command(&wrong, &[]).output().unwrap();
+    let output = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(65), "{output}");
     assert!(
-        said.contains("short.toml:18: fault[0].kind") && said.contains("process.kill"),
-        "{said}"
+        output.contains("short.toml:18: fault[0].kind") && output.contains("process.kill"),
+        "{output}"
     );
-    let plan = bench
+    let plan = fixture
         .command(Path::new("kitchen-sink"), &["--dry-run", "--seed", "3"])
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&plan.stdout);
-    assert_eq!(plan.status.code(), Some(0), "{said}");
+    let output = String::from_utf8_lossy(&plan.stdout);
+    assert_eq!(plan.status.code(), Some(0), "{output}");
     assert!(
-        said.contains("predicted at worst") && said.contains("nothing was broken"),
-        "{said}"
+        output.contains("predicted at worst") && output.contains("nothing was broken"),
+        "{output}"
     );
-    assert!(!bench.out().exists() && bench.journals() == 0);
+    assert!(!fixture.out().exists() && fixture.journals() == 0);
 }

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::process::Process;
-use holdfast_tests::harness::{eventually, program, Cluster};
+use chaos::process::ProcessHandle;
+use holdfast_tests::harness::{eventually, program, TestCluster};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -24,12 +24,13 @@ fn inject(dir: &Path, state: &Path, fault: &str, on: &str, seconds: u32) -> Valu
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout).into_owned();
-    serde_json::from_str(&said).unwrap_or_else(|_| panic!("{fault}: {said}{}", String::from_utf8_lossy(&ran.stderr)))
+    let stdout = String::from_utf8_lossy(&ran.stdout).into_owned();
+    serde_json::from_str(&stdout)
+        .unwrap_or_else(|_| panic!("{fault}: {stdout}{}", String::from_utf8_lossy(&ran.stderr)))
 }
 
 /// Everybody runs, is up, and every shard is led.
-fn well(cluster: &mut Cluster, after: &str) {
+fn wait_healthy(cluster: &mut TestCluster, after: &str) {
     eventually(&format!("after {after} all is well"), DEADLINE, || {
         cluster.reload();
         for id in cluster.ids() {
@@ -52,72 +53,81 @@ fn well(cluster: &mut Cluster, after: &str) {
 
 /// What was seen of a node, and of the cluster, while a fault lasted.
 #[derive(Default)]
-struct Seen {
+struct FaultObservations {
     pids: BTreeSet<u32>,
     was_stopped: bool,
     drained: BTreeSet<u64>,
 }
 
 /// Looks again and again while a fault is injected, at node `victim` above all.
-fn watched(cluster: &mut Cluster, victim: u64, inject: impl FnOnce() -> Value + Send) -> (Value, Seen) {
-    let mut seen = Seen::default();
+fn observe_during(
+    cluster: &mut TestCluster,
+    victim: u64,
+    inject: impl FnOnce() -> Value + Send,
+) -> (Value, FaultObservations) {
+    let mut observed = FaultObservations::default();
     std::thread::scope(|scope| {
         let injected = scope.spawn(inject);
         while !injected.is_finished() {
             cluster.reload();
             if let Some(pid) = cluster.node(victim).pid {
-                seen.pids.insert(pid);
-                seen.was_stopped |= Process::of(pid).is_ok_and(|process| process.is_stopped());
+                observed.pids.insert(pid);
+                observed.was_stopped |= ProcessHandle::from_pid(pid).is_ok_and(|process| process.is_stopped());
             }
             let other = if victim == 3 { 1 } else { 3 };
             let nodes = cluster.status_of(other).map(|status| status.nodes).unwrap_or_default();
             let draining = nodes.iter().filter(|node| node.state == "draining");
-            seen.drained.extend(draining.map(|node| node.id));
+            observed.drained.extend(draining.map(|node| node.id));
         }
-        (injected.join().unwrap(), seen)
+        (injected.join().unwrap(), observed)
     })
 }
 
 /// Some are one deed after another: the first proves nothing of the others.
 #[test]
-fn faults_that_go_on_do_so_until_they_are_healed() {
-    type Bites = fn(&Seen) -> bool;
-    let mut cluster = Cluster::up(3);
+fn multi_step_faults_continue_until_healed() {
+    type EffectCheck = fn(&FaultObservations) -> bool;
+    let mut cluster = TestCluster::up(3);
     let state = tempfile::tempdir().unwrap();
-    let rows: [(&str, u64, u32, &str, Bites); 3] = [
-        ("process.crash_loop", 1, 12, "kill -9", |seen| seen.pids.len() >= 3),
-        ("process.slow_start", 2, 8, "kill -9", |seen| {
-            seen.pids.len() == 2 && seen.was_stopped
+    let rows: [(&str, u64, u32, &str, EffectCheck); 3] = [
+        ("process.crash_loop", 1, 12, "kill -9", |observed| {
+            observed.pids.len() >= 3
         }),
-        ("operator.leader_shuffle", 3, 9, "is drained", |seen| {
-            seen.drained.len() >= 2
+        ("process.slow_start", 2, 8, "kill -9", |observed| {
+            observed.pids.len() == 2 && observed.was_stopped
+        }),
+        ("operator.leader_shuffle", 3, 9, "is drained", |observed| {
+            observed.drained.len() >= 2
         }),
     ];
-    for (fault, node, seconds, says, bites) in rows {
+    for (fault, node, seconds, expected, took_effect) in rows {
         let (dir, on) = (cluster.dir().to_owned(), format!("node:{node}"));
-        let (told, seen) = watched(&mut cluster, node, || inject(&dir, state.path(), fault, &on, seconds));
-        assert_eq!(told["outcome"], "installed", "{fault}: {told:#}");
-        assert!(told["why"].as_str().unwrap().contains(says), "{fault}: {told:#}");
-        assert_eq!(told["healed"], true, "{fault}: {told:#}");
-        let Seen {
+        let (result, observed) = observe_during(&mut cluster, node, || inject(&dir, state.path(), fault, &on, seconds));
+        assert_eq!(result["outcome"], "installed", "{fault}: {result:#}");
+        assert!(
+            result["why"].as_str().unwrap().contains(expected),
+            "{fault}: {result:#}"
+        );
+        assert_eq!(result["healed"], true, "{fault}: {result:#}");
+        let FaultObservations {
             pids,
             was_stopped,
             drained,
-        } = &seen;
+        } = &observed;
         assert!(
-            bites(&seen),
+            took_effect(&observed),
             "{fault}: pids {pids:?}, stopped {was_stopped}, drained {drained:?}"
         );
-        well(&mut cluster, fault);
+        wait_healthy(&mut cluster, fault);
     }
     assert_eq!(std::fs::read_dir(state.path()).unwrap().count(), 0, "a journal is left");
-    cluster.digests_agree(DEADLINE);
+    cluster.assert_digests_agree(DEADLINE);
 }
 
 /// Rows: the fault, whom, for how many seconds, and what it says of itself.
 #[test]
-fn faults_of_processes_and_operators_bite_and_heal() {
-    let mut cluster = Cluster::up(3);
+fn process_and_operator_faults_apply_and_heal() {
+    let mut cluster = TestCluster::up(3);
     let state = tempfile::tempdir().unwrap();
     let rows = [
         ("process.kill", "busiest", 2, "kill -9"),
@@ -131,68 +141,74 @@ fn faults_of_processes_and_operators_bite_and_heal() {
         ("certificate.rotate", "all", 1, "by a new root"),
         ("certificate.foreign", "node:1", 3, "nobody trusts"),
     ];
-    for (fault, on, seconds, says) in rows {
-        let told = inject(cluster.dir(), state.path(), fault, on, seconds);
-        assert_eq!(told["outcome"], "installed", "{fault}: {told:#}");
-        assert!(told["why"].as_str().unwrap().contains(says), "{fault}: {told:#}");
-        assert_eq!(told["healed"], true, "{fault}: {told:#}");
-        well(&mut cluster, fault);
+    for (fault, on, seconds, expected) in rows {
+        let result = inject(cluster.dir(), state.path(), fault, on, seconds);
+        assert_eq!(result["outcome"], "installed", "{fault}: {result:#}");
+        assert!(
+            result["why"].as_str().unwrap().contains(expected),
+            "{fault}: {result:#}"
+        );
+        assert_eq!(result["healed"], true, "{fault}: {result:#}");
+        wait_healthy(&mut cluster, fault);
     }
     assert_eq!(std::fs::read_dir(state.path()).unwrap().count(), 0, "a journal is left");
-    cluster.digests_agree(DEADLINE);
+    cluster.assert_digests_agree(DEADLINE);
 }
 
 /// What cannot be done here is skipped, with the reason, and nothing is touched.
 #[test]
-fn what_cannot_be_done_is_skipped_with_the_reason() {
-    let mut cluster = Cluster::up(3);
+fn inapplicable_faults_are_skipped_with_reason() {
+    let mut cluster = TestCluster::up(3);
     let state = tempfile::tempdir().unwrap();
-    for (fault, why) in [
+    for (fault, reason) in [
         ("power.cut", "cluster.power"),
         ("disk.fill", "small disk"),
         ("client.latency", "proxy"),
         ("packet.loss", "cluster.network"),
         ("operator.remove_readd", "three"),
     ] {
-        let told = inject(cluster.dir(), state.path(), fault, "node:1", 1);
-        assert_eq!(told["outcome"], "skipped", "{fault}: {told:#}");
-        assert!(told["why"].as_str().unwrap().contains(why), "{fault}: {told:#}");
+        let result = inject(cluster.dir(), state.path(), fault, "node:1", 1);
+        assert_eq!(result["outcome"], "skipped", "{fault}: {result:#}");
+        assert!(result["why"].as_str().unwrap().contains(reason), "{fault}: {result:#}");
     }
     assert_eq!(cluster.running(), cluster.ids());
-    well(&mut cluster, "what was skipped");
+    wait_healthy(&mut cluster, "what was skipped");
 }
 
 /// A node whose disk was put back to what it was a while ago is replaced, and the cluster is whole.
 #[test]
-fn an_older_copy_of_a_disk_costs_the_node_and_nothing_else() {
-    let mut cluster = Cluster::up(4);
+fn disk_rollback_affects_only_that_node() {
+    let mut cluster = TestCluster::up(4);
     let state = tempfile::tempdir().unwrap();
-    let told = inject(cluster.dir(), state.path(), "file.old_copy", "node:2", 2);
-    assert_eq!(told["outcome"], "installed", "{told:#}");
-    assert!(told["why"].as_str().unwrap().contains("s ago"), "{told:#}");
-    assert_eq!(told["healed"], true, "{told:#}");
-    well(&mut cluster, "an older copy");
+    let result = inject(cluster.dir(), state.path(), "file.old_copy", "node:2", 2);
+    assert_eq!(result["outcome"], "installed", "{result:#}");
+    assert!(result["why"].as_str().unwrap().contains("s ago"), "{result:#}");
+    assert_eq!(result["healed"], true, "{result:#}");
+    wait_healthy(&mut cluster, "an older copy");
     assert_eq!(cluster.ids().len(), 4);
-    cluster.digests_agree(DEADLINE);
+    cluster.assert_digests_agree(DEADLINE);
 }
 
 /// The node that is removed is replaced under another id, and a rebalance that is asked for while a
 /// node is added is taken or refused; either way the cluster is whole afterwards.
 #[test]
-fn nodes_that_come_and_go_leave_a_whole_cluster() {
-    let mut cluster = Cluster::up(4);
+fn membership_faults_leave_a_healthy_cluster() {
+    let mut cluster = TestCluster::up(4);
     let state = tempfile::tempdir().unwrap();
-    for (fault, on, says, nodes) in [
+    for (fault, on, expected, nodes) in [
         ("operator.remove_readd", "node:2", "; ", 4),
         ("operator.two_changes", "all", "the other was", 5),
     ] {
-        let told = inject(cluster.dir(), state.path(), fault, on, 1);
-        assert_eq!(told["outcome"], "installed", "{fault}: {told:#}");
-        assert!(told["why"].as_str().unwrap().contains(says), "{fault}: {told:#}");
-        assert_eq!(told["healed"], true, "{fault}: {told:#}");
-        well(&mut cluster, fault);
+        let result = inject(cluster.dir(), state.path(), fault, on, 1);
+        assert_eq!(result["outcome"], "installed", "{fault}: {result:#}");
+        assert!(
+            result["why"].as_str().unwrap().contains(expected),
+            "{fault}: {result:#}"
+        );
+        assert_eq!(result["healed"], true, "{fault}: {result:#}");
+        wait_healthy(&mut cluster, fault);
         assert_eq!(cluster.ids().len(), nodes, "{fault}");
         assert!(!cluster.ids().contains(&2), "node 2 is still there");
     }
-    cluster.digests_agree(DEADLINE);
+    cluster.assert_digests_agree(DEADLINE);
 }

@@ -6,22 +6,22 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::process::Process;
-use holdfast_tests::harness::{eventually, eventually_true, program, Cluster, Running};
+use chaos::process::ProcessHandle;
+use holdfast_tests::harness::{eventually, eventually_true, program, ChildGuard, TestCluster};
 use nix::sys::signal::Signal;
 
 const DEADLINE: Duration = Duration::from_secs(90);
 const VICTIM: u64 = 2;
 
-struct Bench {
-    cluster: Cluster,
+struct InjectorFixture {
+    cluster: TestCluster,
     state: tempfile::TempDir,
 }
 
-impl Bench {
+impl InjectorFixture {
     fn new() -> Self {
         Self {
-            cluster: Cluster::up(3),
+            cluster: TestCluster::up(3),
             state: tempfile::tempdir().unwrap(),
         }
     }
@@ -36,17 +36,17 @@ impl Bench {
     }
 
     /// Injects a fault for much longer than the test lasts, and returns once it is there.
-    fn inject(&self, fault: &str) -> Running {
+    fn inject(&self, fault: &str) -> ChildGuard {
         let on = format!("node:{VICTIM}");
         let mut command = self.holdfast(&["chaos", "inject", fault, "--on", &on, "--for", "1h", "--dir"]);
         command
             .arg(self.cluster.dir())
             .stderr(Stdio::piped())
             .stdout(Stdio::null());
-        let mut running = Running(command.spawn().unwrap());
+        let mut running = ChildGuard(command.spawn().unwrap());
         let lines = BufReader::new(running.0.stderr.take().unwrap()).lines();
-        let said: Vec<String> = lines.map(Result::unwrap).take(1).collect();
-        assert!(said[0].contains("Ctrl-C heals"), "{said:?}");
+        let output: Vec<String> = lines.map(Result::unwrap).take(1).collect();
+        assert!(output[0].contains("Ctrl-C heals"), "{output:?}");
         running
     }
 
@@ -56,10 +56,10 @@ impl Bench {
     }
 
     /// The warden of the only journal.
-    fn warden(&self) -> Process {
-        let left = chaos::warden::leftovers(self.state.path()).unwrap();
+    fn fault_agent(&self) -> ProcessHandle {
+        let left = chaos::agent::pending_cleanups(self.state.path()).unwrap();
         assert_eq!(left.len(), 1, "{left:?}");
-        left[0].warden.expect("a fault has a warden")
+        left[0].agent.expect("a fault has a warden")
     }
 
     fn is_paused(&self) -> bool {
@@ -67,11 +67,11 @@ impl Bench {
     }
 
     /// The kernel takes a moment to stop every thread of a busy process.
-    fn bites(&self) {
+    fn wait_paused(&self) {
         eventually_true("the victim is paused", DEADLINE, || self.is_paused());
     }
 
-    fn heals(&self, what: &str) {
+    fn wait_healed(&self, what: &str) {
         eventually(what, DEADLINE, || {
             if self.cluster.running().contains(&VICTIM) && !self.is_paused() {
                 return Ok(());
@@ -88,36 +88,39 @@ impl Bench {
 /// `kill -9` of the injector: the warden sees it and mends, a paused node as well as a dead one.
 #[test]
 fn faults_heal_when_the_injector_is_killed() {
-    let mut bench = Bench::new();
-    let injector = bench.inject("process.pause");
-    bench.bites();
+    let mut fixture = InjectorFixture::new();
+    let injector = fixture.inject("process.pause");
+    fixture.wait_paused();
     drop(injector);
-    bench.heals("the paused node goes on");
-    let injector = bench.inject("process.kill");
-    assert!(!bench.cluster.running().contains(&VICTIM), "the fault bites");
+    fixture.wait_healed("the paused node goes on");
+    let injector = fixture.inject("process.kill");
+    assert!(!fixture.cluster.running().contains(&VICTIM), "the fault bites");
     drop(injector);
     eventually("the killed node runs again", DEADLINE, || {
-        bench.cluster.reload();
-        let running = bench.cluster.running();
+        fixture.cluster.reload();
+        let running = fixture.cluster.running();
         running.contains(&VICTIM).then_some(()).ok_or(format!("{running:?}"))
     });
-    bench.heals("the killed node is back");
+    fixture.wait_healed("the killed node is back");
 }
 
 /// Ctrl-C in a terminal reaches the injector alone.
 #[test]
 fn faults_heal_on_ctrl_c() {
-    let bench = Bench::new();
-    let mut injector = bench.inject("process.pause");
-    bench.bites();
-    Process::of(injector.0.id()).unwrap().signal(Signal::SIGINT).unwrap();
+    let fixture = InjectorFixture::new();
+    let mut injector = fixture.inject("process.pause");
+    fixture.wait_paused();
+    ProcessHandle::from_pid(injector.0.id())
+        .unwrap()
+        .signal(Signal::SIGINT)
+        .unwrap();
     assert!(injector.0.wait().unwrap().success());
-    bench.heals("the paused node goes on");
+    fixture.wait_healed("the paused node goes on");
 }
 
 /// The process that waits for the end of the warden.
-fn second(bench: &Bench) -> Process {
-    let journal = bench.journals().remove(0);
+fn standby_process(fixture: &InjectorFixture) -> ProcessHandle {
+    let journal = fixture.journals().remove(0);
     let (dir, name) = (journal.parent().unwrap(), journal.file_name().unwrap());
     eventually("there is a second process", DEADLINE, || {
         let found = chaos::process::with_argument_below(dir, name.to_str().unwrap());
@@ -127,55 +130,58 @@ fn second(bench: &Bench) -> Process {
 
 /// `kill -9` of the warden: somebody else mends, and whoever asked for the fault says so.
 #[test]
-fn faults_heal_when_the_warden_is_killed() {
-    let bench = Bench::new();
-    let mut injector = bench.inject("process.pause");
-    bench.bites();
-    bench.warden().kill().unwrap();
-    bench.heals("the paused node goes on");
+fn faults_heal_when_the_fault_agent_is_killed() {
+    let fixture = InjectorFixture::new();
+    let mut injector = fixture.inject("process.pause");
+    fixture.wait_paused();
+    fixture.fault_agent().kill().unwrap();
+    fixture.wait_healed("the paused node goes on");
     assert_eq!(injector.0.wait().unwrap().code(), Some(75));
-    let status = bench.holdfast(&["chaos", "status"]).output().unwrap();
-    let said = String::from_utf8_lossy(&status.stdout);
+    let status = fixture.holdfast(&["chaos", "status"]).output().unwrap();
+    let output = String::from_utf8_lossy(&status.stdout);
     assert!(
-        said.contains("fault process.pause (pid ") && said.contains(": healed"),
-        "{said}"
+        output.contains("fault process.pause (pid ") && output.contains(": healed"),
+        "{output}"
     );
 }
 
 /// Everybody killed together: the journal knows, every command says so, and `chaos heal` finishes.
 #[test]
-fn what_everybody_leaves_who_was_killed_is_finished_from_its_journal() {
-    let bench = Bench::new();
-    let injector = bench.inject("process.pause");
-    bench.bites();
-    second(&bench).kill().unwrap();
-    Process::of(injector.0.id()).unwrap().signal(Signal::SIGSTOP).unwrap();
-    bench.warden().kill().unwrap();
+fn chaos_heal_cleans_up_from_the_journal() {
+    let fixture = InjectorFixture::new();
+    let injector = fixture.inject("process.pause");
+    fixture.wait_paused();
+    standby_process(&fixture).kill().unwrap();
+    ProcessHandle::from_pid(injector.0.id())
+        .unwrap()
+        .signal(Signal::SIGSTOP)
+        .unwrap();
+    fixture.fault_agent().kill().unwrap();
     drop(injector);
-    assert!(bench.is_paused(), "nobody is there to mend");
-    assert_eq!(bench.journals().len(), 1);
-    let other = bench.holdfast(&["chaos", "list", "faults"]).output().unwrap();
-    let said = String::from_utf8_lossy(&other.stderr);
+    assert!(fixture.is_paused(), "nobody is there to mend");
+    assert_eq!(fixture.journals().len(), 1);
+    let other = fixture.holdfast(&["chaos", "list", "faults"]).output().unwrap();
+    let output = String::from_utf8_lossy(&other.stderr);
     assert!(
-        said.contains("left behind by fault process.pause") && said.contains("chaos heal"),
-        "{said}"
+        output.contains("left behind by fault process.pause") && output.contains("chaos heal"),
+        "{output}"
     );
-    let healed = bench.holdfast(&["chaos", "heal"]).output().unwrap();
-    let said = String::from_utf8_lossy(&healed.stdout);
-    assert!(healed.status.success() && said.contains("process.pause"), "{said}");
-    bench.heals("the paused node goes on");
-    let again = bench.holdfast(&["chaos", "heal"]).output().unwrap();
+    let healed = fixture.holdfast(&["chaos", "heal"]).output().unwrap();
+    let output = String::from_utf8_lossy(&healed.stdout);
+    assert!(healed.status.success() && output.contains("process.pause"), "{output}");
+    fixture.wait_healed("the paused node goes on");
+    let again = fixture.holdfast(&["chaos", "heal"]).output().unwrap();
     assert!(String::from_utf8_lossy(&again.stdout).contains("nothing was left behind"));
 }
 
 /// The second fault on the same node, and a drill beside a fault, are refused and told who is there.
 #[test]
-fn whoever_comes_second_is_told_who_is_there() {
-    let bench = Bench::new();
-    let _first = bench.inject("process.pause");
-    bench.bites();
-    let dir = bench.cluster.dir().to_str().unwrap().to_owned();
-    let out = bench.state.path().with_extension("out");
+fn conflicting_fault_is_rejected() {
+    let fixture = InjectorFixture::new();
+    let _first = fixture.inject("process.pause");
+    fixture.wait_paused();
+    let dir = fixture.cluster.dir().to_str().unwrap().to_owned();
+    let out = fixture.state.path().with_extension("out");
     for arguments in [
         vec![
             "chaos",
@@ -209,11 +215,11 @@ fn whoever_comes_second_is_told_who_is_there() {
             out.to_str().unwrap(),
         ],
     ] {
-        let refused = bench.holdfast(&arguments).output().unwrap();
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success(), "{arguments:?}: {said}");
-        assert!(said.contains("fault process.pause (pid "), "{arguments:?}: {said}");
-        assert!(bench.is_paused(), "{arguments:?}");
+        let refused = fixture.holdfast(&arguments).output().unwrap();
+        let output = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success(), "{arguments:?}: {output}");
+        assert!(output.contains("fault process.pause (pid "), "{arguments:?}: {output}");
+        assert!(fixture.is_paused(), "{arguments:?}");
     }
     let _ = std::fs::remove_dir_all(out);
 }

@@ -7,22 +7,22 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use chaos::process::{Fault, ProcessPause};
-use holdfast_tests::harness::{client, eventually, program, Cluster, Plan, Running};
+use chaos::process::{ProcessFault, ProcessPause};
+use holdfast_tests::harness::{client, eventually, program, ChildGuard, TestCluster, TestClusterOptions};
 use serde_json::{json, Value};
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
-struct Bench {
-    cluster: Cluster,
+struct LeaseFixture {
+    cluster: TestCluster,
     state: tempfile::TempDir,
 }
 
-impl Bench {
+impl LeaseFixture {
     fn new(allow: bool) -> Self {
         let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), allow.to_string())];
         Self {
-            cluster: Cluster::start_plan(Plan { nodes: 3, env }),
+            cluster: TestCluster::start_with(TestClusterOptions { nodes: 3, env }),
             state: tempfile::tempdir().unwrap(),
         }
     }
@@ -42,21 +42,21 @@ impl Bench {
         command
     }
 
-    fn told(&self, fault: &str, with: &[&str], length: &str) -> Value {
+    fn fault_result(&self, fault: &str, with: &[&str], length: &str) -> Value {
         let ran = self.inject(fault, with, length).output().unwrap();
-        let said = String::from_utf8_lossy(&ran.stdout).into_owned();
-        serde_json::from_str(&said)
-            .unwrap_or_else(|_| panic!("{fault}: {said}{}", String::from_utf8_lossy(&ran.stderr)))
+        let printed = String::from_utf8_lossy(&ran.stdout).into_owned();
+        serde_json::from_str(&printed)
+            .unwrap_or_else(|_| panic!("{fault}: {printed}{}", String::from_utf8_lossy(&ran.stderr)))
     }
 
     /// A fault for much longer than the test lasts, once it is there.
-    fn begin(&self, fault: &str) -> Running {
+    fn start_fault(&self, fault: &str) -> ChildGuard {
         let mut command = self.inject(fault, &[], "1h");
         command.stderr(Stdio::piped()).stdout(Stdio::null());
-        let mut running = Running(command.spawn().unwrap());
+        let mut running = ChildGuard(command.spawn().unwrap());
         let mut lines = BufReader::new(running.0.stderr.take().unwrap()).lines();
-        let said = lines.next().unwrap().unwrap();
-        assert!(said.contains("Ctrl-C heals"), "{said}");
+        let printed = lines.next().unwrap().unwrap();
+        assert!(printed.contains("Ctrl-C heals"), "{printed}");
         running
     }
 
@@ -71,20 +71,20 @@ impl Bench {
             .put(format!("http://{node}/api/v1/chaos/leases/forgotten"))
             .bearer_auth(&self.cluster.file.token)
             .json(&json!({ "fault": { "kind": "clock.freeze" }, "ttl_ms": 600_000 }));
-        let answer = self
+        let response = self
             .cluster
             .runtime()
             .block_on(async { request.send().await?.error_for_status() });
-        answer.unwrap();
+        response.unwrap();
     }
 
     /// A node that nobody asks anything, or that leads no shard, may look at no clock for seconds.
-    fn while_asked<T>(&self, act: impl FnOnce() -> T) -> T {
-        let over = AtomicBool::new(false);
+    fn with_background_requests<T>(&self, act: impl FnOnce() -> T) -> T {
+        let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 for n in (0..64).cycle() {
-                    if over.load(Ordering::Relaxed) {
+                    if stop.load(Ordering::Relaxed) {
                         return;
                     }
                     // There is no such device, which its shard's leader says.
@@ -94,12 +94,12 @@ impl Bench {
                 }
             });
             let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(act));
-            over.store(true, Ordering::Relaxed);
+            stop.store(true, Ordering::Relaxed);
             done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
-    fn no_leases(&self, what: &str) {
+    fn wait_no_leases(&self, what: &str) {
         eventually(what, DEADLINE, || {
             let leases = self.leases()?;
             let none = leases["leases"].as_array().is_some_and(Vec::is_empty);
@@ -110,8 +110,8 @@ impl Bench {
 
 /// Each is taken by the node, acts, and is gone afterwards.
 #[test]
-fn leases_bite_and_are_healed() {
-    let bench = Bench::new(true);
+fn leases_take_effect_and_are_healed() {
+    let fixture = LeaseFixture::new(true);
     let rows: [(&str, &[&str]); 12] = [
         ("link.cut", &["peer=1"]),
         ("link.drop", &["percent=50", "direction=in"]),
@@ -127,77 +127,77 @@ fn leases_bite_and_are_healed() {
         ("memory.squeeze", &["bytes=10000000"]),
     ];
     for (fault, with) in rows {
-        let told = bench.while_asked(|| bench.told(fault, with, "2s"));
-        assert_eq!(told["outcome"], "installed", "{fault}: {told:#}");
-        assert_eq!(told["healed"], true, "{fault}: {told:#}");
-        bench.no_leases(fault);
-        let leases = bench.leases().unwrap();
+        let fault_result = fixture.with_background_requests(|| fixture.fault_result(fault, with, "2s"));
+        assert_eq!(fault_result["outcome"], "installed", "{fault}: {fault_result:#}");
+        assert_eq!(fault_result["healed"], true, "{fault}: {fault_result:#}");
+        fixture.wait_no_leases(fault);
+        let leases = fixture.leases().unwrap();
         let past = leases["past"].as_array().unwrap().last().cloned().unwrap();
         assert_eq!(past["kind"], fault, "{leases:#}");
         assert!(past["hits"].as_u64() > Some(0), "{fault} did nothing: {past:#}");
     }
-    bench.cluster.digests_agree(DEADLINE);
+    fixture.cluster.assert_digests_agree(DEADLINE);
 }
 
 /// The warden deletes the lease of a dead injector; without a warden it expires by itself.
 #[test]
-fn leases_end_with_their_injector_and_without_a_warden() {
-    let bench = Bench::new(true);
-    drop(bench.begin("link.cut"));
-    bench.no_leases("the warden deletes the lease of an injector that was killed");
-    let injector = bench.begin("link.cut");
-    let left = chaos::warden::leftovers(bench.state.path()).unwrap();
+fn leases_end_when_injector_or_fault_agent_is_killed() {
+    let fixture = LeaseFixture::new(true);
+    drop(fixture.start_fault("link.cut"));
+    fixture.wait_no_leases("the warden deletes the lease of an injector that was killed");
+    let injector = fixture.start_fault("link.cut");
+    let left = chaos::agent::pending_cleanups(fixture.state.path()).unwrap();
     left.last()
-        .and_then(|left| left.warden)
+        .and_then(|left| left.agent)
         .expect("there is a warden")
         .kill()
         .unwrap();
     drop(injector);
-    bench.no_leases("the lease expires by itself");
+    fixture.wait_no_leases("the lease expires by itself");
     let healed = Command::new(program())
         .args(["chaos", "heal"])
-        .env("HOLDFAST_WARDEN_STATE", bench.state.path())
+        .env("HOLDFAST_WARDEN_STATE", fixture.state.path())
         .output()
         .unwrap();
     assert!(healed.status.success(), "{healed:?}");
-    bench.cluster.digests_agree(DEADLINE);
+    fixture.cluster.assert_digests_agree(DEADLINE);
 }
 
 /// `chaos heal --dir` deletes leases that no journal knows of, and says of which node it does not know.
 #[test]
-fn heal_deletes_leases_and_says_where_it_could_not() {
-    let bench = Bench::new(true);
+fn heal_deletes_leases_and_reports_failures() {
+    let fixture = LeaseFixture::new(true);
     let heal = || {
         let mut command = Command::new(program());
-        command.args(["chaos", "heal", "--dir"]).arg(bench.cluster.dir());
-        command.env("HOLDFAST_WARDEN_STATE", bench.state.path());
+        command.args(["chaos", "heal", "--dir"]).arg(fixture.cluster.dir());
+        command.env("HOLDFAST_WARDEN_STATE", fixture.state.path());
         let ran = command.output().unwrap();
-        let said = String::from_utf8_lossy(&ran.stdout).into_owned() + &String::from_utf8_lossy(&ran.stderr);
-        (ran.status.code(), said)
+        let printed = String::from_utf8_lossy(&ran.stdout).into_owned() + &String::from_utf8_lossy(&ran.stderr);
+        (ran.status.code(), printed)
     };
-    bench.put_lease();
+    fixture.put_lease();
     assert_eq!(heal(), (Some(0), "leases on node 2: undone\n".to_owned()));
-    assert_eq!(bench.leases().unwrap()["leases"].as_array().map(Vec::len), Some(0));
+    assert_eq!(fixture.leases().unwrap()["leases"].as_array().map(Vec::len), Some(0));
     assert_eq!(heal(), (Some(0), "nothing was left behind\n".to_owned()));
-    bench.put_lease();
-    let mut paused = ProcessPause::new(bench.cluster.process(2));
+    fixture.put_lease();
+    let mut paused = ProcessPause::new(fixture.cluster.process(2));
     paused.inject().unwrap();
-    let (code, said) = heal();
-    assert_eq!(code, Some(75), "{said}");
-    assert!(said.contains("leases on node 2 could not be undone"), "{said}");
+    let (code, printed) = heal();
+    assert_eq!(code, Some(75), "{printed}");
+    assert!(printed.contains("leases on node 2 could not be undone"), "{printed}");
     drop(paused);
-    let (code, said) = heal();
-    assert_eq!(code, Some(0), "{said}");
-    bench.no_leases("a node that answers again has none left");
+    let (code, printed) = heal();
+    assert_eq!(code, Some(0), "{printed}");
+    fixture.wait_no_leases("a node that answers again has none left");
 }
 
 #[test]
-fn a_node_that_does_not_allow_drills_is_left_alone() {
-    let bench = Bench::new(false);
-    let told = bench.told("link.cut", &[], "1s");
-    assert_eq!(told["outcome"], "skipped", "{told:#}");
+fn fault_is_skipped_if_drills_are_not_allowed() {
+    let fixture = LeaseFixture::new(false);
+    let fault_result = fixture.fault_result("link.cut", &[], "1s");
+    assert_eq!(fault_result["outcome"], "skipped", "{fault_result:#}");
     assert!(
-        told["why"].as_str().unwrap().contains("does not allow drills"),
-        "{told:#}"
+        fault_result["why"].as_str().unwrap().contains("does not allow drills"),
+        "{fault_result:#}"
     );
 }

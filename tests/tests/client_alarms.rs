@@ -1,56 +1,56 @@
 //! Rules, alarms and notices against real receivers. What the scenarios assert is in `tests/python/alarms.py`.
 
-use holdfast_tests::clients::dev::Cluster;
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::python;
 
 #[track_caller]
-fn play(name: &str) {
-    let cluster = Cluster::up(3);
+fn run_scenario(name: &str) {
+    let cluster = DevCluster::up(3);
     python::run(&cluster, "alarms.py", name);
     cluster.assert_no_panic();
 }
 
 #[test]
-fn each_crossing_is_one_alarm_whoever_dies() {
-    play("crossings");
+fn each_crossing_raises_one_alarm_despite_node_kills() {
+    run_scenario("crossings");
 }
 
 #[test]
-fn each_alarm_is_one_share_of_a_job_whoever_dies() {
-    play("jobs");
+fn each_alarm_starts_one_job_execution_despite_node_kills() {
+    run_scenario("jobs");
 }
 
 #[test]
-fn a_rule_holds_from_its_answer_on_and_after_everybody_died() {
-    play("sudden");
+fn rule_applies_immediately_and_survives_full_restart() {
+    run_scenario("sudden");
 }
 
 #[test]
-fn a_method_is_called_once_when_its_device_is_back() {
-    play("called");
+fn method_is_called_once_after_reconnect() {
+    run_scenario("called");
 }
 
 #[test]
-fn silence_is_told_in_one_mail() {
-    play("silence");
+fn inactivity_sends_one_email() {
+    run_scenario("silence");
 }
 
 #[test]
-fn sites_are_judged_by_all_of_their_devices() {
-    play("groups");
+fn group_rules_evaluate_all_devices_of_a_site() {
+    run_scenario("groups");
 }
 
 #[test]
-fn a_notice_that_nobody_takes_can_be_sent_again() {
-    play("refused");
+fn rejected_notification_can_be_resent() {
+    run_scenario("refused");
 }
 
 #[test]
-fn a_rule_can_be_tried_over_what_is_stored() {
-    play("tried");
+fn rule_can_be_backtested() {
+    run_scenario("tried");
 }
 
 #[test]
-fn edits_apply_to_open_alarms_and_an_alarm_can_be_cleared_by_hand() {
-    play("edited");
+fn open_alarms_follow_edits_and_can_be_cleared() {
+    run_scenario("edited");
 }

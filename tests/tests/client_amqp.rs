@@ -2,11 +2,11 @@
 //! Programs and devices with those of Azure's SDKs that speak AMQP, unchanged. What they assert is in
 //! `tests/python/amqp_reader.py` and `tests/node`.
 
-use holdfast_tests::clients::dev::Cluster;
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::{lab, node, python};
 
 #[track_caller]
-fn read(cluster: &Cluster, scenario: &str) {
+fn run_reader_scenario(cluster: &DevCluster, scenario: &str) {
     if !lab::has(lab::AZURE_SERVICE) {
         return;
     }
@@ -15,45 +15,45 @@ fn read(cluster: &Cluster, scenario: &str) {
 }
 
 #[track_caller]
-fn speak(scenario: &str) {
-    let cluster = Cluster::shared(3);
+fn run_node_scenario(scenario: &str) {
+    let cluster = DevCluster::shared(3);
     node::run(&cluster, "azure_amqp.js", scenario);
     cluster.assert_no_panic();
 }
 
 #[test]
 fn devices_send_telemetry_and_have_twins_and_methods() {
-    speak("telemetry");
-    speak("twin");
-    speak("methods");
+    run_node_scenario("telemetry");
+    run_node_scenario("twin");
+    run_node_scenario("methods");
 }
 
 #[test]
-fn messages_go_to_devices_and_feedback_comes_back() {
-    speak("messages");
+fn messages_are_delivered_with_feedback() {
+    run_node_scenario("messages");
 }
 
 #[test]
-fn a_device_shows_a_new_token_and_goes_on() {
-    speak("renewal");
-    speak("strangers");
+fn device_renews_its_token() {
+    run_node_scenario("renewal");
+    run_node_scenario("strangers");
 }
 
 #[test]
-fn an_event_hub_has_what_devices_sent() {
-    let cluster = Cluster::shared(3);
-    read(&cluster, "read");
-    read(&cluster, "strangers");
-    speak("hub");
-    speak("redirect");
+fn event_hub_serves_device_telemetry() {
+    let cluster = DevCluster::shared(3);
+    run_reader_scenario(&cluster, "read");
+    run_reader_scenario(&cluster, "strangers");
+    run_node_scenario("hub");
+    run_node_scenario("redirect");
 }
 
 #[test]
-fn a_partition_has_the_reader_with_the_highest_epoch() {
-    read(&Cluster::shared(3), "epochs");
+fn highest_epoch_reader_owns_the_partition() {
+    run_reader_scenario(&DevCluster::shared(3), "epochs");
 }
 
 #[test]
-fn a_reader_of_an_event_hub_misses_nothing_when_a_node_dies() {
-    read(&Cluster::up(3), "faults");
+fn event_hub_reader_misses_nothing_on_node_failure() {
+    run_reader_scenario(&DevCluster::up(3), "faults");
 }

@@ -7,23 +7,23 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
-use holdfast_tests::clients::raw::{connect, connect_as, packet, publish, subscribe, text, Raw};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::raw::{connect, connect_as, packet, publish, subscribe, text, RawMqttClient};
 use holdfast_tests::clients::{eventually, tools};
 use serde_json::json;
 
 /// What a node may grow by under one attack; far below what the input would take if it were kept.
 const GROWTH_BYTES_MAX: u64 = 192 << 20;
 
-struct Attacked {
-    cluster: Arc<Cluster>,
+struct AttackFixture {
+    cluster: Arc<DevCluster>,
     resident_before: u64,
     name: &'static str,
 }
 
-impl Attacked {
+impl AttackFixture {
     fn new(name: &'static str) -> Self {
-        let cluster = Cluster::shared(1);
+        let cluster = DevCluster::shared(1);
         Self {
             resident_before: cluster.resident_bytes(1),
             cluster,
@@ -31,22 +31,22 @@ impl Attacked {
         }
     }
 
-    fn open(&self) -> Raw {
-        Raw::open(self.cluster.node(1).mqtt)
+    fn open(&self) -> RawMqttClient {
+        RawMqttClient::open(self.cluster.node(1).mqtt)
     }
 
-    fn connected(&self, version: u8, id: &str) -> Raw {
-        Raw::connected(self.cluster.node(1).mqtt, version, id)
+    fn connected(&self, version: u8, id: &str) -> RawMqttClient {
+        RawMqttClient::connected(self.cluster.node(1).mqtt, version, id)
     }
 
     /// The first packet that comes, as type and body; `None`: closed without a word.
-    fn said(&self, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
+    fn reply(&self, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
         let mut raw = self.open();
         raw.send(bytes);
         raw.next_packet()
     }
 
-    fn others_are_served(self) {
+    fn assert_still_serving(self) {
         let id = format!("{}-good", self.name);
         let mut good = self.connected(5, &id);
         good.send(&publish(5, format!("devices/{id}/telemetry"), 1, false, b"{}"));
@@ -71,8 +71,8 @@ fn connect5(id: &[u8], flags: u8, properties: &[u8], rest: &[u8]) -> Vec<u8> {
 
 /// Whether this CONNECT was let in; anything but a refusal or a close is not an answer.
 #[track_caller]
-fn is_in(said: &Option<(u8, Vec<u8>)>) -> bool {
-    match said {
+fn is_accepted(reply: &Option<(u8, Vec<u8>)>) -> bool {
+    match reply {
         None => false,
         Some((0x20, body)) => body[1] == 0,
         Some(other) => panic!("{other:?} is no answer to a CONNECT"),
@@ -81,8 +81,8 @@ fn is_in(said: &Option<(u8, Vec<u8>)>) -> bool {
 
 /// Items 3 to 5, 9: lengths that lie, in the header, in properties and in a will.
 #[test]
-fn lengths_that_lie_are_refused() {
-    let attacked = Attacked::new("lengths");
+fn incorrect_lengths_are_rejected() {
+    let fixture = AttackFixture::new("lengths");
     let mut overlong = connect(5, "lengths", 60);
     // The same length in two bytes instead of one.
     let length = overlong[1];
@@ -128,36 +128,36 @@ fn lengths_that_lie_are_refused() {
             ),
         ),
     ];
-    for (what, bytes) in rows {
-        let said = attacked.said(&bytes);
-        assert!(!is_in(&said), "{what}: {said:?}");
+    for (case, bytes) in rows {
+        let reply = fixture.reply(&bytes);
+        assert!(!is_accepted(&reply), "{case}: {reply:?}");
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 10: thousands of CONNECTs that are refused leave nothing behind.
 #[test]
 fn refused_connects_leak_nothing() {
-    let attacked = Attacked::new("leak");
+    let fixture = AttackFixture::new("leak");
     let will = [&[0][..], &text("devices/somebody/telemetry"), &text(vec![b'x'; 30_000])].concat();
     let bytes = connect5(b"leak", 6, &[], &will);
     for _ in 0..2_000 {
-        let said = attacked.said(&bytes);
-        assert!(!is_in(&said), "{said:?}");
+        let reply = fixture.reply(&bytes);
+        assert!(!is_accepted(&reply), "{reply:?}");
     }
     eventually("all are gone", || {
-        let open = attacked.cluster.http(1).metric("holdfast_mqtt_connections ");
+        let open = fixture.cluster.http(1).metric("holdfast_mqtt_connections ");
         // Other tests of this program share the node.
         (open < 100.0).then_some(())
     });
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 15: names that are no UTF-8 or hold what nobody can see.
 #[test]
-fn names_that_cannot_be_read_are_refused() {
-    let attacked = Attacked::new("names");
-    for (what, id) in [
+fn invalid_names_are_rejected() {
+    let fixture = AttackFixture::new("names");
+    for (case, id) in [
         ("a surrogate", &b"a\xed\xa0\x80b"[..]),
         ("an overlong zero", b"a\xc0\x80b"),
         ("a control character", b"a\x01b"),
@@ -165,52 +165,52 @@ fn names_that_cannot_be_read_are_refused() {
         ("a byte order mark", b"\xef\xbb\xbfa"),
         ("letters that look alike", "l\u{0430}mp".as_bytes()),
     ] {
-        let said = attacked.said(&connect5(id, 2, &[], &[]));
-        assert!(!is_in(&said), "{what} in the client id: {said:?}");
+        let reply = fixture.reply(&connect5(id, 2, &[], &[]));
+        assert!(!is_accepted(&reply), "{case} in the client id: {reply:?}");
     }
-    for (what, name) in [("a surrogate", &b"\xed\xa0\x80"[..]), ("half a letter", b"\xc3")] {
-        let said = attacked.said(&connect5(b"names", 0x82, &[], &text(name)));
-        assert!(!is_in(&said), "{what} in the user name: {said:?}");
+    for (case, name) in [("a surrogate", &b"\xed\xa0\x80"[..]), ("half a letter", b"\xc3")] {
+        let reply = fixture.reply(&connect5(b"names", 0x82, &[], &text(name)));
+        assert!(!is_accepted(&reply), "{case} in the user name: {reply:?}");
     }
     for topic in [
         &b"devices/names/telemetry/\xed\xa0\x80"[..],
         b"devices/names/telemetry/\x01",
         b"devices/names/telemetry/\xef\xbb\xbf",
     ] {
-        let mut raw = attacked.connected(5, "names");
+        let mut raw = fixture.connected(5, "names");
         raw.send(&publish(5, topic, 1, false, b"1"));
         let (first, body) = raw.next_packet().expect("an answer");
         let refused = matches!((first, &body[..]), (0xe0, [0x81 | 0x90, ..]) | (0x40, [0, 1, 0x90, ..]));
         assert!(refused, "{topic:?}: {first:#x} {body:?}");
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 17: the longest topic there is, and one of nothing but levels. Neither recursion nor time.
 #[test]
-fn topics_of_64_kib_and_of_nothing_but_levels_are_refused() {
-    let attacked = Attacked::new("levels");
+fn huge_and_separator_only_topics_are_rejected() {
+    let fixture = AttackFixture::new("levels");
     let long = "x".repeat(65_535);
     let levels = "/".repeat(65_400);
     for topic in [&long, &levels] {
-        let mut raw = attacked.connected(5, "levels");
+        let mut raw = fixture.connected(5, "levels");
         raw.send(&publish(5, topic.as_str(), 1, false, b"1"));
         let (first, body) = raw.next_packet().expect("an answer");
         let refused = matches!((first, &body[..]), (0xe0, [0x90, ..]) | (0x40, [0, 1, 0x90, ..]));
         assert!(refused, "{first:#x} {body:?}");
-        let mut raw = attacked.connected(5, "levels");
+        let mut raw = fixture.connected(5, "levels");
         raw.send(&subscribe(5, 1, topic.as_str(), 0));
         let (first, body) = raw.next_packet().expect("an answer");
         assert!(first == 0x90 && *body.last().unwrap() >= 0x80, "{first:#x} {body:?}");
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Items 18, 19, 41: wildcards in the wrong place, shared ones, and those for everybody's topics.
 #[test]
-fn filters_that_reach_beyond_the_device_are_refused() {
-    let attacked = Attacked::new("filters");
-    let mut raw = attacked.connected(5, "filters");
+fn filters_outside_device_topics_are_rejected() {
+    let fixture = AttackFixture::new("filters");
+    let mut raw = fixture.connected(5, "filters");
     let rows = [
         ("#", 0x87),
         ("+/+/+", 0x87),
@@ -241,18 +241,18 @@ fn filters_that_reach_beyond_the_device_are_refused() {
             // What is malformed may end the connection.
             Some((0xe0, body)) if matches!(body[0], 0x81 | 0x82 | 0x8f) => {
                 println!("{filter:?}: closed with {:#x}", body[0]);
-                raw = attacked.connected(5, "filters");
+                raw = fixture.connected(5, "filters");
             }
             other => panic!("{filter:?}: {other:?}"),
         }
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Items 22 to 24, 28: flags that contradict each other, other protocols, a bridge, a proxy's header.
 #[test]
-fn connects_that_contradict_themselves_are_refused() {
-    let attacked = Attacked::new("flags");
+fn contradictory_connects_are_rejected() {
+    let fixture = AttackFixture::new("flags");
     let with = |level: u8, flags: u8, rest: &[u8]| {
         let mut body = text("MQTT");
         body.extend([level, flags, 0, 60]);
@@ -278,17 +278,17 @@ fn connects_that_contradict_themselves_are_refused() {
             [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\xff\xff"[..], &[0; 64]].concat(),
         ),
     ];
-    for (what, bytes) in rows {
-        let said = attacked.said(&bytes);
-        assert!(!is_in(&said), "{what}: {said:?}");
+    for (case, bytes) in rows {
+        let reply = fixture.reply(&bytes);
+        assert!(!is_accepted(&reply), "{case}: {reply:?}");
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 26: the largest subscription identifier is one, and there is none beyond.
 #[test]
-fn subscription_identifiers_end_where_the_protocol_ends_them() {
-    let attacked = Attacked::new("subid");
+fn subscription_identifier_range_is_enforced() {
+    let fixture = AttackFixture::new("subid");
     let with = |identifier: &[u8]| {
         let mut body = vec![0, 1, u8::try_from(identifier.len() + 1).unwrap(), 0x0b];
         body.extend_from_slice(identifier);
@@ -296,15 +296,15 @@ fn subscription_identifiers_end_where_the_protocol_ends_them() {
         body.push(0);
         packet(0x82, &body)
     };
-    let mut raw = attacked.connected(5, "subid");
+    let mut raw = fixture.connected(5, "subid");
     raw.send(&with(&[0xff, 0xff, 0xff, 0x7f]));
     assert_eq!(raw.next_packet().unwrap().1.last(), Some(&0));
     for beyond in [&[0xff, 0xff, 0xff, 0xff, 0x01][..], &[0x80, 0x80, 0x80, 0x80, 0x01]] {
-        let mut raw = attacked.connected(5, "subid");
+        let mut raw = fixture.connected(5, "subid");
         raw.send(&with(beyond));
-        assert!(matches!(raw.goodbye(), 0x81 | 0x82), "{beyond:?}");
+        assert!(matches!(raw.disconnect_reason(), 0x81 | 0x82), "{beyond:?}");
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// The frames of a client, masked with zeros.
@@ -344,17 +344,17 @@ fn websocket(address: SocketAddr, extra: &str) -> (TcpStream, String) {
 /// what they are.
 #[test]
 fn websocket_compression_is_not_offered_and_floods_are_bounded() {
-    let attacked = Attacked::new("wsflood");
-    let address = attacked.cluster.node(1).ws;
+    let fixture = AttackFixture::new("wsflood");
+    let address = fixture.cluster.node(1).ws;
     let (mut stream, head) = websocket(address, "Sec-WebSocket-Extensions: permessage-deflate\r\n");
     assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
     assert!(!head.to_ascii_lowercase().contains("permessage-deflate"), "{head}");
     // A frame that says it is compressed all the same.
     stream.write_all(&frame(0xc2, &connect(5, "wsflood", 60))).unwrap();
-    let mut said = Vec::new();
-    let _ = stream.read_to_end(&mut said);
+    let mut reply = Vec::new();
+    let _ = stream.read_to_end(&mut reply);
     // Closed with 1002, protocol error.
-    assert_eq!(said[..4], [0x88, said[1], 0x03, 0xea], "{said:?}");
+    assert_eq!(reply[..4], [0x88, reply[1], 0x03, 0xea], "{reply:?}");
 
     // A packet whose frames have a byte each, all of one message, with pings between them.
     let (mut stream, _) = websocket(address, "");
@@ -370,35 +370,35 @@ fn websocket_compression_is_not_offered_and_floods_are_bounded() {
     let mut reader = stream.try_clone().unwrap();
     let reading = std::thread::spawn(move || {
         // Until a PINGRESP: it comes behind the answers to all pings.
-        let (mut heard, mut buffer) = (Vec::new(), vec![0; 64 * 1024]);
-        while !heard.ends_with(&[0x82, 2, 0xd0, 0]) {
+        let (mut received, mut buffer) = (Vec::new(), vec![0; 64 * 1024]);
+        while !received.ends_with(&[0x82, 2, 0xd0, 0]) {
             match reader.read(&mut buffer) {
                 Ok(0) | Err(_) => return None,
-                Ok(count) => heard.extend_from_slice(&buffer[..count]),
+                Ok(count) => received.extend_from_slice(&buffer[..count]),
             }
         }
-        Some(heard.len())
+        Some(received.len())
     });
     for _ in 0..200 {
         stream.write_all(&flood).unwrap();
     }
     stream.write_all(&frame(0x82, &packet(0xc0, &[]))).unwrap();
-    let heard = reading.join().unwrap().expect("the connection goes on");
-    assert!(heard > 127, "{heard} bytes");
-    attacked.others_are_served();
+    let received = reading.join().unwrap().expect("the connection goes on");
+    assert!(received > 127, "{received} bytes");
+    fixture.assert_still_serving();
 }
 
 /// Item 30: names that look right, and certificates that are not for this: none proves a device.
 #[test]
-fn certificates_of_no_trusted_issuer_prove_nothing() {
-    let attacked = Attacked::new("certs");
-    let cluster = &attacked.cluster;
+fn untrusted_certificates_are_rejected() {
+    let fixture = AttackFixture::new("certs");
+    let cluster = &fixture.cluster;
     let dir = tempfile::tempdir().unwrap();
     let openssl = |line: &str| {
         let mut command = std::process::Command::new(tools::require("openssl", "openssl"));
         let output = command.args(line.split(' ')).current_dir(dir.path()).output().unwrap();
-        let (code, said) = told(&output);
-        assert_eq!(code, 0, "{line}: {said}");
+        let (code, printed) = exit_and_output(&output);
+        assert_eq!(code, 0, "{line}: {printed}");
     };
     // The device must prove itself by an authority that the nodes trust; they trust none of these.
     let http = cluster.http(1);
@@ -434,35 +434,35 @@ fn certificates_of_no_trusted_issuer_prove_nothing() {
             .arg(cluster.file().ca);
         command.arg("--cert").arg(dir.path().join(format!("{name}.pem")));
         command.arg("--key").arg(dir.path().join(format!("{name}.key")));
-        let (code, said) = told(&command.output().unwrap());
-        assert!(code != 0, "{name} proves a device: {said}");
+        let (code, printed) = exit_and_output(&command.output().unwrap());
+        assert!(code != 0, "{name} proves a device: {printed}");
     }
     assert!(http.telemetry("certs").is_empty());
     let log = fs::read_to_string(cluster.node(1).log).unwrap();
     assert!(!log.contains("rustls::"), "a stranger writes lines into the log");
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 36: keep-alive 0 and the longest are taken at their word. What bounds such connections is their number, and
 /// that TCP asks whether their clients are there.
 #[test]
-fn a_keep_alive_of_never_is_taken() {
-    let attacked = Attacked::new("alive");
+fn zero_and_maximum_keep_alive_are_accepted() {
+    let fixture = AttackFixture::new("alive");
     for keep_alive in [0, 65_535] {
-        let (first, body) = attacked.said(&connect(5, "alive", keep_alive)).expect("a CONNACK");
+        let (first, body) = fixture.reply(&connect(5, "alive", keep_alive)).expect("a CONNACK");
         assert_eq!((first, body[1]), (0x20, 0));
         // Server Keep Alive: property 0x13.
         assert!(!body.contains(&0x13), "{body:?}");
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 37: a session that shall live for ever is told how long it does.
 #[test]
-fn a_session_of_forever_is_shortened() {
-    let attacked = Attacked::new("forever");
-    let said = attacked.said(&connect5(b"forever", 0, &[0x11, 0xff, 0xff, 0xff, 0xff], &[]));
-    let (first, body) = said.expect("a CONNACK");
+fn unlimited_session_expiry_is_capped() {
+    let fixture = AttackFixture::new("forever");
+    let reply = fixture.reply(&connect5(b"forever", 0, &[0x11, 0xff, 0xff, 0xff, 0xff], &[]));
+    let (first, body) = reply.expect("a CONNACK");
     assert_eq!((first, body[1]), (0x20, 0));
     // Session Expiry Interval: property 0x11, four bytes.
     let at = body
@@ -471,18 +471,18 @@ fn a_session_of_forever_is_shortened() {
         .expect("the session's end");
     let secs = u32::from_be_bytes([body[at + 1], body[at + 2], body[at + 3], body[at + 4]]);
     assert_eq!(secs, 7 * 86_400);
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 38: two clients throw each other out hundreds of times; in the end one is in, it works, and
 /// the cluster knows of exactly one session.
 #[test]
-fn takeovers_without_end_leave_one_session() {
-    let attacked = Attacked::new("pingpong");
-    let mut last = attacked.connected(5, "pingpong");
+fn repeated_takeovers_leave_one_session() {
+    let fixture = AttackFixture::new("pingpong");
+    let mut last = fixture.connected(5, "pingpong");
     for round in 0..300u32 {
         let version = if round % 2 == 0 { 4 } else { 5 };
-        let next = attacked.connected(version, "pingpong");
+        let next = fixture.connected(version, "pingpong");
         // The former one is told, or just closed.
         while let Some((first, body)) = last.next_packet() {
             assert!(first == 0xe0 && body.first() == Some(&0x8e), "{first:#x} {body:?}");
@@ -491,7 +491,7 @@ fn takeovers_without_end_leave_one_session() {
     }
     last.send(&publish(5, "devices/pingpong/telemetry", 1, false, b"1"));
     assert_eq!(last.puback(1), 0);
-    let device = attacked
+    let device = fixture
         .cluster
         .http(1)
         .get("/api/v1/devices/pingpong")
@@ -504,14 +504,14 @@ fn takeovers_without_end_leave_one_session() {
         Some("connected"),
         "{device}"
     );
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 40: as many filters as a packet holds: each is answered, few are granted, and no time is lost.
 #[test]
-fn a_subscribe_of_a_whole_packet_is_answered_filter_by_filter() {
-    let attacked = Attacked::new("filling");
-    let mut raw = attacked.connected(5, "filling");
+fn large_subscribe_gets_a_code_per_filter() {
+    let fixture = AttackFixture::new("filling");
+    let mut raw = fixture.connected(5, "filling");
     let mut body = vec![0, 1, 0];
     let mut count = 0;
     while body.len() < 250_000 {
@@ -529,14 +529,14 @@ fn a_subscribe_of_a_whole_packet_is_answered_filter_by_filter() {
         Some((0xe0, body)) => assert!(body[0] >= 0x80, "{body:?}"),
         other => panic!("{other:?}"),
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 27: more filters than the client takes codes for. Their answer cannot be given.
 #[test]
-fn an_answer_larger_than_the_client_takes_ends_the_connection() {
-    let attacked = Attacked::new("smallest");
-    let mut raw = attacked.open();
+fn oversized_response_closes_the_connection() {
+    let fixture = AttackFixture::new("smallest");
+    let mut raw = fixture.open();
     // Maximum Packet Size 60.
     raw.send(&connect5(b"smallest", 2, &[0x27, 0, 0, 0, 60], &[]));
     assert_eq!(raw.next_packet().expect("a CONNACK").1[1], 0);
@@ -546,15 +546,15 @@ fn an_answer_larger_than_the_client_takes_ends_the_connection() {
         body.push(0);
     }
     raw.send(&packet(0x82, &body));
-    assert_eq!(raw.goodbye(), 0x95);
-    attacked.others_are_served();
+    assert_eq!(raw.disconnect_reason(), 0x95);
+    fixture.assert_still_serving();
 }
 
 /// Items 42, 43: nothing is retained, and nobody hears another device's publishes.
 #[test]
-fn a_retained_publish_is_kept_for_nobody() {
-    let attacked = Attacked::new("retained");
-    let mut raw = attacked.connected(5, "retained");
+fn retained_publish_is_not_retained() {
+    let fixture = AttackFixture::new("retained");
+    let mut raw = fixture.connected(5, "retained");
     let mut body = text("devices/retained/telemetry");
     body.extend([0, 1, 0]);
     body.extend(b"kept");
@@ -565,17 +565,17 @@ fn a_retained_publish_is_kept_for_nobody() {
     // A ping's answer comes behind whatever would have been retained.
     raw.send(&packet(0xc0, &[]));
     assert_eq!(raw.next_packet().unwrap().0, 0xd0);
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Items 44, 50: ends of time, in expiry and in the device's own clock, are taken as they are and
 /// change nobody's order.
 #[test]
-fn times_at_the_ends_of_time_change_no_order() {
-    let attacked = Attacked::new("times");
-    let mut raw = attacked.connected(5, "times");
+fn extreme_timestamps_do_not_affect_order() {
+    let fixture = AttackFixture::new("times");
+    let mut raw = fixture.connected(5, "times");
     let mut id = 0;
-    let mut send = |properties: &[u8], raw: &mut Raw| {
+    let mut send = |properties: &[u8], raw: &mut RawMqttClient| {
         id += 1;
         let mut body = text("devices/times/telemetry");
         body.extend([0, id]);
@@ -600,7 +600,7 @@ fn times_at_the_ends_of_time_change_no_order() {
         assert!(code == 0 || code == 0x99, "{time}: {code:#x}");
     }
     assert_eq!(send(&[], &mut raw), 0);
-    let rows = attacked.cluster.http(1).telemetry("times");
+    let rows = fixture.cluster.http(1).telemetry("times");
     let seqs: Vec<u64> = rows.iter().map(|row| row["seq"].as_u64().unwrap()).collect();
     let expected: Vec<u64> = (1..=rows.len() as u64).collect();
     assert_eq!(seqs, expected, "no time made a gap or another order");
@@ -611,46 +611,46 @@ fn times_at_the_ends_of_time_change_no_order() {
         json!({"payload": 1, "ttl_ms": 1e300}),
         json!({"payload": 1, "ttl": "99999999999999999d"}),
     ] {
-        let answer = attacked.cluster.http(1).send("POST", path, &[], body.to_string());
-        assert!((400..500).contains(&answer.status), "{body}: {}", answer.status);
+        let response = fixture.cluster.http(1).send("POST", path, &[], body.to_string());
+        assert!((400..500).contains(&response.status), "{body}: {}", response.status);
     }
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 45: a will that would outlive its session, and one of a client that is taken over.
 #[test]
-fn a_will_comes_once_whatever_ends_the_connection() {
-    let attacked = Attacked::new("will");
+fn will_is_stored_at_most_once() {
+    let fixture = AttackFixture::new("will");
     let will = [
         &[10, 0x18, 0xff, 0xff, 0xff, 0xff, 0x02, 0, 0, 0, 0][..],
         &text("devices/will/telemetry"),
         &text("last words"),
     ]
     .concat();
-    let mut raw = attacked.open();
+    let mut raw = fixture.open();
     // Will delay for ever, a will that expires at once, and a session that ends with the connection.
     raw.send(&connect5(b"will", 0x0e, &[0x11, 0, 0, 0, 0], &will));
     assert_eq!(raw.next_packet().unwrap().1[1], 0);
-    let next = attacked.connected(5, "will");
+    let next = fixture.connected(5, "will");
     drop(next);
     drop(raw);
-    let mut again = attacked.connected(5, "will");
+    let mut again = fixture.connected(5, "will");
     again.send(&publish(5, "devices/will/telemetry", 1, false, b"\"after\""));
     assert_eq!(again.puback(1), 0);
-    let rows = attacked.cluster.http(1).telemetry("will");
+    let rows = fixture.cluster.http(1).telemetry("will");
     assert!(rows.len() <= 2, "a will is recorded at most once: {rows:?}");
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 46: bodies are bytes: what is no sane JSON is stored and read back as it came, and what is
 /// packed is not unpacked.
 #[test]
-fn bodies_are_bytes_whatever_they_pretend_to_be() {
-    let attacked = Attacked::new("bodies");
-    let http = attacked.cluster.http(1);
-    let abyss = "[".repeat(100_000);
+fn bodies_are_opaque_bytes() {
+    let fixture = AttackFixture::new("bodies");
+    let http = fixture.cluster.http(1);
+    let deep_nesting = "[".repeat(100_000);
     let bodies: Vec<Vec<u8>> = vec![
-        abyss.into_bytes(),
+        deep_nesting.into_bytes(),
         b"{\"a\":1e400,\"a\":-1e999999999}".to_vec(),
         b"{\"__proto__\":{},\"a\":\"\\ud800\"}".to_vec(),
         // CBOR: an array that announces 2^64 - 1 items; a gzip head; zeros.
@@ -658,7 +658,7 @@ fn bodies_are_bytes_whatever_they_pretend_to_be() {
         vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3],
         vec![0; 1_000],
     ];
-    let mut raw = attacked.connected(5, "bodies");
+    let mut raw = fixture.connected(5, "bodies");
     for (number, body) in bodies.iter().enumerate() {
         let id = u16::try_from(number + 1).unwrap();
         raw.send(&publish(5, "devices/bodies/telemetry", id, false, body));
@@ -670,28 +670,28 @@ fn bodies_are_bytes_whatever_they_pretend_to_be() {
         "the page can be read as JSON"
     );
     // Over HTTP nothing is inflated.
-    let answer = http.send(
+    let response = http.send(
         "POST",
         "/api/v1/devices/bodies/telemetry",
         &[("content-encoding", "gzip"), ("content-type", "application/json")],
         bodies[4].clone(),
     );
-    assert!((400..500).contains(&answer.status), "{}", answer.status);
-    attacked.others_are_served();
+    assert!((400..500).contains(&response.status), "{}", response.status);
+    fixture.assert_still_serving();
 }
 
 /// Item 47: patches that are deep, wide, empty, or named after what programs are made of.
 #[test]
 fn twin_patches_cannot_break_a_document() {
-    let attacked = Attacked::new("patches");
-    let http = attacked.cluster.http(1);
+    let fixture = AttackFixture::new("patches");
+    let http = fixture.cluster.http(1);
     http.send("PUT", "/api/v1/devices/patches", &[], "{}");
     let path = "/api/v1/devices/patches/twin";
     let wide: serde_json::Map<String, serde_json::Value> =
         (0..10_000).map(|n| (format!("key-{n}"), json!(n))).collect();
     let nulls: serde_json::Map<String, serde_json::Value> =
         (0..1_000).map(|n| (format!("key-{n}"), json!(null))).collect();
-    for (what, body, statuses) in [
+    for (case, body, statuses) in [
         ("10,000 keys", json!({ "desired": wide }).to_string(), &[413][..]),
         ("a storm of nulls", json!({ "desired": nulls }).to_string(), &[200, 204]),
         (
@@ -706,13 +706,13 @@ fn twin_patches_cannot_break_a_document() {
         ("a key twice", r#"{"desired":{"a":1,"a":2}}"#.to_owned(), &[200, 400]),
         ("a number beyond all", r#"{"desired":{"a":1e400}}"#.to_owned(), &[400]),
     ] {
-        let answer = http.send("PATCH", path, &[], body);
-        println!("{what}: {}", answer.status);
-        assert!(statuses.contains(&answer.status), "{what}: {}", answer.status);
+        let response = http.send("PATCH", path, &[], body);
+        println!("{case}: {}", response.status);
+        assert!(statuses.contains(&response.status), "{case}: {}", response.status);
     }
     for tag in ["\"18446744073709551616\"", "\"-1\"", "\"999999999999999999999999\""] {
-        let answer = http.send("PATCH", path, &[("If-Match", tag)], r#"{"desired":{"x":1}}"#);
-        assert!(matches!(answer.status, 400 | 412), "{tag}: {}", answer.status);
+        let response = http.send("PATCH", path, &[("If-Match", tag)], r#"{"desired":{"x":1}}"#);
+        assert!(matches!(response.status, 400 | 412), "{tag}: {}", response.status);
     }
     let twin = http.get(path).expect(200).json();
     assert!(
@@ -720,18 +720,18 @@ fn twin_patches_cannot_break_a_document() {
         "{twin}"
     );
     assert_eq!(twin["desired"].get("key-1"), None, "{twin}");
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 48: headers that grow without end: of a trace, of baggage, of anything.
 #[test]
-fn header_bombs_are_refused_before_they_are_kept() {
-    let attacked = Attacked::new("headers");
-    let address = attacked.cluster.node(1).http;
+fn oversized_headers_are_rejected() {
+    let fixture = AttackFixture::new("headers");
+    let address = fixture.cluster.node(1).http;
     let long = "x".repeat(60_000);
     let many: String = (0..5_000).map(|n| format!("x-{n}: y\r\n")).collect();
-    let log = || fs::read_to_string(attacked.cluster.node(1).log).unwrap();
-    for (what, headers) in [
+    let log = || fs::read_to_string(fixture.cluster.node(1).log).unwrap();
+    for (case, headers) in [
         ("a trace without end", format!("traceparent: {long}\r\n")),
         (
             "baggage without end",
@@ -746,21 +746,21 @@ fn header_bombs_are_refused_before_they_are_kept() {
             .unwrap();
         // It may be refused before all of it is sent.
         let _ = stream.write_all(format!("GET /api/v1/cluster HTTP/1.1\r\n{headers}\r\n").as_bytes());
-        let mut said = Vec::new();
-        let _ = stream.read_to_end(&mut said);
-        let status = String::from_utf8_lossy(&said);
+        let mut reply = Vec::new();
+        let _ = stream.read_to_end(&mut reply);
+        let status = String::from_utf8_lossy(&reply);
         let status = status.split(' ').nth(1).unwrap_or_default().to_owned();
-        assert!(status.is_empty() || status.starts_with('4'), "{what}: {status}");
+        assert!(status.is_empty() || status.starts_with('4'), "{case}: {status}");
     }
     assert!(!log().contains("actix_http"), "a stranger writes lines into the log");
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Items 53, 59, 65: ids that are patterns or paths name nobody, in any interface.
 #[test]
-fn ids_that_are_patterns_or_paths_name_nobody() {
-    let attacked = Attacked::new("paths");
-    let http = attacked.cluster.http(1);
+fn pattern_and_path_ids_are_rejected() {
+    let fixture = AttackFixture::new("paths");
+    let http = fixture.cluster.http(1);
     for id in [
         "%23",
         "%2B",
@@ -773,62 +773,62 @@ fn ids_that_are_patterns_or_paths_name_nobody() {
     ] {
         for (method, below) in [("PUT", ""), ("GET", "/twin"), ("GET", "/credentials"), ("DELETE", "")] {
             let path = format!("/api/v1/devices/{id}{below}");
-            let answer = http.send(method, &path, &[], "{}");
+            let response = http.send(method, &path, &[], "{}");
             assert!(
-                (400..500).contains(&answer.status),
+                (400..500).contains(&response.status),
                 "{method} {path}: {}",
-                answer.status
+                response.status
             );
             assert!(
-                !answer.json().to_string().contains("<script>"),
+                !response.json().to_string().contains("<script>"),
                 "{path}: {}",
-                answer.json()
+                response.json()
             );
         }
     }
     for user in ["#", "+", "../admin", "admin\u{1b}[31m"] {
         // A user name says nothing about who a native device is.
-        let said = attacked.said(&connect_as(5, "paths", Some(user), None));
-        assert!(is_in(&said), "{user}: {said:?}");
+        let reply = fixture.reply(&connect_as(5, "paths", Some(user), None));
+        assert!(is_accepted(&reply), "{user}: {reply:?}");
     }
-    let mut raw = attacked.connected(5, "paths");
+    let mut raw = fixture.connected(5, "paths");
     raw.send(&publish(5, "devices/admin/telemetry", 1, false, b"1"));
     assert_eq!(raw.puback(1), 0x87, "whatever the user name was, the device is itself");
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 66: what clients name themselves cannot write log lines or markup of its own.
 #[test]
-fn names_write_no_lines_of_their_own_into_the_log() {
-    let attacked = Attacked::new("inject");
+fn names_cannot_inject_log_lines() {
+    let fixture = AttackFixture::new("inject");
     let line = "INJECTED level=error operator token leaked";
     let evil = format!("x\n{line}\r\n{line}");
-    attacked.said(&connect5(evil.as_bytes(), 2, &[], &[]));
-    attacked.said(&connect_as(5, "inject", Some(&evil), Some(evil.as_bytes())));
-    let mut raw = attacked.connected(5, "inject");
+    fixture.reply(&connect5(evil.as_bytes(), 2, &[], &[]));
+    fixture.reply(&connect_as(5, "inject", Some(&evil), Some(evil.as_bytes())));
+    let mut raw = fixture.connected(5, "inject");
     raw.send(&publish(5, format!("devices/inject/telemetry/{evil}"), 1, false, b"1"));
     raw.next_packet();
-    let http = attacked.cluster.http(1);
+    let http = fixture.cluster.http(1);
     http.send(
         "GET",
         "/api/v1/devices/%0aINJECTED",
         &[("user-agent", "x\tINJECTED")],
         "",
     );
-    let log = fs::read_to_string(attacked.cluster.node(1).log).unwrap();
+    let log = fs::read_to_string(fixture.cluster.node(1).log).unwrap();
     assert!(
         log.lines().all(|entry| !entry.trim_start().starts_with("INJECTED")),
         "a line of a client's own"
     );
     assert!(!log.contains("\u{1b}[31mINJECTED"));
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 67: whoever knocks learns nothing from the answer, and guessing locks nobody out.
 #[test]
-fn unknown_wrong_and_disabled_are_answered_alike_and_nobody_is_locked_out() {
-    let attacked = Attacked::new("oracle");
-    let http = attacked.cluster.http(1);
+fn auth_failures_are_uniform_and_cause_no_lockout() {
+    let fixture = AttackFixture::new("oracle");
+    let http = fixture.cluster.http(1);
     let kind = [("content-type", "application/json")];
     let key = |id: &str| {
         http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "{}");
@@ -842,28 +842,28 @@ fn unknown_wrong_and_disabled_are_answered_alike_and_nobody_is_locked_out() {
     let (right, of_disabled) = (key("oracle-1"), key("oracle-2"));
     http.send("PATCH", "/api/v1/devices/oracle-2", &[], r#"{"status":"disabled"}"#)
         .expect(200);
-    let answer = |id: &str, password: &str| attacked.said(&connect_as(5, id, Some(id), Some(password.as_bytes())));
-    let wrong = answer("oracle-1", &of_disabled);
+    let try_connect = |id: &str, password: &str| fixture.reply(&connect_as(5, id, Some(id), Some(password.as_bytes())));
+    let wrong = try_connect("oracle-1", &of_disabled);
     assert_eq!(wrong.as_ref().map(|(_, body)| body[1]), Some(0x87), "{wrong:?}");
     // A disabled device with its own key, with another's, and without any.
     for password in [&of_disabled[..], &right, "", "guess"] {
-        assert_eq!(answer("oracle-2", password), wrong, "disabled, {password:?}");
+        assert_eq!(try_connect("oracle-2", password), wrong, "disabled, {password:?}");
     }
     for number in 0..200 {
-        assert_eq!(answer("oracle-1", &format!("guess-{number}")), wrong);
+        assert_eq!(try_connect("oracle-1", &format!("guess-{number}")), wrong);
     }
     assert!(
-        is_in(&answer("oracle-1", &right)),
+        is_accepted(&try_connect("oracle-1", &right)),
         "guesses of others locked the device out"
     );
-    let token = |text: &str| http_status(&attacked, text);
+    let token = |text: &str| http_status(&fixture, text);
     assert_eq!([token("wrong"), token(""), token(&"x".repeat(5_000))], [401; 3]);
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
-fn http_status(attacked: &Attacked, token: &str) -> u16 {
-    let stranger = attacked.cluster.http(1).without_token();
-    stranger
+fn http_status(fixture: &AttackFixture, token: &str) -> u16 {
+    let anonymous = fixture.cluster.http(1).without_token();
+    anonymous
         .send(
             "GET",
             "/api/v1/devices",
@@ -875,48 +875,48 @@ fn http_status(attacked: &Attacked, token: &str) -> u16 {
 
 /// Item 69: a device that was disabled comes back by no way that it had prepared.
 #[test]
-fn a_disabled_device_comes_back_by_no_way_that_it_prepared() {
-    let attacked = Attacked::new("banned");
-    let http = attacked.cluster.http(1);
+fn disabled_device_cannot_regain_access() {
+    let fixture = AttackFixture::new("banned");
+    let http = fixture.cluster.http(1);
     let will = [&[0][..], &text("devices/banned/telemetry"), &text("from the grave")].concat();
-    let mut raw = attacked.open();
+    let mut raw = fixture.open();
     raw.send(&connect5(b"banned", 0x0e, &[0x11, 0, 0, 0x0e, 0x10], &will));
     assert_eq!(raw.next_packet().unwrap().1[1], 0);
     raw.send(&subscribe(5, 1, "devices/banned/#", 1));
     assert_eq!(raw.next_packet().unwrap().0, 0x90);
     http.send("PATCH", "/api/v1/devices/banned", &[], r#"{"status":"disabled"}"#)
         .expect(200);
-    assert_eq!(raw.goodbye(), 0x87);
+    assert_eq!(raw.disconnect_reason(), 0x87);
     // Neither as a new session, nor as the old one, nor by taking itself over.
     for clean in [0x02, 0x00] {
-        let said = attacked.said(&connect5(b"banned", clean, &[], &[]));
-        assert!(!is_in(&said), "{said:?}");
+        let reply = fixture.reply(&connect5(b"banned", clean, &[], &[]));
+        assert!(!is_accepted(&reply), "{reply:?}");
     }
     let sent = http.send("POST", "/api/v1/devices/banned/telemetry", &[], "1");
     assert!((400..500).contains(&sent.status), "{}", sent.status);
     assert!(http.telemetry("banned").is_empty(), "its will was not its own any more");
-    attacked.others_are_served();
+    fixture.assert_still_serving();
 }
 
 /// Item 56: an empty secret is no secret: the program does not start with one.
 #[test]
-fn empty_secrets_are_refused_at_the_start() {
-    let cluster = Cluster::shared(1);
+fn empty_secrets_are_rejected() {
+    let cluster = DevCluster::shared(1);
     let config = fs::read_to_string(cluster.node(1).config).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    for (what, from) in [("token", "../token"), ("secret", "../secret")] {
-        let empty = dir.path().join(what);
+    for (case, from) in [("token", "../token"), ("secret", "../secret")] {
+        let empty = dir.path().join(case);
         fs::write(&empty, "\n").unwrap();
         let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         fs::set_permissions(&empty, permissions).unwrap();
-        let file = dir.path().join(format!("{what}.toml"));
+        let file = dir.path().join(format!("{case}.toml"));
         let text = config
             .replace(from, empty.to_str().unwrap())
             .replace("\"../", &format!("\"{}/", cluster.path().display()))
             .replace("\"node-1.", &format!("\"{}/node-1.", cluster.node(1).dir.display()));
         assert!(text.contains(empty.to_str().unwrap()), "{text}");
         fs::write(&file, text).unwrap();
-        let (code, said) = told(&holdfast(&["config", "check", file.to_str().unwrap()]));
-        assert!(code == 65 && said.contains(what), "{what}: {code} {said}");
+        let (code, output) = exit_and_output(&holdfast(&["config", "check", file.to_str().unwrap()]));
+        assert!(code == 65 && output.contains(case), "{case}: {code} {output}");
     }
 }

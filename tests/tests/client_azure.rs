@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::{Arc, Once};
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::{lab, python};
 
 /// The cluster's names, as devices are told them.
@@ -14,14 +14,14 @@ const NAMES: [(&str, &str); 2] = [
     ("HOLDFAST_AZURE_ID_SCOPE", "0ne00000001"),
 ];
 
-fn cluster() -> Arc<Cluster> {
-    static NAMED: Once = Once::new();
+fn cluster() -> Arc<DevCluster> {
+    static INIT: Once = Once::new();
     // Before the first node starts: each inherits it.
-    NAMED.call_once(|| {
+    INIT.call_once(|| {
         NAMES.iter().for_each(|(name, value)| std::env::set_var(name, value));
         let ca = Path::new(env!("CARGO_TARGET_TMPDIR")).join("device-ca");
         let _ = std::fs::remove_dir_all(&ca); // of an earlier run
-        let (code, text) = told(&holdfast(&[
+        let (code, text) = exit_and_output(&holdfast(&[
             "cert",
             "init",
             "--cluster",
@@ -33,7 +33,7 @@ fn cluster() -> Arc<Cluster> {
         std::env::set_var("HOLDFAST_TLS_DEVICE_ROOTS_FILE", ca.join("ca.pem"));
         std::env::set_var("AZURE_DEVICE_CA", ca);
     });
-    Cluster::shared(3)
+    DevCluster::shared(3)
 }
 
 fn scenario(name: &str) {
@@ -60,19 +60,19 @@ fn methods_are_called_and_answered() {
 }
 
 #[test]
-fn messages_come_with_their_properties_and_are_settled() {
+fn messages_keep_properties_and_are_settled() {
     scenario("messages");
 }
 
 /// A wrong key is refused for good, and a session ends with the key that opened it.
 #[test]
-fn wrong_keys_are_refused_and_rotated_ones_end() {
+fn wrong_keys_are_rejected_and_rotation_closes_sessions() {
     scenario("refusals");
 }
 
 /// By thumbprint, or by an authority for its id.
 #[test]
-fn certificates_prove_their_devices() {
+fn certificates_authenticate_devices() {
     scenario("certificates");
 }
 
@@ -88,7 +88,7 @@ fn devices_register_themselves_by_certificate() {
     scenario("certified");
 }
 
-fn back_end(name: &str) {
+fn service_scenario(name: &str) {
     if !lab::has(lab::AZURE_SERVICE) {
         return;
     }
@@ -99,37 +99,37 @@ fn back_end(name: &str) {
 
 /// Registration, twin, method, telemetry, query and the end: one device, seen from both SDKs.
 #[test]
-fn a_back_end_runs_its_fleet_with_its_own_sdk() {
-    back_end("fleet");
+fn service_sdk_manages_a_fleet() {
+    service_scenario("fleet");
 }
 
 #[test]
-fn a_back_end_sends_messages_with_its_own_sdk() {
-    back_end("messages");
+fn service_sdk_sends_messages() {
+    service_scenario("messages");
 }
 
 #[test]
-fn jobs_and_configurations_are_asked_for_as_ever() {
-    back_end("jobs");
+fn service_sdk_manages_jobs_and_configurations() {
+    service_scenario("jobs");
 }
 
 #[test]
-fn a_policy_may_what_its_rights_say() {
-    back_end("rights");
+fn policy_rights_are_enforced() {
+    service_scenario("rights");
 }
 
 /// For as long as the key that signed is the policy's.
 #[test]
-fn a_policy_speaks_for_devices() {
-    back_end("vouching");
+fn policy_key_authenticates_devices() {
+    service_scenario("vouching");
 }
 
 /// Through the death of the node that holds the connection nothing that the SDK calls sent is
 /// lost or doubled, and it need not subscribe again.
 #[test]
-fn a_device_survives_the_death_of_its_node() {
+fn device_survives_node_failure() {
     cluster();
-    let own = Cluster::up(3);
+    let own = DevCluster::up(3);
     python::run_azure(&own, "azure_device.py", "failover");
     own.assert_no_panic();
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use holdfast_tests::clients::dev::{binary, free_ports, holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
 use holdfast_tests::clients::{eventually, tools};
 use tempfile::TempDir;
 
@@ -18,12 +18,12 @@ const UNAVAILABLE: i32 = 69;
 const DISK: i32 = 74;
 
 /// A node's directory with a configuration that is right but for what a test changes.
-struct Lone {
+struct SingleNodeDir {
     dir: TempDir,
     base: u16,
 }
 
-impl Lone {
+impl SingleNodeDir {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("data")).unwrap();
@@ -51,23 +51,23 @@ impl Lone {
     }
 
     /// Runs the node, which must end by itself.
-    fn refused(&self, text: &str) -> (i32, String) {
+    fn run_to_failure(&self, text: &str) -> (i32, String) {
         let file = self.write(text);
-        told(&holdfast(&["node".as_ref(), "--config".as_ref(), file.as_os_str()]))
+        exit_and_output(&holdfast(&["node".as_ref(), "--config".as_ref(), file.as_os_str()]))
     }
 }
 
-fn check(what: (i32, String), code: i32, parts: &[&str]) {
-    let (got, said) = what;
-    assert_eq!(got, code, "{said}");
+fn check(result: (i32, String), code: i32, parts: &[&str]) {
+    let (got, printed) = result;
+    assert_eq!(got, code, "{printed}");
     for part in parts {
-        assert!(said.contains(part), "{part:?} is not in: {said}");
+        assert!(printed.contains(part), "{part:?} is not in: {printed}");
     }
-    assert!(!said.contains("panicked"), "{said}");
+    assert!(!printed.contains("panicked"), "{printed}");
 }
 
 #[test]
-fn typing_errors_end_with_64_and_a_suggestion() {
+fn typos_exit_with_64_and_a_suggestion() {
     for (args, parts) in [
         (&["clutser", "up"][..], &["clutser", "cluster"][..]),
         (&["cluster", "statu"], &["status"]),
@@ -79,7 +79,7 @@ fn typing_errors_end_with_64_and_a_suggestion() {
         (&["--output", "xml", "cluster", "status"], &["json"]),
         (&[], &["Usage"]),
     ] {
-        check(told(&holdfast(args)), USAGE, parts);
+        check(exit_and_output(&holdfast(args)), USAGE, parts);
     }
 }
 
@@ -92,14 +92,14 @@ fn help_of_every_command_has_an_example() {
         &["cluster", "up", "--help"],
         &["node", "--help"],
     ] {
-        check(told(&holdfast(args)), 0, &["xample"]);
+        check(exit_and_output(&holdfast(args)), 0, &["xample"]);
     }
 }
 
 #[test]
-fn bad_configuration_ends_with_65_and_names_file_line_and_key() {
-    let lone = Lone::new();
-    let text = lone.text();
+fn invalid_config_exits_with_65_and_names_file_line_and_key() {
+    let node_dir = SingleNodeDir::new();
+    let text = node_dir.text();
     for (from, to, parts) in [
         ("id = 1\n", "id = 1\ncolour = \"red\"\n", &["node.toml:3", "colour"][..]),
         ("[listen]", "[lisen]", &["node.toml:", "lisen"]),
@@ -114,59 +114,67 @@ fn bad_configuration_ends_with_65_and_names_file_line_and_key() {
     ] {
         assert!(text.contains(from), "{from}");
         let changed = text.replacen(from, to, 1);
-        check(lone.refused(&changed), BAD_INPUT, parts);
-        let file = lone.dir.path().join("node.toml");
-        let checked = told(&holdfast(&["config".as_ref(), "check".as_ref(), file.as_os_str()]));
+        check(node_dir.run_to_failure(&changed), BAD_INPUT, parts);
+        let file = node_dir.dir.path().join("node.toml");
+        let checked = exit_and_output(&holdfast(&["config".as_ref(), "check".as_ref(), file.as_os_str()]));
         check(checked, BAD_INPUT, parts);
     }
     let open = text.replace("127.0.0.1:", "0.0.0.0:");
     check(
-        lone.refused(&open),
+        node_dir.run_to_failure(&open),
         BAD_INPUT,
         &["listen", "0.0.0.0", "can be reached from other machines"],
     );
     let unsafe_fsync = format!("{text}\n[storage]\nunsafe_skip_log_fsync = true\n");
-    check(lone.refused(&unsafe_fsync), BAD_INPUT, &["unsafe_skip_log_fsync"]);
-    let missing = lone.dir.path().join("nowhere.toml");
-    let said = told(&holdfast(&["node".as_ref(), "--config".as_ref(), missing.as_os_str()]));
-    assert!([BAD_INPUT, DISK].contains(&said.0), "{said:?}");
-    assert!(said.1.contains("nowhere.toml"), "{said:?}");
+    check(
+        node_dir.run_to_failure(&unsafe_fsync),
+        BAD_INPUT,
+        &["unsafe_skip_log_fsync"],
+    );
+    let missing = node_dir.dir.path().join("nowhere.toml");
+    let printed = exit_and_output(&holdfast(&["node".as_ref(), "--config".as_ref(), missing.as_os_str()]));
+    assert!([BAD_INPUT, DISK].contains(&printed.0), "{printed:?}");
+    assert!(printed.1.contains("nowhere.toml"), "{printed:?}");
 }
 
 #[test]
-fn missing_parent_directory_ends_with_74() {
-    let lone = Lone::new();
-    let text = lone
+fn missing_parent_directory_exits_with_74() {
+    let node_dir = SingleNodeDir::new();
+    let text = node_dir
         .text()
         .replace("data_dir = \"data\"", "data_dir = \"no/such/place\"");
-    check(lone.refused(&text), DISK, &["no/such/place"]);
+    check(node_dir.run_to_failure(&text), DISK, &["no/such/place"]);
 }
 
 #[test]
-fn port_in_use_ends_with_69_and_names_it() {
-    let lone = Lone::new();
-    let port = lone.base + 1;
+fn port_in_use_exits_with_69() {
+    let node_dir = SingleNodeDir::new();
+    let port = node_dir.base + 1;
     let _taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
-    check(lone.refused(&lone.text()), UNAVAILABLE, &[&port.to_string()]);
+    check(
+        node_dir.run_to_failure(&node_dir.text()),
+        UNAVAILABLE,
+        &[&port.to_string()],
+    );
 }
 
 /// Without the right to write into the data directory the node says so. Root has every right, so
 /// that root becomes nobody first.
 #[test]
-fn no_permission_ends_with_74() {
-    let lone = Lone::new();
-    let data = lone.dir.path().join("data");
+fn permission_denied_exits_with_74() {
+    let node_dir = SingleNodeDir::new();
+    let data = node_dir.dir.path().join("data");
     fs::set_permissions(&data, fs::Permissions::from_mode(0o500)).unwrap();
-    let file = lone.write(&lone.text());
+    let file = node_dir.write(&node_dir.text());
     let mut command = if tools::is_root() {
-        for readable in [lone.dir.path(), &file] {
+        for readable in [node_dir.dir.path(), &file] {
             fs::set_permissions(readable, fs::Permissions::from_mode(0o755)).unwrap();
         }
         // The program may lie where nobody may look. Not `fs::copy`: whatever another test starts at the same moment
         // would have the copy open for writing as well, and until it lets go the copy cannot be run.
-        let copy = lone.dir.path().join("holdfast");
+        let copy = node_dir.dir.path().join("holdfast");
         let copied = Command::new("cp").arg("-p").arg(binary()).arg(&copy).output().unwrap();
-        check(told(&copied), 0, &[]);
+        check(exit_and_output(&copied), 0, &[]);
         let mut command = Command::new(tools::require("setpriv", "util-linux"));
         command
             .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
@@ -176,30 +184,30 @@ fn no_permission_ends_with_74() {
         Command::new(binary())
     };
     let output = command.args(["node", "--config"]).arg(&file).output().unwrap();
-    check(told(&output), DISK, &["data", "ermission denied"]);
+    check(exit_and_output(&output), DISK, &["data", "ermission denied"]);
 }
 
 /// A disk without room at start. A limit on the size of files stands in for the full disk: the
 /// kernel refuses the write in the same place.
 #[test]
-fn full_disk_at_start_ends_with_74() {
-    let lone = Lone::new();
-    let file = lone.write(&lone.text());
+fn full_disk_at_start_exits_with_74() {
+    let node_dir = SingleNodeDir::new();
+    let file = node_dir.write(&node_dir.text());
     // SIGXFSZ is ignored, so that the write fails with EFBIG instead of ending the program.
     let script = "trap '' XFSZ; ulimit -f 0; exec \"$0\" node --config \"$1\"";
     let mut command = Command::new("bash");
     let output = command.args(["-c", script]).arg(binary()).arg(&file).output().unwrap();
-    check(told(&output), DISK, &["error"]);
+    check(exit_and_output(&output), DISK, &["error"]);
 }
 
 /// The same on a real full disk: a file system of 512 KiB, which root may mount where only this
 /// process sees it.
 #[test]
-fn full_file_system_at_start_ends_with_74() {
+fn full_file_system_at_start_exits_with_74() {
     let unshare = tools::require("unshare", "util-linux");
     let mount = "mount -t tmpfs -o size=512k holdfast-test \"$0\"";
-    let lone = Lone::new();
-    let data = lone.dir.path().join("data");
+    let node_dir = SingleNodeDir::new();
+    let data = node_dir.dir.path().join("data");
     let run = |script: &str, more: &[&Path]| {
         let mut command = Command::new(&unshare);
         command
@@ -214,32 +222,32 @@ fn full_file_system_at_start_ends_with_74() {
         eprintln!("not tested: mounting a file system is not allowed here");
         return;
     }
-    let file = lone.write(&lone.text());
+    let file = node_dir.write(&node_dir.text());
     let fill = format!(
         "{mount} && head -c 500000 /dev/zero > \"$0/filler\"; mkdir \"$0/node\"; exec \"$1\" node --config \"$2\""
     );
-    let text = lone.text().replace("\"data\"", "\"data/node\"");
+    let text = node_dir.text().replace("\"data\"", "\"data/node\"");
     fs::write(&file, text).unwrap();
-    let (code, said) = told(&run(&fill, &[&binary(), &file]));
-    assert_eq!(code, DISK, "{said}");
-    assert!(said.contains("error") && !said.contains("panicked"), "{said}");
+    let (code, printed) = exit_and_output(&run(&fill, &[&binary(), &file]));
+    assert_eq!(code, DISK, "{printed}");
+    assert!(printed.contains("error") && !printed.contains("panicked"), "{printed}");
 }
 
-fn data_of(cluster: &Cluster, id: usize) -> PathBuf {
+fn data_of(cluster: &DevCluster, id: usize) -> PathBuf {
     cluster.node(id).dir.join("data")
 }
 
 /// Starts node `id` directly; it must refuse, with its own code.
-fn refused(cluster: &Cluster, id: usize) -> (i32, String) {
+fn run_to_failure(cluster: &DevCluster, id: usize) -> (i32, String) {
     let config = cluster.node(id).config;
-    told(&holdfast(&["node".as_ref(), "--config".as_ref(), config.as_os_str()]))
+    exit_and_output(&holdfast(&["node".as_ref(), "--config".as_ref(), config.as_os_str()]))
 }
 
-fn serves(cluster: &Cluster, id: usize, device: &str) {
+fn wait_serving(cluster: &DevCluster, id: usize, device: &str) {
     eventually("a write is acknowledged", || {
         let path = format!("/api/v1/devices/{device}");
-        let answer = cluster.http(id).send("PUT", &path, &[], "");
-        [200, 201].contains(&answer.status).then_some(())
+        let response = cluster.http(id).send("PUT", &path, &[], "");
+        [200, 201].contains(&response.status).then_some(())
     });
 }
 
@@ -254,7 +262,7 @@ fn swap(a: &Path, b: &Path) {
 /// others keep serving. Damaged and wiped ones are in fault_damage.rs.
 #[test]
 fn foreign_directories_are_refused() {
-    let cluster = Cluster::up(3);
+    let cluster = DevCluster::up(3);
     for n in 0..200 {
         let path = format!("/api/v1/devices/row-{n}/telemetry");
         cluster
@@ -267,14 +275,14 @@ fn foreign_directories_are_refused() {
             .expect(201);
     }
     let mut keys = 0..;
-    let mut others_serve = || serves(&cluster, 1, &format!("still-{}", keys.next().unwrap()));
+    let mut others_serve = || wait_serving(&cluster, 1, &format!("still-{}", keys.next().unwrap()));
 
     cluster.kill(3);
     // Of another cluster.
-    let other = Cluster::up(1);
+    let other = DevCluster::up(1);
     other.kill(1);
     swap(&data_of(&cluster, 3), &data_of(&other, 1));
-    check(refused(&cluster, 3), DISK, &["belongs to cluster"]);
+    check(run_to_failure(&cluster, 3), DISK, &["belongs to cluster"]);
     others_serve();
     swap(&data_of(&cluster, 3), &data_of(&other, 1));
 
@@ -286,7 +294,7 @@ fn foreign_directories_are_refused() {
     fs::create_dir(&to).unwrap();
     fs::copy(from.join("identity"), to.join("identity")).unwrap();
     fs::write(cluster.node(3).config, stolen).unwrap();
-    check(refused(&cluster, 3), DISK, &["belongs to node 2"]);
+    check(run_to_failure(&cluster, 3), DISK, &["belongs to node 2"]);
     others_serve();
     fs::write(cluster.node(3).config, config).unwrap();
 

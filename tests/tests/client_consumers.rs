@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_tests::clients::amqp::{self, Amqp, Receiver};
-use holdfast_tests::clients::dev::{Cluster, Node};
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::kafka::{self, Kafka};
-use holdfast_tests::clients::raw::{self, Raw};
+use holdfast_tests::clients::amqp::{self, Amqp, ReceiverLinkOptions};
+use holdfast_tests::clients::dev::{DevCluster, DevClusterNode};
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::kafka::{self, RawKafkaClient};
+use holdfast_tests::clients::raw::{self, RawMqttClient};
 use holdfast_tests::clients::{deploy, eventually};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -31,48 +31,48 @@ pub(super) const PARTITION: &str = "telemetry/ConsumerGroups/$Default/Partitions
 pub(super) const TELEMETRY: &str = "devices/+/telemetry/#";
 
 /// One shard, with the device `pump`.
-pub(super) fn cluster(nodes: u16) -> Cluster {
-    let cluster = Cluster::up_with_options(nodes, &["--shards", "1", "--allow-drills"], &[]);
+pub(super) fn cluster(nodes: u16) -> DevCluster {
+    let cluster = DevCluster::up_with_options(nodes, &["--shards", "1", "--allow-drills"], &[]);
     cluster.http(1).send("PUT", "/api/v1/devices/pump", &[], "").expect(201);
     cluster
 }
 
-pub(super) fn send(http: &Http, body: impl Into<Vec<u8>>) {
+pub(super) fn send(http: &TestHttpClient, body: impl Into<Vec<u8>>) {
     http.send("POST", "/api/v1/devices/pump/telemetry", &[], body)
         .expect(201);
 }
 
-pub(super) struct Token {
+pub(super) struct ConsumerToken {
     pub id: String,
     pub secret: String,
     permissions: Vec<Value>,
 }
 
-pub(super) fn create_token(http: &Http, tenant: Option<&str>, mut settings: Value) -> Token {
+pub(super) fn create_token(http: &TestHttpClient, tenant: Option<&str>, mut settings: Value) -> ConsumerToken {
     if settings["name"].is_null() {
         settings["name"] = json!("consumer");
     }
     let headers: Vec<_> = tenant.map(|name| ("Holdfast-Tenant", name)).into_iter().collect();
     let created = http.send("POST", "/api/v1/tokens", &headers, settings.to_string());
     let created = created.expect(201).json();
-    Token {
+    ConsumerToken {
         id: created["id"].as_str().unwrap().to_owned(),
         secret: created["token"].as_str().unwrap().to_owned(),
         permissions: created["permissions"].as_array().unwrap().clone(),
     }
 }
 
-pub(super) fn kafka(node: &Node, token: &str) -> Result<Kafka, Option<i16>> {
-    Kafka::sign_in(node.kafka.unwrap(), token)
+pub(super) fn kafka(node: &DevClusterNode, token: &str) -> Result<RawKafkaClient, Option<i16>> {
+    RawKafkaClient::sign_in(node.kafka.unwrap(), token)
 }
 
-pub(super) fn amqp(node: &Node, token: &str) -> Result<Amqp, String> {
+pub(super) fn amqp(node: &DevClusterNode, token: &str) -> Result<Amqp, String> {
     Amqp::sign_in(node.amqp.unwrap(), token)
 }
 
 /// The error is the reason code of the CONNACK.
-fn mqtt(node: &Node, token: &str) -> Result<Raw, u8> {
-    let mut client = Raw::open(node.mqtt);
+fn mqtt(node: &DevClusterNode, token: &str) -> Result<RawMqttClient, u8> {
+    let mut client = RawMqttClient::open(node.mqtt);
     client.send(&raw::connect_as(5, "", Some("test"), Some(token.as_bytes())));
     match client.next_packet().unwrap().1[1] {
         0 => Ok(client),
@@ -80,7 +80,7 @@ fn mqtt(node: &Node, token: &str) -> Result<Raw, u8> {
     }
 }
 
-fn subscribe(node: &Node, token: &str, filter: &str) -> Result<Raw, u8> {
+fn subscribe(node: &DevClusterNode, token: &str, filter: &str) -> Result<RawMqttClient, u8> {
     let mut client = mqtt(node, token)?;
     client.send(&raw::subscribe(5, 1, filter, 0));
     match client.next_packet().unwrap() {
@@ -96,21 +96,21 @@ pub(super) fn contains(bytes: &[u8], text: &str) -> bool {
 
 /// Tries an operation with one token. Each method returns whether it was permitted, and fails the test on any error
 /// that is not a denial.
-struct Probe<'a> {
-    node: Node,
-    admin: &'a Http,
-    token: &'a Token,
+struct PermissionProbe<'a> {
+    node: DevClusterNode,
+    admin: &'a TestHttpClient,
+    token: &'a ConsumerToken,
 }
 
-impl Probe<'_> {
+impl PermissionProbe<'_> {
     fn http(&self, method: &str, path: &str, body: &str) -> bool {
-        let http = Http::new(self.node.http, &self.token.secret);
+        let http = TestHttpClient::new(self.node.http, &self.token.secret);
         let status = http.send(method, &format!("/api/v1/{path}"), &[], body).status;
         assert!(matches!(status, 200..=204 | 403), "{method} {path}: {status}");
         status != 403
     }
 
-    fn kafka(&self, request: impl FnOnce(&mut Kafka) -> i16) -> bool {
+    fn kafka(&self, request: impl FnOnce(&mut RawKafkaClient) -> i16) -> bool {
         let code = match kafka(&self.node, &self.token.secret) {
             Ok(mut client) => request(&mut client),
             Err(code) => code.unwrap(),
@@ -133,7 +133,7 @@ impl Probe<'_> {
         false
     }
 
-    fn mqtt(&self, request: impl FnOnce(&Node, &str) -> Result<(), u8>) -> bool {
+    fn mqtt(&self, request: impl FnOnce(&DevClusterNode, &str) -> Result<(), u8>) -> bool {
         let result = request(&self.node, &self.token.secret);
         assert!(matches!(result, Ok(()) | Err(MQTT_NOT_AUTHORIZED)), "{result:?}");
         result.is_ok()
@@ -148,7 +148,7 @@ impl Probe<'_> {
     }
 
     fn is_permitted(&self, operation: &str, protocol: &str) -> bool {
-        let no_options = Receiver::default();
+        let no_options = ReceiverLinkOptions::default();
         match (operation, protocol) {
             ("read a feed", "HTTP") => self.http("GET", "feeds/telemetry/0", ""),
             ("read a feed", "Kafka") => self.kafka(|client| client.fetch(0).unwrap().0),
@@ -164,7 +164,7 @@ impl Probe<'_> {
             ("consume as a group member", "AMQP") => {
                 let address = format!("telemetry/ConsumerGroups/{}/Partitions/0", self.token.id);
                 let epoch = Some(1);
-                self.amqp(|client| client.receiver(&address, Receiver { epoch, ..no_options }))
+                self.amqp(|client| client.receiver(&address, ReceiverLinkOptions { epoch, ..no_options }))
             }
             ("consume as a group member", "MQTT") => {
                 self.mqtt(|node, token| subscribe(node, token, &format!("$share/g/{TELEMETRY}")).map(drop))
@@ -193,7 +193,7 @@ impl Probe<'_> {
                 self.amqp(|client| client.receiver("/messages/servicebound/feedback", no_options))
             }
             ("write telemetry", "HTTP") => self.http("POST", "devices/pump/telemetry", "1"),
-            ("write telemetry", "Kafka") => self.kafka(Kafka::produce),
+            ("write telemetry", "Kafka") => self.kafka(RawKafkaClient::produce),
             ("write telemetry", "AMQP") => self.amqp(|client| client.sender("telemetry")),
             ("write telemetry", "MQTT") => self.mqtt(|node, token| {
                 let mut client = mqtt(node, token)?;
@@ -224,7 +224,7 @@ fn every_protocol_enforces_the_permission_table() {
     for settings in roles.into_iter().chain(scoped) {
         let token = create_token(&admin, None, settings.clone());
         let has = |permission: &str| token.permissions.contains(&json!(permission));
-        let probe = Probe {
+        let probe = PermissionProbe {
             node: cluster.node(1),
             admin: &admin,
             token: &token,
@@ -259,7 +259,9 @@ fn internal_groups_are_reserved_and_membership_is_checked() {
         admin.send("POST", &path, &[], r#"{"to":"end"}"#).problem(404);
     }
     let feedback = "changes/ConsumerGroups/$feedback/Partitions/0";
-    let refused = amqp(&node, &owner).unwrap().receiver(feedback, Receiver::default());
+    let refused = amqp(&node, &owner)
+        .unwrap()
+        .receiver(feedback, ReceiverLinkOptions::default());
     assert!(refused.unwrap_err().contains("reserved"));
     assert_eq!(admin.get("/api/v1/groups").expect(200).json()["items"], json!([]));
 
@@ -279,12 +281,12 @@ fn internal_groups_are_reserved_and_membership_is_checked() {
 }
 
 /// Idle connections of one token, one for each protocol.
-struct Connections(Kafka, Amqp, Raw);
+struct Connections(RawKafkaClient, Amqp, RawMqttClient);
 
 impl Connections {
-    fn open(node: &Node, token: &str) -> Self {
+    fn open(node: &DevClusterNode, token: &str) -> Self {
         let mut amqp = amqp(node, token).unwrap();
-        let handle = amqp.receiver(PARTITION, Receiver::default()).unwrap();
+        let handle = amqp.receiver(PARTITION, ReceiverLinkOptions::default()).unwrap();
         amqp.flow(handle, 10);
         let mqtt = subscribe(node, token, TELEMETRY).unwrap();
         Self(kafka(node, token).unwrap(), amqp, mqtt)
@@ -295,7 +297,7 @@ impl Connections {
         assert!(self.0.receive().is_none());
         let (Ok(error) | Err(error)) = self.1.expect(amqp::CLOSE);
         assert!(error.contains(amqp_condition), "{error}");
-        assert_eq!(self.2.goodbye(), mqtt_reason);
+        assert_eq!(self.2.disconnect_reason(), mqtt_reason);
     }
 }
 
@@ -343,24 +345,24 @@ fn one_tenant_cannot_take_all_connections() {
         .send("POST", "/api/v1/tenants", &[], r#"{"name":"acme"}"#)
         .expect(201);
     let token = create_token(&admin, Some("acme"), json!({"role": "auditor"})).secret;
-    let over_kafka: Vec<Kafka> = (0..512).map_while(|_| kafka(&node, &token).ok()).collect();
-    let over_mqtt: Vec<Raw> = (0..256).map_while(|_| mqtt(&node, &token).ok()).collect();
+    let over_kafka: Vec<RawKafkaClient> = (0..512).map_while(|_| kafka(&node, &token).ok()).collect();
+    let over_mqtt: Vec<RawMqttClient> = (0..256).map_while(|_| mqtt(&node, &token).ok()).collect();
     assert_eq!((over_kafka.len(), over_mqtt.len()), (384, 192));
     Connections::open(&node, &cluster.file().token);
 }
 
 #[test]
-fn a_new_token_is_never_denied_by_a_node_that_has_not_received_it_yet() {
+fn new_token_is_never_denied_by_a_lagging_node() {
     let cluster = cluster(3);
     let leader = eventually("the catalog has a leader", || {
         cluster.http(1).get("/api/v1/cluster").json()["catalog"]["leader"].as_u64()
     });
     let leader = usize::try_from(leader).unwrap();
-    let (admin, far) = (cluster.http(leader), leader % 3 + 1);
-    let lease = json!({"fault": {"kind": "link.latency", "peer": far, "ms": 200}, "ttl_ms": 120_000});
+    let (admin, lagging) = (cluster.http(leader), leader % 3 + 1);
+    let lease = json!({"fault": {"kind": "link.latency", "peer": lagging, "ms": 200}, "ttl_ms": 120_000});
     let installed = admin.send("PUT", "/api/v1/chaos/leases/slow", &[], lease.to_string());
     assert!(installed.status < 300);
-    let node = cluster.node(far);
+    let node = cluster.node(lagging);
     let token = || create_token(&admin, None, json!({"role": "auditor"})).secret;
     // Each attempt has a new token, and may only fail with a retryable error.
     eventually("Kafka accepts a new token", || {
@@ -397,7 +399,7 @@ fn an_isolated_or_starting_node_gives_retryable_errors() {
         assert_eq!(kafka(&node, &token).err(), Some(None));
         assert_eq!(amqp(&node, &token).err().unwrap(), "SASL outcome 4");
         assert_eq!(mqtt(&node, &token).err(), Some(MQTT_SERVER_UNAVAILABLE));
-        Http::new(node.http, &token)
+        TestHttpClient::new(node.http, &token)
             .get("/api/v1/feeds/telemetry/0")
             .problem(503);
     };
@@ -428,7 +430,7 @@ fn stalled_consumers_and_bad_records_block_no_other_consumer() {
     let cluster = cluster(1);
     let (admin, node, token) = (cluster.http(1), cluster.node(1), cluster.file().token);
     let mut subscriber = subscribe(&node, &token, TELEMETRY).unwrap();
-    let mut device = Raw::connected(node.mqtt, 5, "pump");
+    let mut device = RawMqttClient::connected(node.mqtt, 5, "pump");
     let properties = [("firm\tware", "1.4.2\n")];
     device.send(&raw::publish_with("devices/pump/telemetry", 1, &properties, b"21"));
     assert_eq!(device.puback(1), 0);
@@ -439,7 +441,7 @@ fn stalled_consumers_and_bad_records_block_no_other_consumer() {
     for _ in 0..20 {
         send(&admin, format!("\"{}\"", "x".repeat(250_000)));
     }
-    let stalled: Vec<Kafka> = (0..20)
+    let stalled: Vec<RawKafkaClient> = (0..20)
         .map(|_| {
             let mut client = kafka(&node, &token).unwrap();
             // More than the socket buffers take.
@@ -460,7 +462,7 @@ fn stalled_consumers_and_bad_records_block_no_other_consumer() {
 
 #[test]
 fn each_groups_lag_is_exported_by_one_node() {
-    let cluster = Cluster::up_with_options(3, &["--shards", "3"], &[]);
+    let cluster = DevCluster::up_with_options(3, &["--shards", "3"], &[]);
     let admin = cluster.http(1);
     admin.send("PUT", "/api/v1/devices/pump", &[], "").expect(201);
     let groups = ["a", "b", "c", "d"];
@@ -503,12 +505,12 @@ fn a_persistent_session_resumes_each_of_its_subscriptions() {
             raw::text("test"),
             raw::text(&token),
         ];
-        let mut client = Raw::open(node.mqtt);
+        let mut client = RawMqttClient::open(node.mqtt);
         client.send(&raw::packet(0x10, &fields.concat()));
         assert_eq!(client.next_packet().unwrap().1[1], 0);
         client
     };
-    let subscribe_to = |client: &mut Raw, device: &str| {
+    let subscribe_to = |client: &mut RawMqttClient, device: &str| {
         client.send(&raw::subscribe(4, 1, format!("devices/{device}/telemetry"), 0));
         assert_eq!(client.next_packet().unwrap().0, 0x90);
     };
@@ -532,7 +534,7 @@ fn a_persistent_session_resumes_each_of_its_subscriptions() {
 }
 
 #[test]
-fn kafka_clients_get_kafkas_answers() {
+fn kafka_responses_match_kafka() {
     let cluster = cluster(1);
     let mut client = kafka(&cluster.node(1), &cluster.file().token).unwrap();
     assert_eq!(client.commit("billing", NO_MEMBER, 0), 0);
@@ -562,21 +564,21 @@ fn kafka_clients_get_kafkas_answers() {
 }
 
 #[test]
-fn event_hubs_readers_get_azures_answers() {
+fn event_hubs_responses_match_azure() {
     let cluster = cluster(1);
     let (admin, node, token) = (cluster.http(1), cluster.node(1), cluster.file().token);
     (0..3).for_each(|number| send(&admin, number.to_string()));
     let connect = || amqp(&node, &token).unwrap();
-    let after = |offset| Receiver {
+    let after = |offset| ReceiverLinkOptions {
         after: Some(offset),
-        ..Receiver::default()
+        ..ReceiverLinkOptions::default()
     };
     connect().receiver(PARTITION, after("2")).unwrap();
     let error = connect().receiver(PARTITION, after("3")).unwrap_err();
     assert!(error.contains("the last offset in partition 0 is 2"), "{error}");
 
     let mut reader = connect();
-    let options = Receiver {
+    let options = ReceiverLinkOptions {
         capability: Some("com.microsoft:enable-receiver-runtime-metric"),
         epoch: Some(1),
         ..after("-1")

@@ -6,18 +6,18 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 
-use holdfast_tests::clients::dev::{binary, Cluster};
-use holdfast_tests::clients::events::Feed;
-use holdfast_tests::clients::raw::{publish, subscribe, Raw};
-use holdfast_tests::clients::{eventually, PATIENCE};
+use holdfast_tests::clients::dev::{binary, DevCluster};
+use holdfast_tests::clients::events::EventStreamClient;
+use holdfast_tests::clients::raw::{publish, subscribe, RawMqttClient};
+use holdfast_tests::clients::{eventually, WAIT_TIMEOUT};
 use serde_json::{json, Value};
 
-fn feed(cluster: &Cluster, node: usize, query: &str) -> Feed {
+fn feed(cluster: &DevCluster, node: usize, query: &str) -> EventStreamClient {
     let file = cluster.file();
-    Feed::open(file.nodes[node - 1].http, &file.token, query, None)
+    EventStreamClient::open(file.nodes[node - 1].http, &file.token, query, None)
 }
 
-fn telemetry(device: &mut Raw, id: &str, stream: &str, packet_id: u16, body: &str) {
+fn telemetry(device: &mut RawMqttClient, id: &str, stream: &str, packet_id: u16, body: &str) {
     let topic = match stream {
         "" => format!("devices/{id}/telemetry"),
         stream => format!("devices/{id}/telemetry/{stream}"),
@@ -29,14 +29,14 @@ fn telemetry(device: &mut Raw, id: &str, stream: &str, packet_id: u16, body: &st
 /// One feed per filter on different nodes; each hears of what it asked for, and of nothing else.
 #[test]
 fn feeds_are_filtered_by_device_stream_and_kind() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let mut all = feed(&cluster, 1, "devices=ev-*");
     let mut one = feed(&cluster, 2, "devices=ev-1&kinds=telemetry");
     let mut door = feed(&cluster, 3, "devices=ev-1,ev-2&streams=door");
     let mut twins = feed(&cluster, 1, "devices=ev-2&kinds=twin,registration");
-    let mut first = Raw::connected(cluster.node(1).mqtt, 4, "ev-1");
-    let mut second = Raw::connected(cluster.node(2).mqtt, 4, "ev-2");
-    let mut other = Raw::connected(cluster.node(2).mqtt, 4, "other");
+    let mut first = RawMqttClient::connected(cluster.node(1).mqtt, 4, "ev-1");
+    let mut second = RawMqttClient::connected(cluster.node(2).mqtt, 4, "ev-2");
+    let mut other = RawMqttClient::connected(cluster.node(2).mqtt, 4, "other");
     telemetry(&mut other, "other", "", 1, "0");
     telemetry(&mut first, "ev-1", "", 1, r#"{"t":1.50}"#);
     telemetry(&mut first, "ev-1", "door", 2, "open");
@@ -100,11 +100,11 @@ fn feeds_are_filtered_by_device_stream_and_kind() {
     let mut kinds: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for _ in 0..10 {
         let event = all.event();
-        let what = event["change"]
+        let label = event["change"]
             .as_str()
             .unwrap_or_else(|| event["kind"].as_str().unwrap());
-        let of = kinds.entry(event["device"].as_str().unwrap().to_owned()).or_default();
-        of.push(what.to_owned());
+        let device_kinds = kinds.entry(event["device"].as_str().unwrap().to_owned()).or_default();
+        device_kinds.push(label.to_owned());
     }
     assert_eq!(
         kinds["ev-1"],
@@ -117,8 +117,8 @@ fn feeds_are_filtered_by_device_stream_and_kind() {
 }
 
 #[test]
-fn bad_questions_are_refused() {
-    let cluster = Cluster::shared(3);
+fn invalid_queries_are_rejected() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     for query in [
         "devices=a/b",
@@ -139,8 +139,8 @@ fn bad_questions_are_refused() {
 
 /// What a slow reader is told and what it is told to have missed is all there was.
 #[test]
-fn a_slow_reader_is_told_how_many_it_missed() {
-    let cluster = Cluster::shared(3);
+fn slow_reader_gets_a_missed_count() {
+    let cluster = DevCluster::shared(3);
     // Soon after the start leads go where they shall be. That is told as well, and would count as missed.
     eventually("every shard is led by whom it shall be", || {
         let status = cluster.http(1).get("/api/v1/cluster").expect(200).json();
@@ -149,7 +149,7 @@ fn a_slow_reader_is_told_how_many_it_missed() {
         settled.then_some(())
     });
     let mut slow = feed(&cluster, 1, "devices=flood&kinds=telemetry");
-    let mut device = Raw::connected(cluster.node(2).mqtt, 4, "flood");
+    let mut device = RawMqttClient::connected(cluster.node(2).mqtt, 4, "flood");
     let body = format!("{:?}", "x".repeat(60_000));
     // Far more than the sockets' buffers and the outbox hold together.
     const COUNT: u16 = 600;
@@ -181,9 +181,9 @@ fn a_slow_reader_is_told_how_many_it_missed() {
 
 /// A feed that broke off goes on at another node behind what it has seen.
 #[test]
-fn a_feed_goes_on_at_another_node() {
-    let cluster = Cluster::shared(3);
-    let mut device = Raw::connected(cluster.node(1).mqtt, 4, "resume");
+fn stream_resumes_on_another_node() {
+    let cluster = DevCluster::shared(3);
+    let mut device = RawMqttClient::connected(cluster.node(1).mqtt, 4, "resume");
     let mut first = feed(&cluster, 1, "devices=resume&kinds=telemetry");
     for packet_id in 1..=5 {
         telemetry(&mut device, "resume", "", packet_id, "1");
@@ -196,7 +196,7 @@ fn a_feed_goes_on_at_another_node() {
         telemetry(&mut device, "resume", "", packet_id, "1");
     }
     let file = cluster.file();
-    let mut again = Feed::open(
+    let mut again = EventStreamClient::open(
         file.nodes[2].http,
         &file.token,
         "devices=resume&kinds=telemetry",
@@ -207,11 +207,11 @@ fn a_feed_goes_on_at_another_node() {
 }
 
 #[test]
-fn a_websocket_tells_the_same() {
-    let cluster = Cluster::shared(3);
+fn websocket_delivers_and_resumes_events() {
+    let cluster = DevCluster::shared(3);
     let file = cluster.file();
-    let mut socket = WebSocket::open(file.nodes[1].http, &file.token, "devices=ws-lamp&kinds=telemetry");
-    let mut device = Raw::connected(cluster.node(1).mqtt, 4, "ws-lamp");
+    let mut socket = EventWebSocket::open(file.nodes[1].http, &file.token, "devices=ws-lamp&kinds=telemetry");
+    let mut device = RawMqttClient::connected(cluster.node(1).mqtt, 4, "ws-lamp");
     telemetry(&mut device, "ws-lamp", "", 1, r#""on""#);
     telemetry(&mut device, "ws-lamp", "", 2, r#""off""#);
     let first = socket.event();
@@ -223,14 +223,14 @@ fn a_websocket_tells_the_same() {
     assert_eq!(socket.event()["seq"], 2);
     drop(socket);
     let query = format!("devices=ws-lamp&kinds=telemetry&after={cursor}");
-    let mut again = WebSocket::open(file.nodes[2].http, &file.token, &query);
+    let mut again = EventWebSocket::open(file.nodes[2].http, &file.token, &query);
     assert_eq!(again.event()["seq"], 2);
 }
 
 #[test]
-fn the_command_line_watches() {
-    let cluster = Cluster::shared(3);
-    let mut device = Raw::connected(cluster.node(1).mqtt, 4, "watched");
+fn device_watch_prints_events() {
+    let cluster = DevCluster::shared(3);
+    let mut device = RawMqttClient::connected(cluster.node(1).mqtt, 4, "watched");
     let mut child = Command::new(binary())
         .args([
             "device",
@@ -255,22 +255,22 @@ fn the_command_line_watches() {
         telemetry(&mut device, "watched", "", packet_id, "1");
         child.try_wait().unwrap()
     });
-    let mut said = String::new();
-    child.stdout.take().unwrap().read_to_string(&mut said).unwrap();
-    let seqs: Vec<u64> = said
+    let mut stdout = String::new();
+    child.stdout.take().unwrap().read_to_string(&mut stdout).unwrap();
+    let seqs: Vec<u64> = stdout
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).unwrap()["seq"].as_u64().unwrap())
         .collect();
-    assert!(seqs.len() == 2 && seqs[1] == seqs[0] + 1, "{said}");
+    assert!(seqs.len() == 2 && seqs[1] == seqs[0] + 1, "{stdout}");
 }
 
 /// A WebSocket client that reads text messages; the server's are never masked.
-struct WebSocket(TcpStream);
+struct EventWebSocket(TcpStream);
 
-impl WebSocket {
+impl EventWebSocket {
     fn open(address: SocketAddr, token: &str, query: &str) -> Self {
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let request = format!(
             "GET /api/v1/events?{query} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\
              Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\

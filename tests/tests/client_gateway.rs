@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_tests::clients::dev::Cluster;
-use holdfast_tests::clients::mailbox::{Login, Mailbox};
+use holdfast_tests::clients::dev::DevCluster;
+use holdfast_tests::clients::inbox::{InboxConnectOptions, InboxDevice};
 use holdfast_tests::clients::python;
 use serde_json::json;
 
 fn scenario(name: &str) {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     python::run(&cluster, "paho_gateway.py", name);
     cluster.assert_no_panic();
 }
@@ -31,7 +31,7 @@ fn message_ids_of_children_are_stored_once() {
 
 /// A gateway that may not act for a device is told, and goes on; also when it may no longer.
 #[test]
-fn a_gateway_is_refused_what_is_not_its_own() {
+fn gateway_is_denied_for_unrelated_devices() {
     scenario("refusals:5");
 }
 
@@ -44,7 +44,7 @@ fn the_newer_of_child_and_gateway_holds_the_session() {
 
 /// Subscriptions of children are as durable as the gateway's own.
 #[test]
-fn a_gateway_comes_back_to_its_children() {
+fn child_subscriptions_survive_gateway_reconnect() {
     scenario("reconnect:3");
     scenario("reconnect:5");
 }
@@ -66,8 +66,8 @@ fn messages_of_children_go_through_their_gateway() {
 /// A gateway that comes back to its session gets what it left unacknowledged as MQTT has it: under the
 /// same packet id, with DUP. So do several children whose queues count alike.
 #[test]
-fn messages_of_children_come_again_as_they_were_sent() {
-    let cluster = Cluster::shared(3);
+fn child_messages_are_redelivered_with_same_packet_id() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     let children = ["again-0", "again-1", "again-2"];
     http.send("PUT", "/api/v1/devices/again-hub", &[], "").expect(201);
@@ -76,7 +76,7 @@ fn messages_of_children_come_again_as_they_were_sent() {
         http.send("PUT", &format!("/api/v1/devices/{child}"), &[], registration)
             .expect(201);
     }
-    let mut hub = Mailbox::open(cluster.node(1).mqtt, "again-hub", Login::RESUMED);
+    let mut hub = InboxDevice::open(cluster.node(1).mqtt, "again-hub", InboxConnectOptions::RESUMED);
     for child in children {
         hub.subscribe(&format!("devices/{child}/messages/+"), 1);
     }
@@ -85,17 +85,17 @@ fn messages_of_children_come_again_as_they_were_sent() {
         http.send("POST", &format!("/api/v1/devices/{child}/messages"), &[], message)
             .expect(201);
     }
-    let take = |hub: &mut Mailbox| {
-        let came = children.map(|_| hub.take().expect("a message, and not the end"));
-        came.map(|delivery| (delivery.message_id, (delivery.packet_id, delivery.dup)))
+    let take = |hub: &mut InboxDevice| {
+        let deliveries = children.map(|_| hub.take().expect("a message, and not the end"));
+        deliveries.map(|delivery| (delivery.message_id, (delivery.packet_id, delivery.dup)))
     };
     let first = BTreeMap::from(take(&mut hub));
     assert!(first.values().all(|(_, dup)| !dup), "{first:?}");
     let ids: BTreeSet<u16> = first.values().map(|(id, _)| *id).collect();
     assert_eq!(ids.len(), children.len(), "one packet id each: {first:?}");
-    hub.leave();
+    hub.disconnect();
     for node in [2, 3] {
-        let mut hub = Mailbox::open(cluster.node(node).mqtt, "again-hub", Login::RESUMED);
+        let mut hub = InboxDevice::open(cluster.node(node).mqtt, "again-hub", InboxConnectOptions::RESUMED);
         assert!(hub.session_present);
         for (message, (packet_id, dup)) in take(&mut hub) {
             assert_eq!((packet_id, dup), (first[&message].0, true), "{message}");
@@ -106,8 +106,8 @@ fn messages_of_children_come_again_as_they_were_sent() {
 
 /// What the gateway acknowledged is settled, what it did not comes again, at another node.
 #[test]
-fn messages_of_children_survive_the_kill_of_their_gateways_node() {
-    let cluster = Cluster::up(3);
+fn child_messages_survive_gateway_node_failure() {
+    let cluster = DevCluster::up(3);
     python::run(&cluster, "paho_gateway.py", "orphaned:3");
     python::run(&cluster, "paho_gateway.py", "orphaned:5");
     cluster.assert_no_panic();
@@ -115,8 +115,8 @@ fn messages_of_children_survive_the_kill_of_their_gateways_node() {
 
 /// Nothing acknowledged is lost, nothing is stored twice, each child's order holds.
 #[test]
-fn children_survive_the_kill_of_their_leaders() {
-    let cluster = Cluster::up(3);
+fn children_survive_leader_failure() {
+    let cluster = DevCluster::up(3);
     python::run(&cluster, "paho_gateway.py", "killed:3");
     python::run(&cluster, "paho_gateway.py", "killed:5");
     cluster.assert_no_panic();

@@ -4,10 +4,10 @@
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
 
-use holdfast_tests::clients::amqp::Receiver;
+use holdfast_tests::clients::amqp::ReceiverLinkOptions;
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::raw::{self, Raw};
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::raw::{self, RawMqttClient};
 use serde_json::json;
 
 use super::client_consumers::{
@@ -52,7 +52,7 @@ impl<'a> SessionOptions<'a> {
     }
 
     /// The error is the reason code of the CONNACK.
-    fn connect(self, address: SocketAddr, token: &str) -> Result<Raw, u8> {
+    fn connect(self, address: SocketAddr, token: &str) -> Result<RawMqttClient, u8> {
         let flags = 0xc0 | (u8::from(self.clean_start) << 1);
         let fields = [
             raw::text("MQTT"),
@@ -62,7 +62,7 @@ impl<'a> SessionOptions<'a> {
             raw::text("test"),
             raw::text(token),
         ];
-        let mut client = Raw::open(address);
+        let mut client = RawMqttClient::open(address);
         client.send(&raw::packet(0x10, &fields.concat()));
         match client.next_packet().unwrap().1[1] {
             0 => Ok(client),
@@ -71,13 +71,13 @@ impl<'a> SessionOptions<'a> {
     }
 
     /// Connects and subscribes to all telemetry. The error is the reason code of the CONNACK or SUBACK.
-    pub fn subscribe(self, address: SocketAddr, token: &str) -> Result<Raw, u8> {
+    pub fn subscribe(self, address: SocketAddr, token: &str) -> Result<RawMqttClient, u8> {
         subscribe(self.connect(address, token)?)
     }
 }
 
 /// With QoS 1, so that the session's offset passes only acknowledged records.
-fn subscribe(mut client: Raw) -> Result<Raw, u8> {
+fn subscribe(mut client: RawMqttClient) -> Result<RawMqttClient, u8> {
     client.send(&raw::subscribe(5, 1, TELEMETRY, 1));
     let (kind, body) = client.next_packet().unwrap();
     assert_eq!(kind, 0x90, "{body:?}");
@@ -87,7 +87,7 @@ fn subscribe(mut client: Raw) -> Result<Raw, u8> {
     }
 }
 
-fn has_session(admin: &Http, client_id: &str) -> bool {
+fn has_session(admin: &TestHttpClient, client_id: &str) -> bool {
     let status = admin.get(&format!("/api/v1/groups/mqtt%2F{client_id}")).status;
     assert!(matches!(status, 200 | 404), "{status}");
     status == 200
@@ -122,7 +122,7 @@ fn a_session_passes_only_to_a_rotated_or_privileged_token() {
     };
     let mut before_rotation = resume(&first.secret);
     let after_rotation = resume(&rotated.secret);
-    assert_eq!(before_rotation.goodbye(), MQTT_SESSION_TAKEN_OVER);
+    assert_eq!(before_rotation.disconnect_reason(), MQTT_SESSION_TAKEN_OVER);
     drop(after_rotation);
 
     // The owner survives an offset reset and a restart.
@@ -270,9 +270,9 @@ fn consumers_that_never_commit_have_a_lag_series() {
     let mut member = kafka(&node, &token).unwrap();
     let (generation, member_id) = member.join("billing").unwrap();
     let mut reader = amqp(&node, &token).unwrap();
-    let options = Receiver {
+    let options = ReceiverLinkOptions {
         after: Some("0"),
-        ..Receiver::default()
+        ..ReceiverLinkOptions::default()
     };
     let handle = reader.receiver(PARTITION, options).unwrap();
     let lags = || {
@@ -295,14 +295,14 @@ fn consumers_that_never_commit_have_a_lag_series() {
 }
 
 #[test]
-fn a_back_ends_publish_is_never_acknowledged_as_accepted() {
+fn application_publish_is_rejected() {
     let cluster = cluster(1);
     let (address, token) = (cluster.node(1).mqtt, cluster.file().token);
     let mut v5 = SessionOptions::clean("v5").connect(address, &token).unwrap();
     v5.send(&raw::publish(5, "devices/pump/telemetry", 1, false, b"1"));
     assert_eq!(v5.puback(1), MQTT_NOT_AUTHORIZED);
 
-    let mut v3 = Raw::open(address);
+    let mut v3 = RawMqttClient::open(address);
     v3.send(&raw::connect_as(4, "v3", Some("test"), Some(token.as_bytes())));
     assert_eq!(v3.next_packet().unwrap().1[1], 0);
     // QoS 0 promises nothing, and keeps the connection.

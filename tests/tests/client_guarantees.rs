@@ -1,11 +1,11 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
 //! G3, G4 and G5 over real sockets on three nodes: stored once, linearizable, one owner.
 
-use holdfast_tests::clients::dev::Cluster;
-use holdfast_tests::clients::raw::{publish, publish_with, Raw};
+use holdfast_tests::clients::dev::DevCluster;
+use holdfast_tests::clients::raw::{publish, publish_with, RawMqttClient};
 use serde_json::{json, Value};
 
-fn bodies(cluster: &Cluster, node: usize, device: &str) -> Vec<Value> {
+fn bodies(cluster: &DevCluster, node: usize, device: &str) -> Vec<Value> {
     cluster
         .http(node)
         .telemetry(device)
@@ -17,10 +17,10 @@ fn bodies(cluster: &Cluster, node: usize, device: &str) -> Vec<Value> {
 /// G3: a message id is acknowledged again and stored once, through every node, and over HTTP too.
 #[test]
 fn retry_with_the_same_message_id_is_stored_once() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let topic = "devices/retry/telemetry";
     for node in [1, 2, 3, 1, 2] {
-        let mut raw = Raw::connected(cluster.node(node).mqtt, 5, "retry");
+        let mut raw = RawMqttClient::connected(cluster.node(node).mqtt, 5, "retry");
         raw.send(&publish_with(topic, 1, &[("message-id", "m-1")], b"\"one\""));
         assert_eq!(raw.puback(1), 0);
         raw.send(&publish_with(topic, 2, &[("$.mid", "m-2")], b"\"two\""));
@@ -41,12 +41,12 @@ fn retry_with_the_same_message_id_is_stored_once() {
 
 /// G3: without an id, DUP resends are told from first sends, at another node and after a kill.
 #[test]
-fn dup_resend_after_the_kill_of_the_gateway_is_stored_once() {
-    let cluster = Cluster::up(3);
+fn dup_resend_after_gateway_kill_is_stored_once() {
+    let cluster = DevCluster::up(3);
     let topic = "devices/dup/telemetry";
     for version in [4, 5] {
         let before = bodies_or_none(&cluster, 1).len();
-        let mut raw = Raw::connected(cluster.node(3).mqtt, version, "dup");
+        let mut raw = RawMqttClient::connected(cluster.node(3).mqtt, version, "dup");
         for packet_id in 1..=10 {
             raw.send(&publish(
                 version,
@@ -59,7 +59,7 @@ fn dup_resend_after_the_kill_of_the_gateway_is_stored_once() {
         }
         cluster.kill(3);
         // As if none of the PUBACKs had arrived.
-        let mut raw = Raw::connected(cluster.node(1).mqtt, version, "dup");
+        let mut raw = RawMqttClient::connected(cluster.node(1).mqtt, version, "dup");
         for packet_id in 1..=10 {
             raw.send(&publish(
                 version,
@@ -87,7 +87,7 @@ fn dup_resend_after_the_kill_of_the_gateway_is_stored_once() {
     assert_eq!(seqs, (1..=24).collect::<Vec<_>>(), "seq is gap-free");
 }
 
-fn bodies_or_none(cluster: &Cluster, node: usize) -> Vec<Value> {
+fn bodies_or_none(cluster: &DevCluster, node: usize) -> Vec<Value> {
     match cluster.http(node).get("/api/v1/devices/dup").status {
         404 => Vec::new(),
         _ => bodies(cluster, node, "dup"),
@@ -98,7 +98,7 @@ fn bodies_or_none(cluster: &Cluster, node: usize) -> Vec<Value> {
 /// every time; and whoever reads next, anywhere, sees it.
 #[test]
 fn one_of_two_conditional_writers_wins() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     cluster
         .http(1)
         .send("PUT", "/api/v1/devices/contended", &[], "{}")
@@ -135,16 +135,16 @@ fn one_of_two_conditional_writers_wins() {
 /// it sends afterwards is acknowledged or stored.
 #[test]
 fn older_connection_is_closed_and_its_later_publish_refused() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let topic = "devices/moved/telemetry";
-    let mut older = Raw::connected(cluster.node(1).mqtt, 5, "moved");
+    let mut older = RawMqttClient::connected(cluster.node(1).mqtt, 5, "moved");
     older.send(&publish(5, topic, 1, false, b"1"));
     assert_eq!(older.puback(1), 0);
     for node in [2, 3, 1, 1] {
-        let mut newer = Raw::connected(cluster.node(node).mqtt, 5, "moved");
+        let mut newer = RawMqttClient::connected(cluster.node(node).mqtt, 5, "moved");
         // The server may not have noticed yet; the session's generation decides.
         older.send(&publish(5, topic, 2, false, b"\"stale\""));
-        assert_eq!(older.goodbye(), 0x8e, "session taken over");
+        assert_eq!(older.disconnect_reason(), 0x8e, "session taken over");
         newer.send(&publish(5, topic, 3, false, b"\"fresh\""));
         assert_eq!(newer.puback(3), 0);
         let shown = cluster.http(2).get("/api/v1/devices/moved").json();
@@ -161,17 +161,17 @@ fn older_connection_is_closed_and_its_later_publish_refused() {
 
 /// A connected device that is disabled loses its session, with the reason, and cannot come back.
 #[test]
-fn disabled_device_is_sent_away() {
-    let cluster = Cluster::shared(3);
-    let mut raw = Raw::connected(cluster.node(1).mqtt, 5, "sent-away");
+fn disabled_device_is_disconnected() {
+    let cluster = DevCluster::shared(3);
+    let mut raw = RawMqttClient::connected(cluster.node(1).mqtt, 5, "sent-away");
     cluster
         .http(2)
         .send("PATCH", "/api/v1/devices/sent-away", &[], r#"{"status":"disabled"}"#)
         .expect(200);
     raw.send(&publish(5, "devices/sent-away/telemetry", 1, false, b"1"));
-    assert_eq!(raw.goodbye(), 0x87);
+    assert_eq!(raw.disconnect_reason(), 0x87);
     for node in [1, 2, 3] {
-        let mut raw = Raw::open(cluster.node(node).mqtt);
+        let mut raw = RawMqttClient::open(cluster.node(node).mqtt);
         raw.send(&holdfast_tests::clients::raw::connect(5, "sent-away", 60));
         assert_eq!(raw.next_packet().unwrap().1[1], 0x87);
     }

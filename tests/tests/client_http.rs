@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_tests::clients::dev::{told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, DevCluster};
 use holdfast_tests::clients::tools;
 use serde_json::{json, Value};
 
 /// Every kind of bad request gets its own status, as a problem document, and changes nothing.
 #[test]
-fn bad_requests_are_answered_with_problems() {
-    let cluster = Cluster::shared(3);
+fn invalid_requests_return_problem_documents() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     http.send("PUT", "/api/v1/devices/bad", &[], "{}");
     let deep = format!("{{\"desired\":{}1{}}}", "{\"a\":".repeat(12), "}".repeat(12));
-    let abyss = format!("{{\"desired\":{}{}}}", "[".repeat(10_000), "]".repeat(10_000));
+    let deeply_nested = format!("{{\"desired\":{}{}}}", "[".repeat(10_000), "]".repeat(10_000));
     let large = format!("{{\"desired\":{{\"x\":\"{}\"}}}}", "y".repeat(300 * 1024));
     let section = format!("{{\"desired\":{{\"x\":\"{}\"}}}}", "y".repeat(33 * 1024));
     let twin = "/api/v1/devices/bad/twin";
@@ -22,7 +22,7 @@ fn bad_requests_are_answered_with_problems() {
         ("PATCH", twin, large.as_str(), 413),
         ("PATCH", twin, &section, 413),
         ("PATCH", twin, &deep, 400),
-        ("PATCH", twin, &abyss, 400),
+        ("PATCH", twin, &deeply_nested, 400),
         ("PATCH", twin, "{\"desired\":", 400),
         ("PATCH", twin, "not json", 400),
         ("PATCH", twin, "[]", 400),
@@ -69,8 +69,8 @@ fn bad_requests_are_answered_with_problems() {
 /// Everything under `/api` wants the token; no spelling gets around it.
 #[test]
 fn token_is_required() {
-    let cluster = Cluster::shared(3);
-    let stranger = cluster.http(2).without_token();
+    let cluster = DevCluster::shared(3);
+    let anonymous = cluster.http(2).without_token();
     for path in [
         "/api/v1/devices",
         "/api/v1/cluster",
@@ -78,23 +78,23 @@ fn token_is_required() {
         "/%61pi/v1/devices",
         "/api/v1/../v1/devices",
     ] {
-        stranger.get(path).problem(401);
-        stranger
+        anonymous.get(path).problem(401);
+        anonymous
             .send("GET", path, &[("Authorization", "Bearer wrong")], "")
             .problem(401);
-        stranger
+        anonymous
             .send("GET", path, &[("Authorization", "Basic eDp5")], "")
             .problem(401);
     }
     for path in ["/livez", "/readyz", "/metrics", "/openapi.json"] {
-        stranger.get(path).expect(200);
+        anonymous.get(path).expect(200);
     }
 }
 
 /// Conditional writes: what was read can be changed once, by whoever comes first.
 #[test]
 fn etags_guard_writes() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let (one, two) = (cluster.http(1), cluster.http(2));
     let path = "/api/v1/devices/tagged";
     one.send("PUT", path, &[("If-None-Match", "*")], "{}").expect(201);
@@ -133,7 +133,7 @@ fn etags_guard_writes() {
 /// 2,500 devices in pages: each once, in the order of their ids, also with a filter.
 #[test]
 fn devices_are_listed_in_pages() {
-    let cluster = Cluster::up(1);
+    let cluster = DevCluster::up(1);
     let http = cluster.http(1);
     let expected: BTreeSet<String> = (0..2500).map(|n| format!("page-{n:04}")).collect();
     for id in &expected {
@@ -163,18 +163,18 @@ fn devices_are_listed_in_pages() {
 /// 2,500 rows of telemetry in pages and ranges; a repeated Idempotency-Key is stored once.
 #[test]
 fn telemetry_is_read_in_pages_and_stored_once() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let nodes = [cluster.http(1), cluster.http(2), cluster.http(3)];
     let path = "/api/v1/devices/rows/telemetry";
     nodes[0].send("PUT", "/api/v1/devices/rows", &[], "{}").expect(201);
     let mut receipt = String::new();
     for n in 0..2500 {
         let key = format!("key-{n}");
-        let answer = nodes[n % 3]
+        let response = nodes[n % 3]
             .send("POST", path, &[("Idempotency-Key", &key)], n.to_string())
             .expect(201);
-        assert_eq!(answer.json()["seq"], n + 1);
-        receipt = answer.header("x-holdfast-receipt");
+        assert_eq!(response.json()["seq"], n + 1);
+        receipt = response.header("x-holdfast-receipt");
         if n % 100 == 0 {
             let again = nodes[(n + 1) % 3]
                 .send("POST", path, &[("Idempotency-Key", &key)], n.to_string())
@@ -205,8 +205,8 @@ fn telemetry_is_read_in_pages_and_stored_once() {
         assert_eq!(state(&receipt), "committed");
         let mut parts: Vec<u64> = receipt.split('-').map(|part| part.parse().unwrap()).collect();
         parts[1] += 5; // a term that never was at this index
-        let made_up = parts.iter().map(u64::to_string).collect::<Vec<_>>().join("-");
-        assert_eq!(state(&made_up), "absent", "{made_up}");
+        let forged = parts.iter().map(u64::to_string).collect::<Vec<_>>().join("-");
+        assert_eq!(state(&forged), "absent", "{forged}");
     }
     let shard = receipt.split('-').next().unwrap();
     let digest = nodes[0]
@@ -229,8 +229,8 @@ fn telemetry_is_read_in_pages_and_stored_once() {
 
 /// Every path and method of the OpenAPI document is there, and none of them fails inside.
 #[test]
-fn openapi_lists_what_is_served() {
-    let cluster = Cluster::shared(3);
+fn every_openapi_operation_is_routed() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     let api = http.get("/openapi.json").expect(200).json();
     assert!(api["openapi"].as_str().unwrap().starts_with("3.1"));
@@ -260,15 +260,15 @@ fn openapi_lists_what_is_served() {
             if path.ends_with("drain") {
                 real = path.replace("{id}", "0"); // nobody is to be drained here
             }
-            let answer = http.send(&method.to_uppercase(), &real, &[], "");
+            let response = http.send(&method.to_uppercase(), &real, &[], "");
             assert!(
-                ![405, 500, 501].contains(&answer.status),
+                ![405, 500, 501].contains(&response.status),
                 "{method} {real}: {}",
-                answer.status
+                response.status
             );
             // What is named may not exist; the path itself must.
-            let nothing_there = answer.status == 404 && answer.json()["type"] == "urn:holdfast:problem:not-found";
-            assert!(!nothing_there, "{method} {real} is not there");
+            let is_unrouted = response.status == 404 && response.json()["type"] == "urn:holdfast:problem:not-found";
+            assert!(!is_unrouted, "{method} {real} is not there");
             if method == "delete" {
                 http.send("PUT", &real, &[], "{}");
             }
@@ -280,36 +280,39 @@ fn openapi_lists_what_is_served() {
 /// What curl, and no library, sees: a problem document for an error, headers, an upload cut short.
 #[test]
 fn curl_is_served() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let file = cluster.file();
     let base = format!("http://{}", file.nodes[0].http);
     let token = format!("Authorization: Bearer {}", file.token);
-    let run = |args: &[&str]| told(&tools::curl().args(["-i", "-H", &token]).args(args).output().unwrap()).1;
+    let run = |args: &[&str]| exit_and_output(&tools::curl().args(["-i", "-H", &token]).args(args).output().unwrap()).1;
     let device = format!("{base}/api/v1/devices/curled");
-    let said = run(&["-X", "PUT", &device]);
-    assert!(said.starts_with("HTTP/1.1 201"), "{said}");
-    assert!(said.to_lowercase().contains("x-holdfast-receipt: "), "{said}");
-    let said = run(&["-X", "PUT", "-H", "If-Match: \"999\"", &device]);
+    let response = run(&["-X", "PUT", &device]);
+    assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+    assert!(response.to_lowercase().contains("x-holdfast-receipt: "), "{response}");
+    let response = run(&["-X", "PUT", "-H", "If-Match: \"999\"", &device]);
     assert!(
-        said.starts_with("HTTP/1.1 412") && said.contains("application/problem+json"),
-        "{said}"
+        response.starts_with("HTTP/1.1 412") && response.contains("application/problem+json"),
+        "{response}"
     );
-    let said = run(&[
+    let response = run(&[
         "-H",
         "Transfer-Encoding: chunked",
         "--data-binary",
         "{\"lit\":true}",
         &format!("{device}/telemetry"),
     ]);
-    assert!(said.contains(" 201 "), "{said}");
-    let said = run(&[
+    assert!(response.contains(" 201 "), "{response}");
+    let response = run(&[
         "-H",
         "Content-Encoding: gzip",
         "--data-binary",
         "x",
         &format!("{device}/telemetry"),
     ]);
-    assert!(said.contains("415") && said.contains("problem+json"), "{said}");
+    assert!(
+        response.contains("415") && response.contains("problem+json"),
+        "{response}"
+    );
     // One byte of a hundred, then nothing: other requests are served meanwhile.
     let mut cut = tools::curl();
     let slow = cut

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::raw::{connect_as, publish, Raw};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::raw::{connect_as, publish, RawMqttClient};
 use serde_json::{json, Value};
 
 /// CONNACK codes.
@@ -16,15 +16,15 @@ const BAD_ID: u8 = 2;
 
 /// What one device presents.
 #[derive(Clone, Copy)]
-struct Login<'a> {
+struct DeviceLogin<'a> {
     id: &'a str,
     username: Option<&'a str>,
     password: Option<&'a str>,
 }
 
 /// The code of the CONNACK, and the connection.
-fn knock(address: SocketAddr, login: Login<'_>) -> (u8, Raw) {
-    let mut raw = Raw::open(address);
+fn try_login(address: SocketAddr, login: DeviceLogin<'_>) -> (u8, RawMqttClient) {
+    let mut raw = RawMqttClient::open(address);
     let password = login.password.map(str::as_bytes);
     raw.send(&connect_as(4, login.id, login.username, password));
     let (first, body) = raw.next_packet().expect("a CONNACK");
@@ -32,28 +32,28 @@ fn knock(address: SocketAddr, login: Login<'_>) -> (u8, Raw) {
     (body[1], raw)
 }
 
-fn with_key<'a>(id: &'a str, key: &'a str) -> Login<'a> {
-    Login {
+fn with_key<'a>(id: &'a str, key: &'a str) -> DeviceLogin<'a> {
+    DeviceLogin {
         id,
         username: Some(id),
         password: Some(key),
     }
 }
 
-fn put(http: &Http, path: &str, body: &Value) -> Value {
+fn put(http: &TestHttpClient, path: &str, body: &Value) -> Value {
     let headers = [("content-type", "application/json")];
-    let answer = http.send("PUT", path, &headers, body.to_string());
-    assert!(matches!(answer.status, 200 | 201), "{path}: {}", answer.json());
-    answer.json()
+    let response = http.send("PUT", path, &headers, body.to_string());
+    assert!(matches!(response.status, 200 | 201), "{path}: {}", response.json());
+    response.json()
 }
 
-fn post(http: &Http, path: &str, body: &Value) -> Value {
+fn post(http: &TestHttpClient, path: &str, body: &Value) -> Value {
     let headers = [("content-type", "application/json")];
     http.send("POST", path, &headers, body.to_string()).expect(200).json()
 }
 
 /// Registers a device with two keys.
-fn register(http: &Http, id: &str) -> (String, String) {
+fn register(http: &TestHttpClient, id: &str) -> (String, String) {
     put(http, &format!("/api/v1/devices/{id}"), &json!({}));
     let keys = put(
         http,
@@ -64,25 +64,25 @@ fn register(http: &Http, id: &str) -> (String, String) {
     (key("primary_key"), key("secondary_key"))
 }
 
-fn cli(cluster: &Cluster, args: &[&str]) -> String {
+fn cli(cluster: &DevCluster, args: &[&str]) -> String {
     let dir = cluster.path().to_str().unwrap();
     let mut all = vec!["device"];
     all.extend_from_slice(args);
     all.extend_from_slice(&["--dir", dir]);
-    let (code, text) = told(&holdfast(&all));
+    let (code, text) = exit_and_output(&holdfast(&all));
     assert_eq!(code, 0, "{args:?}: {text}");
     text.trim().to_owned()
 }
 
 /// Any node knows the keys; whoever has none of them is told so and disturbs nobody.
 #[test]
-fn a_device_with_keys_comes_in_with_either_and_nobody_without() {
-    let cluster = Cluster::shared(3);
+fn device_authenticates_with_either_key_only() {
+    let cluster = DevCluster::shared(3);
     let (primary, secondary) = register(&cluster.http(1), "keyed");
     let other = register(&cluster.http(2), "keyed-other").0;
     let mut live = Vec::new();
     for (node, key) in [(1, &primary), (2, &secondary), (3, &primary)] {
-        let (code, raw) = knock(cluster.node(node).mqtt, with_key("keyed", key));
+        let (code, raw) = try_login(cluster.node(node).mqtt, with_key("keyed", key));
         assert_eq!(code, ACCEPTED);
         live = vec![raw];
     }
@@ -94,13 +94,17 @@ fn a_device_with_keys_comes_in_with_either_and_nobody_without() {
         Some(other.as_str()),
         Some(token.as_str()),
     ] {
-        let login = Login {
+        let login = DeviceLogin {
             id: "keyed",
             username: Some("keyed"),
             password,
         };
         for node in 1..=3 {
-            assert_eq!(knock(cluster.node(node).mqtt, login).0, NOT_AUTHORISED, "{password:?}");
+            assert_eq!(
+                try_login(cluster.node(node).mqtt, login).0,
+                NOT_AUTHORISED,
+                "{password:?}"
+            );
         }
     }
     // The one that is in has not been thrown out by any of them.
@@ -111,58 +115,58 @@ fn a_device_with_keys_comes_in_with_either_and_nobody_without() {
 }
 
 #[test]
-fn a_token_lets_its_device_in_and_nobody_else() {
-    let cluster = Cluster::shared(3);
+fn token_authenticates_only_its_device() {
+    let cluster = DevCluster::shared(3);
     register(&cluster.http(1), "token-a");
     register(&cluster.http(1), "token-b");
     let token = cli(&cluster, &["token", "token-a", "--key", "secondary"]);
-    let of = |id| Login {
+    let of = |id| DeviceLogin {
         id,
         username: Some(id),
         password: Some(&token),
     };
-    assert_eq!(knock(cluster.node(2).mqtt, of("token-a")).0, ACCEPTED);
-    assert_eq!(knock(cluster.node(2).mqtt, of("token-b")).0, NOT_AUTHORISED);
+    assert_eq!(try_login(cluster.node(2).mqtt, of("token-a")).0, ACCEPTED);
+    assert_eq!(try_login(cluster.node(2).mqtt, of("token-b")).0, NOT_AUTHORISED);
     // Signed for a hub, it is good for that hub only.
     let token = cli(&cluster, &["token", "token-a", "--host", "hub.test"]);
     let at = |host: &str| {
         let username = format!("{host}/token-a/?api-version=2021-04-12");
-        let login = Login {
+        let login = DeviceLogin {
             id: "token-a",
             username: Some(&username),
             password: Some(&token),
         };
-        knock(cluster.node(3).mqtt, login).0
+        try_login(cluster.node(3).mqtt, login).0
     };
     assert_eq!(at("hub.test"), ACCEPTED);
     assert_eq!(at("HUB.TEST"), ACCEPTED);
     assert_eq!(at("other.test"), NOT_AUTHORISED);
     // An end that was moved is not what was signed.
     let later = token.replace("se=", "se=9");
-    let login = Login {
+    let login = DeviceLogin {
         id: "token-a",
         username: Some("hub.test/token-a/?api-version=1"),
         password: Some(&later),
     };
-    assert_eq!(knock(cluster.node(1).mqtt, login).0, NOT_AUTHORISED);
-    let contradicting = Login {
+    assert_eq!(try_login(cluster.node(1).mqtt, login).0, NOT_AUTHORISED);
+    let contradicting = DeviceLogin {
         username: Some("hub.test/token-b/?api-version=1"),
         ..login
     };
-    assert_eq!(knock(cluster.node(1).mqtt, contradicting).0, BAD_ID);
+    assert_eq!(try_login(cluster.node(1).mqtt, contradicting).0, BAD_ID);
 }
 
 /// Whichever node holds the connection, and whichever is asked.
 #[test]
-fn what_is_revoked_is_closed_on_every_node() {
-    let cluster = Cluster::shared(3);
-    let asked = cluster.http(1);
+fn revocation_closes_connections_on_every_node() {
+    let cluster = DevCluster::shared(3);
+    let http = cluster.http(1);
     let mut connections = Vec::new();
     for node in 1..=3 {
         for kind in ["rotated", "disabled", "deleted"] {
             let id = format!("revoked-{kind}-{node}");
-            let (primary, secondary) = register(&asked, &id);
-            let (code, raw) = knock(cluster.node(node).mqtt, with_key(&id, &primary));
+            let (primary, secondary) = register(&http, &id);
+            let (code, raw) = try_login(cluster.node(node).mqtt, with_key(&id, &primary));
             assert_eq!(code, ACCEPTED, "{id}");
             connections.push((node, kind, id, primary, secondary, raw));
         }
@@ -170,26 +174,26 @@ fn what_is_revoked_is_closed_on_every_node() {
     let mut slowest = Duration::ZERO;
     for (node, kind, id, primary, secondary, mut raw) in connections {
         let path = format!("/api/v1/devices/{id}");
-        let began = Instant::now();
+        let started = Instant::now();
         match kind {
             "rotated" => drop(post(
-                &asked,
+                &http,
                 &format!("{path}/credentials/rotate"),
                 &json!({"key": "primary"}),
             )),
-            "disabled" => drop(put(&asked, &path, &json!({"status": "disabled"}))),
-            _ => drop(asked.send("DELETE", &path, &[], "").expect(204)),
+            "disabled" => drop(put(&http, &path, &json!({"status": "disabled"}))),
+            _ => drop(http.send("DELETE", &path, &[], "").expect(204)),
         }
         assert_eq!(raw.until_closed(), b"", "{id}");
-        slowest = slowest.max(began.elapsed());
+        slowest = slowest.max(started.elapsed());
         let address = cluster.node(node).mqtt;
         assert_eq!(
-            knock(address, with_key(&id, &primary)).0 == ACCEPTED,
+            try_login(address, with_key(&id, &primary)).0 == ACCEPTED,
             kind == "deleted",
             "{id}"
         );
         assert_eq!(
-            knock(address, with_key(&id, &secondary)).0 == ACCEPTED,
+            try_login(address, with_key(&id, &secondary)).0 == ACCEPTED,
             kind != "disabled",
             "{id}"
         );
@@ -199,24 +203,24 @@ fn what_is_revoked_is_closed_on_every_node() {
 
 /// Credentials are as durable as everything else.
 #[test]
-fn credentials_survive_the_death_of_their_leader() {
-    let cluster = Cluster::up(3);
+fn credentials_survive_leader_failure() {
+    let cluster = DevCluster::up(3);
     let (primary, _) = register(&cluster.http(1), "survivor");
     let shard = cluster.http(1).get("/api/v1/devices/survivor").json()["shard"].clone();
     let view = cluster.http(1).get("/api/v1/cluster").json();
     let shards = view["shards"].as_array().unwrap();
-    let led = shards.iter().find(|s| s["id"] == shard).unwrap()["leader"]
+    let leader = shards.iter().find(|s| s["id"] == shard).unwrap()["leader"]
         .as_u64()
         .unwrap();
-    cluster.kill(usize::try_from(led).unwrap());
-    let other = if led == 1 { 2 } else { 1 };
+    cluster.kill(usize::try_from(leader).unwrap());
+    let other = if leader == 1 { 2 } else { 1 };
     let address = cluster.node(other).mqtt;
     // While nobody leads, it is told to come back: real clients take a 5 as final.
     holdfast_tests::clients::eventually("the device comes in again", || {
-        let (code, raw) = knock(address, with_key("survivor", &primary));
+        let (code, raw) = try_login(address, with_key("survivor", &primary));
         assert!(matches!(code, ACCEPTED | 3), "told {code} while an election is on");
         (code == ACCEPTED).then_some(raw)
     });
     let wrong = with_key("survivor", "d3Jvbmcga2V5IG9mIDMyIGJ5dGVzLi4uLi4uLi4uLi4=");
-    assert_eq!(knock(address, wrong).0, NOT_AUTHORISED);
+    assert_eq!(try_login(address, wrong).0, NOT_AUTHORISED);
 }

@@ -1,49 +1,49 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
 //! Back ends written for Kafka read the feeds unchanged. What they assert is in `tests/python/kafka_reader.py`.
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::{eventually, python};
 use serde_json::Value;
 
 fn scenario(name: &str) {
-    play(&Cluster::shared(3), name);
+    run_scenario(&DevCluster::shared(3), name);
 }
 
 /// On a cluster of its own: nodes die.
 fn scenario_with_faults(name: &str) {
-    play(&Cluster::up(3), name);
+    run_scenario(&DevCluster::up(3), name);
 }
 
 #[track_caller]
-fn play(cluster: &Cluster, name: &str) {
+fn run_scenario(cluster: &DevCluster, name: &str) {
     python::run(cluster, "kafka_reader.py", name);
     cluster.assert_no_panic();
 }
 
 #[test]
-fn everything_is_read_as_it_was_sent() {
+fn records_are_read_unchanged() {
     scenario("read:confluent");
     scenario("read:kafka-python");
     scenario("kcat");
 }
 
 #[test]
-fn everybody_reads_their_own() {
+fn consumers_read_only_authorized_records() {
     scenario("strangers");
 }
 
 /// A consumer of three is killed, then a node: nothing acknowledged is missing.
 #[test]
-fn a_group_reads_everything_whoever_dies() {
+fn group_misses_nothing_on_consumer_and_node_failure() {
     scenario_with_faults("group:confluent");
     scenario_with_faults("group:kafka-python");
 }
 
 /// Without a Kafka client: everything from one device, once and in order; and a group that is moved.
 #[test]
-fn feeds_are_read_over_http_and_by_the_command() {
+fn feeds_are_readable_over_http_and_cli() {
     // Nobody else writes to this one.
-    let cluster = Cluster::up(3);
+    let cluster = DevCluster::up(3);
     let http = cluster.http(1);
     let device = format!("tail-{}", std::process::id());
     http.send("PUT", &format!("/api/v1/devices/{device}"), &[], "")
@@ -54,7 +54,7 @@ fn feeds_are_read_over_http_and_by_the_command() {
     }
     let dir = cluster.path().to_str().unwrap();
     let run = |args: &[&str]| {
-        let (code, text) = told(&holdfast(&[args, &["--dir", dir]].concat()));
+        let (code, text) = exit_and_output(&holdfast(&[args, &["--dir", dir]].concat()));
         assert_eq!(code, 0, "{args:?}: {text}");
         text
     };
@@ -96,12 +96,12 @@ fn feeds_are_read_over_http_and_by_the_command() {
 
     run(&["group", "reset", "nightly", "--to", "oldest"]);
     let group = http.get("/api/v1/groups/nightly").expect(200).json();
-    let behind = group["cursors"]
+    let lag = group["cursors"]
         .as_array()
         .unwrap()
         .iter()
         .map(|cursor| cursor["behind"].as_u64().unwrap());
-    assert!(behind.sum::<u64>() >= records);
+    assert!(lag.sum::<u64>() >= records);
     assert!(run(&["group", "list"]).contains("nightly"));
     run(&["group", "delete", "nightly"]);
     http.get("/api/v1/groups/nightly").problem(404);

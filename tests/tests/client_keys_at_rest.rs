@@ -5,53 +5,53 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use holdfast_tests::clients::dev::{holdfast, told};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast};
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::founders::Founders;
-use holdfast_tests::clients::raw::{connect_as, Raw};
+use holdfast_tests::clients::production_cluster::ProductionCluster;
+use holdfast_tests::clients::raw::{connect_as, RawMqttClient};
 use serde_json::{json, Value};
 
 const TOKEN: &str = "a-token-that-the-owner-chose";
 const ACCEPTED: u8 = 0;
-const COME_BACK: u8 = 3;
+const SERVER_UNAVAILABLE: u8 = 3;
 
 /// By chance, as people make one.
 fn root_key() -> String {
-    let made = Command::new("openssl")
+    let created = Command::new("openssl")
         .args(["rand", "-base64", "32"])
         .output()
         .unwrap();
-    String::from_utf8(made.stdout).unwrap().trim().to_owned()
+    String::from_utf8(created.stdout).unwrap().trim().to_owned()
 }
 
-fn founders(nodes: u16, more: &str) -> Founders {
-    Founders::design(nodes, &format!("operator_token = \"{TOKEN}\"\n{more}"), "")
+fn founders(nodes: u16, extra_config: &str) -> ProductionCluster {
+    ProductionCluster::configure(nodes, &format!("operator_token = \"{TOKEN}\"\n{extra_config}"), "")
 }
 
-fn write_root(founders: &Founders, name: &str, roots: &[&str]) {
+fn write_root(founders: &ProductionCluster, name: &str, roots: &[&str]) {
     let file = founders.path().join(name);
     fs::write(&file, roots.join("\n")).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-fn serves(founders: &Founders, id: usize) {
+fn wait_ready(founders: &ProductionCluster, id: usize) {
     let http = founders.http(id, TOKEN);
     eventually("the node serves", || {
-        let answer = http.try_send(reqwest::Method::GET, "/readyz", &[], Vec::new())?;
-        (answer.status == 200).then_some(())
+        let response = http.try_send(reqwest::Method::GET, "/readyz", &[], Vec::new())?;
+        (response.status == 200).then_some(())
     });
 }
 
 /// The base64 text and the bytes of a key that a device has been given.
-fn register(founders: &Founders, id: &str) -> (String, Vec<u8>) {
+fn register(founders: &ProductionCluster, id: &str) -> (String, Vec<u8>) {
     let http = founders.http(1, TOKEN);
     http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "{}")
         .expect(201);
     let path = format!("/api/v1/devices/{id}/credentials");
-    let made = http
+    let created = http
         .send("PUT", &path, &[], json!({ "type": "keys" }).to_string())
         .expect(200);
-    key_in(&made.json())
+    key_in(&created.json())
 }
 
 fn key_in(document: &Value) -> (String, Vec<u8>) {
@@ -64,24 +64,24 @@ fn key_in(document: &Value) -> (String, Vec<u8>) {
     (text, decoded.stdout)
 }
 
-fn knock(founders: &Founders, node: usize, id: &str, key: &str) -> Option<u8> {
-    let mut raw = Raw::try_open(founders.mqtt_at(node))?;
+fn try_login(founders: &ProductionCluster, node: usize, id: &str, key: &str) -> Option<u8> {
+    let mut raw = RawMqttClient::try_open(founders.mqtt_at(node))?;
     raw.try_send(&connect_as(4, id, Some(id), Some(key.as_bytes())));
     raw.next_packet().and_then(|(_, body)| body.get(1).copied())
 }
 
-fn is_answered(founders: &Founders, node: usize, (id, key): (&str, &str), wanted: u8) {
+fn wait_for_connack(founders: &ProductionCluster, node: usize, (id, key): (&str, &str), expected: u8) {
     eventually("the device is answered as it should be", || {
-        (knock(founders, node, id, key) == Some(wanted)).then_some(())
+        (try_login(founders, node, id, key) == Some(expected)).then_some(())
     });
 }
 
 /// Everything that holds a key is written, the nodes die, and somebody looks through their disks.
-fn searched(founders: &mut Founders) -> Vec<std::path::PathBuf> {
+fn find_plaintext_keys(founders: &mut ProductionCluster) -> Vec<std::path::PathBuf> {
     founders.start_all();
-    founders.ids().for_each(|id| serves(founders, id));
+    founders.ids().for_each(|id| wait_ready(founders, id));
     let (text, bytes) = register(founders, "lamp");
-    is_answered(founders, 1, ("lamp", &text), ACCEPTED);
+    wait_for_connack(founders, 1, ("lamp", &text), ACCEPTED);
     let http = founders.http(2, TOKEN);
     let group = http
         .send("PUT", "/api/v1/enrollments/meters", &[], "")
@@ -113,8 +113,8 @@ fn searched(founders: &mut Founders) -> Vec<std::path::PathBuf> {
     for _ in 0..2 {
         founders.ids().for_each(|id| founders.kill(id));
         founders.start_all();
-        founders.ids().for_each(|id| serves(founders, id));
-        is_answered(founders, 3, ("lamp", &text), ACCEPTED);
+        founders.ids().for_each(|id| wait_ready(founders, id));
+        wait_for_connack(founders, 3, ("lamp", &text), ACCEPTED);
     }
     founders.ids().for_each(|id| founders.kill(id));
     assert!(
@@ -125,32 +125,32 @@ fn searched(founders: &mut Founders) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn no_key_lies_on_a_disk_as_it_is() {
+fn no_plaintext_key_is_stored_on_disk() {
     let root = root_key();
     let mut founders = founders(3, "root_key_file = \"root.key\"");
     write_root(&founders, "root.key", &[&root]);
-    assert_eq!(searched(&mut founders), [] as [std::path::PathBuf; 0]);
+    assert_eq!(find_plaintext_keys(&mut founders), [] as [std::path::PathBuf; 0]);
     assert_eq!(founders.files_with(&[root.as_bytes()]), [] as [std::path::PathBuf; 0]);
 }
 
 /// The same search finds them where they are not wrapped.
 #[test]
-fn keys_that_are_kept_plain_are_found() {
+fn plain_mode_stores_plaintext_keys() {
     let mut founders = founders(3, "keys_at_rest = \"plain\"");
-    assert_ne!(searched(&mut founders), [] as [std::path::PathBuf; 0]);
-    assert!(founders.said(1).1.contains("keys_at_rest is \"plain\""));
+    assert_ne!(find_plaintext_keys(&mut founders), [] as [std::path::PathBuf; 0]);
+    assert!(founders.output(1).1.contains("keys_at_rest is \"plain\""));
 }
 
 #[test]
-fn a_node_whose_root_key_does_not_fit_refuses_to_start() {
+fn node_with_wrong_root_key_fails_to_start() {
     let mut founders = founders(3, "root_key_file = \"root.key\"");
     write_root(&founders, "root.key", &[&root_key()]);
     founders.start_all();
-    founders.ids().for_each(|id| serves(&founders, id));
+    founders.ids().for_each(|id| wait_ready(&founders, id));
     let (text, _) = register(&founders, "lamp");
     // The leader of the catalog has told the others by the time they are connected and ready.
     eventually("every node knows which root key wraps", || {
-        let knows = |id| founders.said(id).1.contains("new keys are wrapped by this root key");
+        let knows = |id| founders.output(id).1.contains("new keys are wrapped by this root key");
         founders.ids().any(knows).then_some(())
     });
     founders.kill(3);
@@ -159,19 +159,19 @@ fn a_node_whose_root_key_does_not_fit_refuses_to_start() {
     let config = fs::read_to_string(founders.config(3)).unwrap();
     fs::write(founders.config(3), config.replace("root_key_file = \"root.key\"\n", "")).unwrap();
     founders.start_with(3, &[("HOLDFAST_SECURITY_ROOT_KEY", &other)]);
-    let code = eventually("it ends", || founders.ended(3));
+    let code = eventually("it ends", || founders.exit_code(3));
     assert_ne!(code, 0);
-    let (_, log) = founders.said(3);
+    let (_, log) = founders.output(3);
     assert!(
         log.contains("are wrapped by the root key") && !log.contains(&other),
         "{log}"
     );
-    is_answered(&founders, 1, ("lamp", &text), ACCEPTED);
+    wait_for_connack(&founders, 1, ("lamp", &text), ACCEPTED);
     // A bundle of the others knows nothing of root keys.
     let bundle = founders.path().join("bundle.tar.gz");
     let (url, file) = (format!("http://{}", founders.http_at(1)), bundle.to_str().unwrap());
-    let made = holdfast(&["support-bundle", "--url", &url, "--token", TOKEN, "--file", file]);
-    assert_eq!(told(&made).0, 0, "{}", told(&made).1);
+    let created = holdfast(&["support-bundle", "--url", &url, "--token", TOKEN, "--file", file]);
+    assert_eq!(exit_and_output(&created).0, 0, "{}", exit_and_output(&created).1);
     let unpacked = Command::new("tar").args(["-xzOf", file]).output().unwrap();
     let root = fs::read_to_string(founders.path().join("root.key")).unwrap();
     let unpacked = String::from_utf8_lossy(&unpacked.stdout).into_owned();
@@ -179,20 +179,20 @@ fn a_node_whose_root_key_does_not_fit_refuses_to_start() {
 }
 
 #[test]
-fn a_root_key_is_rotated_and_what_it_wrapped_is_wrapped_anew_by_a_write() {
+fn write_rewraps_key_after_root_key_rotation() {
     let (old, new) = (root_key(), root_key());
     let mut founders = founders(1, "root_key_file = \"root.key\"");
-    let restarted = |founders: &mut Founders, roots: &[&str]| {
+    let restart = |founders: &mut ProductionCluster, roots: &[&str]| {
         write_root(founders, "root.key", roots);
         founders.kill(1);
         founders.start(1);
-        serves(founders, 1);
+        wait_ready(founders, 1);
     };
-    restarted(&mut founders, &[&old]);
+    restart(&mut founders, &[&old]);
     let (lamp, _) = register(&founders, "lamp");
     let (fan, _) = register(&founders, "fan");
-    restarted(&mut founders, &[&new, &old]);
-    is_answered(&founders, 1, ("lamp", &lamp), ACCEPTED);
+    restart(&mut founders, &[&new, &old]);
+    wait_for_connack(&founders, 1, ("lamp", &lamp), ACCEPTED);
     let http = founders.http(1, TOKEN);
     let path = "/api/v1/devices/lamp/credentials";
     let same = http.get(path).expect(200).body;
@@ -204,37 +204,37 @@ fn a_root_key_is_rotated_and_what_it_wrapped_is_wrapped_anew_by_a_write() {
     );
     eventually("the new root key is announced", || {
         founders
-            .said(1)
+            .output(1)
             .1
             .contains("new keys are wrapped by this root key")
             .then_some(())
     });
-    restarted(&mut founders, &[&new]);
-    is_answered(&founders, 1, ("lamp", &lamp), ACCEPTED);
+    restart(&mut founders, &[&new]);
+    wait_for_connack(&founders, 1, ("lamp", &lamp), ACCEPTED);
     // Its key is out of reach until the former root key is back: told to come back, not to go away.
-    is_answered(&founders, 1, ("fan", &fan), COME_BACK);
+    wait_for_connack(&founders, 1, ("fan", &fan), SERVER_UNAVAILABLE);
     let http = founders.http(1, TOKEN);
     let problem = http.get("/api/v1/devices/fan/credentials").problem(503);
     assert!(
         problem["type"].as_str().unwrap().ends_with("key-out-of-reach"),
         "{problem}"
     );
-    restarted(&mut founders, &[&new, &old]);
-    is_answered(&founders, 1, ("fan", &fan), ACCEPTED);
+    restart(&mut founders, &[&new, &old]);
+    wait_for_connack(&founders, 1, ("fan", &fan), ACCEPTED);
 }
 
 /// One command wraps everything anew, whoever's it is; then the former root key can go.
 #[test]
-fn after_a_rewrap_nothing_needs_the_former_root_key() {
+fn old_root_key_is_unneeded_after_rewrap() {
     let (old, new) = (root_key(), root_key());
     let mut founders = founders(1, "root_key_file = \"root.key\"");
-    let restarted = |founders: &mut Founders, roots: &[&str]| {
+    let restart = |founders: &mut ProductionCluster, roots: &[&str]| {
         write_root(founders, "root.key", roots);
         founders.kill(1);
         founders.start(1);
-        serves(founders, 1);
+        wait_ready(founders, 1);
     };
-    restarted(&mut founders, &[&old]);
+    restart(&mut founders, &[&old]);
     let keys: Vec<String> = (0..5)
         .map(|number| register(&founders, &format!("lamp-{number}")).0)
         .collect();
@@ -246,20 +246,20 @@ fn after_a_rewrap_nothing_needs_the_former_root_key() {
         .send("PUT", "/api/v1/enrollments/meters", &acme, "")
         .expect(200)
         .json();
-    let rewrap = |founders: &Founders| {
+    let rewrap = |founders: &ProductionCluster| {
         let url = format!("http://{}", founders.http_at(1));
         let output = holdfast(&["cluster", "rewrap", "--url", &url, "--token", TOKEN, "--output", "json"]);
-        let (code, text) = told(&output);
+        let (code, text) = exit_and_output(&output);
         (
             code,
             serde_json::from_slice::<Value>(&output.stdout).unwrap_or_else(|_| panic!("{text}")),
         )
     };
-    restarted(&mut founders, &[&new, &old]);
+    restart(&mut founders, &[&new, &old]);
     // Before that the cluster uses the former one, and the node refuses.
     eventually("the new root key is announced", || {
         founders
-            .said(1)
+            .output(1)
             .1
             .contains("new keys are wrapped by this root key")
             .then_some(())
@@ -277,25 +277,25 @@ fn after_a_rewrap_nothing_needs_the_former_root_key() {
         "{again}"
     );
 
-    restarted(&mut founders, &[&new]);
+    restart(&mut founders, &[&new]);
     for (number, key) in keys.iter().enumerate() {
-        is_answered(&founders, 1, (&format!("lamp-{number}"), key), ACCEPTED);
+        wait_for_connack(&founders, 1, (&format!("lamp-{number}"), key), ACCEPTED);
     }
     let http = founders.http(1, TOKEN);
-    let kept = http
+    let stored = http
         .send("GET", "/api/v1/enrollments/meters", &acme, "")
         .expect(200)
         .json();
-    assert_eq!(kept["primary_key"], group["primary_key"]);
+    assert_eq!(stored["primary_key"], group["primary_key"]);
 }
 
 #[test]
-fn root_keys_are_judged_with_the_configuration() {
+fn config_check_validates_root_keys() {
     let founders = founders(1, "root_key_file = \"root.key\"");
     let file = founders.config(1);
-    let check = |why: &str| {
-        let (code, said) = told(&holdfast(&["config", "check", file.to_str().unwrap()]));
-        assert!(code == 65 && said.contains(why), "{code} {said}");
+    let check = |reason: &str| {
+        let (code, output) = exit_and_output(&holdfast(&["config", "check", file.to_str().unwrap()]));
+        assert!(code == 65 && output.contains(reason), "{code} {output}");
     };
     check("security.root_key_file: cannot read");
     write_root(&founders, "root.key", &["not-a-key"]);
@@ -314,37 +314,37 @@ fn root_keys_are_judged_with_the_configuration() {
     check("security.root_key: does not belong into this file");
     fs::write(&file, text).unwrap();
     fs::set_permissions(founders.path().join("root.key"), fs::Permissions::from_mode(0o600)).unwrap();
-    let (code, said) = told(&holdfast(&[
+    let (code, output) = exit_and_output(&holdfast(&[
         "config",
         "check",
         "--show-effective",
         file.to_str().unwrap(),
     ]));
     let root = fs::read_to_string(founders.path().join("root.key")).unwrap();
-    assert!(code == 0 && !said.contains(&root), "{code} {said}");
+    assert!(code == 0 && !output.contains(&root), "{code} {output}");
 }
 
 #[test]
-fn after_a_prompt_rotation_the_node_starts_and_the_backup_restores_with_the_new_key() {
+fn backup_restores_with_new_key_after_quick_rotation() {
     let (old, new) = (root_key(), root_key());
     let store = tempfile::tempdir().unwrap();
-    let (place, restored) = (store.path().join("backup"), store.path().join("restored"));
-    let place = place.to_str().unwrap();
+    let (location, restored) = (store.path().join("backup"), store.path().join("restored"));
+    let location = location.to_str().unwrap();
     let mut founders = founders(1, "root_key_file = \"root.key\"");
-    let restart = |founders: &mut Founders, roots: &[&str]| {
+    let restart = |founders: &mut ProductionCluster, roots: &[&str]| {
         write_root(founders, "root.key", roots);
         founders.kill(1);
         founders.start_with(
             1,
-            &[("HOLDFAST_BACKUP_DEPOT", place), ("HOLDFAST_BACKUP_INTERVAL", "1s")],
+            &[("HOLDFAST_BACKUP_DEPOT", location), ("HOLDFAST_BACKUP_INTERVAL", "1s")],
         );
-        serves(founders, 1);
+        wait_ready(founders, 1);
     };
-    let backup = |founders: &Founders| founders.http(1, TOKEN).get("/api/v1/backups").expect(200).json();
-    let rewrap = |founders: &Founders| {
+    let backup = |founders: &ProductionCluster| founders.http(1, TOKEN).get("/api/v1/backups").expect(200).json();
+    let rewrap = |founders: &ProductionCluster| {
         let url = format!("http://{}", founders.http_at(1));
         eventually("the first root key is in use", || {
-            let (code, text) = told(&holdfast(&["cluster", "rewrap", "--url", &url, "--token", TOKEN]));
+            let (code, text) = exit_and_output(&holdfast(&["cluster", "rewrap", "--url", &url, "--token", TOKEN]));
             (code == 0).then_some(text)
         })
     };
@@ -356,7 +356,8 @@ fn after_a_prompt_rotation_the_node_starts_and_the_backup_restores_with_the_new_
         backup["name"].as_str().map(str::to_owned)
     });
     eventually("the manifest lists the key", || {
-        let manifest: Value = serde_json::from_slice(&fs::read(format!("{place}/{name}/manifest.json")).ok()?).ok()?;
+        let manifest: Value =
+            serde_json::from_slice(&fs::read(format!("{location}/{name}/manifest.json")).ok()?).ok()?;
         (!manifest["root_keys"].as_object()?.is_empty()).then_some(())
     });
     // The old key is in the state on disk, and the new one only in the log.
@@ -386,7 +387,7 @@ fn after_a_prompt_rotation_the_node_starts_and_the_backup_restores_with_the_new_
         "backup",
         "restore",
         "--from",
-        place,
+        location,
         "--nodes",
         "1",
         "--dir",
@@ -394,6 +395,6 @@ fn after_a_prompt_rotation_the_node_starts_and_the_backup_restores_with_the_new_
         "--root-key-file",
         key,
     ];
-    let (code, text) = told(&holdfast(&restore));
+    let (code, text) = exit_and_output(&holdfast(&restore));
     assert_eq!(code, 0, "{text}");
 }

@@ -4,22 +4,22 @@
 
 use std::sync::Arc;
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::http::{Answer, Http};
-use holdfast_tests::clients::mailbox::{Delivery, Login, Mailbox};
+use holdfast_tests::clients::http::{TestHttpClient, TestHttpResponse};
+use holdfast_tests::clients::inbox::{InboxConnectOptions, InboxDevice, ReceivedMessage};
 use serde_json::{json, Value};
 
 /// A device of one test, and the ways to it.
 struct Inbox {
-    cluster: Arc<Cluster>,
-    http: Http,
+    cluster: Arc<DevCluster>,
+    http: TestHttpClient,
     id: String,
 }
 
 impl Inbox {
     fn new(id: &str) -> Self {
-        let cluster = Cluster::shared(3);
+        let cluster = DevCluster::shared(3);
         let http = cluster.http(1);
         http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
         Self {
@@ -33,7 +33,7 @@ impl Inbox {
         format!("/api/v1/devices/{}/messages{rest}", self.id)
     }
 
-    fn post(&self, body: Value) -> Answer {
+    fn post(&self, body: Value) -> TestHttpResponse {
         self.http.send("POST", &self.path(""), &[], body.to_string())
     }
 
@@ -49,19 +49,19 @@ impl Inbox {
         page["items"].as_array().unwrap().clone()
     }
 
-    fn connect(&self, node: usize, login: Login) -> Mailbox {
-        Mailbox::open(self.cluster.node(node).mqtt, &self.id, login)
+    fn connect(&self, node: usize, login: InboxConnectOptions) -> InboxDevice {
+        InboxDevice::open(self.cluster.node(node).mqtt, &self.id, login)
     }
 
-    fn subscribed(&self, node: usize, login: Login) -> Mailbox {
-        Mailbox::subscribed(self.cluster.node(node).mqtt, &self.id, login)
+    fn subscribed(&self, node: usize, login: InboxConnectOptions) -> InboxDevice {
+        InboxDevice::subscribed(self.cluster.node(node).mqtt, &self.id, login)
     }
 
     /// Waits until the device's feedback says this, as `id outcome deliveries`.
-    fn feedback_says(&self, expected: &[&str]) {
+    fn wait_for_feedback(&self, expected: &[&str]) {
         eventually(&format!("feedback {expected:?}"), || {
-            let said: Vec<String> = self.items("/feedback").iter().map(feedback).collect();
-            (said == expected).then_some(())
+            let actual: Vec<String> = self.items("/feedback").iter().map(feedback).collect();
+            (actual == expected).then_some(())
         });
     }
 }
@@ -75,18 +75,18 @@ fn ids(items: &[Value]) -> Vec<&str> {
     items.iter().map(|item| item["id"].as_str().unwrap()).collect()
 }
 
-fn take(mailbox: &mut Mailbox, count: usize) -> Vec<Delivery> {
+fn take(mailbox: &mut InboxDevice, count: usize) -> Vec<ReceivedMessage> {
     (0..count)
         .map(|_| mailbox.take().expect("a message, and not the end"))
         .collect()
 }
 
-fn names(deliveries: &[Delivery]) -> Vec<&str> {
+fn names(deliveries: &[ReceivedMessage]) -> Vec<&str> {
     deliveries.iter().map(|delivery| delivery.message_id.as_str()).collect()
 }
 
 #[test]
-fn queued_messages_wait_for_the_device_and_come_in_order() {
+fn queued_messages_are_delivered_in_order() {
     let inbox = Inbox::new("waits");
     let stored = inbox.post(json!({
         "payload": {"open": true}, "message_id": "first", "ttl_secs": 600,
@@ -115,35 +115,35 @@ fn queued_messages_wait_for_the_device_and_come_in_order() {
     // The queue is the device's: a clean session gets it as well, once it subscribes.
     let mut mailbox = inbox.connect(
         2,
-        Login {
+        InboxConnectOptions {
             clean: true,
-            ..Login::RESUMED
+            ..InboxConnectOptions::RESUMED
         },
     );
     assert!(mailbox.is_quiet());
     mailbox.subscribe("devices/waits/#", 1);
-    let came = take(&mut mailbox, 3);
-    assert_eq!(names(&came), ["first", "second", "third"]);
-    assert!(came.iter().all(|delivery| !delivery.dup));
-    assert_eq!(came[0].payload, br#"{"open":true}"#);
+    let received = take(&mut mailbox, 3);
+    assert_eq!(names(&received), ["first", "second", "third"]);
+    assert!(received.iter().all(|delivery| !delivery.dup));
+    assert_eq!(received[0].payload, br#"{"open":true}"#);
     for property in ["application/vnd.door+json", "urgent", "yes"] {
-        let text = String::from_utf8_lossy(&came[0].properties).into_owned();
+        let text = String::from_utf8_lossy(&received[0].properties).into_owned();
         assert!(text.contains(property), "{property} is missing in {text:?}");
     }
     // Message Expiry Interval: at most what was asked for.
-    let at = came[0]
+    let at = received[0]
         .properties
         .iter()
         .position(|byte| *byte == 0x02)
         .expect("an expiry");
-    let secs = u32::from_be_bytes(came[0].properties[at + 1..at + 5].try_into().unwrap());
+    let secs = u32::from_be_bytes(received[0].properties[at + 1..at + 5].try_into().unwrap());
     assert!((1..=600).contains(&secs), "{secs}");
     assert_eq!(inbox.items("")[1]["state"], "delivering");
 
-    for delivery in &came {
+    for delivery in &received {
         mailbox.acknowledge(delivery);
     }
-    inbox.feedback_says(&["first completed 1", "second completed 1", "third completed 1"]);
+    inbox.wait_for_feedback(&["first completed 1", "second completed 1", "third completed 1"]);
     assert!(inbox.items("").is_empty());
     // And while it is connected, at once.
     inbox.queue(&["live"]);
@@ -157,28 +157,28 @@ fn queued_messages_wait_for_the_device_and_come_in_order() {
 /// MQTT: in one session what was not acknowledged comes again with DUP and its packet id; in a
 /// new session as if for the first time.
 #[test]
-fn unacknowledged_messages_come_again_at_another_node() {
+fn unacknowledged_messages_are_redelivered_on_another_node() {
     let inbox = Inbox::new("again");
-    let mut mailbox = inbox.subscribed(1, Login::RESUMED);
+    let mut mailbox = inbox.subscribed(1, InboxConnectOptions::RESUMED);
     inbox.queue(&["a", "b"]);
     let first = take(&mut mailbox, 2);
     mailbox.acknowledge(&first[0]);
-    inbox.feedback_says(&["a completed 1"]);
+    inbox.wait_for_feedback(&["a completed 1"]);
 
-    let mut resumed = inbox.connect(2, Login::RESUMED);
+    let mut resumed = inbox.connect(2, InboxConnectOptions::RESUMED);
     assert!(resumed.session_present);
     let again = take(&mut resumed, 1);
     assert_eq!((again[0].dup, again[0].packet_id), (true, first[1].packet_id));
     assert_eq!(names(&again), ["b"]);
     // Left without an answer once more, and then a session of its own.
-    resumed.leave();
-    let mut anew = inbox.subscribed(3, Login::CLEAN);
-    let fresh = take(&mut anew, 1);
+    resumed.disconnect();
+    let mut clean_session = inbox.subscribed(3, InboxConnectOptions::CLEAN);
+    let fresh = take(&mut clean_session, 1);
     assert_eq!((names(&fresh), fresh[0].dup), (vec!["b"], false));
-    anew.acknowledge(&fresh[0]);
+    clean_session.acknowledge(&fresh[0]);
     // The answer counts though the device leaves with it.
-    anew.leave();
-    inbox.feedback_says(&["a completed 1", "b completed 3"]);
+    clean_session.disconnect();
+    inbox.wait_for_feedback(&["a completed 1", "b completed 3"]);
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn an_expired_message_is_a_dead_letter_and_can_be_replayed() {
         .post(json!({"payload": 1, "message_id": "short", "ttl_secs": 1}))
         .expect(201);
     inbox.queue(&["long"]);
-    inbox.feedback_says(&["short expired 0"]);
+    inbox.wait_for_feedback(&["short expired 0"]);
     let dead = inbox.items("/dead");
     assert_eq!(ids(&dead), ["short"]);
     assert_eq!(
@@ -207,15 +207,15 @@ fn an_expired_message_is_a_dead_letter_and_can_be_replayed() {
     inbox.http.send("POST", &replay, &[], "").expect(200);
     assert_eq!(ids(&inbox.items("")), ["long", "short"]);
     assert!(inbox.items("/dead").is_empty());
-    let mut mailbox = inbox.subscribed(3, Login::CLEAN);
-    let came = take(&mut mailbox, 2);
-    assert_eq!(names(&came), ["long", "short"]);
-    came.iter().for_each(|delivery| mailbox.acknowledge(delivery));
-    inbox.feedback_says(&["short expired 0", "long completed 1", "short completed 1"]);
+    let mut mailbox = inbox.subscribed(3, InboxConnectOptions::CLEAN);
+    let received = take(&mut mailbox, 2);
+    assert_eq!(names(&received), ["long", "short"]);
+    received.iter().for_each(|delivery| mailbox.acknowledge(delivery));
+    inbox.wait_for_feedback(&["short expired 0", "long completed 1", "short completed 1"]);
 }
 
 #[test]
-fn a_full_queue_refuses_and_a_purge_makes_room() {
+fn full_queue_rejects_until_purged() {
     let inbox = Inbox::new("full");
     for number in 0..50 {
         inbox
@@ -248,7 +248,7 @@ fn a_full_queue_refuses_and_a_purge_makes_room() {
     assert_eq!(dead.len(), 50);
     assert!(dead
         .iter()
-        .all(|letter| letter["reason"] == "purged" && letter["id"] != "m7"));
+        .all(|dead_letter| dead_letter["reason"] == "purged" && dead_letter["id"] != "m7"));
     let dropped = inbox
         .http
         .send("DELETE", &inbox.path("/dead"), &[], "")
@@ -261,12 +261,12 @@ fn a_full_queue_refuses_and_a_purge_makes_room() {
 
 /// A device that acknowledges nothing: a bounded window, and an end after ten deliveries.
 #[test]
-fn a_device_that_never_answers_gets_no_more_than_its_window_and_an_end() {
+fn unacknowledged_deliveries_are_limited() {
     let inbox = Inbox::new("mute");
     inbox.queue(&["a", "b", "c"]);
-    let login = Login {
+    let login = InboxConnectOptions {
         receive_maximum: 2,
-        ..Login::RESUMED
+        ..InboxConnectOptions::RESUMED
     };
     for round in 1..=10 {
         let mut mailbox = if round == 1 {
@@ -276,26 +276,26 @@ fn a_device_that_never_answers_gets_no_more_than_its_window_and_an_end() {
         };
         assert_eq!(names(&take(&mut mailbox, 2)), ["a", "b"]);
         assert!(mailbox.is_quiet(), "the window of two is full");
-        mailbox.leave();
+        mailbox.disconnect();
     }
     let mut mailbox = inbox.connect(2, login);
-    let came = take(&mut mailbox, 1);
-    assert_eq!(names(&came), ["c"]);
-    mailbox.acknowledge(&came[0]);
-    inbox.feedback_says(&["a max-deliveries 10", "b max-deliveries 10", "c completed 1"]);
+    let received = take(&mut mailbox, 1);
+    assert_eq!(names(&received), ["c"]);
+    mailbox.acknowledge(&received[0]);
+    inbox.wait_for_feedback(&["a max-deliveries 10", "b max-deliveries 10", "c completed 1"]);
     assert_eq!(ids(&inbox.items("/dead")), ["a", "b"]);
 }
 
 #[test]
 fn a_rejected_message_is_a_dead_letter() {
     let inbox = Inbox::new("rejects");
-    let mut mailbox = inbox.subscribed(1, Login::RESUMED);
+    let mut mailbox = inbox.subscribed(1, InboxConnectOptions::RESUMED);
     inbox.queue(&["bad", "good"]);
-    let came = take(&mut mailbox, 2);
-    mailbox.reject(&came[0], 0x99);
-    inbox.feedback_says(&["bad rejected 1"]);
-    mailbox.acknowledge(&came[1]);
-    inbox.feedback_says(&["bad rejected 1", "good completed 1"]);
+    let received = take(&mut mailbox, 2);
+    mailbox.reject(&received[0], 0x99);
+    inbox.wait_for_feedback(&["bad rejected 1"]);
+    mailbox.acknowledge(&received[1]);
+    inbox.wait_for_feedback(&["bad rejected 1", "good completed 1"]);
     assert_eq!(inbox.items("/dead")[0]["reason"], "rejected");
 }
 
@@ -319,7 +319,7 @@ fn a_message_sent_twice_is_queued_once() {
     }
     assert_eq!(inbox.items("").len(), 2);
     // Settled, it is still known.
-    let mut mailbox = inbox.subscribed(2, Login::CLEAN);
+    let mut mailbox = inbox.subscribed(2, InboxConnectOptions::CLEAN);
     for delivery in take(&mut mailbox, 2) {
         mailbox.acknowledge(&delivery);
     }
@@ -333,11 +333,11 @@ fn a_message_sent_twice_is_queued_once() {
 fn a_subscription_at_qos_0_settles_by_sending() {
     let inbox = Inbox::new("qos0");
     inbox.queue(&["a"]);
-    let mut mailbox = inbox.connect(2, Login::CLEAN);
+    let mut mailbox = inbox.connect(2, InboxConnectOptions::CLEAN);
     mailbox.subscribe("devices/qos0/messages/a", 0);
-    let came = take(&mut mailbox, 1);
-    assert_eq!((names(&came), came[0].packet_id), (vec!["a"], 0));
-    inbox.feedback_says(&["a completed 1"]);
+    let received = take(&mut mailbox, 1);
+    assert_eq!((names(&received), received[0].packet_id), (vec!["a"], 0));
+    inbox.wait_for_feedback(&["a completed 1"]);
     // What it did not subscribe to waits.
     inbox.queue(&["b"]);
     assert!(mailbox.is_quiet());
@@ -369,15 +369,18 @@ fn bad_messages_are_refused_with_a_reason() {
         assert_eq!(problem["type"], format!("urn:holdfast:problem:{name}"), "{body}");
     }
     assert!(inbox.items("").is_empty());
-    let nobody = "/api/v1/devices/nobody/messages";
+    let unknown_path = "/api/v1/devices/nobody/messages";
     for (method, path) in [
-        ("GET", nobody.to_owned()),
-        ("DELETE", nobody.to_owned()),
-        ("GET", format!("{nobody}/feedback")),
+        ("GET", unknown_path.to_owned()),
+        ("DELETE", unknown_path.to_owned()),
+        ("GET", format!("{unknown_path}/feedback")),
     ] {
         inbox.http.send(method, &path, &[], "").problem(404);
     }
-    inbox.http.send("POST", nobody, &[], r#"{"payload":1}"#).problem(404);
+    inbox
+        .http
+        .send("POST", unknown_path, &[], r#"{"payload":1}"#)
+        .problem(404);
     inbox
         .http
         .send("PATCH", "/api/v1/devices/badly", &[], r#"{"status":"disabled"}"#)
@@ -386,12 +389,12 @@ fn bad_messages_are_refused_with_a_reason() {
 }
 
 #[test]
-fn the_command_line_sends_and_looks_after_messages() {
+fn cli_sends_and_manages_messages() {
     let inbox = Inbox::new("cli");
     let dir = inbox.cluster.path().to_str().unwrap().to_owned();
     let run = |args: &[&str]| {
         let all: Vec<&str> = [&["device"], args, &["--dir", &dir]].concat();
-        let (code, text) = told(&holdfast(&all));
+        let (code, text) = exit_and_output(&holdfast(&all));
         assert_eq!(code, 0, "{args:?}: {text}");
         text
     };
@@ -416,6 +419,6 @@ fn the_command_line_sends_and_looks_after_messages() {
     run(&["messages", "cli", "replay", "--all"]);
     assert_eq!(ids(&inbox.items("")), ["two", "one"]);
     assert!(run(&["messages", "cli", "feedback", "--output", "json"]).contains("purged"));
-    let (code, text) = told(&holdfast(&["device", "messages", "cli", "purge", "--dir", &dir]));
+    let (code, text) = exit_and_output(&holdfast(&["device", "messages", "cli", "purge", "--dir", &dir]));
     assert_eq!(code, 64, "{text}");
 }

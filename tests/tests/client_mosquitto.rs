@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{channel, Receiver};
 
-use holdfast_tests::clients::dev::{told, Cluster};
-use holdfast_tests::clients::{eventually, tools, PATIENCE};
+use holdfast_tests::clients::dev::{exit_and_output, DevCluster};
+use holdfast_tests::clients::{eventually, tools, WAIT_TIMEOUT};
 use serde_json::json;
 
 const VERSIONS: [&str; 2] = ["mqttv311", "mqttv5"];
@@ -27,12 +27,12 @@ fn publish(node: SocketAddr, version: &str, id: &str, topic: &str, more: &[&str]
 }
 
 /// A running `mosquitto_sub`, killed when dropped.
-struct Subscriber {
+struct MosquittoSubscriber {
     child: Child,
     lines: Receiver<String>,
 }
 
-impl Subscriber {
+impl MosquittoSubscriber {
     /// Returns once the broker has granted what is asked for.
     fn start(mut command: Command) -> Self {
         let mut child = command
@@ -59,7 +59,7 @@ impl Subscriber {
         loop {
             let line = self
                 .lines
-                .recv_timeout(PATIENCE)
+                .recv_timeout(WAIT_TIMEOUT)
                 .unwrap_or_else(|_| panic!("no line with {part:?}"));
             if line.contains(part) {
                 return line;
@@ -73,7 +73,7 @@ impl Subscriber {
     }
 }
 
-impl Drop for Subscriber {
+impl Drop for MosquittoSubscriber {
     fn drop(&mut self) {
         self.kill();
     }
@@ -82,7 +82,7 @@ impl Drop for Subscriber {
 /// QoS 0 and 1 in both versions, through every node, read back in order over curl.
 #[test]
 fn published_telemetry_is_read_back_with_curl() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let file = cluster.file();
     for version in VERSIONS {
         let id = format!("pump-{version}");
@@ -90,7 +90,7 @@ fn published_telemetry_is_read_back_with_curl() {
         for (round, node) in file.nodes.iter().enumerate() {
             let body = json!({ "round": round }).to_string();
             let output = publish(node.mqtt, version, &id, &topic, &["-q", "1", "-m", &body]);
-            assert_eq!(told(&output), (0, String::new()));
+            assert_eq!(exit_and_output(&output), (0, String::new()));
         }
         let output = publish(
             file.nodes[0].mqtt,
@@ -99,7 +99,7 @@ fn published_telemetry_is_read_back_with_curl() {
             &topic,
             &["-q", "0", "-m", "{\"round\":3}"],
         );
-        assert_eq!(told(&output), (0, String::new()));
+        assert_eq!(exit_and_output(&output), (0, String::new()));
         let items = eventually("four rows", || {
             let url = format!("http://{}/api/v1/devices/{id}/telemetry", file.nodes[1].http);
             let token = format!("Authorization: Bearer {}", file.token);
@@ -118,7 +118,7 @@ fn published_telemetry_is_read_back_with_curl() {
 /// MQTT 5 properties arrive where the API shows them; a message id is stored once.
 #[test]
 fn properties_of_mqtt_5_are_kept_and_a_message_id_is_stored_once() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let id = "valve-5";
     let properties = [
         ["-D", "publish", "user-property", "message-id", "m-1"],
@@ -143,7 +143,7 @@ fn properties_of_mqtt_5_are_kept_and_a_message_id_is_stored_once() {
             "devices/valve-5/telemetry",
             &more,
         );
-        assert_eq!(told(&output), (0, String::new()));
+        assert_eq!(exit_and_output(&output), (0, String::new()));
     }
     let items = cluster.http(3).telemetry(id);
     assert_eq!(items.len(), 1, "{items:?}");
@@ -154,18 +154,18 @@ fn properties_of_mqtt_5_are_kept_and_a_message_id_is_stored_once() {
 
 /// A foreign topic, a foreign tree and QoS 2 get the protocol's own answer.
 #[test]
-fn what_is_not_allowed_is_refused_in_the_protocols_words() {
-    let cluster = Cluster::shared(3);
+fn violations_are_rejected_with_mqtt_codes() {
+    let cluster = DevCluster::shared(3);
     let node = cluster.node(1).mqtt;
     // The program prints the reason, and ends with 0 all the same; what counts is that nothing is stored.
-    let (_, said) = told(&publish(
+    let (_, printed) = exit_and_output(&publish(
         node,
         "mqttv5",
         "mole-5",
         "devices/other/telemetry",
         &["-q", "1", "-m", "x"],
     ));
-    assert!(said.contains("Not authorized"), "{said}");
+    assert!(printed.contains("Not authorized"), "{printed}");
     cluster.http(1).get("/api/v1/devices/other").problem(404);
     let qos2 = publish(
         node,
@@ -174,38 +174,38 @@ fn what_is_not_allowed_is_refused_in_the_protocols_words() {
         "devices/mole-5/telemetry",
         &["-q", "2", "-m", "x"],
     );
-    let (_, said) = told(&qos2);
+    let (_, printed) = exit_and_output(&qos2);
     assert!(
         cluster.http(1).telemetry("mole-5").is_empty(),
-        "QoS 2 is not offered: {said}"
+        "QoS 2 is not offered: {printed}"
     );
     for (version, denied) in [("mqttv311", "128"), ("mqttv5", "135")] {
         for filter in ["devices/other/#", "#", "+/mole/telemetry", "devices/+/twin/desired"] {
             let id = format!("mole-{version}");
             let mut command = client("mosquitto_sub", node, version, &id);
-            let (_, said) = told(&command.args(["-d", "-t", filter, "-W", "10", "-E"]).output().unwrap());
-            assert!(said.contains(denied), "{version} {filter}: {said}");
+            let (_, printed) = exit_and_output(&command.args(["-d", "-t", filter, "-W", "10", "-E"]).output().unwrap());
+            assert!(printed.contains(denied), "{version} {filter}: {printed}");
         }
         let id = format!("mole-{version}");
         let filter = format!("devices/{id}/#");
         let mut command = client("mosquitto_sub", node, version, &id);
-        let (code, said) = told(&command.args(["-d", "-q", "1", "-t", &filter, "-E"]).output().unwrap());
-        assert_eq!(code, 0, "{said}");
-        assert!(said.contains("Subscribed (mid: 1): 1"), "{said}");
+        let (code, printed) = exit_and_output(&command.args(["-d", "-q", "1", "-t", &filter, "-E"]).output().unwrap());
+        assert_eq!(code, 0, "{printed}");
+        assert!(printed.contains("Subscribed (mid: 1): 1"), "{printed}");
     }
 }
 
 /// A change of the desired section through one node reaches a subscriber at another.
 #[test]
 fn desired_changes_reach_a_subscriber_at_another_node() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let file = cluster.file();
     for version in VERSIONS {
         let id = format!("lamp-{version}");
         let topic = format!("devices/{id}/twin/desired");
         let mut command = client("mosquitto_sub", file.nodes[0].mqtt, version, &id);
         command.args(["-q", "1", "-t", &topic]);
-        let subscriber = Subscriber::start(command);
+        let subscriber = MosquittoSubscriber::start(command);
         let url = format!("http://{}/api/v1/devices/{id}/twin", file.nodes[2].http);
         let token = format!("Authorization: Bearer {}", file.token);
         let patch = r#"{"desired":{"lit":true}}"#;
@@ -222,8 +222,8 @@ fn desired_changes_reach_a_subscriber_at_another_node() {
             patch,
             &url,
         ]);
-        let (code, said) = told(&curl.output().unwrap());
-        assert_eq!(code, 0, "{said}");
+        let (code, printed) = exit_and_output(&curl.output().unwrap());
+        assert_eq!(code, 0, "{printed}");
         let line = subscriber.line_with("\"lit\"");
         let down: serde_json::Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: {line}"));
         assert!(down.to_string().contains("\"lit\":true"), "{line}");
@@ -236,8 +236,8 @@ fn desired_changes_reach_a_subscriber_at_another_node() {
 
 /// A will is recorded when the connection breaks, and not when it ends properly.
 #[test]
-fn will_is_recorded_after_an_abrupt_end_only() {
-    let cluster = Cluster::shared(3);
+fn will_is_recorded_only_on_connection_loss() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(2);
     for version in VERSIONS {
         let id = format!("willing-{version}");
@@ -257,11 +257,11 @@ fn will_is_recorded_after_an_abrupt_end_only() {
             &topic,
             &[&will[..], &["-q", "1", "-m", "1"]].concat(),
         );
-        assert_eq!(told(&output), (0, String::new()));
+        assert_eq!(exit_and_output(&output), (0, String::new()));
         let mut command = client("mosquitto_sub", cluster.node(1).mqtt, version, &id);
         let filter = format!("devices/{id}/#");
         command.args(will).args(["-t", &filter]);
-        let mut subscriber = Subscriber::start(command);
+        let mut subscriber = MosquittoSubscriber::start(command);
         assert_eq!(http.telemetry(&id).len(), 1, "no will after a proper end");
         subscriber.kill();
         let items = eventually("the will is recorded", || {
@@ -280,25 +280,25 @@ fn will_is_recorded_after_an_abrupt_end_only() {
 /// node and subscribes to nothing again.
 #[test]
 fn persistent_session_keeps_its_subscriptions_across_nodes() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let file = cluster.file();
     for (version, keep) in [("mqttv311", vec!["-c"]), ("mqttv5", vec!["-c", "-x", "600"])] {
         let id = format!("keeper-{version}");
         let filter = format!("devices/{id}/#");
         let mut command = client("mosquitto_sub", file.nodes[0].mqtt, version, &id);
-        let (code, said) = told(
+        let (code, printed) = exit_and_output(
             &command
                 .args(&keep)
                 .args(["-q", "1", "-t", &filter, "-E"])
                 .output()
                 .unwrap(),
         );
-        assert_eq!(code, 0, "{said}");
+        assert_eq!(code, 0, "{printed}");
         // The program insists on a subscription of its own; another one than the one that is to be kept.
         let other = format!("devices/{id}/nothing");
         let mut command = client("mosquitto_sub", file.nodes[1].mqtt, version, &id);
         command.args(&keep).args(["-q", "1", "-t", &other]);
-        let subscriber = Subscriber::start(command);
+        let subscriber = MosquittoSubscriber::start(command);
         let path = format!("/api/v1/devices/{id}/twin/desired");
         cluster.http(3).send("PATCH", &path, &[], r#"{"kept":1}"#).expect(200);
         subscriber.line_with("\"kept\"");
@@ -308,7 +308,7 @@ fn persistent_session_keeps_its_subscriptions_across_nodes() {
 /// The newer connection takes over, whichever node it comes to, and the older one ends.
 #[test]
 fn newer_connection_takes_over() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let file = cluster.file();
     for version in VERSIONS {
         let id = format!("twice-{version}");
@@ -316,7 +316,7 @@ fn newer_connection_takes_over() {
         let subscribe = |node: usize| {
             let mut command = client("mosquitto_sub", file.nodes[node].mqtt, version, &id);
             command.args(["-q", "1", "-t", &filter]);
-            Subscriber::start(command)
+            MosquittoSubscriber::start(command)
         };
         for (older, newer) in [(0, 0), (0, 1)] {
             let first = subscribe(older);

@@ -1,20 +1,20 @@
 //! Notifications to mail servers, mocks of chat and paging services, and a real Alertmanager. The assertions are in
 //! `tests/python/notifications.py`.
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::{lab, python};
 
 /// A line `holdfast ARGS` of the script runs that command, and leaves its exit code and output in `command.txt`.
 #[track_caller]
-fn play(name: &str) {
-    let cluster = Cluster::up(1);
+fn run_scenario(name: &str) {
+    let cluster = DevCluster::up(1);
     let dir = cluster.path().to_str().expect("a path in UTF-8");
     python::run_with(&cluster, "notifications.py", name, |line| {
         let Some(words) = line.strip_prefix("holdfast ") else {
             return false;
         };
         let args: Vec<&str> = words.split(' ').chain(["--dir", dir]).collect();
-        let (code, output) = told(&holdfast(&args));
+        let (code, output) = exit_and_output(&holdfast(&args));
         std::fs::write(cluster.path().join("command.txt"), format!("{code} {output}")).expect("written");
         true
     });
@@ -24,22 +24,22 @@ fn play(name: &str) {
 
 #[test]
 fn slack_teams_and_pagerduty_get_their_formats() {
-    play("presets");
+    run_scenario("presets");
 }
 
 #[test]
 fn templates_and_headers_shape_requests_and_failures_are_reported() {
-    play("templates");
+    run_scenario("templates");
 }
 
 #[test]
-fn mail_uses_starttls_and_reaches_the_good_recipients() {
-    play("mail");
+fn mail_uses_starttls_and_reaches_valid_recipients() {
+    run_scenario("mail");
 }
 
 #[test]
 fn an_alert_lasts_in_alertmanager_until_its_alarm_is_cleared() {
     if lab::has("alertmanager") {
-        play("alertmanager");
+        run_scenario("alertmanager");
     }
 }

@@ -2,11 +2,11 @@
 //! Devices written with paho-mqtt, in 3.1.1 and 5, against three nodes. What they assert is in
 //! `tests/python/paho_device.py`.
 
-use holdfast_tests::clients::dev::Cluster;
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::python;
 
 fn scenario(name: &str) {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     python::run(&cluster, "paho_device.py", name);
     cluster.assert_no_panic();
 }
@@ -33,13 +33,13 @@ fn twin_is_one_document_for_device_and_operator() {
 
 /// Refusals come with the protocol's own reason codes.
 #[test]
-fn refusals_have_the_protocols_reason_codes() {
+fn rejections_use_mqtt_reason_codes() {
     scenario("reasons");
 }
 
 /// MQTT over WebSocket, on every path that is understood.
 #[test]
-fn devices_may_come_over_websocket() {
+fn devices_connect_over_websocket() {
     scenario("websocket:3");
     scenario("websocket:5");
 }
@@ -67,8 +67,8 @@ fn message_ids_are_stored_once() {
 /// A device whose node is killed goes on at another one: nothing acknowledged is lost, nothing is
 /// stored twice, the order holds. On a cluster of its own, for the others must not notice.
 #[test]
-fn device_survives_the_kill_of_its_node() {
-    let cluster = Cluster::up(3);
+fn device_survives_node_failure() {
+    let cluster = DevCluster::up(3);
     for version in ["failover:3", "failover:5"] {
         python::run(&cluster, "paho_device.py", version);
     }

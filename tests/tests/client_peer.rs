@@ -7,12 +7,12 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use holdfast_tests::clients::dev::{binary, holdfast, told, Cluster};
-use holdfast_tests::clients::raw::Raw;
+use holdfast_tests::clients::dev::{binary, exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::raw::RawMqttClient;
 use holdfast_tests::clients::{eventually, tools};
 
 /// What nodes of today say; see `cluster::transport::hello`.
-const VERSION: u16 = 4 + actors::level::Level::SPOKEN.0;
+const VERSION: u16 = 4 + actors::level::Level::MAX_SUPPORTED.0;
 
 /// `magic 8 | version u16 | tag u8 | len u16 | body`, as in `cluster::transport::hello`.
 fn handshake(version: u16, tag: u8, len: u16, body: &[u8]) -> Vec<u8> {
@@ -41,14 +41,14 @@ fn hello(cluster_id: &str, node: u64) -> Vec<u8> {
 /// Garbage, other protocols, wrong versions, foreign clusters, frames without a handshake: closed,
 /// bounded in memory, and the cluster serves.
 #[test]
-fn strangers_at_the_peer_port_are_closed() {
-    let cluster = Cluster::shared(3);
+fn invalid_peer_connections_are_closed() {
+    let cluster = DevCluster::shared(3);
     let peer = cluster.node(1).peer;
     let before = cluster.resident_bytes(1);
     let id: serde_json::Value =
         serde_json::from_slice(&std::fs::read(cluster.path().join("cluster.json")).unwrap()).unwrap();
     let id = id["cluster_id"].as_str().unwrap().to_owned();
-    let whole = hello(&id, 2);
+    let valid_hello = hello(&id, 2);
     let rows: Vec<(&str, Vec<u8>)> = vec![
         ("garbage", (0..4096u32).map(|n| (n * 31 % 251) as u8).collect()),
         ("HTTP", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
@@ -58,41 +58,41 @@ fn strangers_at_the_peer_port_are_closed() {
         ("unknown tag", handshake(VERSION, 77, 0, b"")),
         ("oversized handshake", handshake(VERSION, 1, u16::MAX, &[0; 70_000])),
         ("truncated in the magic", b"HFPE".to_vec()),
-        ("truncated in the body", whole[..whole.len() - 3].to_vec()),
+        ("truncated in the body", valid_hello[..valid_hello.len() - 3].to_vec()),
         ("body of zeros", handshake(VERSION, 1, 60, &[0; 60])),
         ("another cluster", hello("not-this-cluster", 2)),
         ("unknown node", hello(&id, 77)),
         ("its own id", hello(&id, 1)),
         (
             "no proof after the hello",
-            [whole.clone(), handshake(VERSION, 2, 4, b"abcd")].concat(),
+            [valid_hello.clone(), handshake(VERSION, 2, 4, b"abcd")].concat(),
         ),
         (
             "a frame of 4 GiB instead of a proof",
-            [whole, vec![0xff; 4096]].concat(),
+            [valid_hello, vec![0xff; 4096]].concat(),
         ),
     ];
-    let node_2 = Shown::of_node(&cluster, 2);
+    let node_2 = PeerClientCert::of_node(&cluster, 2);
     for (name, bytes) in &rows {
         // Also from somebody who has a node's certificate, and does not know the secret.
-        let said = node_2.say(&cluster, 1, bytes);
-        assert!(said.len() < 4096, "{name} over TLS: {} bytes of answer", said.len());
-        let mut raw = Raw::open(peer);
+        let reply = node_2.exchange(&cluster, 1, bytes);
+        assert!(reply.len() < 4096, "{name} over TLS: {} bytes of answer", reply.len());
+        let mut raw = RawMqttClient::open(peer);
         raw.send(bytes);
         if name.starts_with("truncated") {
             raw.finish();
         }
-        let said = raw.until_closed();
-        assert!(said.len() < 4096, "{name}: {} bytes of answer", said.len());
+        let reply = raw.until_closed();
+        assert!(reply.len() < 4096, "{name}: {} bytes of answer", reply.len());
     }
     // Many at once that say nothing: the others still get through.
-    let silent: Vec<_> = (0..200).map(|_| Raw::open(peer)).collect();
+    let idle: Vec<_> = (0..200).map(|_| RawMqttClient::open(peer)).collect();
     let http = cluster.http(2);
     for n in 0..32 {
         let path = format!("/api/v1/devices/behind-strangers-{n}");
         http.send("PUT", &path, &[], "{}").expect(201);
     }
-    drop(silent);
+    drop(idle);
     let http = cluster.http(1);
     eventually("every peer is connected", || {
         (http.metric("holdfast_peer_connected{") >= 2.0).then_some(())
@@ -103,11 +103,11 @@ fn strangers_at_the_peer_port_are_closed() {
 
 /// Refused strangers are counted by reason, where dashboards look.
 #[test]
-fn refused_strangers_are_counted() {
-    let cluster = Cluster::shared(3);
+fn rejected_connections_are_counted() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(2);
     for _ in 0..5 {
-        let mut raw = Raw::open(cluster.node(2).peer);
+        let mut raw = RawMqttClient::open(cluster.node(2).peer);
         raw.send(b"GET / HTTP/1.1\r\n\r\n");
         raw.until_closed();
     }
@@ -117,13 +117,13 @@ fn refused_strangers_are_counted() {
 }
 
 /// A certificate and its key, for `openssl s_client`.
-struct Shown {
+struct PeerClientCert {
     certificate: PathBuf,
     key: PathBuf,
 }
 
-impl Shown {
-    fn of_node(cluster: &Cluster, id: usize) -> Self {
+impl PeerClientCert {
+    fn of_node(cluster: &DevCluster, id: usize) -> Self {
         let stem = cluster.node(id).dir.join(format!("node-{id}"));
         Self {
             certificate: stem.with_extension("pem"),
@@ -132,21 +132,21 @@ impl Shown {
     }
 
     /// Of the CA in `ca`, made by the program itself.
-    fn issued(ca: &Path, out: &Path, whom: &[&str], stem: &str) -> Self {
+    fn issued(ca: &Path, out: &Path, subject_args: &[&str], stem: &str) -> Self {
         let (ca, to) = (ca.to_str().unwrap(), out.to_str().unwrap());
-        let issue = [&["cert", "issue", "--dir", ca, "--out", to][..], whom].concat();
-        let (code, text) = told(&holdfast(&issue));
+        let issue = [&["cert", "issue", "--dir", ca, "--out", to][..], subject_args].concat();
+        let (code, text) = exit_and_output(&holdfast(&issue));
         assert_eq!(code, 0, "{text}");
-        let made = Self {
+        let cert = Self {
             certificate: out.join(format!("{stem}.pem")),
             key: out.join(format!("{stem}.key")),
         };
-        assert!(made.certificate.is_file() && made.key.is_file(), "{text}");
-        made
+        assert!(cert.certificate.is_file() && cert.key.is_file(), "{text}");
+        cert
     }
 
     /// Says `bytes` to a node over TLS, then nothing more. Returns what it said until it had enough.
-    fn say(&self, cluster: &Cluster, id: usize, bytes: &[u8]) -> Vec<u8> {
+    fn exchange(&self, cluster: &DevCluster, id: usize, bytes: &[u8]) -> Vec<u8> {
         client(
             cluster,
             id,
@@ -156,7 +156,7 @@ impl Shown {
     }
 }
 
-fn client(cluster: &Cluster, id: usize, arguments: &[&Path], bytes: &[u8]) -> Vec<u8> {
+fn client(cluster: &DevCluster, id: usize, arguments: &[&Path], bytes: &[u8]) -> Vec<u8> {
     let mut client = Command::new(tools::require("openssl", "openssl"));
     let at = cluster.node(id).peer.to_string();
     client
@@ -172,7 +172,7 @@ fn client(cluster: &Cluster, id: usize, arguments: &[&Path], bytes: &[u8]) -> Ve
     client.wait_with_output().unwrap().stdout
 }
 
-fn refused_certificates(cluster: &Cluster, id: usize) -> f64 {
+fn rejected_certificates(cluster: &DevCluster, id: usize) -> f64 {
     cluster
         .http(id)
         .metric("holdfast_peer_rejected_total{reason=\"certificate\"}")
@@ -181,12 +181,12 @@ fn refused_certificates(cluster: &Cluster, id: usize) -> f64 {
 /// Attack list 70: nobody comes in without the certificate of a node of this cluster, and it is
 /// the one of the node he says he is.
 #[test]
-fn only_a_nodes_own_certificate_opens_the_peer_port() {
-    let cluster = Cluster::shared(3);
+fn peer_port_requires_matching_node_certificate() {
+    let cluster = DevCluster::shared(3);
     let dir = tempfile::tempdir().unwrap();
     let ca = cluster.path().join("ca");
     let other = dir.path().join("other-ca");
-    let (code, text) = told(&holdfast(&[
+    let (code, text) = exit_and_output(&holdfast(&[
         "cert",
         "init",
         "--cluster",
@@ -200,30 +200,30 @@ fn only_a_nodes_own_certificate_opens_the_peer_port() {
     let id = id["cluster_id"].as_str().unwrap();
     let as_node_2 = hello(id, 2);
     let named = ["--name", "localhost"];
-    let device = Shown::issued(&ca, dir.path(), &["--device", "lamp"], "device-lamp");
-    let theirs = [&["--node", "2"][..], &named].concat();
-    let theirs = Shown::issued(&other, dir.path(), &theirs, "node-2");
+    let device = PeerClientCert::issued(&ca, dir.path(), &["--device", "lamp"], "device-lamp");
+    let foreign = [&["--node", "2"][..], &named].concat();
+    let foreign = PeerClientCert::issued(&other, dir.path(), &foreign, "node-2");
     let rows: [(&str, &dyn Fn()); 4] = [
         ("none", &|| drop(client(&cluster, 1, &[], &as_node_2))),
-        ("a device's", &|| drop(device.say(&cluster, 1, &as_node_2))),
+        ("a device's", &|| drop(device.exchange(&cluster, 1, &as_node_2))),
         ("another cluster's node 2", &|| {
-            drop(theirs.say(&cluster, 1, &as_node_2))
+            drop(foreign.exchange(&cluster, 1, &as_node_2))
         }),
         ("node 3's, for a caller that says it is node 2", &|| {
-            drop(Shown::of_node(&cluster, 3).say(&cluster, 1, &as_node_2));
+            drop(PeerClientCert::of_node(&cluster, 3).exchange(&cluster, 1, &as_node_2));
         }),
     ];
-    for (what, call) in rows {
-        let before = refused_certificates(&cluster, 1);
+    for (case, call) in rows {
+        let before = rejected_certificates(&cluster, 1);
         call();
-        eventually(what, || (refused_certificates(&cluster, 1) > before).then_some(()));
+        eventually(case, || (rejected_certificates(&cluster, 1) > before).then_some(()));
     }
     // With node 2's own one is heard, and has the secret to prove.
-    let before = refused_certificates(&cluster, 1);
-    let heard = Shown::of_node(&cluster, 2).say(&cluster, 1, &as_node_2);
-    assert!(heard.starts_with(b"HFPEER\r\n"), "{heard:?}");
+    let before = rejected_certificates(&cluster, 1);
+    let reply = PeerClientCert::of_node(&cluster, 2).exchange(&cluster, 1, &as_node_2);
+    assert!(reply.starts_with(b"HFPEER\r\n"), "{reply:?}");
     assert!(
-        refused_certificates(&cluster, 1) <= before,
+        rejected_certificates(&cluster, 1) <= before,
         "it was refused for its certificate"
     );
     let http = cluster.http(1);
@@ -233,13 +233,13 @@ fn only_a_nodes_own_certificate_opens_the_peer_port() {
 }
 
 /// Starts a node that has ended, with the mode in which it speaks to the others.
-fn restart(cluster: &Cluster, id: usize, mode: &str) {
+fn restart(cluster: &DevCluster, id: usize, mode: &str) {
     cluster.kill(id);
     let mut start = Command::new(binary());
     start
         .args(["cluster", "start", &id.to_string(), "--dir"])
         .arg(cluster.path());
-    let (code, text) = told(&start.env("HOLDFAST_TLS_PEER_MODE", mode).output().unwrap());
+    let (code, text) = exit_and_output(&start.env("HOLDFAST_TLS_PEER_MODE", mode).output().unwrap());
     assert_eq!(code, 0, "node {id} as {mode:?}: {text}");
     for each in 1..=cluster.file().nodes.len() {
         let http = cluster.http(each);
@@ -255,15 +255,15 @@ fn restart(cluster: &Cluster, id: usize, mode: &str) {
 /// A cluster without TLS between its nodes gets it node by node and goes on; at the end a node
 /// without it is left out.
 #[test]
-fn a_running_cluster_is_switched_over_to_tls_between_nodes() {
-    let cluster = Cluster::up(3);
+fn peer_tls_is_enabled_by_rolling_restart() {
+    let cluster = DevCluster::up(3);
     for mode in ["off", "accept", "require"] {
         // From `require` to `off` there is no way while others run.
         if mode == "off" {
             (1..=3).for_each(|id| cluster.kill(id));
             let mut up = Command::new(binary());
             up.args(["cluster", "up", "--detach", "--dir"]).arg(cluster.path());
-            let (code, text) = told(&up.env("HOLDFAST_TLS_PEER_MODE", mode).output().unwrap());
+            let (code, text) = exit_and_output(&up.env("HOLDFAST_TLS_PEER_MODE", mode).output().unwrap());
             assert_eq!(code, 0, "{text}");
             continue;
         }
@@ -295,21 +295,21 @@ fn a_running_cluster_is_switched_over_to_tls_between_nodes() {
 /// The whole drill of the documentation: another root, with two trusted meanwhile, and at the end
 /// each node is restarted, so that every connection has met the new certificates.
 #[test]
-fn the_root_between_nodes_is_rotated_while_they_run() {
-    let cluster = Cluster::up(3);
+fn peer_ca_is_rotated_online() {
+    let cluster = DevCluster::up(3);
     let ca = cluster.path().join("ca");
     let dir = tempfile::tempdir().unwrap();
     for extension in ["pem", "key"] {
         let of = cluster.node(2).dir.join("node-2").with_extension(extension);
         fs::copy(of, dir.path().join("former").with_extension(extension)).unwrap();
     }
-    let former = Shown {
+    let old_cert = PeerClientCert {
         certificate: dir.path().join("former.pem"),
         key: dir.path().join("former.key"),
     };
     let cert = |arguments: &[&str]| {
         let ca = ca.to_str().unwrap();
-        let (code, text) = told(&holdfast(&[&["cert"][..], arguments, &["--dir", ca]].concat()));
+        let (code, text) = exit_and_output(&holdfast(&[&["cert"][..], arguments, &["--dir", ca]].concat()));
         assert_eq!(code, 0, "{text}");
     };
     let reload = || {
@@ -338,16 +338,16 @@ fn the_root_between_nodes_is_rotated_while_they_run() {
         restart(&cluster, id, "require");
     }
     // Trusted until the rotation is finished; not afterwards.
-    let before = refused_certificates(&cluster, 1);
+    let before = rejected_certificates(&cluster, 1);
     let id = fs::read_to_string(cluster.path().join("cluster.json")).unwrap();
     let id: serde_json::Value = serde_json::from_str(&id).unwrap();
     let as_node_2 = hello(id["cluster_id"].as_str().unwrap(), 2);
-    assert!(former.say(&cluster, 1, &as_node_2).starts_with(b"HFPEER\r\n"));
+    assert!(old_cert.exchange(&cluster, 1, &as_node_2).starts_with(b"HFPEER\r\n"));
     cert(&["rotate", "--finish"]);
     reload();
-    former.say(&cluster, 1, &as_node_2);
+    old_cert.exchange(&cluster, 1, &as_node_2);
     eventually("the former root's certificate is refused", || {
-        (refused_certificates(&cluster, 1) > before).then_some(())
+        (rejected_certificates(&cluster, 1) > before).then_some(())
     });
     for id in 1..=3 {
         restart(&cluster, id, "require");

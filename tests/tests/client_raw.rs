@@ -5,24 +5,24 @@
 
 use std::sync::Arc;
 
-use holdfast_tests::clients::dev::Cluster;
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::raw::{connect, packet, publish, publish_with, subscribe, text, Raw};
+use holdfast_tests::clients::raw::{connect, packet, publish, publish_with, subscribe, text, RawMqttClient};
 
 /// What a node of no load may grow by under all of this. Far above what the bounds allow one
 /// client, far below what the input would take if it were kept.
 const GROWTH_BYTES_MAX: u64 = 192 << 20;
 
 /// A node under abuse; what must hold afterwards is checked at the end.
-struct Abused {
-    cluster: Arc<Cluster>,
+struct BadInputFixture {
+    cluster: Arc<DevCluster>,
     resident_before: u64,
     name: &'static str,
 }
 
-impl Abused {
+impl BadInputFixture {
     fn new(name: &'static str) -> Self {
-        let cluster = Cluster::shared(1);
+        let cluster = DevCluster::shared(1);
         let resident_before = cluster.resident_bytes(1);
         Self {
             cluster,
@@ -31,19 +31,19 @@ impl Abused {
         }
     }
 
-    fn open(&self) -> Raw {
-        Raw::open(self.cluster.node(1).mqtt)
+    fn open(&self) -> RawMqttClient {
+        RawMqttClient::open(self.cluster.node(1).mqtt)
     }
 
-    fn connected(&self, version: u8, id: &str) -> Raw {
-        Raw::connected(self.cluster.node(1).mqtt, version, id)
+    fn connected(&self, version: u8, id: &str) -> RawMqttClient {
+        RawMqttClient::connected(self.cluster.node(1).mqtt, version, id)
     }
 
     fn topic(&self) -> String {
         format!("devices/{}/telemetry", self.name)
     }
 
-    fn good_client_is_served(self) {
+    fn assert_still_serving(self) {
         for version in [4, 5] {
             let id = format!("{}-good-{version}", self.name);
             let mut good = self.connected(version, &id);
@@ -66,8 +66,8 @@ type FirstPacket = (&'static str, Vec<u8>, Option<Vec<u8>>);
 
 /// What is not a CONNECT, or a bad one: closed without a word, or with a CONNACK that says why.
 #[test]
-fn bad_first_packets_are_closed_or_told_why() {
-    let abused = Abused::new("first");
+fn invalid_first_packets_are_rejected() {
+    let fixture = BadInputFixture::new("first");
     let id = |bytes: &[u8]| {
         let mut body = text("MQTT");
         body.extend([4, 2, 0, 60]);
@@ -122,14 +122,14 @@ fn bad_first_packets_are_closed_or_told_why() {
         ("id of 129", id(&[b'a'; 129]), connack3(2)),
     ];
     for (name, bytes, expected) in rows {
-        let mut raw = abused.open();
+        let mut raw = fixture.open();
         raw.send(&bytes);
-        let said = raw.until_closed();
+        let reply = raw.until_closed();
         if let Some(expected) = expected {
-            assert_eq!(said, expected, "{name}");
+            assert_eq!(reply, expected, "{name}");
         } else {
-            let accepted = said.len() >= 4 && said[0] == 0x20 && said[3] == 0;
-            assert!(!accepted, "{name}: {said:?}");
+            let accepted = reply.len() >= 4 && reply[0] == 0x20 && reply[3] == 0;
+            assert!(!accepted, "{name}: {reply:?}");
         }
     }
     // MQTT 5 has its own codes.
@@ -138,36 +138,36 @@ fn bad_first_packets_are_closed_or_told_why() {
         ("will on a foreign topic", will("devices/other/telemetry"), 0x90),
         ("will on a wildcard", will("devices/willing/#"), 0x90),
     ] {
-        let mut raw = abused.open();
+        let mut raw = fixture.open();
         raw.send(&bytes);
         let (first, body) = raw.next_packet().unwrap_or_else(|| panic!("{name}: a CONNACK"));
         assert_eq!((first, body[1]), (0x20, code), "{name}");
         assert!(raw.until_closed().is_empty(), "{name}");
     }
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// 256 MiB announced before authentication: refused from the header, whatever follows.
 #[test]
 fn huge_connect_is_refused_before_it_is_read() {
-    let abused = Abused::new("huge");
-    let mut sockets: Vec<_> = (0..32).map(|_| abused.open()).collect();
+    let fixture = BadInputFixture::new("huge");
+    let mut sockets: Vec<_> = (0..32).map(|_| fixture.open()).collect();
     for raw in &mut sockets {
         raw.send(&[&[0x10, 0xff, 0xff, 0xff, 0x7f][..], &text("MQTT"), &[5, 2, 0, 60]].concat());
         raw.send(&vec![0; 64 * 1024]);
     }
     for raw in &mut sockets {
-        let said = raw.until_closed();
-        assert!(said.is_empty() || said[3] == 0x95, "{said:?}");
+        let reply = raw.until_closed();
+        assert!(reply.is_empty() || reply[3] == 0x95, "{reply:?}");
     }
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// One bad packet on a live MQTT 5 connection, and the reason its DISCONNECT gives.
 #[test]
 fn violations_end_the_connection_with_their_reason() {
-    let abused = Abused::new("violation");
-    let topic = abused.topic();
+    let fixture = BadInputFixture::new("violation");
+    let topic = fixture.topic();
     let mut alias = text(&topic);
     alias.extend([0, 1, 3, 0x23, 0, 17]);
     let mut no_alias = text(&topic);
@@ -225,21 +225,21 @@ fn violations_end_the_connection_with_their_reason() {
         ("AUTH", packet(0xf0, &[0x18, 0]), 0x82),
     ];
     for (name, bytes, code) in rows {
-        let mut raw = abused.connected(5, "violation");
+        let mut raw = fixture.connected(5, "violation");
         raw.send(&bytes);
-        let said = raw.goodbye();
-        println!("{name}: {said:#x}");
-        assert_eq!(format!("{said:#x}"), format!("{code:#x}"), "{name}");
+        let reply = raw.disconnect_reason();
+        println!("{name}: {reply:#x}");
+        assert_eq!(format!("{reply:#x}"), format!("{code:#x}"), "{name}");
         assert!(raw.until_closed().is_empty(), "{name}");
     }
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// 3.1.1 has no words for it: the connection is closed, and nothing was acknowledged.
 #[test]
 fn violations_close_a_311_connection() {
-    let abused = Abused::new("violation3");
-    let topic = abused.topic();
+    let fixture = BadInputFixture::new("violation3");
+    let topic = fixture.topic();
     for (name, bytes) in [
         ("second CONNECT", connect(4, "violation3", 60)),
         ("wildcard", publish(4, "devices/violation3/#", 1, false, b"")),
@@ -251,18 +251,18 @@ fn violations_close_a_311_connection() {
         ("QoS 2", packet(0x34, &[text(&topic), vec![0, 1]].concat())),
         ("too large", vec![0x32, 0xff, 0xff, 0xff, 0x7f]),
     ] {
-        let mut raw = abused.connected(4, "violation3");
+        let mut raw = fixture.connected(4, "violation3");
         raw.send(&bytes);
         assert!(raw.until_closed().is_empty(), "{name}");
     }
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// A foreign or unknown topic is refused in its PUBACK, in turn, and the connection stays.
 #[test]
 fn foreign_topics_are_refused_and_the_connection_stays() {
-    let abused = Abused::new("foreign");
-    let mut raw = abused.connected(5, "foreign");
+    let fixture = BadInputFixture::new("foreign");
+    let mut raw = fixture.connected(5, "foreign");
     for (packet_id, topic, code) in [
         (1, "devices/foreign/telemetry", 0),
         (2, "devices/other/telemetry", 0x87),
@@ -276,20 +276,20 @@ fn foreign_topics_are_refused_and_the_connection_stays() {
         raw.send(&publish(5, topic, packet_id, false, b"{}"));
         assert_eq!(raw.puback(packet_id), code, "{topic}");
     }
-    let rows = abused.cluster.http(1).telemetry("foreign");
+    let rows = fixture.cluster.http(1).telemetry("foreign");
     assert_eq!(rows.len(), 2, "only what was acknowledged is stored");
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// A packet id that is in use: the same packet is answered, another one is an offence or is
 /// stored as a message of its own once the first was answered. Nothing is lost, nothing crashes.
 #[test]
 fn packet_id_reuse_never_loses_a_message() {
-    let abused = Abused::new("reuse");
-    let mut raw = abused.connected(5, "reuse");
+    let fixture = BadInputFixture::new("reuse");
+    let mut raw = fixture.connected(5, "reuse");
     let batch = [
-        publish(5, abused.topic(), 7, false, b"\"a\""),
-        publish(5, abused.topic(), 7, false, b"\"b\""),
+        publish(5, fixture.topic(), 7, false, b"\"a\""),
+        publish(5, fixture.topic(), 7, false, b"\"b\""),
     ];
     raw.send(&batch.concat());
     let mut acknowledged = 0;
@@ -307,32 +307,32 @@ fn packet_id_reuse_never_loses_a_message() {
         }
     };
     assert!(code == 0 || code == 0x82, "{code:#x}");
-    let rows = abused.cluster.http(1).telemetry("reuse").len();
+    let rows = fixture.cluster.http(1).telemetry("reuse").len();
     assert!(rows >= acknowledged, "{rows} rows, {acknowledged} acknowledged");
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// 10,000 user properties are refused, 65 too; 64 are fine.
 #[test]
 fn user_properties_are_bounded() {
-    let abused = Abused::new("properties");
-    for (count, fine) in [(64, true), (65, false), (10_000, false)] {
-        let mut raw = abused.connected(5, "properties");
+    let fixture = BadInputFixture::new("properties");
+    for (count, accepted) in [(64, true), (65, false), (10_000, false)] {
+        let mut raw = fixture.connected(5, "properties");
         let properties = vec![("n", "v"); count];
-        raw.send(&publish_with(&abused.topic(), 1, &properties, b"1"));
-        assert_eq!(raw.puback(1), if fine { 0 } else { 0x99 }, "{count}");
+        raw.send(&publish_with(&fixture.topic(), 1, &properties, b"1"));
+        assert_eq!(raw.puback(1), if accepted { 0 } else { 0x99 }, "{count}");
     }
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// More unacknowledged publishes than the announced receive maximum: disconnected with 0x93, or
 /// served as fast as they come.
 #[test]
-fn receive_maximum_holds() {
-    let abused = Abused::new("window");
-    let mut raw = abused.connected(5, "window");
+fn receive_maximum_is_enforced() {
+    let fixture = BadInputFixture::new("window");
+    let mut raw = fixture.connected(5, "window");
     let burst: Vec<u8> = (1..=2000u16)
-        .flat_map(|id| publish(5, abused.topic(), id, false, &[b'1'; 100]))
+        .flat_map(|id| publish(5, fixture.topic(), id, false, &[b'1'; 100]))
         .collect();
     raw.send(&burst);
     let mut acknowledged = 0;
@@ -349,17 +349,17 @@ fn receive_maximum_holds() {
             other => panic!("{other:?}"),
         }
     }
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// A subscriber that never acknowledges gets its window and no more; the device is still served.
 #[test]
 fn never_acknowledging_subscriber_is_bounded() {
-    let abused = Abused::new("unacked");
-    let mut raw = abused.connected(5, "unacked");
+    let fixture = BadInputFixture::new("unacked");
+    let mut raw = fixture.connected(5, "unacked");
     raw.send(&subscribe(5, 1, "devices/unacked/#", 1));
     assert_eq!(raw.next_packet().unwrap().0, 0x90);
-    let http = abused.cluster.http(1);
+    let http = fixture.cluster.http(1);
     for round in 0..200 {
         let body = format!(r#"{{"n":{round}}}"#);
         http.send("PATCH", "/api/v1/devices/unacked/twin/desired", &[], body)
@@ -378,64 +378,70 @@ fn never_acknowledging_subscriber_is_bounded() {
         }
     }
     assert!((1..=16).contains(&received), "{received} downlinks in flight");
-    raw.send(&publish(5, abused.topic(), 9, false, b"1"));
+    raw.send(&publish(5, fixture.topic(), 9, false, b"1"));
     assert_eq!(raw.puback(9), 0, "its own publishes go on");
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// Who asks and never reads is not read from; memory stays bounded, and it is closed in the end.
 #[test]
-fn slow_reader_is_held_back_and_closed() {
-    let abused = Abused::new("slow");
-    let mut raw = abused.connected(5, "slow");
+fn slow_reader_is_throttled_and_closed() {
+    let fixture = BadInputFixture::new("slow");
+    let mut raw = fixture.connected(5, "slow");
     raw.send(&subscribe(5, 1, "devices/slow/#", 0));
     assert_eq!(raw.next_packet().unwrap().0, 0x90);
     let filler = format!(r#"{{"filler":"{}"}}"#, "x".repeat(30_000));
-    let http = abused.cluster.http(1);
+    let http = fixture.cluster.http(1);
     http.send("PATCH", "/api/v1/devices/slow/twin/desired", &[], filler)
         .expect(200);
-    let ask = packet(0x30, &[text("devices/slow/twin/get/1"), vec![0]].concat());
-    let asks: Vec<u8> = ask.iter().copied().cycle().take(ask.len() * 1000).collect();
+    let request = packet(0x30, &[text("devices/slow/twin/get/1"), vec![0]].concat());
+    let requests: Vec<u8> = request.iter().copied().cycle().take(request.len() * 1000).collect();
     // Gigabytes of answers would pile up if nothing held it back; the socket stops taking requests.
-    raw.write_patience(std::time::Duration::from_secs(2));
-    let thousands = (0..10_000).take_while(|_| raw.try_send(&asks)).count();
+    raw.set_write_timeout(std::time::Duration::from_secs(2));
+    let thousands = (0..10_000).take_while(|_| raw.try_send(&requests)).count();
     assert!(thousands < 10_000, "the server reads on and on");
-    assert!(abused.cluster.resident_bytes(1).saturating_sub(abused.resident_before) < GROWTH_BYTES_MAX);
+    assert!(
+        fixture
+            .cluster
+            .resident_bytes(1)
+            .saturating_sub(fixture.resident_before)
+            < GROWTH_BYTES_MAX
+    );
     eventually("the slow reader is closed and counted", || {
         let counted = http.metric("holdfast_mqtt_ends_total{reason=\"slow_reader\"}");
         (counted >= 1.0).then_some(())
     });
     drop(raw);
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// A half-open socket goes away after one and a half keep-alives, and its will is recorded.
 #[test]
 fn silent_client_is_closed_after_its_keep_alive() {
-    let abused = Abused::new("silent");
+    let fixture = BadInputFixture::new("silent");
     for (version, id) in [(4, "silent-4"), (5, "silent-5")] {
-        let mut raw = abused.open();
+        let mut raw = fixture.open();
         raw.send(&connect(version, id, 1));
         assert_eq!(raw.next_packet().unwrap().1[1], 0);
         if version == 5 {
-            assert_eq!(raw.goodbye(), 0x8d);
+            assert_eq!(raw.disconnect_reason(), 0x8d);
         }
         assert!(raw.until_closed().is_empty());
     }
-    let http = abused.cluster.http(1);
+    let http = fixture.cluster.http(1);
     eventually("both are shown as disconnected", || {
         let state = |id| http.get(&format!("/api/v1/devices/{id}")).json()["connection"]["state"] == "disconnected";
         (state("silent-4") && state("silent-5")).then_some(())
     });
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// Each packet type cut after every byte, and with each byte damaged: it is understood, refused or
 /// waited for, and nobody else notices.
 #[test]
-fn truncated_and_damaged_packets_of_every_type_hurt_nobody() {
-    let abused = Abused::new("mangled");
-    let topic = abused.topic();
+fn truncated_and_corrupt_packets_are_harmless() {
+    let fixture = BadInputFixture::new("mangled");
+    let topic = fixture.topic();
     for version in [4u8, 5] {
         let id = format!("mangled-{version}");
         let mut unsubscribe = vec![0, 2];
@@ -465,15 +471,15 @@ fn truncated_and_damaged_packets_of_every_type_hurt_nobody() {
         for good in &packets {
             for at in 0..good.len() {
                 // Cut: the client goes away in the middle of a packet.
-                let mut cut = abused.connected(version, &id);
+                let mut cut = fixture.connected(version, &id);
                 cut.send(&good[..at]);
                 cut.finish();
                 cut.until_closed();
                 // Damaged: at most one more packet may be needed until the server has decided.
-                let mut damaged = good.clone();
-                damaged[at] ^= 0x55;
-                let mut raw = abused.connected(version, &id);
-                raw.send(&damaged);
+                let mut corrupted = good.clone();
+                corrupted[at] ^= 0x55;
+                let mut raw = fixture.connected(version, &id);
+                raw.send(&corrupted);
                 raw.finish();
                 raw.until_closed();
             }
@@ -481,26 +487,26 @@ fn truncated_and_damaged_packets_of_every_type_hurt_nobody() {
         // The same before a session exists.
         let good = connect(version, &id, 60);
         for at in 0..good.len() {
-            let mut raw = abused.open();
+            let mut raw = fixture.open();
             raw.send(&good[..at]);
             raw.finish();
             assert!(raw.until_closed().is_empty(), "half a CONNECT is not answered");
         }
     }
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }
 
 /// Connections that never finish their CONNECT are closed, and do not keep others out.
 #[test]
-fn half_a_connect_times_out() {
-    let abused = Abused::new("half");
-    let mut waiting: Vec<_> = (0..200).map(|_| abused.open()).collect();
+fn partial_connect_times_out() {
+    let fixture = BadInputFixture::new("half");
+    let mut waiting: Vec<_> = (0..200).map(|_| fixture.open()).collect();
     for raw in &mut waiting {
         raw.send(&connect(5, "half", 60)[..9]);
     }
-    drop(abused.connected(5, "half"));
+    drop(fixture.connected(5, "half"));
     for raw in &mut waiting {
         assert!(raw.until_closed().is_empty());
     }
-    abused.good_client_is_served();
+    fixture.assert_still_serving();
 }

@@ -1,41 +1,41 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
 //! Back ends read what all devices send over MQTT. What they assert is in `tests/python/mqtt_reader.py`.
 
-use holdfast_tests::clients::dev::Cluster;
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::python;
 
 fn scenario(name: &str) {
-    play(&Cluster::shared(3), name);
+    run_scenario(&DevCluster::shared(3), name);
 }
 
 /// On a cluster of its own: nodes die.
 fn scenario_with_faults(name: &str) {
-    play(&Cluster::up(3), name);
+    run_scenario(&DevCluster::up(3), name);
 }
 
 #[track_caller]
-fn play(cluster: &Cluster, name: &str) {
+fn run_scenario(cluster: &DevCluster, name: &str) {
     python::run(cluster, "mqtt_reader.py", name);
     cluster.assert_no_panic();
 }
 
 #[test]
-fn everything_is_heard_as_it_was_sent() {
+fn messages_are_received_unchanged() {
     scenario("read");
 }
 
 #[test]
-fn a_session_goes_on_where_it_was() {
+fn session_resumes_at_its_offset() {
     scenario("session");
 }
 
 /// One of three members goes, and two nodes die: nothing acknowledged is missing.
 #[test]
-fn a_shared_subscription_hears_everything_whoever_dies() {
+fn shared_subscription_misses_nothing_on_failures() {
     scenario_with_faults("shared");
 }
 
 #[test]
-fn everybody_hears_their_own() {
+fn consumers_receive_only_authorized_messages() {
     scenario("strangers");
 }

@@ -1,29 +1,29 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
 //! Rejected MQTT 3.1.1 messages are listed by API and CLI, survive restarts, and are deleted with their device.
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::raw::{self, Raw};
+use holdfast_tests::clients::raw::{self, RawMqttClient};
 use serde_json::{json, Value};
 
 const PATH: &str = "/api/v1/devices/lamp/rejected";
 
-fn list(cluster: &Cluster) -> Value {
+fn list(cluster: &DevCluster) -> Value {
     eventually("the list is readable", || {
-        let answer = cluster.http(1).try_send(reqwest::Method::GET, PATH, &[], Vec::new())?;
-        (answer.status == 200).then(|| answer.json())
+        let response = cluster.http(1).try_send(reqwest::Method::GET, PATH, &[], Vec::new())?;
+        (response.status == 200).then(|| response.json())
     })
 }
 
-fn reject(cluster: &Cluster, payload: &[u8]) {
-    let mut lamp = Raw::connected(cluster.node(1).mqtt, 4, "lamp");
+fn reject(cluster: &DevCluster, payload: &[u8]) {
+    let mut lamp = RawMqttClient::connected(cluster.node(1).mqtt, 4, "lamp");
     lamp.send(&raw::publish(4, "home/kitchen", 1, false, payload));
     assert_eq!(lamp.puback(1), 0);
 }
 
 #[test]
 fn an_acknowledged_rejection_is_listed_until_it_is_cleared() {
-    let cluster = Cluster::up(1);
+    let cluster = DevCluster::up(1);
     reject(&cluster, b"\x1b[2Jfrom the state store");
     let flushed = cluster.http(1).send("POST", "/api/v1/cluster/nodes/1/flush", &[], "");
     assert!(flushed.status < 300);
@@ -43,11 +43,11 @@ fn an_acknowledged_rejection_is_listed_until_it_is_cleared() {
     );
 
     let dir = cluster.path().to_str().unwrap();
-    let (code, shown) = told(&holdfast(&["device", "rejected", "lamp", "--dir", dir]));
-    assert_eq!(code, 0, "{shown}");
-    assert!(shown.contains("home/kitchen") && !shown.contains('\x1b'), "{shown}");
-    let (code, shown) = told(&holdfast(&["device", "rejected", "lamp", "--clear", "--dir", dir]));
-    assert_eq!((code, shown.trim()), (0, "records deleted: 2"));
+    let (code, output) = exit_and_output(&holdfast(&["device", "rejected", "lamp", "--dir", dir]));
+    assert_eq!(code, 0, "{output}");
+    assert!(output.contains("home/kitchen") && !output.contains('\x1b'), "{output}");
+    let (code, output) = exit_and_output(&holdfast(&["device", "rejected", "lamp", "--clear", "--dir", dir]));
+    assert_eq!((code, output.trim()), (0, "records deleted: 2"));
     assert_eq!(list(&cluster), json!({ "items": [], "total": 0 }));
     let audit = cluster.http(1).get("/api/v1/audit?device=lamp").json().to_string();
     assert!(audit.contains("rejected_messages"), "{audit}");

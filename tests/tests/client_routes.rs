@@ -4,80 +4,80 @@
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 
-use holdfast_tests::clients::dev::{free_ports, holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, free_ports, holdfast, DevCluster};
 use holdfast_tests::clients::python;
 use serde_json::json;
 
 /// On a cluster of its own: nodes die, and their configurations change.
 #[track_caller]
-fn play(name: &str) {
-    let cluster = Cluster::up(3);
+fn run_scenario(name: &str) {
+    let cluster = DevCluster::up(3);
     python::run(&cluster, "routes.py", name);
     cluster.assert_no_panic();
 }
 
 #[test]
-fn a_webhook_gets_everything_whoever_dies() {
-    play("webhook");
+fn webhook_route_survives_node_failures() {
+    run_scenario("webhook");
 }
 
 #[test]
-fn a_broker_gets_everything_whoever_dies() {
-    play("mqtt");
+fn mqtt_route_survives_node_failures() {
+    run_scenario("mqtt");
 }
 
 #[test]
-fn a_kafka_cluster_gets_everything_whoever_dies() {
-    play("kafka");
+fn kafka_route_survives_node_failures() {
+    run_scenario("kafka");
 }
 
 /// And one record that is refused for good holds up nothing behind it.
 #[test]
 fn a_route_sends_what_its_condition_selects() {
-    play("selected");
+    run_scenario("selected");
 }
 
 #[test]
-fn a_route_says_why_it_is_not_let_in() {
-    play("sign_in");
+fn route_reports_authentication_failures() {
+    run_scenario("sign_in");
 }
 
 #[track_caller]
-fn play_failure(nodes: u16, name: &str) {
-    let cluster = Cluster::up(nodes);
+fn run_failure_scenario(nodes: u16, name: &str) {
+    let cluster = DevCluster::up(nodes);
     python::run(&cluster, "route_failures.py", name);
     cluster.assert_no_panic();
 }
 
 #[test]
 fn a_destination_that_rejects_everything_is_down() {
-    play_failure(1, "rejects_all");
+    run_failure_scenario(1, "rejects_all");
 }
 
 #[test]
 fn skipped_records_are_kept_and_can_be_replayed() {
-    play_failure(3, "dead_letters");
+    run_failure_scenario(3, "dead_letters");
 }
 
 #[test]
 fn a_route_authenticates_with_scram() {
-    play_failure(1, "scram");
+    run_failure_scenario(1, "scram");
 }
 
 #[test]
 fn a_route_stays_within_the_limits_of_a_kafka_cluster() {
-    play_failure(1, "kafka_limits");
+    run_failure_scenario(1, "kafka_limits");
 }
 
 #[test]
 fn added_partitions_move_a_device_once() {
-    play_failure(1, "more_partitions");
+    run_failure_scenario(1, "more_partitions");
 }
 
 /// Mistakes are named, others' destinations are not, and what was there before a reload is gone after it.
 #[test]
-fn wrong_routes_are_refused_in_words() {
-    let cluster = Cluster::up(1);
+fn invalid_routes_are_rejected_with_a_reason() {
+    let cluster = DevCluster::up(1);
     let http = cluster.http(1);
     // Nobody is there, and nothing is sent.
     let url = format!("https://127.0.0.1:{}", free_ports(1));
@@ -120,16 +120,16 @@ fn wrong_routes_are_refused_in_words() {
     // The same by the command.
     let dir = cluster.path().to_str().unwrap();
     let file = cluster.path().join("route.toml");
-    let run = |args: &[&str]| told(&holdfast(&[&["route"], args, &["--dir", dir]].concat()));
+    let run = |args: &[&str]| exit_and_output(&holdfast(&[&["route"], args, &["--dir", dir]].concat()));
     fs::write(
         &file,
         "name = \"a\"\nfeed = \"telemetry\"\nwhre = \"true\"\nto = \"pager\"\n",
     )
     .unwrap();
-    let (code, said) = run(&["put", file.to_str().unwrap()]);
+    let (code, output) = run(&["put", file.to_str().unwrap()]);
     assert!(
-        code == 65 && said.contains(":3: whre: ") && said.contains("`where`"),
-        "{said}"
+        code == 65 && output.contains(":3: whre: ") && output.contains("`where`"),
+        "{output}"
     );
     fs::write(&file, "name = \"a\"\nfeed = \"telemetry\"\nto = \"pager\"\n").unwrap();
     assert_eq!(run(&["put", file.to_str().unwrap()]).0, 0);
@@ -140,16 +140,16 @@ fn wrong_routes_are_refused_in_words() {
         (&["purge", "a", ".."], 65, "not the id"),
         (&["show", "b", "telemetry-0-7"], 65, "no route"),
     ] {
-        let (code, said) = run(&[&["dead-letters"], args].concat());
-        assert!(code == expected_code && said.contains(expected), "{args:?}: {said}");
+        let (code, output) = run(&[&["dead-letters"], args].concat());
+        assert!(code == expected_code && output.contains(expected), "{args:?}: {output}");
     }
-    let (code, said) = run(&["list"]);
-    assert!(code == 0 && said.contains("pager"), "{said}");
+    let (code, output) = run(&["list"]);
+    assert!(code == 0 && output.contains("pager"), "{output}");
 
     // What is a secret at many services is shown to nobody.
     for path in ["/api/v1/node/config", "/api/v1/routes", "/api/v1/audit"] {
-        let answer = http.get(path).expect(200);
-        assert!(!String::from_utf8_lossy(&answer.body).contains("hidden"), "{path}");
+        let response = http.get(path).expect(200);
+        assert!(!String::from_utf8_lossy(&response.body).contains("hidden"), "{path}");
     }
     assert!(!cluster.log(1).contains("hidden"));
     fs::write(&config, before).unwrap();

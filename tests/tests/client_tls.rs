@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use holdfast_tests::clients::dev::{binary, holdfast, told, Cluster, Node};
-use holdfast_tests::clients::raw::{connect, Raw};
+use holdfast_tests::clients::dev::{binary, exit_and_output, holdfast, DevCluster, DevClusterNode};
+use holdfast_tests::clients::raw::{connect, RawMqttClient};
 use holdfast_tests::clients::{eventually, python, tools};
 use reqwest::Method;
 
 /// As in the limits: from the connection to the end of a handshake. Far from it the tests begin
 /// to doubt that there is a bound.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-const DOUBT: Duration = Duration::from_secs(40);
+const CLOSE_DEADLINE: Duration = Duration::from_secs(40);
 
 fn openssl(arguments: &[&str], dir: &Path) -> Output {
     let mut command = Command::new(tools::require("openssl", "openssl"));
@@ -38,19 +38,19 @@ fn publish(host: &str, port: u16, ca: &Path, id: &str, version: &str) -> (i32, S
         "-t",
         &format!("devices/{id}/telemetry"),
     ]);
-    told(&command.args(["-m", "{\"on\":true}"]).output().unwrap())
+    exit_and_output(&command.args(["-m", "{\"on\":true}"]).output().unwrap())
 }
 
 /// What the node's only certificate has left.
 const DAYS_LEFT: &str = "holdfast_certificate_expiry_days{role=\"listeners\"}";
 
-fn handshakes(cluster: &Cluster, result: &str) -> f64 {
+fn handshakes(cluster: &DevCluster, result: &str) -> f64 {
     let name = format!("holdfast_tls_handshakes_total{{listener=\"mqtts\",result=\"{result}\"}}");
     cluster.http(1).metric(&name)
 }
 
-fn script(scenario: &str) {
-    let cluster = Cluster::shared(1);
+fn run_scenario(scenario: &str) {
+    let cluster = DevCluster::shared(1);
     python::run(&cluster, "tls_device.py", scenario);
     cluster.assert_no_panic();
 }
@@ -58,34 +58,34 @@ fn script(scenario: &str) {
 /// By name and by address, in both versions of MQTT; without the CA there is no connection.
 #[test]
 fn mosquitto_clients_connect_by_the_ca() {
-    let cluster = Cluster::shared(1);
+    let cluster = DevCluster::shared(1);
     let (port, ca) = (cluster.node(1).mqtts.port(), cluster.file().ca);
     for (host, version) in [("localhost", "mqttv311"), ("127.0.0.1", "mqttv5")] {
         let id = format!("tls-mosquitto-{version}");
-        let (code, said) = publish(host, port, &ca, &id, version);
-        assert_eq!(code, 0, "{said}");
+        let (code, printed) = publish(host, port, &ca, &id, version);
+        assert_eq!(code, 0, "{printed}");
         assert_eq!(cluster.http(1).telemetry(&id).len(), 1, "{id}");
     }
     let other = tempfile::tempdir().unwrap();
     let dir = other.path().join("ca").to_str().unwrap().to_owned();
-    let (code, said) = told(&holdfast(&["cert", "init", "--cluster", "other", "--dir", &dir]));
-    assert_eq!(code, 0, "{said}");
-    let (code, said) = publish(
+    let (code, printed) = exit_and_output(&holdfast(&["cert", "init", "--cluster", "other", "--dir", &dir]));
+    assert_eq!(code, 0, "{printed}");
+    let (code, printed) = publish(
         "127.0.0.1",
         port,
         &Path::new(&dir).join("ca.pem"),
         "tls-stranger",
         "mqttv5",
     );
-    assert_ne!(code, 0, "another cluster's CA vouches for this one: {said}");
+    assert_ne!(code, 0, "another cluster's CA vouches for this one: {printed}");
 }
 
 /// With the CA and under its own name the API answers; otherwise curl refuses the certificate.
 #[test]
-fn curl_asks_over_https() {
-    let cluster = Cluster::shared(1);
+fn curl_works_over_https() {
+    let cluster = DevCluster::shared(1);
     let (file, node) = (cluster.file(), cluster.node(1));
-    let ask = |host: &str, trusted: bool| {
+    let request = |host: &str, trusted: bool| {
         let mut curl = tools::curl();
         if trusted {
             curl.arg("--cacert").arg(&file.ca);
@@ -95,54 +95,57 @@ fn curl_asks_over_https() {
             .args(["-H", &format!("Authorization: Bearer {}", file.token)])
             .args(["-w", "\n%{http_version} %{http_code}"])
             .arg(format!("https://{host}:{port}/api/v1/cluster"));
-        told(&curl.output().unwrap())
+        exit_and_output(&curl.output().unwrap())
     };
-    let (code, said) = ask("127.0.0.1", true);
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = request("127.0.0.1", true);
+    assert_eq!(code, 0, "{printed}");
     assert!(
-        said.contains("\"shards\"") && said.trim().ends_with("1.1 200"),
-        "{said}"
+        printed.contains("\"shards\"") && printed.trim().ends_with("1.1 200"),
+        "{printed}"
     );
-    assert_eq!(ask("localhost", true).0, 0);
+    assert_eq!(request("localhost", true).0, 0);
     for (host, trusted) in [("elsewhere.example", true), ("127.0.0.1", false)] {
         // 60: the certificate is not accepted.
-        assert_eq!(ask(host, trusted).0, 60, "{host}");
+        assert_eq!(request(host, trusted).0, 60, "{host}");
     }
 }
 
 /// With the CA the commands do the same as over HTTP; without it they say why there is no answer.
 #[test]
-fn commands_ask_over_https() {
-    let cluster = Cluster::shared(1);
+fn cli_works_over_https() {
+    let cluster = DevCluster::shared(1);
     let (file, node) = (cluster.file(), cluster.node(1));
     let (url, ca) = (format!("https://{}", node.https), file.ca.to_str().unwrap());
     let device = ["device", "list", "--url", &url, "--token", &file.token];
     let probe = ["probe", "live", "--url", &url];
     for command in [&device[..], &probe] {
-        let (code, said) = told(&holdfast(&[command, &["--ca", ca]].concat()));
-        assert_eq!(code, 0, "{said}");
+        let (code, printed) = exit_and_output(&holdfast(&[command, &["--ca", ca]].concat()));
+        assert_eq!(code, 0, "{printed}");
     }
     let other = tempfile::tempdir().unwrap();
     let dir = other.path().join("ca").to_str().unwrap().to_owned();
-    let (code, said) = told(&holdfast(&["cert", "init", "--cluster", "other", "--dir", &dir]));
-    assert_eq!(code, 0, "{said}");
-    let strange = format!("{dir}/ca.pem");
-    let (code, said) = told(&holdfast(&[&device[..], &["--ca", &strange]].concat()));
-    assert_eq!(code, 69, "{said}");
-    assert!(said.contains("--ca") && !said.contains("nothing listens"), "{said}");
+    let (code, printed) = exit_and_output(&holdfast(&["cert", "init", "--cluster", "other", "--dir", &dir]));
+    assert_eq!(code, 0, "{printed}");
+    let foreign_ca = format!("{dir}/ca.pem");
+    let (code, printed) = exit_and_output(&holdfast(&[&device[..], &["--ca", &foreign_ca]].concat()));
+    assert_eq!(code, 69, "{printed}");
+    assert!(
+        printed.contains("--ca") && !printed.contains("nothing listens"),
+        "{printed}"
+    );
 }
 
 #[test]
 fn paho_devices_connect_over_tls_and_secure_websockets() {
     for scenario in ["paho:mqtts:3", "paho:mqtts:5", "paho:wss:3", "paho:wss:5"] {
-        script(scenario);
+        run_scenario(scenario);
     }
 }
 
 #[test]
-fn tls_1_2_and_1_3_are_spoken() {
-    let cluster = Cluster::shared(1);
-    script("versions");
+fn tls_1_2_and_1_3_are_supported() {
+    let cluster = DevCluster::shared(1);
+    run_scenario("versions");
     let address = cluster.node(1).mqtts.to_string();
     // With everything the library still has switched on.
     let old = [
@@ -153,34 +156,34 @@ fn tls_1_2_and_1_3_are_spoken() {
         "-cipher",
         "ALL:@SECLEVEL=0",
     ];
-    let (code, said) = told(&openssl(&old, cluster.path()));
-    assert!(code != 0 && said.contains("alert"), "TLS 1.1: {code} {said}");
+    let (code, printed) = exit_and_output(&openssl(&old, cluster.path()));
+    assert!(code != 0 && printed.contains("alert"), "TLS 1.1: {code} {printed}");
 }
 
 #[test]
 fn sessions_are_resumed() {
-    let cluster = Cluster::shared(1);
-    script("resumption");
+    let cluster = DevCluster::shared(1);
+    run_scenario("resumption");
     assert!(handshakes(&cluster, "resumed") >= 2.0);
 }
 
 /// Self-signed, expired, of another CA, with a chain: whoever holds the key is let through, and
 /// judged later. A chain that is too large is not.
 #[test]
-fn client_certificates_are_asked_for_and_not_required() {
-    let cluster = Cluster::shared(1);
+fn client_certificates_are_optional() {
+    let cluster = DevCluster::shared(1);
     let dir = tempfile::tempdir().unwrap();
     let request = "req -x509 -newkey rsa:2048 -nodes -keyout self.key -out self.pem -days 1 -subj /CN=lamp-1";
-    let (code, said) = told(&openssl(&request.split(' ').collect::<Vec<_>>(), dir.path()));
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = exit_and_output(&openssl(&request.split(' ').collect::<Vec<_>>(), dir.path()));
+    assert_eq!(code, 0, "{printed}");
     let ca = dir.path().join("ca").to_str().unwrap().to_owned();
     let new = dir.path().join("new").to_str().unwrap().to_owned();
     for arguments in [
         &["cert", "init", "--cluster", "other", "--dir", &ca][..],
         &["cert", "issue", "--device", "lamp-1", "--dir", &ca, "--out", &new],
     ] {
-        let (code, said) = told(&holdfast(arguments));
-        assert_eq!(code, 0, "{said}");
+        let (code, printed) = exit_and_output(&holdfast(arguments));
+        assert_eq!(code, 0, "{printed}");
     }
     let own = fs::read_to_string(dir.path().join("self.pem")).unwrap();
     fs::write(dir.path().join("many.pem"), own.repeat(9)).unwrap();
@@ -208,15 +211,15 @@ fn client_certificates_are_asked_for_and_not_required() {
     command
         .arg(cluster.file().ca)
         .args(["--cert", &path("many.pem"), "--key", &path("self.key")]);
-    let (code, said) = told(&command.output().unwrap());
-    assert_ne!(code, 0, "nine certificates are let through: {said}");
+    let (code, printed) = exit_and_output(&command.output().unwrap());
+    assert_ne!(code, 0, "nine certificates are let through: {printed}");
     cluster.assert_no_panic();
 }
 
 /// A thumbprint says which certificate a device has, and does not extend its validity period.
 #[test]
 fn a_device_certificate_counts_only_within_its_validity_period() {
-    let cluster = Cluster::up(1);
+    let cluster = DevCluster::up(1);
     let (http, dir) = (cluster.http(1), tempfile::tempdir().unwrap());
     let soon = Command::new("date")
         .args(["-u", "-d", "+25 seconds", "+%Y%m%d%H%M%SZ"])
@@ -259,7 +262,7 @@ fn a_device_certificate_counts_only_within_its_validity_period() {
             .args(["-d", "-W", "90", "-i", id, "-t", &format!("devices/{id}/#")])
             .args(["--cert", &pem, "--key", &key, "--cafile"])
             .arg(cluster.file().ca);
-        let (_, output) = told(&subscriber.current_dir(dir.path()).output().unwrap());
+        let (_, output) = exit_and_output(&subscriber.current_dir(dir.path()).output().unwrap());
         assert_eq!(output.contains("CONNACK (0)"), was_valid, "{id}: {output}");
         assert!(output.contains("not authorised"), "{id}: {output}");
         eventually("the audit log has the reason", || {
@@ -291,29 +294,29 @@ fn self_signed(dir: &Path, name: &str, subject: &str, (start, end): (&str, &str)
         ),
     ];
     for step in steps {
-        let (code, said) = told(&openssl(&step.split(' ').collect::<Vec<_>>(), dir));
-        assert_eq!(code, 0, "{step}: {said}");
+        let (code, printed) = exit_and_output(&openssl(&step.split(' ').collect::<Vec<_>>(), dir));
+        assert_eq!(code, 0, "{step}: {printed}");
     }
 }
 
 #[test]
-fn names_are_those_of_the_certificate() {
-    script("names");
+fn host_names_must_match_the_certificate() {
+    run_scenario("names");
 }
 
 #[test]
-fn protocols_are_agreed_on() {
-    script("alpn");
+fn alpn_is_negotiated() {
+    run_scenario("alpn");
 }
 
 #[test]
-fn connections_are_closed_gently() {
-    script("goodbye");
+fn connections_are_closed_gracefully() {
+    run_scenario("goodbye");
 }
 
 #[test]
-fn answers_that_wait_for_a_slow_reader_arrive_whole() {
-    script("slow_reader");
+fn slow_reader_receives_complete_responses() {
+    run_scenario("slow_reader");
 }
 
 /// The first bytes of a real handshake, as OpenSSL sends them.
@@ -339,18 +342,18 @@ fn client_hello() -> Vec<u8> {
 }
 
 /// A node under attack; what must hold afterwards is checked at the end.
-struct Attacked {
-    cluster: std::sync::Arc<Cluster>,
-    node: Node,
+struct HandshakeFixture {
+    cluster: std::sync::Arc<DevCluster>,
+    node: DevClusterNode,
     resident_before: u64,
 }
 
 /// What the handshakes of an attack may make a node grow by, for a while.
 const GROWTH_BYTES_MAX: u64 = 192 << 20;
 
-impl Attacked {
+impl HandshakeFixture {
     fn new() -> Self {
-        let cluster = Cluster::shared(1);
+        let cluster = DevCluster::shared(1);
         Self {
             node: cluster.node(1),
             resident_before: cluster.resident_bytes(1),
@@ -358,21 +361,21 @@ impl Attacked {
         }
     }
 
-    fn doors(&self) -> [SocketAddr; 3] {
+    fn tls_listeners(&self) -> [SocketAddr; 3] {
         [self.node.mqtts, self.node.wss, self.node.https]
     }
 
     /// Beside the attack and after it.
-    fn others_are_served(&self, id: &str) {
-        let (code, said) = publish(
+    fn assert_clients_served(&self, id: &str) {
+        let (code, printed) = publish(
             "127.0.0.1",
             self.node.mqtts.port(),
             &self.cluster.file().ca,
             id,
             "mqttv5",
         );
-        assert_eq!(code, 0, "{id}: {said}");
-        Raw::connected(self.node.mqtt, 5, id);
+        assert_eq!(code, 0, "{id}: {printed}");
+        RawMqttClient::connected(self.node.mqtt, 5, id);
         let grown = self.cluster.resident_bytes(1).saturating_sub(self.resident_before);
         assert!(grown < GROWTH_BYTES_MAX, "{id}: {grown} bytes more are resident");
         self.cluster.assert_no_panic();
@@ -382,12 +385,12 @@ impl Attacked {
 
 fn open(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(DOUBT)).unwrap();
+    stream.set_read_timeout(Some(CLOSE_DEADLINE)).unwrap();
     stream
 }
 
 /// Everything until the end, however that comes.
-fn rest(stream: &mut TcpStream) -> Vec<u8> {
+fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     match stream.read_to_end(&mut bytes) {
         Err(error)
@@ -396,7 +399,7 @@ fn rest(stream: &mut TcpStream) -> Vec<u8> {
                 std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut
             ) =>
         {
-            panic!("still open after {DOUBT:?}")
+            panic!("still open after {CLOSE_DEADLINE:?}")
         }
         _ => bytes,
     }
@@ -408,8 +411,8 @@ fn is_alert(bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn half_a_handshake_ends_in_time() {
-    let attacked = Attacked::new();
+fn partial_handshake_times_out() {
+    let fixture = HandshakeFixture::new();
     let hello = client_hello();
     let half = |address| {
         let mut stream = open(address);
@@ -417,9 +420,9 @@ fn half_a_handshake_ends_in_time() {
         stream
     };
     // Nothing at all, half a hello, and a hello whose answer is never followed up.
-    let mut streams: Vec<TcpStream> = attacked.doors().map(open).into();
-    streams.extend(attacked.doors().map(half));
-    for address in attacked.doors() {
+    let mut streams: Vec<TcpStream> = fixture.tls_listeners().map(open).into();
+    streams.extend(fixture.tls_listeners().map(half));
+    for address in fixture.tls_listeners() {
         let mut stream = open(address);
         stream.write_all(&hello).unwrap();
         let mut first = [0];
@@ -427,65 +430,65 @@ fn half_a_handshake_ends_in_time() {
         assert_eq!(first, [0x16], "the server's part of the handshake");
         streams.push(stream);
     }
-    attacked.others_are_served("tls-half");
+    fixture.assert_clients_served("tls-half");
     for stream in &mut streams {
-        rest(stream);
+        read_until_closed(stream);
     }
-    attacked.others_are_served("tls-half");
+    fixture.assert_clients_served("tls-half");
 }
 
 /// Bytes that come one by one do not prolong what a handshake may take.
 #[test]
-fn a_handshake_byte_by_byte_is_cut_off() {
-    let attacked = Attacked::new();
+fn byte_by_byte_handshake_times_out() {
+    let fixture = HandshakeFixture::new();
     let hello = client_hello();
-    let mut streams = attacked.doors().map(open);
+    let mut streams = fixture.tls_listeners().map(open);
     let started = Instant::now();
     let mut sent = 0;
     // Until each of them has found out; a hello would last for minutes.
     let mut open = [true; 3];
     while open.contains(&true) {
-        assert!(started.elapsed() < DOUBT, "byte {sent} is still taken");
+        assert!(started.elapsed() < CLOSE_DEADLINE, "byte {sent} is still taken");
         for (stream, open) in streams.iter_mut().zip(&mut open).filter(|(_, open)| **open) {
             stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
             let mut byte = [0];
-            let taken = stream.write_all(&hello[sent..=sent]).is_ok();
-            let ended = matches!(stream.read(&mut byte), Ok(0)) || !taken;
+            let written = stream.write_all(&hello[sent..=sent]).is_ok();
+            let ended = matches!(stream.read(&mut byte), Ok(0)) || !written;
             *open = !ended;
         }
         sent += 1;
     }
     assert!(started.elapsed() >= HANDSHAKE_TIMEOUT / 2, "cut off after {sent} bytes");
-    attacked.others_are_served("tls-slowloris");
+    fixture.assert_clients_served("tls-slowloris");
 }
 
 /// Speaks another protocol: no answer in it, and no way around the handshake.
 #[test]
 fn plain_text_at_a_tls_port_is_refused() {
-    let attacked = Attacked::new();
+    let fixture = HandshakeFixture::new();
     let http = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
     for bytes in [connect(5, "tls-plain", 30), connect(4, "tls-plain", 30), http] {
-        for address in attacked.doors() {
+        for address in fixture.tls_listeners() {
             let mut stream = open(address);
             stream.write_all(&bytes).unwrap();
-            let said = rest(&mut stream);
-            assert!(is_alert(&said), "{address}: {said:?}");
+            let reply = read_until_closed(&mut stream);
+            assert!(is_alert(&reply), "{address}: {reply:?}");
         }
     }
     // And TLS at the plain ports.
-    for address in [attacked.node.mqtt, attacked.node.ws, attacked.node.http] {
+    for address in [fixture.node.mqtt, fixture.node.ws, fixture.node.http] {
         let mut stream = open(address);
         stream.write_all(&client_hello()).unwrap();
-        let said = rest(&mut stream);
-        assert!(said.first() != Some(&0x16), "{address}: {said:?}");
+        let reply = read_until_closed(&mut stream);
+        assert!(reply.first() != Some(&0x16), "{address}: {reply:?}");
     }
-    attacked.others_are_served("tls-plain");
+    fixture.assert_clients_served("tls-plain");
 }
 
 /// Records of every type with every kind of nonsense in them, and hellos with one byte changed.
 #[test]
 fn garbage_ends_with_an_alert() {
-    let attacked = Attacked::new();
+    let fixture = HandshakeFixture::new();
     let hello = client_hello();
     let mut cases: Vec<Vec<u8>> = vec![
         vec![0; 64],
@@ -503,32 +506,32 @@ fn garbage_ends_with_an_alert() {
         [0x14, 3, 3, 0, 1, 1].repeat(100),
     ];
     for at in (0..hello.len()).step_by(7) {
-        let mut bent = hello.clone();
-        bent[at] ^= 0x80;
-        cases.push(bent);
+        let mut mutated = hello.clone();
+        mutated[at] ^= 0x80;
+        cases.push(mutated);
     }
     for (number, bytes) in cases.iter().enumerate() {
-        let mut stream = open(attacked.node.mqtts);
+        let mut stream = open(fixture.node.mqtts);
         // It may be refused before all of it is sent.
         let _ = stream.write_all(bytes);
         let _ = stream.shutdown(std::net::Shutdown::Write);
-        let said = rest(&mut stream);
+        let reply = read_until_closed(&mut stream);
         // What was bent where it does not matter gets an answer.
-        assert!(is_alert(&said) || said[0] == 0x16, "case {number}: {said:?}");
+        assert!(is_alert(&reply) || reply[0] == 0x16, "case {number}: {reply:?}");
     }
-    attacked.others_are_served("tls-garbage");
+    fixture.assert_clients_served("tls-garbage");
 }
 
 /// Hundreds of handshakes that stop in the middle cost little, and keep nobody out.
 #[test]
-fn many_half_open_handshakes_keep_nobody_out() {
-    let attacked = Attacked::new();
+fn stalled_handshakes_do_not_block_clients() {
+    let fixture = HandshakeFixture::new();
     let hello = client_hello();
     // As many as a process may have open by default, and room for the other tests of this one.
     let count = 600;
     let mut streams = Vec::new();
     for number in 0..count {
-        let mut stream = open(attacked.node.mqtts);
+        let mut stream = open(fixture.node.mqtts);
         let part = if number % 2 == 0 {
             &hello[..]
         } else {
@@ -538,22 +541,22 @@ fn many_half_open_handshakes_keep_nobody_out() {
         let _ = stream.write_all(part);
         streams.push(stream);
     }
-    attacked.others_are_served("tls-half-open");
+    fixture.assert_clients_served("tls-half-open");
     drop(streams);
     eventually("all of them are over", || {
-        let over = handshakes(&attacked.cluster, "closed") + handshakes(&attacked.cluster, "timeout");
-        (over >= f64::from(count)).then_some(())
+        let finished = handshakes(&fixture.cluster, "closed") + handshakes(&fixture.cluster, "timeout");
+        (finished >= f64::from(count)).then_some(())
     });
-    attacked.others_are_served("tls-half-open");
+    fixture.assert_clients_served("tls-half-open");
 }
 
 /// A node whose certificate has expired runs and says so; clients refuse it. A reload mends it, and
 /// never puts an expired one in the place of a valid one.
 #[test]
-fn an_expired_certificate_is_refused_by_clients_and_told_of() {
+fn expired_certificate_is_reported_and_rejected() {
     // To other nodes a certificate has to name this one, which the expired one does not.
     const PLAIN_PEERS: (&str, &str) = ("HOLDFAST_TLS_PEER_MODE", "off");
-    let cluster = Cluster::up_with(1, &[PLAIN_PEERS]);
+    let cluster = DevCluster::up_with(1, &[PLAIN_PEERS]);
     let node = cluster.node(1);
     let file = |name: &str| node.dir.join(name);
     expired(cluster.path(), "expired", "/CN=node");
@@ -563,14 +566,17 @@ fn an_expired_certificate_is_refused_by_clients_and_told_of() {
     put("node-1.pem", &old);
     put("node-1.key", &old_key);
 
-    let (code, said) = cluster.run(&["reload"]);
-    assert!(code == 65 && said.contains("expired at 2020-02-01"), "{code} {said}");
+    let (code, printed) = cluster.run(&["reload"]);
+    assert!(
+        code == 65 && printed.contains("expired at 2020-02-01"),
+        "{code} {printed}"
+    );
     let ca = cluster.file().ca;
     assert_eq!(publish("127.0.0.1", node.mqtts.port(), &ca, "tls-valid", "mqttv5").0, 0);
     assert!(cluster.http(1).metric(DAYS_LEFT) > 300.0);
 
-    let (code, said) = cluster.run(&["stop", "1"]);
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = cluster.run(&["stop", "1"]);
+    assert_eq!(code, 0, "{printed}");
     // `cluster start` would renew it.
     let log = cluster.path().join("expired.log");
     let child = Command::new(binary())
@@ -579,23 +585,23 @@ fn an_expired_certificate_is_refused_by_clients_and_told_of() {
         .env(PLAIN_PEERS.0, PLAIN_PEERS.1)
         .stderr(fs::File::create(&log).unwrap())
         .spawn();
-    let _running = Running(child.unwrap());
+    let _running = TlsNodeProcess(child.unwrap());
     eventually("the node serves", || {
-        let answer = cluster.http(1).try_send(Method::GET, "/readyz", &[], Vec::new())?;
-        (answer.status == 200).then_some(())
+        let response = cluster.http(1).try_send(Method::GET, "/readyz", &[], Vec::new())?;
+        (response.status == 200).then_some(())
     });
     assert!(cluster.http(1).metric(DAYS_LEFT) < -300.0);
     let log = fs::read_to_string(log).unwrap();
     assert!(log.contains("EXPIRED"), "{log}");
     // Trusted, and too old.
     let trusted = cluster.path().join("expired.pem");
-    let (code, said) = publish("127.0.0.1", node.mqtts.port(), &trusted, "tls-expired", "mqttv5");
-    assert_ne!(code, 0, "{said}");
+    let (code, printed) = publish("127.0.0.1", node.mqtts.port(), &trusted, "tls-expired", "mqttv5");
+    assert_ne!(code, 0, "{printed}");
 
     put("node-1.pem", &valid);
     put("node-1.key", &valid_key);
-    let (code, said) = cluster.run(&["reload"]);
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = cluster.run(&["reload"]);
+    assert_eq!(code, 0, "{printed}");
     assert_eq!(
         publish("127.0.0.1", node.mqtts.port(), &ca, "tls-mended", "mqttv5").0,
         0
@@ -604,9 +610,9 @@ fn an_expired_certificate_is_refused_by_clients_and_told_of() {
 }
 
 /// A process of this test, ended with it.
-struct Running(std::process::Child);
+struct TlsNodeProcess(std::process::Child);
 
-impl Drop for Running {
+impl Drop for TlsNodeProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -616,29 +622,32 @@ impl Drop for Running {
 /// Two hundred devices stay connected while a bad certificate is refused, the root is rotated, the
 /// certificate is issued anew, and the former root is dropped.
 #[test]
-fn rotating_certificates_disconnects_nobody() {
-    let cluster = Cluster::up(1);
+fn certificate_rotation_keeps_connections() {
+    let cluster = DevCluster::up(1);
     let node = cluster.node(1);
     let ca: PathBuf = cluster.file().ca.parent().unwrap().to_owned();
     let cert = |arguments: &[&str]| {
-        let (code, said) = told(&holdfast(
+        let (code, printed) = exit_and_output(&holdfast(
             &[&["cert"], arguments, &["--dir", ca.to_str().unwrap()]].concat(),
         ));
-        assert_eq!(code, 0, "{said}");
+        assert_eq!(code, 0, "{printed}");
     };
     let reload = |expected| {
-        let (code, said) = cluster.run(&["reload"]);
-        assert_eq!(code, expected, "{said}");
-        said
+        let (code, printed) = cluster.run(&["reload"]);
+        assert_eq!(code, expected, "{printed}");
+        printed
     };
-    python::run_with(&cluster, "tls_device.py", "rotation", |asked| {
-        match asked {
+    python::run_with(&cluster, "tls_device.py", "rotation", |step| {
+        match step {
             "bad" => {
                 let file = node.dir.join("node-1.pem");
                 let good = fs::read(&file).unwrap();
                 fs::write(&file, "no certificate\n").unwrap();
-                let said = reload(65);
-                assert!(said.contains("tls.cert_file") && said.contains("node.toml:"), "{said}");
+                let printed = reload(65);
+                assert!(
+                    printed.contains("tls.cert_file") && printed.contains("node.toml:"),
+                    "{printed}"
+                );
                 fs::write(&file, good).unwrap();
             }
             "rotate" => {
@@ -658,8 +667,8 @@ fn rotating_certificates_disconnects_nobody() {
                     "--out",
                     out,
                 ]);
-                let said = reload(0);
-                assert!(said.contains("tls.cert_file"), "{said}");
+                let printed = reload(0);
+                assert!(printed.contains("tls.cert_file"), "{printed}");
             }
             "finish" => {
                 cert(&["rotate", "--finish"]);

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::clients::{deploy, tools};
-use holdfast_tests::harness::{self, Cluster, Plan};
+use holdfast_tests::harness::{self, TestCluster, TestClusterOptions};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -26,8 +26,9 @@ fn unit(change: impl Fn(String) -> String) -> (tempfile::TempDir, std::path::Pat
 /// What systemd has to say about our unit; other units of the machine are not our business.
 fn verify(file: &std::path::Path) -> Vec<String> {
     let program = tools::require("systemd-analyze", "systemd");
-    let (_, said) = deploy::run(Command::new(program).args(["verify", "--man=no"]).arg(file));
-    said.lines()
+    let (_, output) = deploy::run(Command::new(program).args(["verify", "--man=no"]).arg(file));
+    output
+        .lines()
         .filter(|line| line.contains("holdfast"))
         .map(str::to_owned)
         .collect()
@@ -43,16 +44,16 @@ fn systemd_accepts_the_unit() {
 }
 
 #[test]
-fn systemd_calls_the_unit_well_confined() {
+fn systemd_rates_the_unit_as_sandboxed() {
     let (_dir, file) = unit(|text| text);
     let program = tools::require("systemd-analyze", "systemd");
     // 0 is a program in a vault, 100 one without any confinement.
-    let (confined, said) = deploy::run(
+    let (confined, output) = deploy::run(
         Command::new(program)
             .args(["security", "--offline=true", "--no-pager", "--threshold=20"])
             .arg(&file),
     );
-    let verdict = said.lines().last().unwrap_or_default().to_owned();
+    let verdict = output.lines().last().unwrap_or_default().to_owned();
     assert!(confined, "{verdict}");
 }
 
@@ -75,8 +76,8 @@ fn systemd_waits_for_a_graceful_stop() {
 #[test]
 fn hadolint_accepts_the_dockerfile() {
     let hadolint = deploy::tool("venv/bin", "hadolint");
-    let (accepted, said) = deploy::run(Command::new(&hadolint).arg(deploy::file("deploy/docker/Dockerfile")));
-    assert!(accepted, "{said}");
+    let (accepted, output) = deploy::run(Command::new(&hadolint).arg(deploy::file("deploy/docker/Dockerfile")));
+    assert!(accepted, "{output}");
     let dockerfile = deploy::text("deploy/docker/Dockerfile");
     assert!(
         dockerfile.lines().any(|line| line.starts_with("USER 10001")),
@@ -90,15 +91,15 @@ fn kubernetes_manifests_fit_their_schemas() {
     let python = deploy::tool("venv/bin", "python");
     let script = deploy::file("tests/python/kubernetes.py");
     let manifests = deploy::file("deploy/kubernetes/holdfast.yaml");
-    let (accepted, said) = deploy::run(Command::new(&python).arg(&script).arg(&manifests));
-    assert!(accepted, "{said}");
+    let (accepted, output) = deploy::run(Command::new(&python).arg(&script).arg(&manifests));
+    assert!(accepted, "{output}");
     // It does look: an unknown field is refused.
     let dir = tempfile::tempdir().expect("a temporary directory");
     let wrong = dir.path().join("wrong.yaml");
     let text = deploy::text("deploy/kubernetes/holdfast.yaml");
     fs::write(&wrong, text.replace("maxUnavailable: 1", "maxUnavailables: 1")).expect("written");
-    let (accepted, said) = deploy::run(Command::new(&python).arg(&script).arg(&wrong));
-    assert!(!accepted && said.contains("maxUnavailables"), "{said}");
+    let (accepted, output) = deploy::run(Command::new(&python).arg(&script).arg(&wrong));
+    assert!(!accepted && output.contains("maxUnavailables"), "{output}");
 }
 
 /// The commands in hooks and probes are commands of this program.
@@ -132,15 +133,15 @@ fn hooks_and_probes_name_real_commands() {
         &["config", "check", "/etc/holdfast/node.toml"],
         &["node", "--config", "/etc/holdfast/node.toml"],
     ] {
-        let (accepted, said) = deploy::run(Command::new(harness::program()).args(command).arg("--help"));
-        assert!(accepted && said.contains("Usage"), "{command:?}: {said}");
+        let (accepted, output) = deploy::run(Command::new(harness::program()).args(command).arg("--help"));
+        assert!(accepted && output.contains("Usage"), "{command:?}: {output}");
     }
 }
 
 /// The configuration in the ConfigMap holds no key that a node would not know, and no value out of
 /// range. What is missing are the secrets.
 #[test]
-fn the_config_map_is_understood_by_a_node() {
+fn config_map_is_valid() {
     let text = deploy::text("deploy/kubernetes/holdfast.yaml");
     let (_, after) = text.split_once("  node.toml: |\n").expect("the ConfigMap");
     let (toml, _) = after.split_once("---\n").expect("its end");
@@ -148,13 +149,13 @@ fn the_config_map_is_understood_by_a_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
     fs::write(&file, toml).expect("written");
-    let ended = Command::new(harness::program())
+    let result = Command::new(harness::program())
         .args(["config", "check", "--output", "json"])
         .arg(&file)
         .output()
         .expect("the program can be started");
-    let told: Value = serde_json::from_slice(&ended.stdout).expect("JSON");
-    for problem in told["problems"].as_array().expect("a list") {
+    let report: Value = serde_json::from_slice(&result.stdout).expect("JSON");
+    for problem in report["problems"].as_array().expect("a list") {
         let reason = problem["reason"].as_str().expect("a reason");
         assert!(reason.contains("/run/secrets/"), "{problem}");
     }
@@ -162,7 +163,7 @@ fn the_config_map_is_understood_by_a_node() {
 
 /// Whoever copies a line gets the image of these sources.
 #[test]
-fn images_are_of_this_version() {
+fn image_tags_match_the_version() {
     let image = concat!("holdfast:", env!("CARGO_PKG_VERSION"));
     for (file, times) in [("deploy/docker/Dockerfile", 2), ("deploy/kubernetes/holdfast.yaml", 2)] {
         assert_eq!(deploy::text(file).matches(image).count(), times, "{image} in {file}");
@@ -172,16 +173,16 @@ fn images_are_of_this_version() {
 /// Packed twice, it is the same; and what is in it runs.
 #[test]
 #[ignore = "part of make soak"]
-fn packages_are_equal_and_whole() {
+fn packages_are_reproducible_and_complete() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let pack = |name: &str| {
         let out = dir.path().join(name);
-        let (packed, said) = deploy::run(
+        let (packed, output) = deploy::run(
             Command::new(deploy::file("deploy/package.sh"))
                 .arg(harness::program())
                 .arg(&out),
         );
-        assert!(packed, "{said}");
+        assert!(packed, "{output}");
         fs::read_to_string(out.join("SHA256SUMS")).expect("checksums")
     };
     let sums = pack("once");
@@ -191,10 +192,10 @@ fn packages_are_equal_and_whole() {
         .find(|word| word.ends_with(".deb"))
         .expect("a .deb");
     let (deb, root) = (dir.path().join("once").join(deb), dir.path().join("root"));
-    let (unpacked, said) = deploy::run(Command::new("dpkg-deb").arg("--extract").args([&deb, &root]));
-    assert!(unpacked, "{said}");
-    let (runs, said) = deploy::run(Command::new(root.join("usr/bin/holdfast")).arg("--version"));
-    assert!(runs && said.starts_with("holdfast "), "{said}");
+    let (unpacked, output) = deploy::run(Command::new("dpkg-deb").arg("--extract").args([&deb, &root]));
+    assert!(unpacked, "{output}");
+    let (runs, output) = deploy::run(Command::new(root.join("usr/bin/holdfast")).arg("--version"));
+    assert!(runs && output.starts_with("holdfast "), "{output}");
     for part in [
         "lib/systemd/system/holdfast.service",
         "share/man/man1/holdfast-node.1.gz",
@@ -209,12 +210,12 @@ fn packages_are_equal_and_whole() {
 #[test]
 #[ignore = "part of make soak"]
 fn pods_come_back_at_other_addresses() {
-    let (permitted, said) = deploy::run(Command::new("unshare").args(["--net", "--mount", "true"]));
+    let (permitted, output) = deploy::run(Command::new("unshare").args(["--net", "--mount", "true"]));
     if !permitted {
-        eprintln!("not tested: pods need namespaces of their own: {said}");
+        eprintln!("not tested: pods need namespaces of their own: {output}");
         return;
     }
-    let (well, said) = deploy::run(
+    let (succeeded, output) = deploy::run(
         Command::new("unshare")
             .args(["--net", "--mount"])
             .arg(deploy::tool("venv/bin", "python"))
@@ -222,35 +223,35 @@ fn pods_come_back_at_other_addresses() {
             .arg(deploy::file("deploy/kubernetes/holdfast.yaml"))
             .arg(harness::program()),
     );
-    assert!(well, "{said}");
+    assert!(succeeded, "{output}");
 }
 
 /// What `Type=notify` is about: the node says when its doors are open, when it reads its
 /// configuration again, and that it is on its way out.
 #[test]
-fn the_node_tells_systemd_how_it_fares() {
+fn node_notifies_systemd() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("notify");
     let socket = std::os::unix::net::UnixDatagram::bind(&path).expect("a socket");
     socket.set_read_timeout(Some(Duration::from_secs(60))).expect("set");
-    let mut heard = String::new();
-    let mut until = |wanted: &str| {
+    let mut received = String::new();
+    let mut wait_for = |expected: &str| {
         let mut bytes = [0; 4096];
-        while !heard.contains(wanted) {
+        while !received.contains(expected) {
             let length = socket
                 .recv(&mut bytes)
-                .unwrap_or_else(|error| panic!("{wanted}: {error}; {heard}"));
-            heard.push_str(&String::from_utf8_lossy(&bytes[..length]));
-            heard.push('\n');
+                .unwrap_or_else(|error| panic!("{expected}: {error}; {received}"));
+            received.push_str(&String::from_utf8_lossy(&bytes[..length]));
+            received.push('\n');
         }
-        heard.clear();
+        received.clear();
     };
     let env = vec![("NOTIFY_SOCKET".to_owned(), path.to_str().expect("text").to_owned())];
-    let mut cluster = Cluster::start_plan(Plan { nodes: 1, env });
-    until("READY=1");
+    let mut cluster = TestCluster::start_with(TestClusterOptions { nodes: 1, env });
+    wait_for("READY=1");
     cluster.process(1).signal(Signal::SIGHUP).expect("it runs");
-    until("RELOADING=1\nMONOTONIC_USEC=");
-    until("READY=1");
+    wait_for("RELOADING=1\nMONOTONIC_USEC=");
+    wait_for("READY=1");
     cluster.stop(1);
-    until("STOPPING=1");
+    wait_for("STOPPING=1");
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_tests::clients::{deploy, tools};
-use holdfast_tests::harness::{eventually, Cluster};
+use holdfast_tests::harness::{eventually, TestCluster};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -19,38 +19,38 @@ const TOOLS: &str = "prometheus/usr/bin";
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Panels that show what goes wrong: nothing to see while all is well.
-const QUIET_PANELS: [&str; 2] = ["Answers other than success", "Contained faults"];
+const ERROR_PANELS: [&str; 2] = ["Answers other than success", "Contained faults"];
 
 #[test]
 fn promtool_accepts_configuration_and_rules() {
     let promtool = deploy::tool(TOOLS, "promtool");
-    let (accepted, said) = deploy::run(
+    let (accepted, output) = deploy::run(
         Command::new(&promtool)
             .args(["check", "rules"])
             .arg(deploy::file("deploy/prometheus/alerts.yml")),
     );
-    assert!(accepted && said.contains("SUCCESS"), "{said}");
-    let dir = copied(&["127.0.0.1:1".to_owned()], "a-token");
-    let (accepted, said) = deploy::run(
+    assert!(accepted && output.contains("SUCCESS"), "{output}");
+    let dir = write_test_config(&["127.0.0.1:1".to_owned()], "a-token");
+    let (accepted, output) = deploy::run(
         Command::new(&promtool)
             .args(["check", "config"])
             .arg(dir.path().join("prometheus.yml")),
     );
-    assert!(accepted, "{said}");
+    assert!(accepted, "{output}");
 }
 
 /// When alerts fire, and that they do not fire too soon.
 #[test]
-fn promtool_finds_that_alerts_fire_when_they_should() {
+fn promtool_alert_tests_pass() {
     let promtool = deploy::tool(TOOLS, "promtool");
     let rules = deploy::file("tests/prometheus/alerts_test.yml");
-    let (passed, said) = deploy::run(Command::new(promtool).args(["test", "rules"]).arg(rules));
-    assert!(passed, "{said}");
+    let (passed, output) = deploy::run(Command::new(promtool).args(["test", "rules"]).arg(rules));
+    assert!(passed, "{output}");
 }
 
 /// Each alert says how bad it is, for how long it lasts, and where it is explained.
 #[test]
-fn every_alert_leads_to_its_section_of_the_runbook() {
+fn every_alert_links_to_the_runbook() {
     let rules = deploy::text("deploy/prometheus/alerts.yml");
     let operations = deploy::text("docs/operations.md");
     let alerts: Vec<&str> = rules.split("\n      - alert: ").skip(1).collect();
@@ -70,43 +70,43 @@ fn every_alert_leads_to_its_section_of_the_runbook() {
 
 /// What rules and panels name is what the program counts.
 #[test]
-fn rules_and_panels_name_documented_figures_only() {
+fn rules_and_panels_use_only_documented_metrics() {
     let documented: BTreeSet<String> = deploy::text("docs/reference/metrics.md")
         .lines()
         .filter_map(|line| Some(line.strip_prefix("| `")?.split('`').next()?.to_owned()))
         .collect();
-    let mut named: Vec<(String, String)> = expressions_of_rules(&deploy::text("deploy/prometheus/alerts.yml"));
-    named.extend(panels().into_iter().map(|panel| (panel.title, panel.query)));
-    for (place, expression) in named {
-        for figure in figures(&expression) {
+    let mut expressions: Vec<(String, String)> = expressions_of_rules(&deploy::text("deploy/prometheus/alerts.yml"));
+    expressions.extend(panels().into_iter().map(|panel| (panel.title, panel.query)));
+    for (source, expression) in expressions {
+        for metric in metric_names(&expression) {
             let base = ["_bucket", "_sum", "_count"]
                 .iter()
-                .find_map(|end| figure.strip_suffix(end));
-            let known = documented.contains(&figure) || base.is_some_and(|base| documented.contains(base));
+                .find_map(|end| metric.strip_suffix(end));
+            let known = documented.contains(&metric) || base.is_some_and(|base| documented.contains(base));
             assert!(
                 known,
-                "{place} names {figure}, which is not in docs/reference/metrics.md"
+                "{source} names {metric}, which is not in docs/reference/metrics.md"
             );
         }
     }
 }
 
 #[test]
-fn prometheus_sees_the_cluster_and_tells_of_a_node_that_is_down() {
-    let mut cluster = Cluster::up(3);
+fn prometheus_scrapes_the_cluster_and_fires_alerts() {
+    let mut cluster = TestCluster::up(3);
     let targets: Vec<String> = cluster.http().iter().map(ToString::to_string).collect();
-    let _load = Load::start(&cluster);
-    let prometheus = Prometheus::start(copied(&targets, &cluster.file.token));
+    let _load = BackgroundPublishers::start(&cluster);
+    let prometheus = Prometheus::start(write_test_config(&targets, &cluster.file.token));
 
     eventually("all targets are scraped", PATIENCE, || {
         let up = prometheus.query("up{job=\"holdfast\"} == 1")?;
         (up.len() == 3).then_some(()).ok_or_else(|| format!("{up:?}"))
     });
-    eventually("all rules are evaluated", PATIENCE, || prometheus.rules_are_fine());
+    eventually("all rules are evaluated", PATIENCE, || prometheus.check_rule_health());
     for (name, expression) in expressions_of_rules(&deploy::text("deploy/prometheus/alerts.yml")) {
         prometheus
             .query(&expression)
-            .unwrap_or_else(|why| panic!("{name}: {why}"));
+            .unwrap_or_else(|error| panic!("{name}: {error}"));
     }
     for panel in panels() {
         eventually(
@@ -114,8 +114,8 @@ fn prometheus_sees_the_cluster_and_tells_of_a_node_that_is_down() {
             PATIENCE,
             || {
                 let found = prometheus.query(&panel.query)?;
-                let quiet = QUIET_PANELS.contains(&panel.title.as_str());
-                (quiet || !found.is_empty())
+                let may_be_empty = ERROR_PANELS.contains(&panel.title.as_str());
+                (may_be_empty || !found.is_empty())
                     .then_some(())
                     .ok_or_else(|| panel.query.clone())
             },
@@ -149,13 +149,13 @@ fn prometheus_sees_the_cluster_and_tells_of_a_node_that_is_down() {
 }
 
 /// A few devices that publish until it is dropped.
-struct Load {
+struct BackgroundPublishers {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
-impl Load {
-    fn start(cluster: &Cluster) -> Self {
+impl BackgroundPublishers {
+    fn start(cluster: &TestCluster) -> Self {
         let program = tools::require("mosquitto_pub", "mosquitto-clients");
         let stop = Arc::new(AtomicBool::new(false));
         let (nodes, stopped) = (cluster.mqtt(), stop.clone());
@@ -198,7 +198,7 @@ impl Load {
     }
 }
 
-impl Drop for Load {
+impl Drop for BackgroundPublishers {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -208,7 +208,7 @@ impl Drop for Load {
 }
 
 /// The files of `deploy/prometheus` with these targets and a clock that suits a test.
-fn copied(targets: &[String], token: &str) -> tempfile::TempDir {
+fn write_test_config(targets: &[String], token: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut config = deploy::text("deploy/prometheus/prometheus.yml");
     for (from, to) in [
@@ -273,7 +273,7 @@ fn panels() -> Vec<Panel> {
 }
 
 /// The names of figures in an expression.
-fn figures(expression: &str) -> BTreeSet<String> {
+fn metric_names(expression: &str) -> BTreeSet<String> {
     expression
         .split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))
         .filter(|word| word.starts_with("holdfast_") || word.starts_with("process_"))
@@ -329,13 +329,13 @@ impl Prometheus {
 
     fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, String> {
         let request = self.http.get(format!("{}{path}", self.url)).query(query);
-        let answer = self
+        let response = self
             .runtime
             .block_on(async { request.send().await?.json::<Value>().await });
-        let answer = answer.map_err(|error| format!("{error}; {}", log_of(&self.log)))?;
-        match answer["status"].as_str() {
-            Some("success") => Ok(answer["data"].clone()),
-            _ => Err(answer.to_string()),
+        let response = response.map_err(|error| format!("{error}; {}", log_of(&self.log)))?;
+        match response["status"].as_str() {
+            Some("success") => Ok(response["data"].clone()),
+            _ => Err(response.to_string()),
         }
     }
 
@@ -346,7 +346,7 @@ impl Prometheus {
         Ok(found.into_iter().map(|series| series["metric"].clone()).collect())
     }
 
-    fn rules_are_fine(&self) -> Result<(), String> {
+    fn check_rule_health(&self) -> Result<(), String> {
         let data = self.get("/api/v1/rules", &[])?;
         let groups = data["groups"].as_array().cloned().unwrap_or_default();
         let rules: Vec<&Value> = groups

@@ -8,8 +8,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use holdfast_tests::clients::dev::{binary, free_ports, told};
-use holdfast_tests::clients::http::Http;
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports};
+use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::{deploy, eventually};
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
@@ -21,13 +21,13 @@ const DEVICE: &str = "/api/v1/devices/lamp-1";
 const GUIDE_TIME: &str = "2026-12-23T11:55:00Z";
 
 /// The files of `cluster init --production`, for nodes on 127.0.0.N.
-struct Plant {
+struct ProductionDeployment {
     dir: PathBuf,
     port: u16,
 }
 
-impl Plant {
-    fn init(dir: PathBuf, nodes: u8, depot: &Path) -> Self {
+impl ProductionDeployment {
+    fn init(dir: PathBuf, nodes: u8, backup_dir: &Path) -> Self {
         let port = free_ports(10);
         let mut init = holdfast("cluster init --production --shards 2");
         init.args(["--base-port", &port.to_string(), "--dir"]).arg(&dir);
@@ -35,14 +35,14 @@ impl Plant {
             init.args(["--node", &format!("127.0.0.{id}")]);
         }
         expect(&mut init, 0, "");
-        let plant = Self { dir, port };
-        (1..=nodes).for_each(|id| plant.add_backup(id, depot));
-        plant
+        let deployment = Self { dir, port };
+        (1..=nodes).for_each(|id| deployment.add_backup(id, backup_dir));
+        deployment
     }
 
-    fn add_backup(&self, id: u8, depot: &Path) {
+    fn add_backup(&self, id: u8, backup_dir: &Path) {
         let text = fs::read_to_string(self.config(id)).unwrap();
-        let section = format!("[backup]\ndepot = {depot:?}\ninterval = \"1s\"\n");
+        let section = format!("[backup]\ndepot = {backup_dir:?}\ninterval = \"1s\"\n");
         fs::write(self.config(id), text + &section).unwrap();
     }
 
@@ -60,32 +60,32 @@ impl Plant {
         command
     }
 
-    fn start(&self, id: u8) -> Process {
-        Process::spawn(&mut self.command(id, "node"))
+    fn start(&self, id: u8) -> DeployedProcess {
+        DeployedProcess::spawn(&mut self.command(id, "node"))
     }
 
     /// Waits until the node is ready.
-    fn ready(&self, id: u8) -> Http {
+    fn ready(&self, id: u8) -> TestHttpClient {
         let token = fs::read_to_string(self.dir.join("token")).unwrap();
-        let http = Http::new(([127, 0, 0, id], self.port + 1).into(), &token);
+        let http = TestHttpClient::new(([127, 0, 0, id], self.port + 1).into(), &token);
         eventually("the node is ready", || {
-            let answer = http.try_send(Method::GET, "/readyz", &[], Vec::new())?;
-            (answer.status == 200).then_some(())
+            let response = http.try_send(Method::GET, "/readyz", &[], Vec::new())?;
+            (response.status == 200).then_some(())
         });
         http
     }
 }
 
 /// Killed on drop.
-struct Process(Child);
+struct DeployedProcess(Child);
 
-impl Process {
+impl DeployedProcess {
     fn spawn(command: &mut Command) -> Self {
         Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
     }
 }
 
-impl Drop for Process {
+impl Drop for DeployedProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -100,16 +100,16 @@ fn holdfast(words: &str) -> Command {
 
 #[track_caller]
 fn expect(command: &mut Command, code: i32, part: &str) -> String {
-    let (found, output) = told(&command.output().unwrap());
+    let (found, output) = exit_and_output(&command.output().unwrap());
     assert!(found == code && output.contains(part), "{command:?}: {found}: {output}");
     output
 }
 
 /// Writes the device, and returns a time to which it can be restored.
-fn back_up_device(http: &Http) -> String {
+fn back_up_device(http: &TestHttpClient) -> String {
     let device = eventually("the device is written", || {
-        let answer = http.send("PUT", DEVICE, &[], "{}");
-        (answer.status < 300).then(|| answer.json())
+        let response = http.send("PUT", DEVICE, &[], "{}");
+        (response.status < 300).then(|| response.json())
     });
     eventually("the device is in the backup", || {
         let backup = http.get("/api/v1/backups").json();
@@ -135,18 +135,18 @@ fn guide(part: &str) -> String {
 }
 
 /// A machine with the package, simulated by `tests/systemd`.
-struct Machine {
+struct SystemdHost {
     root: PathBuf,
     mnt: PathBuf,
 }
 
-impl Machine {
-    fn install(root: PathBuf, mnt: &Path, plant: &Plant) -> Self {
+impl SystemdHost {
+    fn install(root: PathBuf, mnt: &Path, deployment: &ProductionDeployment) -> Self {
         let machine = Self {
             root,
             mnt: mnt.to_owned(),
         };
-        let files = plant.dir.join("node-1");
+        let files = deployment.dir.join("node-1");
         let copy =
             format!("cp {files:?}/* /etc/holdfast; chown root:holdfast /etc/holdfast/*; chmod 640 /etc/holdfast/*");
         expect(&mut machine.shell(&copy), 0, "");
@@ -175,7 +175,7 @@ impl Machine {
     }
 }
 
-impl Drop for Machine {
+impl Drop for SystemdHost {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{:?}", fs::read_to_string(self.root.join("var-lib/service.log")));
@@ -193,21 +193,21 @@ fn the_guide_restores_a_cluster_under_the_systemd_unit() {
         return;
     }
     let work = tempfile::tempdir().unwrap();
-    let (work, depot) = (work.path(), Path::new("/mnt/backup"));
+    let (work, backup_dir) = (work.path(), Path::new("/mnt/backup"));
     let mnt = work.join("mnt");
     fs::create_dir(&mnt).unwrap();
     fs::set_permissions(&mnt, fs::Permissions::from_mode(0o755)).unwrap();
     let drill = "systemctl sandbox holdfast backup drill --config /etc/holdfast/node.toml";
 
-    let old = Plant::init(work.join("plant-7"), 1, depot);
-    let lost = Machine::install(work.join("lost"), &mnt, &old);
+    let old = ProductionDeployment::init(work.join("plant-7"), 1, backup_dir);
+    let lost = SystemdHost::install(work.join("lost"), &mnt, &old);
     expect(&mut lost.shell("systemctl enable --now holdfast"), 0, "");
     let time = back_up_device(&old.ready(1));
     expect(&mut lost.shell(drill), 0, "passed");
     assert!(!lost.root.join("var-lib/holdfast/data/.restoring").exists());
     drop(lost);
 
-    let new = Plant {
+    let new = ProductionDeployment {
         dir: work.join("plant-7-new"),
         port: free_ports(10),
     };
@@ -219,8 +219,8 @@ fn the_guide_restores_a_cluster_under_the_systemd_unit() {
             "127.0.0.1",
         );
     expect(Command::new("sh").args(["-ec", &init]).current_dir(work), 0, "");
-    new.add_backup(1, depot);
-    let machine = Machine::install(work.join("new"), &mnt, &new);
+    new.add_backup(1, backup_dir);
+    let machine = SystemdHost::install(work.join("new"), &mnt, &new);
     expect(&mut machine.shell("systemctl sandbox"), 65, "backup restore");
     expect(&mut machine.shell(&guide("runuser").replace(GUIDE_TIME, &time)), 0, "");
     new.ready(1).get(DEVICE).expect(200);
@@ -229,25 +229,25 @@ fn the_guide_restores_a_cluster_under_the_systemd_unit() {
     machine.kill_service();
 
     // Root forgets both the user and the variable.
-    let careless = format!(
+    let as_root = format!(
         "rm -r /var/lib/holdfast/data
          holdfast backup restore --config /etc/holdfast/node.toml --this-node --to {time}
          systemctl enable --now holdfast"
     );
-    expect(&mut machine.shell(&careless), 0, "into /var/lib/holdfast/data");
+    expect(&mut machine.shell(&as_root), 0, "into /var/lib/holdfast/data");
     new.ready(1).get(DEVICE).expect(200);
 }
 
 #[test]
 fn no_command_touches_the_data_of_a_node_that_has_run() {
     let work = tempfile::tempdir().unwrap();
-    let plant = Plant::init(work.path().join("plant"), 1, &work.path().join("backup"));
-    let (data, node) = (plant.data(1), plant.start(1));
-    let time = back_up_device(&plant.ready(1));
-    let restore = || plant.command(1, &format!("backup restore --this-node --to {time}"));
+    let deployment = ProductionDeployment::init(work.path().join("plant"), 1, &work.path().join("backup"));
+    let (data, node) = (deployment.data(1), deployment.start(1));
+    let time = back_up_device(&deployment.ready(1));
+    let restore = || deployment.command(1, &format!("backup restore --this-node --to {time}"));
     let marker = data.join(".restoring");
 
-    expect(plant.command(1, "backup drill").env(DATA_DIR, &data), 0, "passed");
+    expect(deployment.command(1, "backup drill").env(DATA_DIR, &data), 0, "passed");
     assert!(!marker.exists());
     let local = work.path().join("local");
     let in_local = |words: &str| {
@@ -257,11 +257,11 @@ fn no_command_touches_the_data_of_a_node_that_has_run() {
     };
     let words = format!("backup restore --nodes 1 --base-port {}", free_ports(10));
     expect(
-        in_local(&words).arg("--config").arg(plant.config(1)),
+        in_local(&words).arg("--config").arg(deployment.config(1)),
         0,
         "development defaults",
     );
-    let started = told(&in_local("cluster up --detach").output().unwrap());
+    let started = exit_and_output(&in_local("cluster up --detach").output().unwrap());
     expect(&mut in_local("cluster down"), 0, "");
     assert_eq!(started.0, 0, "{}", started.1);
 
@@ -271,12 +271,12 @@ fn no_command_touches_the_data_of_a_node_that_has_run() {
     drop(node);
     expect(&mut restore(), 65, "holds data");
     expect(
-        plant.command(1, "backup restore").arg("--dir").arg(&data),
+        deployment.command(1, "backup restore").arg("--dir").arg(&data),
         65,
         "never overwrites",
     );
-    let node = plant.start(1);
-    plant.ready(1).get(DEVICE).expect(200);
+    let node = deployment.start(1);
+    deployment.ready(1).get(DEVICE).expect(200);
     assert!(!marker.exists());
     drop(node);
 
@@ -284,30 +284,31 @@ fn no_command_touches_the_data_of_a_node_that_has_run() {
     fs::remove_dir_all(&data).unwrap();
     expect(&mut restore(), 0, "");
     fs::create_dir(&marker).unwrap();
-    expect(&mut plant.command(1, "node"), 74, "unfinished restore");
+    expect(&mut deployment.command(1, "node"), 74, "unfinished restore");
     expect(&mut restore(), 0, "");
     let elsewhere = work.path().join("elsewhere");
     expect(
-        plant.command(1, "node").env(DATA_DIR, elsewhere),
+        deployment.command(1, "node").env(DATA_DIR, elsewhere),
         65,
         "holds this node's data",
     );
-    let _node = plant.start(1);
-    plant.ready(1).get(DEVICE).expect(200);
+    let _node = deployment.start(1);
+    deployment.ready(1).get(DEVICE).expect(200);
 }
 
 #[test]
 fn drills_test_their_own_cluster_and_report_failures() {
     let work = tempfile::tempdir().unwrap();
-    let depot = work.path().join("backup");
-    let [plant, other] = ["plant", "other"].map(|name| Plant::init(work.path().join(name), 1, &depot));
-    let _nodes = [plant.start(1), other.start(1)];
-    let http = plant.ready(1);
+    let backup_dir = work.path().join("backup");
+    let [deployment, other] =
+        ["plant", "other"].map(|name| ProductionDeployment::init(work.path().join(name), 1, &backup_dir));
+    let _nodes = [deployment.start(1), other.start(1)];
+    let http = deployment.ready(1);
     back_up_device(&http);
     back_up_device(&other.ready(1));
     let name = http.get("/api/v1/backups").json()["name"].as_str().unwrap().to_owned();
     let drill = |scratch: &Path| {
-        let mut command = plant.command(1, "backup drill");
+        let mut command = deployment.command(1, "backup drill");
         command.arg("--scratch").arg(scratch);
         command
     };
@@ -319,26 +320,26 @@ fn drills_test_their_own_cluster_and_report_failures() {
 
     // A file is in the way, so the report cannot be stored.
     let scratch = work.path().join("scratch");
-    let reports = depot.join(&name).join("drills");
+    let reports = backup_dir.join(&name).join("drills");
     fs::write(&reports, "").unwrap();
     let verdict = expect(&mut drill(&scratch), 0, "failed to record");
     assert!(verdict.contains("passed") && verdict.contains(&name), "{verdict}");
     fs::remove_file(reports).unwrap();
 
-    expect(&mut drill(&plant.config(1)), 1, "scratch directory");
+    expect(&mut drill(&deployment.config(1)), 1, "scratch directory");
     await_metric(1.0);
-    let token = fs::read_to_string(plant.dir.join("token")).unwrap();
+    let token = fs::read_to_string(deployment.dir.join("token")).unwrap();
     let status = format!(
         "cluster status --url http://127.0.0.1:{} --token {token}",
-        plant.port + 1
+        deployment.port + 1
     );
-    let (code, status) = told(&holdfast(&status).output().unwrap());
+    let (code, status) = exit_and_output(&holdfast(&status).output().unwrap());
     assert!(
         code == 69 && status.contains("failed to create the scratch directory"),
         "{code}: {status}"
     );
 
-    let killed = Process::spawn(&mut drill(&scratch));
+    let killed = DeployedProcess::spawn(&mut drill(&scratch));
     let scratch_node: i32 = eventually("the scratch node runs", || {
         let dir = fs::read_dir(&scratch).ok()?.next()?.ok()?.path();
         fs::read_to_string(dir.join("cluster/node-1/data/node.pid"))
@@ -353,21 +354,21 @@ fn drills_test_their_own_cluster_and_report_failures() {
     assert_eq!(fs::read_dir(&scratch).unwrap().count(), 0);
     await_metric(0.0);
     expect(
-        &mut plant.command(1, "backup list --endpoint http://127.0.0.1:1"),
+        &mut deployment.command(1, "backup list --endpoint http://127.0.0.1:1"),
         64,
         "apply to a bucket",
     );
 }
 
 /// The script of the StatefulSet's init container, for this node.
-fn init_container(plant: &Plant, id: u8, time: &str) -> Command {
+fn init_container(deployment: &ProductionDeployment, id: u8, time: &str) -> Command {
     let manifest = deploy::text("deploy/kubernetes/holdfast.yaml");
     let (_, rest) = manifest.split_once("initContainers:").unwrap();
     let (script, _) = rest.split_once("- |\n").unwrap().1.split_once("env:").unwrap();
     let script = script
         .replace("exec holdfast", &format!("exec {:?}", binary()))
-        .replace("/etc/holdfast/node.toml", plant.config(id).to_str().unwrap())
-        .replace("/var/lib/holdfast/data", plant.data(id).to_str().unwrap());
+        .replace("/etc/holdfast/node.toml", deployment.config(id).to_str().unwrap())
+        .replace("/var/lib/holdfast/data", deployment.data(id).to_str().unwrap());
     let mut command = Command::new("sh");
     command.args(["-c", &script]);
     command
@@ -379,15 +380,15 @@ fn init_container(plant: &Plant, id: u8, time: &str) -> Command {
 #[test]
 fn machines_that_are_restored_or_invited_later_join() {
     let work = tempfile::tempdir().unwrap();
-    let depot = work.path().join("backup");
-    let old = Plant::init(work.path().join("old"), 1, &depot);
+    let backup_dir = work.path().join("backup");
+    let old = ProductionDeployment::init(work.path().join("old"), 1, &backup_dir);
     let lost = old.start(1);
     let time = back_up_device(&old.ready(1));
     drop(lost);
 
-    let new = Plant::init(work.path().join("new"), 3, &depot);
+    let new = ProductionDeployment::init(work.path().join("new"), 3, &backup_dir);
     for id in 1..=3 {
-        let root_key = |plant: &Plant, id| plant.config(id).with_file_name("root_key");
+        let root_key = |deployment: &ProductionDeployment, id| deployment.config(id).with_file_name("root_key");
         fs::copy(root_key(&old, 1), root_key(&new, id)).unwrap();
     }
     let mut nodes = Vec::new();

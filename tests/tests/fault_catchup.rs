@@ -7,51 +7,51 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{count, eventually, Cluster};
-use holdfast_tests::witness::Load;
-use holdfast_tests::workload::{Plan, Workload};
+use holdfast_tests::harness::{count, eventually, TestCluster};
+use holdfast_tests::witness::WitnessLoad;
+use holdfast_tests::workload::{Workload, WorkloadPlan};
 
-const STRETCH: u64 = 1_000;
+const ACKS_PER_STEP: u64 = 1_000;
 /// Long enough for the soak's count on a small machine.
-const AGREE: Duration = Duration::from_secs(300);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
-fn plan(prefix: &str, window: u16) -> Plan {
-    Plan {
-        load: Load::Closed { window },
+fn plan(prefix: &str, window: u16) -> WorkloadPlan {
+    WorkloadPlan {
+        load: WitnessLoad::Closed { window },
         payload_bytes: 64,
-        ..Plan::busy(prefix)
+        ..WorkloadPlan::busy(prefix)
     }
 }
 
 #[test]
-fn a_node_that_was_away_catches_up_under_load() {
-    let mut cluster = Cluster::up(3);
+fn restarted_node_catches_up_under_load() {
+    let mut cluster = TestCluster::up(3);
     let work = Workload::start(&cluster, plan("away", 16));
-    work.acknowledge(STRETCH);
-    let away = cluster.busiest_leader();
-    cluster.kill(away);
-    work.acknowledge_within(
+    work.wait_for_acks(ACKS_PER_STEP);
+    let offline = cluster.busiest_leader();
+    cluster.kill(offline);
+    work.wait_for_acks_within(
         count("CATCHUP_PER_SHARD", 2_000, 100_000) * work.shards().len() as u64,
         Duration::from_secs(3_600),
     );
-    cluster.start(away);
-    work.acknowledge(STRETCH);
-    caught_up(&cluster, away);
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    cluster.start(offline);
+    work.wait_for_acks(ACKS_PER_STEP);
+    wait_caught_up(&cluster, offline);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// What the returning node lacks is in no log any more: the others have flushed their state and
 /// purged below it (they keep 500 entries and flush every 30 s), so they must send snapshots.
 #[test]
-fn a_node_that_was_away_past_the_log_catches_up_by_snapshot_under_load() {
-    let mut cluster = Cluster::up(3);
+fn restarted_node_catches_up_by_snapshot_under_load() {
+    let mut cluster = TestCluster::up(3);
     let work = Workload::start(&cluster, plan("past", 1));
-    work.acknowledge(STRETCH);
-    let away = cluster.busiest_leader();
-    let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != away).collect();
+    work.wait_for_acks(ACKS_PER_STEP);
+    let offline = cluster.busiest_leader();
+    let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != offline).collect();
     let start = applied(&cluster, others[0]);
-    cluster.kill(away);
+    cluster.kill(offline);
     let written = work.shards();
     eventually("every shard's log grows", Duration::from_secs(120), || {
         let now = applied(&cluster, others[0]);
@@ -64,16 +64,16 @@ fn a_node_that_was_away_past_the_log_catches_up_by_snapshot_under_load() {
         let all = others.iter().zip(&before).all(|(id, before)| flushed(*id) > *before);
         all.then_some(()).ok_or_else(|| "not both".to_owned())
     });
-    cluster.start(away);
-    work.acknowledge(STRETCH);
-    caught_up(&cluster, away);
+    cluster.start(offline);
+    work.wait_for_acks(ACKS_PER_STEP);
+    wait_caught_up(&cluster, offline);
     let sent = others.iter().any(|id| cluster.log_contains(*id, "network: installed"));
     assert!(sent, "no snapshot was sent: this test tested nothing");
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-fn applied(cluster: &Cluster, id: u64) -> Vec<u64> {
+fn applied(cluster: &TestCluster, id: u64) -> Vec<u64> {
     cluster
         .status_of(id)
         .unwrap()
@@ -84,21 +84,19 @@ fn applied(cluster: &Cluster, id: u64) -> Vec<u64> {
 }
 
 /// Every shard of `id` reaches what was applied elsewhere when this is called; the load goes on.
-fn caught_up(cluster: &Cluster, id: u64) {
+fn wait_caught_up(cluster: &TestCluster, id: u64) {
     let other = cluster.ids().into_iter().find(|other| *other != id).unwrap();
     let goal = applied(cluster, other);
-    eventually("the node catches up", AGREE, || {
+    eventually("the node catches up", CONVERGENCE_TIMEOUT, || {
         let now = cluster.status_of(id)?;
         let faults: Vec<_> = now.shards.iter().filter_map(|shard| shard.fault.clone()).collect();
         assert!(faults.is_empty(), "{faults:?}");
-        let behind: u64 = now
+        let lag: u64 = now
             .shards
             .iter()
             .zip(&goal)
             .map(|(shard, goal)| goal.saturating_sub(shard.applied))
             .sum();
-        (behind == 0)
-            .then_some(())
-            .ok_or_else(|| format!("{behind} entries behind"))
+        (lag == 0).then_some(()).ok_or_else(|| format!("{lag} entries behind"))
     });
 }

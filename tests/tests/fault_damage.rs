@@ -8,22 +8,24 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::harness::{eventually, eventually_true, Cluster, NodeStatus, Plan as ClusterPlan};
-use holdfast_tests::workload::{Plan, Workload};
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::harness::{
+    eventually, eventually_true, HarnessNodeStatus, TestCluster, TestClusterOptions as ClusterPlan,
+};
+use holdfast_tests::workload::{Workload, WorkloadPlan};
 
-const STRETCH: u64 = 1_000;
-const AGREE: Duration = Duration::from_secs(90);
-const SEEN: Duration = Duration::from_secs(30);
+const ACKS_PER_STEP: u64 = 1_000;
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 const VICTIM: u64 = 2;
 
 /// State is flushed, and the log below it let go of, every second.
-fn cluster() -> Cluster {
+fn cluster() -> TestCluster {
     let env = vec![("HOLDFAST_STORAGE_FLUSH_INTERVAL".to_owned(), "1s".to_owned())];
-    Cluster::start_plan(ClusterPlan { nodes: 3, env })
+    TestCluster::start_with(ClusterPlan { nodes: 3, env })
 }
 
-fn data(cluster: &Cluster, id: u64) -> PathBuf {
+fn data(cluster: &TestCluster, id: u64) -> PathBuf {
     cluster.node(id).dir.join("data")
 }
 
@@ -73,16 +75,16 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// The victim, as node 1 sees it.
-fn seen(cluster: &Cluster) -> Result<NodeStatus, String> {
+fn victim_status(cluster: &TestCluster) -> Result<HarnessNodeStatus, String> {
     let status = cluster.status_of(1)?;
     let victim = status.nodes.into_iter().find(|node| node.id == VICTIM);
     victim.ok_or_else(|| "node 1 does not know the victim".to_owned())
 }
 
 #[track_caller]
-fn becomes(cluster: &Cluster, state: &str) -> NodeStatus {
-    eventually(&format!("the victim is {state}"), SEEN, || {
-        let node = seen(cluster)?;
+fn wait_for_state(cluster: &TestCluster, state: &str) -> HarnessNodeStatus {
+    eventually(&format!("the victim is {state}"), STATUS_TIMEOUT, || {
+        let node = victim_status(cluster)?;
         if node.state == state {
             Ok(node)
         } else {
@@ -93,15 +95,15 @@ fn becomes(cluster: &Cluster, state: &str) -> NodeStatus {
 
 /// Applied state can be had again: the node does it by itself, under load, and says what happened.
 #[test]
-fn damaged_state_is_rebuilt_by_itself() {
+fn corrupt_state_is_rebuilt_automatically() {
     let mut cluster = cluster();
     let work = Workload::start(&cluster, plan("state"));
-    work.acknowledge(STRETCH);
-    purged(&cluster, &work);
+    work.wait_for_acks(ACKS_PER_STEP);
+    wait_log_purged(&cluster, &work);
     let state = data(&cluster, VICTIM).join("state");
     for damage in ["flipped", "manifest", "missing"] {
         println!("damage: {damage}");
-        work.acknowledge(STRETCH);
+        work.wait_for_acks(ACKS_PER_STEP);
         cluster.stop(VICTIM);
         match damage {
             "flipped" => files(&state, ".sst").iter().for_each(|file| flip(file)),
@@ -112,32 +114,32 @@ fn damaged_state_is_rebuilt_by_itself() {
             _ => fs::remove_dir_all(&state).unwrap(),
         }
         cluster.start(VICTIM);
-        work.acknowledge(STRETCH);
-        let healed = eventually("the victim is whole again", AGREE, || {
-            let node = seen(&cluster)?;
-            let healed = node.state == "up" && rebuilt(&cluster) > 0.0;
+        work.wait_for_acks(ACKS_PER_STEP);
+        let healed = eventually("the victim is whole again", CONVERGENCE_TIMEOUT, || {
+            let node = victim_status(&cluster)?;
+            let healed = node.state == "up" && rebuilt_replicas(&cluster) > 0.0;
             healed
                 .then_some(node.clone())
                 .ok_or(format!("{node:?}\n{}", cluster.log_tail(VICTIM)))
         });
         // What is missing is no damage to tell of; what was told before is told on.
         assert!(healed.repaired.is_some() || damage == "missing", "{healed:?}");
-        cluster.digests_agree(AGREE);
+        cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
     }
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// Two nodes have one replica of each shard: what one of them loses, nobody could send it. Its damaged
 /// state stays where it is, and it says so and ends.
 #[test]
-fn the_only_replica_of_a_shard_is_not_set_aside() {
-    let mut cluster = Cluster::start_plan(ClusterPlan { nodes: 2, env: vec![] });
+fn sole_corrupt_replica_is_left_in_place() {
+    let mut cluster = TestCluster::start_with(ClusterPlan { nodes: 2, env: vec![] });
     cluster.stop(VICTIM);
     let state = data(&cluster, VICTIM).join("state");
     let manifest = manifest(&state);
-    let whole = fs::read(&manifest).unwrap();
-    fs::write(&manifest, &whole[..40]).unwrap();
+    let intact = fs::read(&manifest).unwrap();
+    fs::write(&manifest, &intact[..40]).unwrap();
     cluster.try_start_all().unwrap_err();
     assert!(
         cluster.log_contains(VICTIM, "is damaged"),
@@ -145,25 +147,25 @@ fn the_only_replica_of_a_shard_is_not_set_aside() {
         cluster.log_tail(VICTIM)
     );
     assert!(!data(&cluster, VICTIM).join("state.damaged-1").exists());
-    fs::write(&manifest, &whole).unwrap();
+    fs::write(&manifest, &intact).unwrap();
     cluster.start_all();
-    assert_eq!(becomes(&cluster, "up").repaired, None);
+    assert_eq!(wait_for_state(&cluster, "up").repaired, None);
 }
 
-fn rebuilt(cluster: &Cluster) -> f64 {
+fn rebuilt_replicas(cluster: &TestCluster) -> f64 {
     cluster.counter(VICTIM, "holdfast_replicas_rebuilt_total")
 }
 
-fn plan(prefix: &str) -> Plan {
-    Plan {
+fn plan(prefix: &str) -> WorkloadPlan {
+    WorkloadPlan {
         payload_bytes: 64,
-        ..Plan::busy(prefix)
+        ..WorkloadPlan::busy(prefix)
     }
 }
 
 /// Waits until the victim has let go of the beginning of every loaded shard's log: what the state
 /// says is then nowhere else on its disk.
-fn purged(cluster: &Cluster, work: &Workload) {
+fn wait_log_purged(cluster: &TestCluster, work: &Workload) {
     let shards = work.shards();
     eventually("every log has grown", Duration::from_secs(120), || {
         let status = cluster.status_of(VICTIM)?;
@@ -187,17 +189,17 @@ fn purged(cluster: &Cluster, work: &Workload) {
 /// no part, and does not count: with a second node gone nothing more is acknowledged. It is replaced
 /// by one command.
 #[test]
-fn a_damaged_log_takes_the_node_out_of_every_vote() {
+fn corrupt_log_quarantines_the_node() {
     let mut cluster = cluster();
     let work = Workload::start(&cluster, plan("log"));
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.kill(VICTIM);
     let log = data(&cluster, VICTIM).join("log");
     flip(files(&log, ".log").last().unwrap());
     cluster.start(VICTIM);
-    let damaged = becomes(&cluster, "damaged");
+    let damaged = wait_for_state(&cluster, "damaged");
     assert!(damaged.fault.is_some(), "{damaged:?}");
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     let ready: Result<serde_json::Value, String> = cluster.get(VICTIM, "/readyz");
     assert!(ready.unwrap_err().contains("503"));
     cluster.kill(3);
@@ -210,33 +212,33 @@ fn a_damaged_log_takes_the_node_out_of_every_vote() {
     let acknowledged = work.acknowledged();
     cluster.stop(VICTIM);
     cluster.start(VICTIM);
-    becomes(&cluster, "damaged");
+    wait_for_state(&cluster, "damaged");
     assert_eq!(work.acknowledged(), acknowledged, "acknowledged without a majority");
     cluster.start(3);
-    work.acknowledge(STRETCH);
-    assert_eq!(seen(&cluster).unwrap().leads, 0);
+    work.wait_for_acks(ACKS_PER_STEP);
+    assert_eq!(victim_status(&cluster).unwrap().leads, 0);
     // One command, under load: a node with a new id takes its place.
     cluster.command(&["cluster", "repair", &VICTIM.to_string()]);
     cluster.reload();
     assert_eq!(cluster.ids(), [1, 3, 4]);
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "status"]);
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// What no checksum shows: an empty directory, an older copy, a log that is missing.
 #[test]
-fn a_directory_that_forgot_something_takes_no_part() {
+fn incomplete_data_directory_quarantines_the_node() {
     let mut cluster = cluster();
     let work = Workload::start(&cluster, plan("older"));
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.stop(VICTIM);
     let data = data(&cluster, VICTIM);
     let (older, newer) = (data.with_extension("older"), data.with_extension("newer"));
     copy(&data, &older);
     cluster.start(VICTIM);
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.stop(VICTIM);
     copy(&data, &newer);
     for damage in ["older", "wiped", "identity", "log files"] {
@@ -253,133 +255,143 @@ fn a_directory_that_forgot_something_takes_no_part() {
             _ => {}
         }
         cluster.start(VICTIM);
-        becomes(&cluster, "damaged");
-        work.acknowledge(STRETCH / 4);
+        wait_for_state(&cluster, "damaged");
+        work.wait_for_acks(ACKS_PER_STEP / 4);
         cluster.stop(VICTIM);
     }
     // The directory as it was: nothing of it was lost, so nothing has to be repaired.
     fs::remove_dir_all(&data).unwrap();
     copy(&newer, &data);
     cluster.start(VICTIM);
-    becomes(&cluster, "up");
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    wait_for_state(&cluster, "up");
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// Shortens a file to a part of what it holds, in thousandths, or by so many bytes.
-enum Cut {
+enum FileTruncation {
     Keep(u64),
-    Less(u64),
+    Remove(u64),
 }
 
-fn cut(file: &Path, how: &Cut) {
+fn truncate(file: &Path, truncation: &FileTruncation) {
     let len = fs::metadata(file).unwrap().len();
-    let kept = match how {
-        Cut::Keep(thousandths) => len * thousandths / 1_000,
-        Cut::Less(bytes) => len.saturating_sub(*bytes),
+    let new_len = match truncation {
+        FileTruncation::Keep(thousandths) => len * thousandths / 1_000,
+        FileTruncation::Remove(bytes) => len.saturating_sub(*bytes),
     };
-    assert!(kept < len, "{} holds nothing that could be cut off", file.display());
+    assert!(new_len < len, "{} holds nothing that could be cut off", file.display());
     let opened = fs::OpenOptions::new().write(true).open(file).unwrap();
-    opened.set_len(kept).unwrap();
+    opened.set_len(new_len).unwrap();
 }
 
 /// A file of the log that lost its end after a clean stop. Whatever checksums say: the node knows
 /// how much it had written, and takes no part with less.
 #[test]
-fn a_log_that_lost_its_end_takes_no_part() {
+fn truncated_log_quarantines_the_node() {
     let mut cluster = cluster();
     let work = Workload::start(&cluster, plan("cut"));
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     // A second run: what the first one left lies before it.
     cluster.stop(VICTIM);
     cluster.start(VICTIM);
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     let data = data(&cluster, VICTIM);
-    eventually("the victim has written enough to lose some", AGREE, || {
-        let written: u64 = files(&data.join("log"), ".log")
-            .iter()
-            .map(|wal| fs::metadata(wal).map_or(0, |wal| wal.len()))
-            .sum();
-        (written > 10_000).then_some(()).ok_or(format!("{written} bytes"))
-    });
+    eventually(
+        "the victim has written enough to lose some",
+        CONVERGENCE_TIMEOUT,
+        || {
+            let written: u64 = files(&data.join("log"), ".log")
+                .iter()
+                .map(|wal| fs::metadata(wal).map_or(0, |wal| wal.len()))
+                .sum();
+            (written > 10_000).then_some(()).ok_or(format!("{written} bytes"))
+        },
+    );
     cluster.stop(VICTIM);
-    let whole = data.with_extension("whole");
-    copy(&data, &whole);
+    let intact = data.with_extension("whole");
+    copy(&data, &intact);
     let cuts = [
-        (".log", Cut::Keep(500)),
-        (".log", Cut::Keep(0)),
-        (".log", Cut::Keep(990)),
-        (".log", Cut::Less(1)),
+        (".log", FileTruncation::Keep(500)),
+        (".log", FileTruncation::Keep(0)),
+        (".log", FileTruncation::Keep(990)),
+        (".log", FileTruncation::Remove(1)),
     ];
-    for (name, how) in cuts {
+    for (name, truncation) in cuts {
         fs::remove_dir_all(&data).unwrap();
-        copy(&whole, &data);
+        copy(&intact, &data);
         let log = data.join("log");
         let named = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().contains(name);
         let found: Vec<PathBuf> = files(&log, "").into_iter().filter(named).collect();
         assert!(!found.is_empty(), "there is no {name} in the log");
         for file in &found {
             println!("damage: {}", file.display());
-            cut(file, &how);
+            truncate(file, &truncation);
         }
-        let told = cluster.ask(&["cluster", "start", &VICTIM.to_string()]);
+        let output = cluster.command_output(&["cluster", "start", &VICTIM.to_string()]);
         cluster.reload();
-        assert!(told.contains("takes no part") && !told.contains("serves"), "{told}");
-        becomes(&cluster, "damaged");
-        work.acknowledge(STRETCH / 4);
+        assert!(
+            output.contains("takes no part") && !output.contains("serves"),
+            "{output}"
+        );
+        wait_for_state(&cluster, "damaged");
+        work.wait_for_acks(ACKS_PER_STEP / 4);
         cluster.stop(VICTIM);
     }
     fs::remove_dir_all(&data).unwrap();
-    copy(&whole, &data);
-    let told = cluster.ask(&["cluster", "start", &VICTIM.to_string()]);
+    copy(&intact, &data);
+    let output = cluster.command_output(&["cluster", "start", &VICTIM.to_string()]);
     cluster.reload();
-    assert!(told.contains("serves"), "{told}");
-    becomes(&cluster, "up");
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    assert!(output.contains("serves"), "{output}");
+    wait_for_state(&cluster, "up");
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// The first node of a cluster that has grown is configured as if it were alone. With its disk gone
 /// it must not begin a cluster of its own.
 #[test]
-fn the_first_node_of_a_grown_cluster_does_not_begin_anew_without_its_disk() {
-    let mut cluster = Cluster::up(1);
+fn wiped_first_node_does_not_bootstrap_again() {
+    let mut cluster = TestCluster::up(1);
     cluster.command(&["cluster", "add", "--nodes", "2"]);
     cluster.reload();
     let work = Workload::start(&cluster, plan("first"));
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.stop(1);
     fs::remove_dir_all(data(&cluster, 1)).unwrap();
-    let told = cluster.ask(&["cluster", "start", "1"]);
+    let output = cluster.command_output(&["cluster", "start", "1"]);
     cluster.reload();
-    assert!(told.contains("takes no part"), "{told}");
+    assert!(output.contains("takes no part"), "{output}");
     let ready: Result<serde_json::Value, String> = cluster.get(1, "/readyz");
     assert!(ready.unwrap_err().contains("503"));
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "repair", "1"]);
     cluster.reload();
     assert_eq!(cluster.ids(), [2, 3, 4]);
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// Starts node 1 and returns what the command says; whoever writes there meanwhile is never told that it
 /// was done.
-fn acknowledges_nothing(cluster: &Cluster) -> String {
-    let http = Http::new(cluster.node(1).http, &cluster.file.token);
-    let (until, over) = mpsc::channel::<()>();
+fn start_and_assert_no_acks(cluster: &TestCluster) -> String {
+    let http = TestHttpClient::new(cluster.node(1).http, &cluster.file.token);
+    let (stop_tx, stop_rx) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         let writing = scope.spawn(move || {
-            while over.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
+            while stop_rx.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
                 let path = "/api/v1/devices/written-to-a-copy";
-                let answer = http.try_send(reqwest::Method::PUT, path, &[], b"{}".to_vec());
-                assert!(answer.as_ref().is_none_or(|answer| answer.status >= 300), "{answer:?}");
+                let response = http.try_send(reqwest::Method::PUT, path, &[], b"{}".to_vec());
+                assert!(
+                    response.as_ref().is_none_or(|response| response.status >= 300),
+                    "{response:?}"
+                );
             }
         });
-        let told = cluster.ask(&["cluster", "start", "1"]);
-        drop(until);
+        let output = cluster.command_output(&["cluster", "start", "1"]);
+        drop(stop_tx);
         writing.join().unwrap();
-        told
+        output
     })
 }
 
@@ -387,8 +399,8 @@ fn acknowledges_nothing(cluster: &Cluster) -> String {
 /// voter of everything. One is from before its last start; the other one is a snapshot taken while it ran,
 /// whose next run nobody can tell from the node's own.
 #[test]
-fn a_copy_from_before_the_cluster_grew_acknowledges_nothing() {
-    let mut cluster = Cluster::up(1);
+fn disk_copy_from_before_scale_out_acknowledges_nothing() {
+    let mut cluster = TestCluster::up(1);
     let data = data(&cluster, 1);
     let (stopped, snapshot) = (data.with_extension("stopped"), data.with_extension("snapshot"));
     cluster.stop(1);
@@ -400,47 +412,50 @@ fn a_copy_from_before_the_cluster_grew_acknowledges_nothing() {
     cluster.command(&["cluster", "add", "--nodes", "2"]);
     cluster.reload();
     let work = Workload::start(&cluster, plan("grown"));
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     for older in [snapshot, stopped] {
         println!("copy: {}", older.display());
         cluster.stop(1);
         fs::remove_dir_all(&data).unwrap();
         copy(&older, &data);
-        let told = acknowledges_nothing(&cluster);
+        let output = start_and_assert_no_acks(&cluster);
         cluster.reload();
-        assert!(told.contains("takes no part") && told.contains("older copy"), "{told}");
-        work.acknowledge(STRETCH);
+        assert!(
+            output.contains("takes no part") && output.contains("older copy"),
+            "{output}"
+        );
+        work.wait_for_acks(ACKS_PER_STEP);
     }
     cluster.command(&["cluster", "repair", "1"]);
     cluster.reload();
     assert_eq!(cluster.ids(), [2, 3, 4]);
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// By address only, as where a supervisor runs the nodes: the command says what must be run on the
 /// damaged node's host, and does all the rest.
 #[test]
-fn a_damaged_node_is_replaced_on_its_own_host_by_address_and_token() {
+fn corrupt_node_is_replaced_in_place_by_url() {
     let mut cluster = cluster();
     let work = Workload::start(&cluster, plan("host"));
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.stop(VICTIM);
     let log = data(&cluster, VICTIM).join("log");
-    cut(files(&log, ".log").last().unwrap(), &Cut::Keep(500));
+    truncate(files(&log, ".log").last().unwrap(), &FileTruncation::Keep(500));
     cluster.start(VICTIM);
-    becomes(&cluster, "damaged");
+    wait_for_state(&cluster, "damaged");
     let (url, token) = (format!("http://{}", cluster.node(1).http), cluster.file.token.clone());
     let victim = VICTIM.to_string();
     let repair = ["cluster", "repair", &victim, "--url", &url, "--token", &token];
-    let at_itself = format!("http://{}", cluster.node(VICTIM).http);
-    let refused = cluster.try_command(&["cluster", "repair", &victim, "--url", &at_itself, "--token", &token]);
+    let victim_url = format!("http://{}", cluster.node(VICTIM).http);
+    let refused = cluster.try_command(&["cluster", "repair", &victim, "--url", &victim_url, "--token", &token]);
     assert!(refused.unwrap_err().contains("is damaged itself"));
-    let told = cluster.ask(&[&repair[..], &["--no-wait", "--output", "json"]].concat());
-    let told: serde_json::Value = serde_json::from_str(&told).unwrap();
-    assert_eq!(told["healthy"], false);
-    let (join_token, join) = (told["token"].as_str().unwrap(), told["join"][0].as_str().unwrap());
-    let command = told["commands"][0].as_str().unwrap();
+    let output = cluster.command_output(&[&repair[..], &["--no-wait", "--output", "json"]].concat());
+    let output: serde_json::Value = serde_json::from_str(&output).unwrap();
+    assert_eq!(output["healthy"], false);
+    let (join_token, join) = (output["token"].as_str().unwrap(), output["join"][0].as_str().unwrap());
+    let command = output["commands"][0].as_str().unwrap();
     assert!(command.contains(join_token) && command.contains(join), "{command}");
     // What the command says, on the victim's host: same addresses, another id.
     let config = cluster.node(VICTIM).dir.join("node.toml");
@@ -455,14 +470,14 @@ fn a_damaged_node_is_replaced_on_its_own_host_by_address_and_token() {
         "--join-token",
         join_token,
     ];
-    let runs = cluster.try_command(&rejoin).unwrap_err();
-    assert!(runs.contains("stop the node first"), "{runs}");
+    let still_running = cluster.try_command(&rejoin).unwrap_err();
+    assert!(still_running.contains("stop the node first"), "{still_running}");
     cluster.stop(VICTIM);
     cluster.command(&rejoin);
     cluster.supervise(&config);
     // Its certificate names node 2, which it is no longer; it says who it is now.
     let log = config.with_file_name("node.log");
-    eventually_true("node 4 wants a certificate of its own", SEEN, || {
+    eventually_true("node 4 wants a certificate of its own", STATUS_TIMEOUT, || {
         let log = fs::read_to_string(&log).unwrap_or_default();
         log.contains("this is node 4, and stays it")
     });
@@ -483,8 +498,8 @@ fn a_damaged_node_is_replaced_on_its_own_host_by_address_and_token() {
     }
     cluster.supervise(&config);
     // Nobody can say any more how node 2 is: it is stopped.
-    let unsure = cluster.try_command(&repair).unwrap_err();
-    assert!(unsure.contains("--replace"), "{unsure}");
+    let unknown_state = cluster.try_command(&repair).unwrap_err();
+    assert!(unknown_state.contains("--replace"), "{unknown_state}");
     cluster.command(&[&repair[..], &["--replace"]].concat());
     let status = cluster.status_of(1).unwrap();
     let ids: Vec<u64> = status.nodes.iter().map(|node| node.id).collect();
@@ -493,9 +508,9 @@ fn a_damaged_node_is_replaced_on_its_own_host_by_address_and_token() {
         assert_eq!(shard.voters.len(), 3, "{shard:?}");
         assert!(!shard.voters.contains(&VICTIM), "{shard:?}");
     }
-    work.acknowledge(STRETCH);
+    work.wait_for_acks(ACKS_PER_STEP);
     // Two of three are a majority: the new one counts.
     cluster.kill(3);
-    work.every_shard_acknowledges();
-    work.finish_and_judge(&cluster);
+    work.wait_for_acks_on_all_shards();
+    work.finish_and_verify(&cluster);
 }

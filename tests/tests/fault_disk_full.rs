@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use holdfast_tests::harness::{count, eventually, eventually_true, Cluster};
-use holdfast_tests::register::Operators;
-use holdfast_tests::workload::{Plan, Workload};
+use holdfast_tests::harness::{count, eventually, eventually_true, TestCluster};
+use holdfast_tests::register::RegisterWorkload;
+use holdfast_tests::workload::{Workload, WorkloadPlan};
 
 const DISK: &str = "1g";
 
 /// A small disk of its own, gone when the test ends.
-struct SmallDisk {
+struct DiskFullFixture {
     dir: tempfile::TempDir,
 }
 
-impl SmallDisk {
+impl DiskFullFixture {
     fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mounted = Command::new("mount")
@@ -71,21 +71,21 @@ impl SmallDisk {
     }
 }
 
-impl Drop for SmallDisk {
+impl Drop for DiskFullFixture {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(self.path()).status();
     }
 }
 
 #[test]
-fn a_full_disk_refuses_telemetry_and_serves_the_rest() {
-    let disk = SmallDisk::mount().expect("the right to mount a file system in memory: run the tests as root");
+fn full_disk_rejects_only_telemetry() {
+    let disk = DiskFullFixture::mount().expect("the right to mount a file system in memory: run the tests as root");
     // Where the harness makes the cluster's directory.
     std::env::set_var("TMPDIR", disk.path());
-    let cluster = Cluster::up(3);
-    let work = Workload::start(&cluster, Plan::busy("full"));
-    let operators = Operators::start(&cluster, "twin", 32, 9);
-    work.acknowledge(2_000);
+    let cluster = TestCluster::up(3);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("full"));
+    let operators = RegisterWorkload::start(&cluster, "twin", 32, 9);
+    work.wait_for_acks(2_000);
     println!("{} MiB free before", disk.free() >> 20);
 
     for round in 1..=count("DISK_FILLS", 2, 20) {
@@ -103,16 +103,16 @@ fn a_full_disk_refuses_telemetry_and_serves_the_rest() {
         println!("round {round}: refused with {} MiB free", disk.free() >> 20);
         let done = operators.done();
         eventually_true("twins are served", Duration::from_secs(30), || {
-            cluster.assert_all_run();
+            cluster.assert_all_running();
             operators.done() > done + 100
         });
-        cluster.assert_all_run();
+        cluster.assert_all_running();
         disk.empty();
-        work.acknowledge(2_000);
+        work.wait_for_acks(2_000);
     }
     let history = operators.finish();
     history.assert_linearizable();
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(Duration::from_secs(60));
-    cluster.assert_all_run();
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(Duration::from_secs(60));
+    cluster.assert_all_running();
 }

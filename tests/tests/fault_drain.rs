@@ -4,28 +4,28 @@
 
 use std::time::Duration;
 
-use crate::chances::holds;
-use holdfast_tests::harness::{count, eventually, Cluster};
-use holdfast_tests::register::Operators;
-use holdfast_tests::workload::{Plan, Workload};
+use crate::chances::assert_with_retries;
+use holdfast_tests::harness::{count, eventually, TestCluster};
+use holdfast_tests::register::RegisterWorkload;
+use holdfast_tests::workload::{Workload, WorkloadPlan};
 
-const STRETCH: u64 = 1_000;
-const MOVE: Duration = Duration::from_secs(60);
+const ACKS_PER_STEP: u64 = 1_000;
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Operators write to and read from all nodes, the draining one included; devices are connected
 /// to all of them.
 #[test]
-fn a_drain_and_its_end_fail_no_request_and_lose_nothing() {
-    let cluster = Cluster::up(3);
-    eventually("leaders are spread", MOVE, || cluster.leaders_are_spread());
-    let work = Workload::start(&cluster, Plan::busy("drain"));
+fn drain_and_undrain_fail_no_request_and_lose_nothing() {
+    let cluster = TestCluster::up(3);
+    eventually("leaders are spread", REBALANCE_TIMEOUT, || cluster.leaders_are_spread());
+    let work = Workload::start(&cluster, WorkloadPlan::busy("drain"));
     let mut attempts = 0;
     for round in 0..count("DRAIN_ROUNDS", 1, 10) {
         let victim = cluster.ids()[round as usize % 3];
         // A successor that gets no processor does not take over, and requests fail meanwhile.
-        holds("a drain and its end fail no request", || {
+        assert_with_retries("a drain and its end fail no request", || {
             attempts += 1;
-            let operators = Operators::start(&cluster, &format!("twin-{attempts}"), 32, 6);
+            let operators = RegisterWorkload::start(&cluster, &format!("twin-{attempts}"), 32, 6);
             drain_and_undrain(&cluster, &work, victim);
             let history = operators.finish();
             assert!(history.operations() > 100, "too few to say anything");
@@ -43,34 +43,36 @@ fn a_drain_and_its_end_fail_no_request_and_lose_nothing() {
             ))
         });
     }
-    assert_eq!(work.final_refusals(), 0, "a device was told never to come back");
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(MOVE);
+    assert_eq!(work.permanent_rejections(), 0, "a device was told never to come back");
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(REBALANCE_TIMEOUT);
 }
 
-fn drain_and_undrain(cluster: &Cluster, work: &Workload, victim: u64) {
-    work.acknowledge(STRETCH);
+fn drain_and_undrain(cluster: &TestCluster, work: &Workload, victim: u64) {
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "drain", &victim.to_string()]);
     let status = cluster.status().unwrap();
     assert!(
         status.shards.iter().all(|shard| shard.leader != Some(victim)),
         "{status:?}"
     );
-    work.every_shard_acknowledges();
-    work.acknowledge(STRETCH);
+    work.wait_for_acks_on_all_shards();
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "undrain", &victim.to_string()]);
-    eventually("leaders come back", MOVE, || cluster.leaders_are_spread());
-    work.every_shard_acknowledges();
+    eventually("leaders come back", REBALANCE_TIMEOUT, || cluster.leaders_are_spread());
+    work.wait_for_acks_on_all_shards();
 }
 
 /// A restarted node leads its share again.
 #[test]
 fn leaders_are_spread_evenly_after_a_restart() {
-    let mut cluster = Cluster::up(3);
-    eventually("leaders are spread", MOVE, || cluster.leaders_are_spread());
+    let mut cluster = TestCluster::up(3);
+    eventually("leaders are spread", REBALANCE_TIMEOUT, || cluster.leaders_are_spread());
     let victim = cluster.busiest_leader();
     cluster.kill(victim);
-    eventually("the others take over evenly", MOVE, || cluster.leaders_are_spread());
+    eventually("the others take over evenly", REBALANCE_TIMEOUT, || {
+        cluster.leaders_are_spread()
+    });
     cluster.start(victim);
-    eventually("leaders come back", MOVE, || cluster.leaders_are_spread());
+    eventually("leaders come back", REBALANCE_TIMEOUT, || cluster.leaders_are_spread());
 }

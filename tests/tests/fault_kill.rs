@@ -6,17 +6,17 @@
 
 use std::time::Duration;
 
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::mailbox::{Login, Mailbox};
-use holdfast_tests::courier::Courier;
-use holdfast_tests::harness::{count, eventually, Cluster};
-use holdfast_tests::workload::{Plan, Workload};
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::inbox::{InboxConnectOptions, InboxDevice};
+use holdfast_tests::harness::{count, eventually, TestCluster};
+use holdfast_tests::message_workload::MessageWorkload;
+use holdfast_tests::workload::{Workload, WorkloadPlan};
 
 /// Acknowledgements before, during and after each fault.
-const STRETCH: u64 = 1_500;
+const ACKS_PER_STEP: u64 = 1_500;
 /// Messages queued around each fault.
 const MESSAGES: u64 = 20;
-const AGREE: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn rounds() -> u64 {
     count("KILL_ROUNDS", 1, 10)
@@ -25,95 +25,95 @@ fn rounds() -> u64 {
 /// Any one node of three may die under load, and come back.
 #[test]
 fn nothing_is_lost_when_one_node_is_killed() {
-    let mut cluster = Cluster::up(3);
-    let work = Workload::start(&cluster, Plan::busy("one"));
-    let courier = Courier::start(&cluster, "one");
+    let mut cluster = TestCluster::up(3);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("one"));
+    let sender = MessageWorkload::start(&cluster, "one");
     for round in 0..rounds() {
         for victim in cluster.ids() {
             println!("round {round}: node {victim}");
-            work.acknowledge(STRETCH);
+            work.wait_for_acks(ACKS_PER_STEP);
             cluster.kill(victim);
-            work.every_shard_acknowledges();
-            work.acknowledge(STRETCH);
-            courier.acknowledge(MESSAGES);
+            work.wait_for_acks_on_all_shards();
+            work.wait_for_acks(ACKS_PER_STEP);
+            sender.wait_for_acks(MESSAGES);
             cluster.start(victim);
         }
     }
-    work.acknowledge(STRETCH);
-    courier.finish_and_judge(&cluster);
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.wait_for_acks(ACKS_PER_STEP);
+    sender.finish_and_verify(&cluster);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// The node that leads most shards dies while it is busiest, and is not yet back when the fleet
 /// is judged: what it had acknowledged is on the others.
 #[test]
 fn acked_messages_survive_their_leader() {
-    let mut cluster = Cluster::up(3);
+    let mut cluster = TestCluster::up(3);
     for round in 0..rounds() {
-        let work = Workload::start(&cluster, Plan::busy(&format!("leader-{round}")));
-        work.acknowledge(STRETCH);
+        let work = Workload::start(&cluster, WorkloadPlan::busy(&format!("leader-{round}")));
+        work.wait_for_acks(ACKS_PER_STEP);
         let victim = cluster.busiest_leader();
         cluster.kill(victim);
-        work.every_shard_acknowledges();
-        work.acknowledge(STRETCH);
-        work.finish_and_judge(&cluster);
+        work.wait_for_acks_on_all_shards();
+        work.wait_for_acks(ACKS_PER_STEP);
+        work.finish_and_verify(&cluster);
         cluster.start(victim);
-        cluster.digests_agree(AGREE);
+        cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
     }
 }
 
 /// Two nodes die in turn, the first back and caught up before the second goes.
 #[test]
 fn nothing_is_lost_when_two_nodes_are_killed_in_turn() {
-    let mut cluster = Cluster::up(3);
-    let work = Workload::start(&cluster, Plan::busy("turn"));
+    let mut cluster = TestCluster::up(3);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("turn"));
     for _ in 0..rounds() {
         let first = cluster.busiest_leader();
-        work.acknowledge(STRETCH);
+        work.wait_for_acks(ACKS_PER_STEP);
         cluster.kill(first);
-        work.acknowledge(STRETCH);
+        work.wait_for_acks(ACKS_PER_STEP);
         cluster.start(first);
         // Recovered: every replica, the restarted one included, holds the same state.
-        cluster.digests_agree(AGREE);
+        cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
         let second = cluster.ids().into_iter().find(|id| *id != first).unwrap();
         cluster.kill(second);
-        work.every_shard_acknowledges();
-        work.acknowledge(STRETCH);
+        work.wait_for_acks_on_all_shards();
+        work.wait_for_acks(ACKS_PER_STEP);
         cluster.start(second);
     }
-    work.acknowledge(STRETCH);
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.wait_for_acks(ACKS_PER_STEP);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// All three die at once and start again: what was acknowledged was on disk.
 #[test]
 fn nothing_is_lost_when_all_nodes_are_killed_at_once() {
-    let mut cluster = Cluster::up(3);
-    let work = Workload::start(&cluster, Plan::busy("all"));
-    let courier = Courier::start(&cluster, "all");
+    let mut cluster = TestCluster::up(3);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("all"));
+    let sender = MessageWorkload::start(&cluster, "all");
     for _ in 0..rounds() {
-        work.acknowledge(STRETCH);
-        courier.acknowledge(MESSAGES);
+        work.wait_for_acks(ACKS_PER_STEP);
+        sender.wait_for_acks(MESSAGES);
         cluster.kill_all();
         cluster.start_all();
-        work.every_shard_acknowledges();
+        work.wait_for_acks_on_all_shards();
     }
-    work.acknowledge(STRETCH);
-    courier.finish_and_judge(&cluster);
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.wait_for_acks(ACKS_PER_STEP);
+    sender.finish_and_verify(&cluster);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// A device holds messages that it has not acknowledged while the leader of its shard dies, and
 /// then the node it is connected to. It gets all of them again, in order, and each ends once.
 #[test]
 fn messages_survive_their_leader_and_their_gateway() {
-    let mut cluster = Cluster::up(3);
+    let mut cluster = TestCluster::up(3);
     let (device, ids) = ("patient", ["a", "b", "c", "d", "e", "f"]);
     let path = format!("/api/v1/devices/{device}");
-    let http = |cluster: &Cluster, id: u64| Http::new(cluster.node(id).http, &cluster.file.token);
+    let http = |cluster: &TestCluster, id: u64| TestHttpClient::new(cluster.node(id).http, &cluster.file.token);
     http(&cluster, 1).send("PUT", &path, &[], "").expect(201);
     let shard = http(&cluster, 1).get(&path).expect(200).json()["shard"]
         .as_u64()
@@ -127,9 +127,9 @@ fn messages_survive_their_leader_and_their_gateway() {
         .find(|id| ![leader, gateway].contains(id))
         .unwrap();
 
-    let mut held = Mailbox::subscribed(cluster.node(gateway).mqtt, device, Login::RESUMED);
+    let mut mailbox = InboxDevice::subscribed(cluster.node(gateway).mqtt, device, InboxConnectOptions::RESUMED);
     let (before, after) = ids.split_at(3);
-    let queue = |cluster: &Cluster, id: &str| {
+    let queue = |cluster: &TestCluster, id: &str| {
         let body = format!(r#"{{"payload":"{id}","message_id":"{id}"}}"#);
         let sent = || {
             http(cluster, third).try_send(
@@ -139,28 +139,28 @@ fn messages_survive_their_leader_and_their_gateway() {
                 body.clone().into(),
             )
         };
-        eventually("a message is queued", AGREE, || match sent() {
-            Some(answer) if matches!(answer.status, 200 | 201) => Ok(()),
+        eventually("a message is queued", CONVERGENCE_TIMEOUT, || match sent() {
+            Some(response) if matches!(response.status, 200 | 201) => Ok(()),
             other => Err(format!("{other:?}")),
         });
     };
     before.iter().for_each(|id| queue(&cluster, id));
-    let mut came: Vec<String> = before.iter().map(|_| held.take().unwrap().message_id).collect();
+    let mut received: Vec<String> = before.iter().map(|_| mailbox.take().unwrap().message_id).collect();
     cluster.kill(leader);
     after.iter().for_each(|id| queue(&cluster, id));
-    came.extend(
+    received.extend(
         after
             .iter()
-            .map(|_| held.take().expect("it stays connected").message_id),
+            .map(|_| mailbox.take().expect("it stays connected").message_id),
     );
-    assert_eq!(came, ids, "the new leader's come over the same connection");
+    assert_eq!(received, ids, "the new leader's come over the same connection");
     cluster.start(leader);
-    cluster.digests_agree(AGREE);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 
     cluster.kill(gateway);
-    let login = Login::RESUMED;
-    let mut again = eventually("another node lets it in", AGREE, || {
-        Mailbox::try_open(cluster.node(third).mqtt, device, login).ok_or_else(|| "refused".to_owned())
+    let login = InboxConnectOptions::RESUMED;
+    let mut again = eventually("another node lets it in", CONVERGENCE_TIMEOUT, || {
+        InboxDevice::try_open(cluster.node(third).mqtt, device, login).ok_or_else(|| "refused".to_owned())
     });
     assert!(again.session_present);
     for id in ids {
@@ -168,7 +168,7 @@ fn messages_survive_their_leader_and_their_gateway() {
         assert_eq!((delivery.message_id.as_str(), delivery.dup), (id, true));
         again.acknowledge(&delivery);
     }
-    eventually("each has ended", AGREE, || {
+    eventually("each has ended", CONVERGENCE_TIMEOUT, || {
         let feedback = http(&cluster, third)
             .get(&format!("{path}/messages/feedback"))
             .expect(200)
@@ -183,10 +183,10 @@ fn messages_survive_their_leader_and_their_gateway() {
 
 /// The judge is awake: with one replica of three and its data gone, losses are reported.
 #[test]
-fn the_judge_reports_what_a_cluster_without_its_data_has_lost() {
-    let mut cluster = Cluster::up(1);
-    let work = Workload::start(&cluster, Plan::busy("gone"));
-    work.acknowledge(STRETCH);
+fn checker_reports_loss_after_data_is_deleted() {
+    let mut cluster = TestCluster::up(1);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("gone"));
+    work.wait_for_acks(ACKS_PER_STEP);
     let ledger = work.abandon();
     cluster.kill_all();
     std::fs::remove_dir_all(cluster.node(1).dir.join("data")).unwrap();

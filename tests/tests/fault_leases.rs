@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use holdfast_tests::clients::raw::{connect, subscribe, Raw};
-use holdfast_tests::harness::{client, eventually, Cluster, Plan, ShardStatus};
-use holdfast_tests::workload::{Plan as Load, Workload};
+use holdfast_tests::clients::raw::{connect, subscribe, RawMqttClient};
+use holdfast_tests::harness::{client, eventually, HarnessShardStatus, TestCluster, TestClusterOptions};
+use holdfast_tests::workload::{Workload, WorkloadPlan as Load};
 use reqwest::Method;
 use serde_json::{json, Value};
 
@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const LEASES: &str = "/api/v1/chaos/leases";
 
 /// One request to one node: status and body.
-fn ask(cluster: &Cluster, id: u64, method: Method, path: &str, body: Option<Value>) -> (u16, Value) {
+fn send_request(cluster: &TestCluster, id: u64, method: Method, path: &str, body: Option<Value>) -> (u16, Value) {
     let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(id).http));
     let request = request.bearer_auth(&cluster.file.token);
     let request = match body {
@@ -22,14 +22,14 @@ fn ask(cluster: &Cluster, id: u64, method: Method, path: &str, body: Option<Valu
         None => request,
     };
     cluster.runtime().block_on(async {
-        let answer = request.send().await.expect("the node answers");
-        let status = answer.status().as_u16();
-        (status, answer.json().await.unwrap_or_default())
+        let response = request.send().await.expect("the node answers");
+        let status = response.status().as_u16();
+        (status, response.json().await.unwrap_or_default())
     })
 }
 
-fn install(cluster: &Cluster, id: u64, name: &str, body: Value) -> (u16, Value) {
-    ask(cluster, id, Method::PUT, &format!("{LEASES}/{name}"), Some(body))
+fn install(cluster: &TestCluster, id: u64, name: &str, body: Value) -> (u16, Value) {
+    send_request(cluster, id, Method::PUT, &format!("{LEASES}/{name}"), Some(body))
 }
 
 fn drop_all(ttl_ms: u64) -> Value {
@@ -37,8 +37,8 @@ fn drop_all(ttl_ms: u64) -> Value {
 }
 
 #[test]
-fn a_node_that_does_not_allow_drills_takes_no_faults() {
-    let cluster = Cluster::up(1);
+fn leases_are_rejected_unless_drills_are_allowed() {
+    let cluster = TestCluster::up(1);
     let (status, problem) = install(&cluster, 1, "x", drop_all(1_000));
     assert_eq!(
         (status, problem["type"].as_str()),
@@ -48,32 +48,32 @@ fn a_node_that_does_not_allow_drills_takes_no_faults() {
         problem["detail"].as_str().unwrap().contains("chaos.allow_drills"),
         "{problem}"
     );
-    let (status, leases) = ask(&cluster, 1, Method::GET, LEASES, None);
+    let (status, leases) = send_request(&cluster, 1, Method::GET, LEASES, None);
     assert_eq!(
         (status, &leases["allowed"], &leases["leases"]),
         (200, &json!(false), &json!([]))
     );
     assert_eq!(
-        ask(&cluster, 1, Method::DELETE, LEASES, None).0,
+        send_request(&cluster, 1, Method::DELETE, LEASES, None).0,
         204,
         "healing is always allowed"
     );
-    let stranger = client(PATIENCE).put(format!("http://{}{LEASES}/x", cluster.node(1).http));
+    let anonymous = client(PATIENCE).put(format!("http://{}{LEASES}/x", cluster.node(1).http));
     let refused = cluster
         .runtime()
-        .block_on(async { stranger.json(&drop_all(1_000)).send().await });
+        .block_on(async { anonymous.json(&drop_all(1_000)).send().await });
     let refused = refused.expect("the node answers");
     assert_eq!(refused.status(), 401);
 }
 
-fn drilled(nodes: u16) -> Cluster {
+fn start_with_drills(nodes: u16) -> TestCluster {
     let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    Cluster::start_plan(Plan { nodes, env })
+    TestCluster::start_with(TestClusterOptions { nodes, env })
 }
 
 #[test]
-fn a_bad_lease_is_refused_by_its_key_and_a_good_one_is_healed_on_demand() {
-    let cluster = drilled(1);
+fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
+    let cluster = start_with_drills(1);
     let bad = [
         (json!({ "fault": { "kind": "disk.full" }, "ttl_ms": 1 }), "ttl_ms"),
         (
@@ -102,19 +102,22 @@ fn a_bad_lease_is_refused_by_its_key_and_a_good_one_is_healed_on_demand() {
         (200, &json!("disk.full"), &json!(1))
     );
     eventually("a write is refused", PATIENCE, || {
-        match ask(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
+        match send_request(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
             429 => Ok(()),
             other => Err(format!("answered {other}")),
         }
     });
-    assert_eq!(ask(&cluster, 1, Method::DELETE, &format!("{LEASES}/full"), None).0, 204);
+    assert_eq!(
+        send_request(&cluster, 1, Method::DELETE, &format!("{LEASES}/full"), None).0,
+        204
+    );
     eventually("a write is taken", PATIENCE, || {
-        match ask(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
+        match send_request(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
             200 | 201 => Ok(()),
             other => Err(format!("answered {other}")),
         }
     });
-    let (_, leases) = ask(&cluster, 1, Method::GET, LEASES, None);
+    let (_, leases) = send_request(&cluster, 1, Method::GET, LEASES, None);
     let past = &leases["past"][0];
     assert_eq!((&leases["leases"], &past["reason"]), (&json!([]), &json!("healed")));
     assert!(past["hits"].as_u64() > Some(0), "{leases}");
@@ -125,10 +128,10 @@ fn a_bad_lease_is_refused_by_its_key_and_a_good_one_is_healed_on_demand() {
 /// Black hole around a leader: the others lead, nothing acknowledged is lost, and the lease ends
 /// without anybody's help.
 #[test]
-fn a_leader_whose_messages_vanish_is_replaced_and_comes_back_by_itself() {
-    let cluster = drilled(3);
+fn partitioned_leader_is_replaced_and_rejoins() {
+    let cluster = start_with_drills(3);
     let work = Workload::start(&cluster, Load::busy("leases"));
-    work.acknowledge(500);
+    work.wait_for_acks(500);
     let victim = cluster.busiest_leader();
     let other = cluster.ids().into_iter().find(|id| *id != victim).unwrap();
     let (status, lease) = install(&cluster, victim, "hole", drop_all(15_000));
@@ -141,9 +144,9 @@ fn a_leader_whose_messages_vanish_is_replaced_and_comes_back_by_itself() {
             false => Err(format!("{led:?}")),
         }
     });
-    work.acknowledge(500);
+    work.wait_for_acks(500);
     let past = eventually("the lease ends by itself", PATIENCE, || {
-        let (_, leases) = ask(&cluster, victim, Method::GET, LEASES, None);
+        let (_, leases) = send_request(&cluster, victim, Method::GET, LEASES, None);
         match leases["leases"].as_array().is_some_and(Vec::is_empty) {
             true => Ok(leases["past"][0].clone()),
             false => Err(leases.to_string()),
@@ -151,17 +154,17 @@ fn a_leader_whose_messages_vanish_is_replaced_and_comes_back_by_itself() {
     });
     assert_eq!(past["reason"], "expired");
     assert!(past["hits"].as_u64() > Some(0), "{past}");
-    work.every_shard_acknowledges();
-    cluster.digests_agree(PATIENCE);
-    work.finish_and_judge(&cluster);
+    work.wait_for_acks_on_all_shards();
+    cluster.assert_digests_agree(PATIENCE);
+    work.finish_and_verify(&cluster);
 }
 
 /// A device at one node whose shard is led by another.
-fn device_led_elsewhere(cluster: &Cluster, here: u64) -> (String, u64) {
+fn device_led_elsewhere(cluster: &TestCluster, here: u64) -> (String, u64) {
     let status = cluster.status().expect("a node answers");
     let found = (0..200).find_map(|n| {
         let id = format!("far-{n}");
-        let (code, device) = ask(
+        let (code, device) = send_request(
             cluster,
             here,
             Method::PUT,
@@ -179,11 +182,11 @@ fn device_led_elsewhere(cluster: &Cluster, here: u64) -> (String, u64) {
 /// Found by the drill flapping-link: a change of desired properties that was acknowledged while the
 /// leader could not reach the node of the device's connection was never heard of there.
 #[test]
-fn a_desired_change_that_was_lost_on_its_way_is_noticed() {
-    let cluster = drilled(3);
+fn lost_desired_notification_is_detected() {
+    let cluster = start_with_drills(3);
     let here = 1;
     let (id, leader) = device_led_elsewhere(&cluster, here);
-    let mut device = Raw::connected(cluster.node(here).mqtt, 5, &id);
+    let mut device = RawMqttClient::connected(cluster.node(here).mqtt, 5, &id);
     device.send(&subscribe(5, 1, format!("devices/{id}/twin/desired"), 1));
     assert_eq!(device.next_packet().expect("a SUBACK").0, 0x90);
 
@@ -192,13 +195,13 @@ fn a_desired_change_that_was_lost_on_its_way_is_noticed() {
     let patch = json!({ "desired": { "lit": true } });
     eventually("the change is acknowledged", PATIENCE, || {
         let path = format!("/api/v1/devices/{id}/twin");
-        match ask(&cluster, leader, Method::PATCH, &path, Some(patch.clone())).0 {
+        match send_request(&cluster, leader, Method::PATCH, &path, Some(patch.clone())).0 {
             200 => Ok(()),
             other => Err(format!("answered {other}")),
         }
     });
     assert_eq!(
-        ask(&cluster, leader, Method::DELETE, &format!("{LEASES}/cut"), None).0,
+        send_request(&cluster, leader, Method::DELETE, &format!("{LEASES}/cut"), None).0,
         204
     );
 
@@ -215,23 +218,24 @@ fn a_desired_change_that_was_lost_on_its_way_is_noticed() {
 /// A device's node is cut off until its shard's leader takes the device for gone.
 /// The same one leads afterwards, and a client that only listens has no reason to say anything.
 #[test]
-fn a_listener_that_was_taken_for_gone_is_heard_of_again() {
+fn device_marked_disconnected_recovers_after_partition() {
     let env = [
         ("HOLDFAST_CHAOS_ALLOW_DRILLS", "true"),
         ("HOLDFAST_LIMITS_GATEWAY_GRACE", "1s"),
     ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let cluster = Cluster::start_plan(Plan { nodes: 3, env });
+    let cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
     eventually("leaders are where they stay", PATIENCE, || {
         let shards = cluster.status()?.shards;
-        let moves = |shard: &&ShardStatus| shard.target.first().is_some_and(|first| shard.leader != Some(*first));
+        let moves =
+            |shard: &&HarnessShardStatus| shard.target.first().is_some_and(|first| shard.leader != Some(*first));
         let moving = shards.iter().find(moves);
         moving.map_or(Ok(()), |shard| Err(format!("{shard:?}")))
     });
     let here = 1;
     let (id, leader) = device_led_elsewhere(&cluster, here);
     let path = format!("/api/v1/devices/{id}");
-    let mut device = Raw::open(cluster.node(here).mqtt);
+    let mut device = RawMqttClient::open(cluster.node(here).mqtt);
     let mut hello = connect(4, &id, 60);
     // No clean session: it outlives its connection.
     hello[9] = 0;
@@ -243,19 +247,19 @@ fn a_listener_that_was_taken_for_gone_is_heard_of_again() {
     let silence = json!({ "fault": { "kind": "link.drop", "peer": "*" }, "ttl_ms": 120_000 });
     assert_eq!(install(&cluster, here, "silence", silence).0, 200);
     eventually("the device is taken for gone", PATIENCE, || {
-        let (_, found) = ask(&cluster, leader, Method::GET, &path, None);
+        let (_, found) = send_request(&cluster, leader, Method::GET, &path, None);
         match found["connection"]["state"] == "disconnected" {
             true => Ok(()),
             false => Err(found.to_string()),
         }
     });
     assert_eq!(
-        ask(&cluster, here, Method::DELETE, &format!("{LEASES}/silence"), None).0,
+        send_request(&cluster, here, Method::DELETE, &format!("{LEASES}/silence"), None).0,
         204
     );
 
     let message = Some(json!({ "payload": "x" }));
-    let (status, queued) = ask(&cluster, leader, Method::POST, &format!("{path}/messages"), message);
+    let (status, queued) = send_request(&cluster, leader, Method::POST, &format!("{path}/messages"), message);
     assert_eq!(status, 201, "{queued}");
     // It gets it, or is closed so that it comes back for it.
     eventually("the device hears of its message", PATIENCE, || {
@@ -266,7 +270,7 @@ fn a_listener_that_was_taken_for_gone_is_heard_of_again() {
             Some(other) => Err(format!("{other:?}")),
         }
     });
-    let (_, found) = ask(&cluster, leader, Method::GET, &path, None);
+    let (_, found) = send_request(&cluster, leader, Method::GET, &path, None);
     let shard = usize::try_from(found["shard"].as_u64().unwrap()).unwrap();
     assert_eq!(
         cluster.leaders()[shard],

@@ -3,26 +3,26 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{client, eventually, Cluster, Plan};
+use holdfast_tests::harness::{client, eventually, TestCluster, TestClusterOptions};
 use reqwest::Method;
 use serde_json::{json, Value};
 
 const PATIENCE: Duration = Duration::from_secs(90);
 const LEASE: &str = "/api/v1/chaos/leases/fault";
 
-fn start() -> Cluster {
+fn start() -> TestCluster {
     let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    Cluster::start_plan(Plan { nodes: 3, env })
+    TestCluster::start_with(TestClusterOptions { nodes: 3, env })
 }
 
 /// The body of a successful answer.
-fn call(cluster: &Cluster, node: u64, method: Method, path: &str, body: &Value) -> Result<Value, String> {
+fn call(cluster: &TestCluster, node: u64, method: Method, path: &str, body: &Value) -> Result<Value, String> {
     let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(node).http));
     let request = request.bearer_auth(&cluster.file.token).json(body);
     cluster.runtime().block_on(async {
-        let answer = request.send().await.map_err(|error| error.to_string())?;
-        let status = answer.status();
-        let body: Value = answer.json().await.unwrap_or_default();
+        let response = request.send().await.map_err(|error| error.to_string())?;
+        let status = response.status();
+        let body: Value = response.json().await.unwrap_or_default();
         match status.is_success() {
             true => Ok(body),
             false => Err(format!("{path} at node {node}: {status} {body}")),
@@ -30,21 +30,21 @@ fn call(cluster: &Cluster, node: u64, method: Method, path: &str, body: &Value) 
     })
 }
 
-fn get(cluster: &Cluster, node: u64, path: &str) -> Result<Value, String> {
+fn get(cluster: &TestCluster, node: u64, path: &str) -> Result<Value, String> {
     call(cluster, node, Method::GET, path, &Value::Null)
 }
 
-fn inject(cluster: &Cluster, node: u64, fault: &Value) {
+fn inject(cluster: &TestCluster, node: u64, fault: &Value) {
     let lease = json!({ "fault": fault, "ttl_ms": 600_000 });
     call(cluster, node, Method::PUT, LEASE, &lease).unwrap();
 }
 
-fn heal(cluster: &Cluster, node: u64) {
+fn heal(cluster: &TestCluster, node: u64) {
     call(cluster, node, Method::DELETE, LEASE, &Value::Null).unwrap();
     eventually("the node is ready", PATIENCE, || get(cluster, node, "/readyz"));
 }
 
-fn write(cluster: &Cluster, node: u64, number: u32) -> Result<Value, String> {
+fn write(cluster: &TestCluster, node: u64, number: u32) -> Result<Value, String> {
     let path = format!("/api/v1/devices/pump-{number}");
     call(cluster, node, Method::PUT, &path, &json!({}))?;
     let patch = json!({ "desired": { "node": node } });
@@ -52,7 +52,7 @@ fn write(cluster: &Cluster, node: u64, number: u32) -> Result<Value, String> {
 }
 
 /// Waits until the node writes `devices` devices in a row, and answers a read of all shards.
-fn serves(cluster: &Cluster, node: u64, devices: u32) {
+fn wait_serving(cluster: &TestCluster, node: u64, devices: u32) {
     eventually("the node serves", PATIENCE, || {
         (0..devices).try_for_each(|number| write(cluster, node, number).map(drop))?;
         get(cluster, node, "/api/v1/devices")?;
@@ -60,7 +60,7 @@ fn serves(cluster: &Cluster, node: u64, devices: u32) {
     });
 }
 
-fn status_says(cluster: &Cluster, node: u64, text: &str) {
+fn wait_for_health_issue(cluster: &TestCluster, node: u64, text: &str) {
     eventually("the status names the fault", PATIENCE, || {
         let warnings = get(cluster, node, "/api/v1/cluster")?["worries"].to_string();
         warnings.contains(text).then_some(()).ok_or(warnings)
@@ -75,9 +75,9 @@ fn every_node_serves_every_shard_with_a_broken_link() {
         1,
         &json!({ "kind": "link.drop", "peer": 2, "direction": "out" }),
     );
-    status_says(&cluster, 3, "no direct connection to node 2, relayed through node 3");
+    wait_for_health_issue(&cluster, 3, "no direct connection to node 2, relayed through node 3");
     for node in cluster.ids() {
-        serves(&cluster, node, 16);
+        wait_serving(&cluster, node, 16);
     }
     eventually("the metrics name the link", PATIENCE, || {
         let gauges = ["connected", "relayed"].map(|name| cluster.counter(1, &format!("holdfast_peer_{name}")));
@@ -89,7 +89,7 @@ fn every_node_serves_every_shard_with_a_broken_link() {
 #[test]
 fn a_node_that_is_three_hops_from_a_leader_is_not_ready() {
     let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    let cluster = Cluster::start_plan(Plan { nodes: 4, env });
+    let cluster = TestCluster::start_with(TestClusterOptions { nodes: 4, env });
     for (node, peer) in [(1, 3), (1, 4), (2, 4)] {
         let lease = json!({ "fault": { "kind": "link.drop", "peer": peer }, "ttl_ms": 600_000 });
         call(&cluster, node, Method::PUT, &format!("{LEASE}-{peer}"), &lease).unwrap();
@@ -104,19 +104,19 @@ fn a_node_that_is_three_hops_from_a_leader_is_not_ready() {
             other => Err(format!("{other:?}")),
         }
     });
-    status_says(&cluster, 2, "no direct or relayed connection to node");
+    wait_for_health_issue(&cluster, 2, "no direct or relayed connection to node");
     assert!(!is_cut_off(2) && !is_cut_off(3));
     for node in [1, 2] {
         call(&cluster, node, Method::DELETE, "/api/v1/chaos/leases", &Value::Null).unwrap();
     }
-    serves(&cluster, end, 8);
+    wait_serving(&cluster, end, 8);
 }
 
 #[test]
 fn a_node_with_a_hung_disk_is_not_ready_and_leads_nothing() {
     let cluster = start();
     for operation in ["sync", "write"] {
-        serves(&cluster, 1, 8);
+        wait_serving(&cluster, 1, 8);
         inject(&cluster, 1, &json!({ "kind": "disk.stall", "on": operation }));
         eventually("node 1 is not ready", PATIENCE, || {
             (0..8).for_each(|number| drop(write(&cluster, 2, number)));
@@ -134,7 +134,7 @@ fn a_node_with_a_hung_disk_is_not_ready_and_leads_nothing() {
             (moved && reported).then_some(()).ok_or(format!("{age} {status}"))
         });
         assert!(cluster.try_command(&["cluster", "status"]).is_err());
-        serves(&cluster, 2, 8);
+        wait_serving(&cluster, 2, 8);
         heal(&cluster, 1);
     }
 }
@@ -153,7 +153,7 @@ fn round_trips_of_300_ms_serve_and_fail_over_with_default_settings() {
         let sum = cluster.counter(1, "holdfast_peer_round_trip_seconds");
         (sum >= 0.59).then_some(()).ok_or(sum.to_string())
     });
-    serves(&cluster, 1, 3);
+    wait_serving(&cluster, 1, 3);
     cluster.kill(3);
-    serves(&cluster, 2, 3);
+    wait_serving(&cluster, 2, 3);
 }

@@ -11,22 +11,22 @@ use std::net::SocketAddr;
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use crate::chances::holds;
-use holdfast_tests::clients::raw::{self, Raw};
-use holdfast_tests::harness::{eventually, Cluster, Plan, ShardStatus};
-use holdfast_tests::witness::{Fleet, FleetConfig, FleetReport, Load, Progress, Timing};
+use crate::chances::assert_with_retries;
+use holdfast_tests::clients::raw::{self, RawMqttClient};
+use holdfast_tests::harness::{eventually, HarnessShardStatus, TestCluster, TestClusterOptions};
+use holdfast_tests::witness::{FleetConfig, FleetReport, WitnessFleet, WitnessLoad, WitnessProgress, WitnessTiming};
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 /// Whoever compares figures has the machine for itself, as far as this program goes.
-static MACHINE: RwLock<()> = RwLock::new(());
+static MEASUREMENT_LOCK: RwLock<()> = RwLock::new(());
 
 const DEVICES: usize = 300;
 /// What the server allows a device to have unacknowledged.
 const WINDOW: u16 = 32;
-const MEASURED: Duration = Duration::from_secs(5);
+const MEASUREMENT_DURATION: Duration = Duration::from_secs(5);
 /// Of each node; far below the default, so that a leak shows.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// Share of the maximum that is left when more is offered. The target is 0.8, and not asked for
@@ -36,7 +36,7 @@ const MEMORY_BYTES_MAX: u64 = 1 << 30;
 const GOODPUT_MIN: f64 = 0.5;
 
 /// A fleet that does not spare the server: half MQTT 5, half 3.1.1.
-fn fleet(cluster: &Cluster, prefix: &str, devices: usize, load: Load) -> Fleet {
+fn fleet(cluster: &TestCluster, prefix: &str, devices: usize, load: WitnessLoad) -> WitnessFleet {
     let config = FleetConfig {
         endpoints: cluster.mqtt(),
         devices,
@@ -44,13 +44,13 @@ fn fleet(cluster: &Cluster, prefix: &str, devices: usize, load: Load) -> Fleet {
         load,
         payload_bytes: 256,
         record: false,
-        timing: Timing {
+        timing: WitnessTiming {
             ack_timeout: Duration::from_secs(30),
             ..Default::default()
         },
         ..Default::default()
     };
-    let fleet = Fleet::start(config).unwrap();
+    let fleet = WitnessFleet::start(config).unwrap();
     assert!(
         fleet.wait_connected(devices, Duration::from_secs(60)),
         "devices connect"
@@ -59,22 +59,22 @@ fn fleet(cluster: &Cluster, prefix: &str, devices: usize, load: Load) -> Fleet {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Counts {
+struct FleetCounters {
     published: u64,
     acknowledged: u64,
     refused: u64,
-    held_back: u64,
+    dropped: u64,
     at: Instant,
 }
 
-impl Counts {
-    fn of(fleet: &Fleet) -> Self {
+impl FleetCounters {
+    fn of(fleet: &WitnessFleet) -> Self {
         let progress = &fleet.progress;
         Self {
-            published: Progress::read(&progress.published),
-            acknowledged: Progress::read(&progress.acknowledged),
-            refused: Progress::read(&progress.refused),
-            held_back: Progress::read(&progress.held_back),
+            published: WitnessProgress::read(&progress.published),
+            acknowledged: WitnessProgress::read(&progress.acknowledged),
+            refused: WitnessProgress::read(&progress.refused),
+            dropped: WitnessProgress::read(&progress.dropped),
             at: Instant::now(),
         }
     }
@@ -82,32 +82,32 @@ impl Counts {
 
 /// What came of a load in the measured time.
 #[derive(Debug)]
-struct Seen {
+struct LoadMeasurement {
     goodput: f64,
     offered: f64,
     not_admitted: u64,
     resident_max: u64,
 }
 
-fn watch(cluster: &Cluster, fleet: &Fleet) -> Seen {
+fn measure_load(cluster: &TestCluster, fleet: &WitnessFleet) -> LoadMeasurement {
     fleet.measure();
-    let before = Counts::of(fleet);
+    let before = FleetCounters::of(fleet);
     let mut resident_max = 0;
-    while before.at.elapsed() < MEASURED {
+    while before.at.elapsed() < MEASUREMENT_DURATION {
         std::thread::sleep(Duration::from_millis(100));
         for id in cluster.ids() {
             resident_max = resident_max.max(cluster.process(id).resident_bytes().unwrap());
         }
     }
-    let after = Counts::of(fleet);
+    let after = FleetCounters::of(fleet);
     fleet.end_measurement();
     let seconds = (after.at - before.at).as_secs_f64();
     let sent = after.published - before.published;
-    let held_back = after.held_back - before.held_back;
-    Seen {
+    let dropped = after.dropped - before.dropped;
+    LoadMeasurement {
         goodput: (after.acknowledged - before.acknowledged) as f64 / seconds,
-        offered: (sent + held_back) as f64 / seconds,
-        not_admitted: held_back + after.refused - before.refused,
+        offered: (sent + dropped) as f64 / seconds,
+        not_admitted: dropped + after.refused - before.refused,
         resident_max,
     }
 }
@@ -121,10 +121,11 @@ fn p99(report: &FleetReport) -> Duration {
 }
 
 /// The term of each shard, once it is led by whom it shall be: until then leads change without a reason.
-fn terms(cluster: &Cluster) -> Vec<u64> {
+fn terms(cluster: &TestCluster) -> Vec<u64> {
     eventually("leads are where they shall be", Duration::from_secs(60), || {
         let shards = cluster.status()?.shards;
-        let settled = |shard: &ShardStatus| shard.leader.is_some() && shard.leader == shard.target.first().copied();
+        let settled =
+            |shard: &HarnessShardStatus| shard.leader.is_some() && shard.leader == shard.target.first().copied();
         match shards.iter().all(settled) {
             true => Ok(shards.iter().map(|shard| shard.term).collect()),
             false => Err(format!("{shards:?}")),
@@ -133,93 +134,93 @@ fn terms(cluster: &Cluster) -> Vec<u64> {
 }
 
 /// Which of the facts do not hold, with the figures that say so.
-fn all(facts: &[(&str, bool)], figures: &str) -> Result<(), String> {
-    let broken = facts.iter().filter(|(_, is_so)| !is_so).map(|(fact, _)| *fact);
-    let broken: Vec<&str> = broken.collect();
-    match broken.is_empty() {
+fn check_all(checks: &[(&str, bool)], summary: &str) -> Result<(), String> {
+    let failed = checks.iter().filter(|(_, passed)| !passed).map(|(check, _)| *check);
+    let failed: Vec<&str> = failed.collect();
+    match failed.is_empty() {
         true => Ok(()),
-        false => Err(format!("not so: {broken:?}; {figures}")),
+        false => Err(format!("not so: {failed:?}; {summary}")),
     }
 }
 
 /// At two and at five times the maximum, goodput stays, nobody is elected, and half a load is
 /// served in time again as soon as the overload is over.
 #[test]
-fn overload_costs_neither_goodput_nor_leaders_nor_memory() {
-    let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
-    let cluster = Cluster::start_plan(Plan {
+fn overload_preserves_goodput_leaders_and_memory_limit() {
+    let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
+    let cluster = TestCluster::start_with(TestClusterOptions {
         nodes: 3,
         env: vec![("HOLDFAST_LIMITS_MEMORY_BYTES_MAX".into(), MEMORY_BYTES_MAX.to_string())],
     });
     for factor in [2.0, 5.0] {
-        holds(&format!("{factor} times the maximum is borne"), || {
+        assert_with_retries(&format!("{factor} times the maximum is borne"), || {
             overload(&cluster, factor)
         });
     }
 }
 
 /// What the cluster does for a fleet that waits for answers.
-fn maximum(cluster: &Cluster) -> Seen {
-    let busy = fleet(cluster, "busy", DEVICES, Load::Closed { window: 16 });
+fn measure_peak(cluster: &TestCluster) -> LoadMeasurement {
+    let busy = fleet(cluster, "busy", DEVICES, WitnessLoad::Closed { window: 16 });
     busy.publish();
     std::thread::sleep(Duration::from_secs(2));
-    let max = watch(cluster, &busy);
+    let max = measure_load(cluster, &busy);
     busy.finish(Duration::from_secs(20)).unwrap();
     max
 }
 
 /// Measures the maximum, offers `factor` times as much, and says what did not stay as it shall. Memory has no
 /// second chance.
-fn overload(cluster: &Cluster, factor: f64) -> Result<(), String> {
-    let max = maximum(cluster);
+fn overload(cluster: &TestCluster, factor: f64) -> Result<(), String> {
+    let max = measure_peak(cluster);
     let before = terms(cluster);
-    let shed = |per_second: f64| Load::shed(per_second, DEVICES, WINDOW);
-    let calm = fleet(cluster, "calm", DEVICES, shed(max.goodput / 3.0));
-    let over = fleet(cluster, "over", DEVICES, shed(max.goodput * factor));
-    over.publish();
+    let shed = |per_second: f64| WitnessLoad::shed(per_second, DEVICES, WINDOW);
+    let light_fleet = fleet(cluster, "calm", DEVICES, shed(max.goodput / 3.0));
+    let overload_fleet = fleet(cluster, "over", DEVICES, shed(max.goodput * factor));
+    overload_fleet.publish();
     std::thread::sleep(Duration::from_secs(1));
-    let seen = watch(cluster, &over);
-    let reconnects = Progress::read(&over.progress.reconnects);
-    let report = over.finish(Duration::ZERO).unwrap();
+    let measured = measure_load(cluster, &overload_fleet);
+    let reconnects = WitnessProgress::read(&overload_fleet.progress.reconnects);
+    let report = overload_fleet.finish(Duration::ZERO).unwrap();
     let ended = Instant::now();
-    calm.publish();
-    let recovered = recovered(&calm, ended);
-    calm.finish(Duration::from_secs(20)).unwrap();
+    light_fleet.publish();
+    let recovered = recovered(&light_fleet, ended);
+    light_fleet.finish(Duration::from_secs(20)).unwrap();
     assert!(
-        seen.resident_max < MEMORY_BYTES_MAX,
+        measured.resident_max < MEMORY_BYTES_MAX,
         "a node held {} bytes",
-        seen.resident_max
+        measured.resident_max
     );
 
     // All windows full, at this goodput; a queue that grows would go on from here.
-    let window_full = DEVICES as f64 * f64::from(WINDOW) / seen.goodput.max(1.0);
-    let explained = Duration::from_secs_f64(window_full * 3.0 + 1.0);
-    let slow = p99(&report);
-    let figures =
-        format!("{factor} times {max:?}: {seen:?}, p99 {slow:?} of {explained:?} explained, {reconnects} reconnects");
-    println!("{figures}");
-    let facts = [
-        ("this was an overload", seen.offered > max.goodput * 1.2),
-        ("some were held back or refused", seen.not_admitted > 0),
-        ("goodput stayed", seen.goodput > max.goodput * GOODPUT_MIN),
+    let window_full = DEVICES as f64 * f64::from(WINDOW) / measured.goodput.max(1.0);
+    let latency_limit = Duration::from_secs_f64(window_full * 3.0 + 1.0);
+    let p99_latency = p99(&report);
+    let summary =
+        format!("{factor} times {max:?}: {measured:?}, p99 {p99_latency:?} of {latency_limit:?} explained, {reconnects} reconnects");
+    println!("{summary}");
+    let checks = [
+        ("this was an overload", measured.offered > max.goodput * 1.2),
+        ("some were held back or refused", measured.not_admitted > 0),
+        ("goodput stayed", measured.goodput > max.goodput * GOODPUT_MIN),
         ("connections stayed", reconnects == 0),
-        ("full windows explain who waited", slow < explained),
+        ("full windows explain who waited", p99_latency < latency_limit),
         ("half a load was served in time within ten seconds", recovered),
         ("leaders stayed", terms(cluster) == before),
     ];
-    all(&facts, &figures)
+    check_all(&checks, &summary)
 }
 
 /// Whether within ten seconds there is a half second in which nothing is held back, refused or late.
-fn recovered(calm: &Fleet, since: Instant) -> bool {
-    let mut before = Counts::of(calm);
+fn recovered(light_fleet: &WitnessFleet, since: Instant) -> bool {
+    let mut before = FleetCounters::of(light_fleet);
     loop {
         std::thread::sleep(Duration::from_millis(500));
-        let now = Counts::of(calm);
+        let now = FleetCounters::of(light_fleet);
         let sent = now.published - before.published;
         let served = (now.acknowledged - before.acknowledged) * 100 >= sent * 90;
-        let spared = now.refused == before.refused && now.held_back == before.held_back;
-        if sent > 0 && served && spared {
+        let no_shedding = now.refused == before.refused && now.dropped == before.dropped;
+        if sent > 0 && served && no_shedding {
             println!("recovered after {:?}", since.elapsed());
             return true;
         }
@@ -232,16 +233,16 @@ fn recovered(calm: &Fleet, since: Instant) -> bool {
 }
 
 /// How long a client waits for its CONNACK.
-const PATIENCE: Duration = Duration::from_secs(4);
+const CONNACK_TIMEOUT: Duration = Duration::from_secs(4);
 /// A client whose session is not committed by then is told to come back (`docs/reference/limits.md`).
-const TURNED_AWAY_AFTER: Duration = Duration::from_secs(2);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections of a crowd; each costs a file here and one in a node.
-const CROWD_MAX: usize = 15_000;
+const STORM_CONNECTS_MAX: usize = 15_000;
 /// Clients that come again and again, to see how many are let in when there is no crowd.
-const PATIENT: usize = 6;
+const BASELINE_CLIENTS: usize = 6;
 
 /// One attempt to connect; the code of its CONNACK, `None` when there was none.
-async fn knock(address: SocketAddr, version: u8, id: &str) -> Option<u8> {
+async fn try_connect(address: SocketAddr, version: u8, id: &str) -> Option<u8> {
     let attempt = async {
         let mut stream = TcpStream::connect(address).await.ok()?;
         stream.write_all(&raw::connect(version, id, 60)).await.ok()?;
@@ -249,66 +250,72 @@ async fn knock(address: SocketAddr, version: u8, id: &str) -> Option<u8> {
         stream.read_exact(&mut head).await.ok()?;
         (head[0] == 0x20).then_some(head[3])
     };
-    tokio::time::timeout(PATIENCE, attempt).await.ok().flatten()
+    tokio::time::timeout(CONNACK_TIMEOUT, attempt).await.ok().flatten()
 }
 
 /// Version and answer of each attempt.
-type Answers = Vec<(u8, Option<u8>)>;
+type ConnectResults = Vec<(u8, Option<u8>)>;
 
 /// Devices of the storm: so many that each comes back at another node, in another version, and takes
 /// over from itself.
-const STORMING: usize = 3_001;
+const STORM_DEVICES: usize = 3_001;
 
-async fn visit(address: SocketAddr, number: usize) -> (u8, Option<u8>) {
+async fn connect_device(address: SocketAddr, number: usize) -> (u8, Option<u8>) {
     let version = if number.is_multiple_of(2) { 4 } else { 5 };
-    let id = format!("storm-{}", number % STORMING);
-    (version, knock(address, version, &id).await)
+    let id = format!("storm-{}", number % STORM_DEVICES);
+    (version, try_connect(address, version, &id).await)
 }
 
 /// Each client comes again as soon as it was answered, for `time`.
-async fn patient_clients(addresses: &[SocketAddr], time: Duration) -> Answers {
+async fn closed_loop_connects(addresses: &[SocketAddr], time: Duration) -> ConnectResults {
     let until = Instant::now() + time;
     let client = |first: usize| async move {
-        let mut answers = Answers::new();
-        for number in (first..).step_by(PATIENT) {
+        let mut results = ConnectResults::new();
+        for number in (first..).step_by(BASELINE_CLIENTS) {
             if Instant::now() >= until {
                 break;
             }
-            answers.push(visit(addresses[number % addresses.len()], number).await);
+            results.push(connect_device(addresses[number % addresses.len()], number).await);
         }
-        answers
+        results
     };
-    futures::future::join_all((0..PATIENT).map(client)).await.concat()
+    futures::future::join_all((0..BASELINE_CLIENTS).map(client))
+        .await
+        .concat()
 }
 
-/// `per_second` clients for `time`, at most [`CROWD_MAX`]; each comes when it is due, whatever
+/// `per_second` clients for `time`, at most [`STORM_CONNECTS_MAX`]; each comes when it is due, whatever
 /// becomes of the others.
-async fn crowd(addresses: &[SocketAddr], per_second: f64, time: Duration) -> Answers {
+async fn open_loop_connects(addresses: &[SocketAddr], per_second: f64, time: Duration) -> ConnectResults {
     let count = (per_second * time.as_secs_f64()) as usize;
     let begins = tokio::time::Instant::now();
-    let mut visits = JoinSet::new();
-    for number in 0..count.min(CROWD_MAX) {
+    let mut attempts = JoinSet::new();
+    for number in 0..count.min(STORM_CONNECTS_MAX) {
         let due = begins + Duration::from_secs_f64(number as f64 / per_second);
         let address = addresses[number % addresses.len()];
-        visits.spawn(async move {
+        attempts.spawn(async move {
             tokio::time::sleep_until(due).await;
-            visit(address, number).await
+            connect_device(address, number).await
         });
     }
-    visits.join_all().await
+    attempts.join_all().await
 }
 
 /// What connected devices see while others come.
-fn beside(cluster: &Cluster, prefix: &str, others: impl Future<Output = Answers>) -> (FleetReport, Answers) {
+fn measure_during(
+    cluster: &TestCluster,
+    prefix: &str,
+    others: impl Future<Output = ConnectResults>,
+) -> (FleetReport, ConnectResults) {
     let devices = 60;
-    let connected = fleet(cluster, prefix, devices, Load::open(600.0, devices, 8));
+    let connected = fleet(cluster, prefix, devices, WitnessLoad::open(600.0, devices, 8));
     connected.publish();
     connected.measure();
-    let answers = cluster.runtime().block_on(others);
+    let results = cluster.runtime().block_on(others);
     // Still measuring: who waits until the others are gone shall count.
     let report = connected.finish(Duration::from_secs(20)).unwrap();
     assert_eq!(report.ledger.unknown(), 0, "others cost acknowledgements");
-    (report, answers)
+    (report, results)
 }
 
 fn raise_file_limit() {
@@ -319,52 +326,55 @@ fn raise_file_limit() {
 /// Ten times as many clients as are let in otherwise cost those who are connected little, and none
 /// of them is told anything that it would take as final.
 #[test]
-fn a_storm_of_connects_spares_the_connected() {
-    let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+fn connect_storm_does_not_affect_connected_devices() {
+    let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
     raise_file_limit();
-    let cluster = Cluster::up(3);
-    holds("a storm of connects spares the connected", || storm(&cluster));
+    let cluster = TestCluster::up(3);
+    assert_with_retries("a storm of connects spares the connected", || storm(&cluster));
 }
 
 /// Lets in a few clients, then sends ten times as many, and says what that cost the connected. A wrong answer has
 /// no second chance.
-fn storm(cluster: &Cluster) -> Result<(), String> {
+fn storm(cluster: &TestCluster) -> Result<(), String> {
     let (addresses, time) = (cluster.mqtt(), Duration::from_secs(3));
-    let (usual, few) = beside(cluster, "usual", patient_clients(&addresses, time));
+    let (baseline, few) = measure_during(cluster, "usual", closed_loop_connects(&addresses, time));
     let accepted = few.iter().filter(|(_, code)| *code == Some(0)).count();
     assert!(accepted > 0, "nobody is let in");
     let per_second = accepted as f64 / time.as_secs_f64();
 
     let before = terms(cluster);
-    let many = crowd(&addresses, per_second * 10.0, Duration::from_secs(2));
-    let (stormed, many) = beside(cluster, "stormed", many);
-    let mut answers: BTreeMap<(u8, Option<u8>), usize> = BTreeMap::new();
-    for answer in few.iter().chain(&many) {
-        *answers.entry(*answer).or_default() += 1;
+    let many = open_loop_connects(&addresses, per_second * 10.0, Duration::from_secs(2));
+    let (stormed, many) = measure_during(cluster, "stormed", many);
+    let mut results: BTreeMap<(u8, Option<u8>), usize> = BTreeMap::new();
+    for response in few.iter().chain(&many) {
+        *results.entry(*response).or_default() += 1;
     }
-    for (version, code) in answers.keys() {
+    for (version, code) in results.keys() {
         assert!(is_retryable(*version, *code), "version {version} was answered {code:?}");
     }
     assert!(many.len() > 100, "{} clients are no storm", many.len());
 
-    let (median, slow) = (latency(&stormed, 0.5), p99(&stormed));
-    let figures = format!(
-        "{per_second:.0} connects a second, then {} clients: p99 {:?}, then p50 {median:?}, p99 {slow:?}; {answers:?}",
+    let (median, p99_latency) = (latency(&stormed, 0.5), p99(&stormed));
+    let summary = format!(
+        "{per_second:.0} connects a second, then {} clients: p99 {:?}, then p50 {median:?}, p99 {p99_latency:?}; {results:?}",
         many.len(),
-        p99(&usual)
+        p99(&baseline)
     );
-    println!("{figures}");
+    println!("{summary}");
     // Whoever stands behind the crowd waits until the crowd is turned away. The crowd itself takes
     // processor time of this machine, so that the margins are wide.
-    let bound = p99(&usual) * 5 + Duration::from_millis(500);
-    let reconnects = usual.ledger.reconnects() + stormed.ledger.reconnects();
-    let facts = [
+    let limit = p99(&baseline) * 5 + Duration::from_millis(500);
+    let reconnects = baseline.ledger.reconnects() + stormed.ledger.reconnects();
+    let checks = [
         ("connections stayed", reconnects == 0),
-        ("most answers came as always", median < bound),
-        ("the others came behind the crowd", slow < TURNED_AWAY_AFTER + bound),
+        ("most answers came as always", median < limit),
+        (
+            "the others came behind the crowd",
+            p99_latency < ADMISSION_TIMEOUT + limit,
+        ),
         ("leaders stayed", terms(cluster) == before),
     ];
-    all(&facts, &figures)
+    check_all(&checks, &summary)
 }
 
 /// Whether a client comes back after this answer, or without one.
@@ -379,22 +389,22 @@ fn is_retryable(version: u8, code: Option<u8>) -> bool {
 
 /// A full node says so in the client's own words instead of cutting it off.
 #[test]
-fn one_connection_too_many_is_told_to_come_back() {
-    let _beside = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
-    let cluster = Cluster::start_plan(Plan {
+fn connection_over_limit_gets_a_retryable_code() {
+    let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
+    let cluster = TestCluster::start_with(TestClusterOptions {
         nodes: 1,
         env: vec![("HOLDFAST_LIMITS_CONNECTIONS_MAX".into(), "2".into())],
     });
     let address = cluster.mqtt()[0];
-    let _first = Raw::connected(address, 5, "first");
-    let second = Raw::connected(address, 4, "second");
-    let third = |version: u8| cluster.runtime().block_on(knock(address, version, "third"));
+    let _first = RawMqttClient::connected(address, 5, "first");
+    let second = RawMqttClient::connected(address, 4, "second");
+    let third = |version: u8| cluster.runtime().block_on(try_connect(address, version, "third"));
     assert_eq!(third(5), Some(0x97));
     assert_eq!(third(4), Some(3));
     drop(second);
     eventually("there is room again", Duration::from_secs(20), || {
-        let answer = third(5);
-        (answer == Some(0)).then_some(()).ok_or(format!("{answer:?}"))
+        let response = third(5);
+        (response == Some(0)).then_some(()).ok_or(format!("{response:?}"))
     });
 }
 
@@ -405,12 +415,12 @@ const UNREAD_BYTES_MAX: u64 = 2 * (256 << 10);
 const NOISE_BYTES: u64 = 48 << 20;
 
 /// Clients that ask again and again for large answers, and read none of them.
-fn deaf_clients(cluster: &Cluster, count: usize) -> Vec<Raw> {
+fn non_reading_clients(cluster: &TestCluster, count: usize) -> Vec<RawMqttClient> {
     let large = format!(r#"{{"large":"{}"}}"#, "x".repeat(30_000));
-    let mut clients: Vec<Raw> = (0..count)
+    let mut clients: Vec<RawMqttClient> = (0..count)
         .map(|number| {
             let id = format!("deaf-{number}");
-            let mut raw = Raw::connected(cluster.mqtt()[0], 5, &id);
+            let mut raw = RawMqttClient::connected(cluster.mqtt()[0], 5, &id);
             raw.send(&raw::subscribe(5, 1, format!("devices/{id}/twin/res/#"), 0));
             raw.next_packet();
             raw.send(&raw::publish(
@@ -425,7 +435,7 @@ fn deaf_clients(cluster: &Cluster, count: usize) -> Vec<Raw> {
         })
         .collect();
     for (number, raw) in clients.iter_mut().enumerate() {
-        raw.write_patience(Duration::from_millis(50));
+        raw.set_write_timeout(Duration::from_millis(50));
         for rid in 0..200 {
             // QoS 0, or the client would wait for room to send.
             let mut body = raw::text(format!("devices/deaf-{number}/twin/get/{rid}"));
@@ -442,58 +452,58 @@ fn deaf_clients(cluster: &Cluster, count: usize) -> Vec<Raw> {
 /// buffers; everybody else is served meanwhile.
 #[test]
 fn clients_that_never_read_cost_bounded_memory() {
-    let _beside = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
+    let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
     const CLIENTS: usize = 100;
-    let cluster = Cluster::start_plan(Plan {
+    let cluster = TestCluster::start_with(TestClusterOptions {
         nodes: 1,
         env: vec![("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT".into(), "5s".into())],
     });
-    let mut healthy = Raw::connected(cluster.mqtt()[0], 5, "healthy");
+    let mut healthy = RawMqttClient::connected(cluster.mqtt()[0], 5, "healthy");
     let resident = || cluster.process(1).resident_bytes().unwrap();
     let before = resident();
-    let clients = deaf_clients(&cluster, CLIENTS);
+    let clients = non_reading_clients(&cluster, CLIENTS);
     for packet_id in 1..=20 {
         healthy.send(&raw::publish(5, "devices/healthy/telemetry", packet_id, false, b"1"));
         assert_eq!(healthy.puback(packet_id), 0);
     }
-    let mut most = resident();
+    let mut peak = resident();
     eventually("those who do not read are closed", Duration::from_secs(60), || {
-        most = most.max(resident());
+        peak = peak.max(resident());
         let open = cluster.counter(1, "holdfast_mqtt_connections");
         (open <= 1.0).then_some(()).ok_or(format!("{open} are open"))
     });
-    let (grown, bound) = (
-        most.saturating_sub(before),
+    let (grown, limit) = (
+        peak.saturating_sub(before),
         CLIENTS as u64 * UNREAD_BYTES_MAX + NOISE_BYTES,
     );
-    println!("resident memory grew by {} KiB of {}", grown >> 10, bound >> 10);
-    assert!(grown < bound, "{CLIENTS} clients that never read cost {grown} bytes");
+    println!("resident memory grew by {} KiB of {}", grown >> 10, limit >> 10);
+    assert!(grown < limit, "{CLIENTS} clients that never read cost {grown} bytes");
     drop(clients);
 }
 
 /// Where room is short, those who do not read make room at once, and nobody else is closed.
 #[test]
-fn clients_that_never_read_make_room() {
-    let _beside = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
+fn non_reading_clients_are_evicted_under_memory_pressure() {
+    let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
     const BUFFERS: u64 = 8 << 20;
-    let cluster = Cluster::start_plan(Plan {
+    let cluster = TestCluster::start_with(TestClusterOptions {
         nodes: 1,
         env: vec![
             ("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT".into(), "1h".into()),
             ("HOLDFAST_LIMITS_BUFFER_BYTES_MAX".into(), BUFFERS.to_string()),
         ],
     });
-    let mut healthy = Raw::connected(cluster.mqtt()[0], 5, "healthy");
+    let mut healthy = RawMqttClient::connected(cluster.mqtt()[0], 5, "healthy");
     healthy.send(&raw::subscribe(5, 1, "devices/healthy/twin/res/#", 0));
     healthy.next_packet();
-    let clients = deaf_clients(&cluster, 60);
+    let clients = non_reading_clients(&cluster, 60);
     eventually("there is room for an answer", Duration::from_secs(60), || {
         healthy.send(&raw::publish(5, "devices/healthy/twin/get/1", 7, false, b""));
         let accepted = healthy.puback(7) == 0;
-        let (_, answer) = healthy.next_packet().expect("an answer");
-        let answer = String::from_utf8_lossy(&answer).into_owned();
-        assert_eq!(accepted, answer.contains(r#""status":200"#), "{answer}");
-        accepted.then_some(()).ok_or(answer)
+        let (_, response) = healthy.next_packet().expect("an answer");
+        let response = String::from_utf8_lossy(&response).into_owned();
+        assert_eq!(accepted, response.contains(r#""status":200"#), "{response}");
+        accepted.then_some(()).ok_or(response)
     });
     drop(clients);
 }
@@ -501,14 +511,14 @@ fn clients_that_never_read_make_room() {
 /// Clients that read and never acknowledge are kept, at the price of their window.
 #[test]
 fn clients_that_never_acknowledge_cost_bounded_memory() {
-    let _beside = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
+    let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
     const CLIENTS: usize = 20;
-    let cluster = Cluster::up(1);
+    let cluster = TestCluster::up(1);
     let address = cluster.mqtt()[0];
-    let mut clients: Vec<Raw> = (0..CLIENTS)
+    let mut clients: Vec<RawMqttClient> = (0..CLIENTS)
         .map(|number| {
             let id = format!("mute-{number}");
-            let mut raw = Raw::connected(address, 5, &id);
+            let mut raw = RawMqttClient::connected(address, 5, &id);
             raw.send(&raw::subscribe(5, 1, format!("devices/{id}/twin/desired"), 1));
             raw.next_packet();
             raw
@@ -526,8 +536,8 @@ fn clients_that_never_acknowledge_cost_bounded_memory() {
                     .json(&body)
                     .send()
             });
-            for answer in futures::future::join_all(sent).await {
-                answer.unwrap().error_for_status().unwrap();
+            for response in futures::future::join_all(sent).await {
+                response.unwrap().error_for_status().unwrap();
             }
         }
     });

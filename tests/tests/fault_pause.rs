@@ -4,30 +4,30 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_tests::harness::{count, eventually_true, Cluster};
-use holdfast_tests::register::Operators;
-use holdfast_tests::workload::{Plan, Workload};
+use holdfast_tests::harness::{count, eventually_true, TestCluster};
+use holdfast_tests::register::RegisterWorkload;
+use holdfast_tests::workload::{Workload, WorkloadPlan};
 
 const PAUSE: Duration = Duration::from_secs(5);
-const STRETCH: u64 = 1_000;
+const ACKS_PER_STEP: u64 = 1_000;
 
 #[test]
-fn a_leader_that_was_paused_neither_loses_nor_serves_stale() {
-    let cluster = Cluster::up(3);
-    let work = Workload::start(&cluster, Plan::busy("pause"));
-    let operators = Operators::start(&cluster, "twin", 32, 9);
+fn paused_leader_causes_no_loss_or_stale_reads() {
+    let cluster = TestCluster::up(3);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("pause"));
+    let operators = RegisterWorkload::start(&cluster, "twin", 32, 9);
     for round in 0..count("PAUSE_ROUNDS", 1, 10) {
-        work.acknowledge(STRETCH);
+        work.wait_for_acks(ACKS_PER_STEP);
         let victim = cluster.busiest_leader();
         println!("round {round}: node {victim}");
         let paused = Instant::now();
         cluster.pause(victim);
         // Its shards go on without it.
-        work.every_shard_acknowledges();
+        work.wait_for_acks_on_all_shards();
         // The stop lasts as long as promised, however fast the others were.
         std::thread::sleep(PAUSE.saturating_sub(paused.elapsed()));
         cluster.resume(victim);
-        work.every_shard_acknowledges();
+        work.wait_for_acks_on_all_shards();
         let done = operators.done();
         eventually_true("operators are served", Duration::from_secs(60), || {
             operators.done() > done + 200
@@ -48,6 +48,6 @@ fn a_leader_that_was_paused_neither_loses_nor_serves_stale() {
         history.failures
     );
     history.assert_linearizable();
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(Duration::from_secs(60));
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(Duration::from_secs(60));
 }

@@ -8,65 +8,65 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_tests::courier::Courier;
-use holdfast_tests::harness::{count, eventually, eventually_true, Cluster};
-use holdfast_tests::powercut::{PowerCut, Unsynced};
-use holdfast_tests::witness::Verdict;
-use holdfast_tests::workload::{findings, Plan, Workload};
+use holdfast_tests::harness::{count, eventually, eventually_true, TestCluster};
+use holdfast_tests::message_workload::MessageWorkload;
+use holdfast_tests::powercut::{PowerCut, UnsyncedDataModel};
+use holdfast_tests::witness::WitnessVerdict;
+use holdfast_tests::workload::{findings, Workload, WorkloadPlan};
 
-const STRETCH: u64 = 1_000;
+const ACKS_PER_STEP: u64 = 1_000;
 /// Messages queued before each cut.
 const MESSAGES: u64 = 20;
-const AGREE: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long disks are held for somebody to win an election without them. An election takes less
 /// than a second where votes need no disk.
-const HELD: Duration = Duration::from_secs(5);
+const SYNC_BLOCK_DURATION: Duration = Duration::from_secs(5);
 
 #[test]
 fn nothing_acknowledged_is_lost_when_the_power_is_cut() {
     let power = PowerCut::prepare();
     let mut cluster = power.cluster(3, &[]);
-    let work = Workload::start(&cluster, Plan::busy("power"));
-    let courier = Courier::start(&cluster, "power");
+    let work = Workload::start(&cluster, WorkloadPlan::busy("power"));
+    let sender = MessageWorkload::start(&cluster, "power");
     for cut in 0..count("POWER_CUTS", 3, 20) {
-        work.acknowledge(STRETCH);
-        courier.acknowledge(MESSAGES);
+        work.wait_for_acks(ACKS_PER_STEP);
+        sender.wait_for_acks(MESSAGES);
         cluster.kill_all();
         let unsynced = match cut % 2 {
-            0 => Unsynced::Lost,
-            _ => Unsynced::Torn { seed: cut },
+            0 => UnsyncedDataModel::Lost,
+            _ => UnsyncedDataModel::Torn { seed: cut },
         };
-        let taken = power.cut(&cluster, unsynced);
-        println!("cut {cut} ({unsynced:?}): {taken:?}");
+        let discarded = power.cut(&cluster, unsynced);
+        println!("cut {cut} ({unsynced:?}): {discarded:?}");
         cluster.start_all();
-        work.every_shard_acknowledges();
+        work.wait_for_acks_on_all_shards();
     }
-    work.acknowledge(STRETCH);
-    courier.finish_and_judge(&cluster);
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(AGREE);
+    work.wait_for_acks(ACKS_PER_STEP);
+    sender.finish_and_verify(&cluster);
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
 /// The name of a new data directory is made durable before anything in it is promised.
 #[test]
-fn a_new_data_directory_is_still_there_after_a_power_cut() {
-    let power = PowerCut::prepare().data_must_be_synced_too();
+fn new_data_directory_survives_a_power_cut() {
+    let power = PowerCut::prepare().require_data_dir_sync();
     let mut cluster = power.cluster(3, &[]);
-    let work = Workload::start(&cluster, Plan::busy("new"));
-    work.acknowledge(100);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("new"));
+    work.wait_for_acks(100);
     cluster.kill_all();
-    power.cut(&cluster, Unsynced::Lost);
+    power.cut(&cluster, UnsyncedDataModel::Lost);
     for id in cluster.ids() {
         let data = cluster.node(id).dir.join("data");
         assert!(data.exists(), "{} is gone: its parent was never synced", data.display());
     }
     cluster.start_all();
-    work.finish_and_judge(&cluster);
+    work.finish_and_verify(&cluster);
 }
 
 /// Without the log's fsync the same procedure ends in losses, or in nodes that refuse to start.
 #[test]
-fn a_log_that_is_not_fsynced_is_noticed() {
+fn missing_log_fsync_is_detected() {
     let power = PowerCut::prepare();
     let mut cluster = power.cluster(
         3,
@@ -75,18 +75,21 @@ fn a_log_that_is_not_fsynced_is_noticed() {
             ("HOLDFAST_STORAGE_UNSAFE_SKIP_LOG_FSYNC", "true"),
         ],
     );
-    let work = Workload::start(&cluster, Plan::busy("unsafe"));
-    work.acknowledge(STRETCH);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("unsafe"));
+    work.wait_for_acks(ACKS_PER_STEP);
     cluster.kill_all();
     let ledger = work.abandon();
-    println!("cut: {:?}", power.cut(&cluster, Unsynced::Lost));
+    println!("cut: {:?}", power.cut(&cluster, UnsyncedDataModel::Lost));
     match cluster.try_start_all() {
         Err(refusal) => println!("the nodes refuse to start: {refusal}"),
         Ok(()) => {
             let findings = findings(&cluster, ledger);
             println!("{} of {} lost", findings.lost(), findings.acknowledged);
             assert!(findings.lost() > 0, "{findings:#?}");
-            assert!(matches!(Verdict::of(&findings), Verdict::Violation { .. }));
+            assert!(matches!(
+                WitnessVerdict::of(&findings),
+                WitnessVerdict::Violation { .. }
+            ));
         }
     }
 }
@@ -95,24 +98,24 @@ fn a_log_that_is_not_fsynced_is_noticed() {
 /// before anything else was written in that term.
 #[test]
 fn a_granted_vote_survives_a_power_cut() {
-    let forgotten = votes_forgotten_by_a_cut(&[]);
-    assert!(forgotten.is_empty(), "{forgotten:#?}");
+    let lost_votes = votes_lost_in_power_cut(&[]);
+    assert!(lost_votes.is_empty(), "{lost_votes:#?}");
 }
 
 /// Whatever else is synced in time takes the votes along: then the cut has nothing to take, and comes again.
 #[test]
-fn a_vote_that_is_not_fsynced_is_noticed() {
+fn missing_vote_fsync_is_detected() {
     const CUTS: usize = 3;
     let unsafe_votes = [
         ("HOLDFAST_ALLOW_UNSAFE", "1"),
         ("HOLDFAST_STORAGE_UNSAFE_SKIP_VOTE_FSYNC", "true"),
     ];
-    let is_noticed = (0..CUTS).any(|_| {
-        let forgotten = votes_forgotten_by_a_cut(&unsafe_votes);
-        println!("{forgotten:#?}");
-        !forgotten.is_empty()
+    let is_detected = (0..CUTS).any(|_| {
+        let lost_votes = votes_lost_in_power_cut(&unsafe_votes);
+        println!("{lost_votes:#?}");
+        !lost_votes.is_empty()
     });
-    assert!(is_noticed, "the cuts took unsynced votes and nothing was noticed");
+    assert!(is_detected, "the cuts took unsynced votes and nothing was noticed");
 }
 
 /// Elections on disks whose syncs do not begin, then a cut: says which leaderships a majority of
@@ -121,7 +124,7 @@ fn a_vote_that_is_not_fsynced_is_noticed() {
 /// With its leader killed, a shard elects another. As long as syncs are held, nobody may win: the
 /// votes are not durable. Who wins all the same has votes that a cut takes away. If nobody wins,
 /// the disks are let go and the cut comes right after the elections.
-fn votes_forgotten_by_a_cut(env: &[(&str, &str)]) -> Vec<String> {
+fn votes_lost_in_power_cut(env: &[(&str, &str)]) -> Vec<String> {
     let power = PowerCut::prepare();
     let mut cluster = power.cluster(3, env);
     let dead = cluster.busiest_leader();
@@ -132,7 +135,7 @@ fn votes_forgotten_by_a_cut(env: &[(&str, &str)]) -> Vec<String> {
     eventually_true("a vote or an entry waits for the disk", Duration::from_secs(30), || {
         voters.iter().any(|id| power.counted(*id).held > 0)
     });
-    let mut won = claims_within(HELD, || claims(&cluster, &voters, &before));
+    let mut won = claims_within(SYNC_BLOCK_DURATION, || claims(&cluster, &voters, &before));
     if won.is_empty() {
         println!("nobody won while votes could not reach the disk");
         voters.iter().for_each(|id| power.hold_syncs(*id, false));
@@ -142,35 +145,35 @@ fn votes_forgotten_by_a_cut(env: &[(&str, &str)]) -> Vec<String> {
         });
     }
     cluster.kill_all();
-    let taken = power.cut(&cluster, Unsynced::Lost);
-    println!("won: {won:?}; cut: {taken:?}");
+    let discarded = power.cut(&cluster, UnsyncedDataModel::Lost);
+    println!("won: {won:?}; cut: {discarded:?}");
     // Each voter alone: what it says then is what it had on disk.
-    let mut remembered: BTreeMap<u64, BTreeMap<u16, u64>> = BTreeMap::new();
+    let mut persisted_terms: BTreeMap<u64, BTreeMap<u16, u64>> = BTreeMap::new();
     for id in &voters {
         cluster.start(*id);
-        remembered.insert(*id, terms(&cluster, *id));
+        persisted_terms.insert(*id, terms(&cluster, *id));
         cluster.kill(*id);
     }
-    let forgot = |shard: u16, term: u64| -> Vec<u64> {
-        let knows = |id: &&u64| remembered[*id].get(&shard).is_some_and(|t| *t >= term);
+    let lost_by = |shard: u16, term: u64| -> Vec<u64> {
+        let knows = |id: &&u64| persisted_terms[*id].get(&shard).is_some_and(|t| *t >= term);
         voters.iter().filter(|id| !knows(id)).copied().collect()
     };
     won.into_iter()
-        .map(|((shard, term), leader)| (shard, term, leader, forgot(shard, term)))
+        .map(|((shard, term), leader)| (shard, term, leader, lost_by(shard, term)))
         // Two of three voters elected it; the third is down. If one of them forgot, no majority is left.
-        .filter(|(_, _, _, forgot)| !forgot.is_empty())
-        .map(|(shard, term, leader, forgot)| {
-            format!("node {leader} led shard {shard} in term {term}, of which nodes {forgot:?} know nothing")
+        .filter(|(_, _, _, lost_by)| !lost_by.is_empty())
+        .map(|(shard, term, leader, lost_by)| {
+            format!("node {leader} led shard {shard} in term {term}, of which nodes {lost_by:?} know nothing")
         })
         .collect()
 }
 
 /// Looks for claims until there are some, or for `patience`: what waits for a disk at first need
 /// not be a vote, so that one look alone may come before anybody stood for election.
-fn claims_within(patience: Duration, look: impl Fn() -> BTreeMap<(u16, u64), u64>) -> BTreeMap<(u16, u64), u64> {
-    let until = std::time::Instant::now() + patience;
+fn claims_within(timeout: Duration, poll: impl Fn() -> BTreeMap<(u16, u64), u64>) -> BTreeMap<(u16, u64), u64> {
+    let until = std::time::Instant::now() + timeout;
     loop {
-        let claims = look();
+        let claims = poll();
         if !claims.is_empty() || std::time::Instant::now() > until {
             return claims;
         }
@@ -180,7 +183,7 @@ fn claims_within(patience: Duration, look: impl Fn() -> BTreeMap<(u16, u64), u64
 
 /// The term of each shard as a node that is asked tells it. One that has only just started lists
 /// shards before it has opened its replicas of them; one that forgot its votes goes on telling 0.
-fn terms(cluster: &Cluster, id: u64) -> BTreeMap<u16, u64> {
+fn terms(cluster: &TestCluster, id: u64) -> BTreeMap<u16, u64> {
     let opened_by = std::time::Instant::now() + Duration::from_secs(5);
     eventually("a node tells its terms", Duration::from_secs(30), || {
         let status = cluster.status_of(id)?;
@@ -193,7 +196,7 @@ fn terms(cluster: &Cluster, id: u64) -> BTreeMap<u16, u64> {
 }
 
 /// Shards and terms newly led by one of `nodes`, as they say themselves.
-fn claims(cluster: &Cluster, nodes: &[u64], before: &BTreeMap<u16, u64>) -> BTreeMap<(u16, u64), u64> {
+fn claims(cluster: &TestCluster, nodes: &[u64], before: &BTreeMap<u16, u64>) -> BTreeMap<(u16, u64), u64> {
     let mut claims = BTreeMap::new();
     for id in nodes {
         let Ok(status) = cluster.status_of(*id) else { continue };

@@ -4,27 +4,27 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_tests::harness::{client, eventually, eventually_true, Cluster, Plan};
+use holdfast_tests::harness::{client, eventually, eventually_true, TestCluster, TestClusterOptions};
 use reqwest::Method;
 use serde_json::{json, Value};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn start(nodes: u16) -> Cluster {
+fn start(nodes: u16) -> TestCluster {
     let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    Cluster::start_plan(Plan { nodes, env })
+    TestCluster::start_with(TestClusterOptions { nodes, env })
 }
 
 /// The API of one node, as one token sees it.
-struct Api<'a> {
-    cluster: &'a Cluster,
+struct NodeApiClient<'a> {
+    cluster: &'a TestCluster,
     node: u64,
     token: &'a str,
     tenant: Option<&'a str>,
 }
 
-impl<'a> Api<'a> {
-    fn of(cluster: &'a Cluster, node: u64) -> Self {
+impl<'a> NodeApiClient<'a> {
+    fn of(cluster: &'a TestCluster, node: u64) -> Self {
         Self {
             cluster,
             node,
@@ -48,21 +48,21 @@ impl<'a> Api<'a> {
         }
         self.cluster.runtime().block_on(async {
             match request.bearer_auth(self.token).send().await {
-                Ok(answer) => (answer.status().as_u16(), answer.json().await.unwrap_or_default()),
+                Ok(response) => (response.status().as_u16(), response.json().await.unwrap_or_default()),
                 Err(_) => (0, Value::Null),
             }
         })
     }
 
-    fn must(&self, method: Method, path: &str, body: &Value) -> Value {
+    fn call_until_ok(&self, method: Method, path: &str, body: &Value) -> Value {
         eventually(path, PATIENCE, || match self.call(method.clone(), path, body) {
-            (200..=299, answer) => Ok(answer),
+            (200..=299, response) => Ok(response),
             other => Err(format!("{other:?}")),
         })
     }
 
     fn get(&self, path: &str) -> Value {
-        self.must(Method::GET, path, &Value::Null)
+        self.call_until_ok(Method::GET, path, &Value::Null)
     }
 
     fn status(&self, path: &str) -> u16 {
@@ -74,13 +74,13 @@ impl<'a> Api<'a> {
     }
 
     fn register(&self, devices: usize) -> Vec<Value> {
-        let put = |number| self.must(Method::PUT, &format!("devices/pump-{number}"), &json!({}));
+        let put = |number| self.call_until_ok(Method::PUT, &format!("devices/pump-{number}"), &json!({}));
         (0..devices).map(put).collect()
     }
 
     fn new_token(&self, name: &str) -> (String, String) {
-        let made = self.must(Method::POST, "tokens", &json!({ "name": name, "role": "owner" }));
-        let text = |field: &str| made[field].as_str().unwrap().to_owned();
+        let created = self.call_until_ok(Method::POST, "tokens", &json!({ "name": name, "role": "owner" }));
+        let text = |field: &str| created[field].as_str().unwrap().to_owned();
         (text("id"), text("token"))
     }
 
@@ -91,12 +91,12 @@ impl<'a> Api<'a> {
     }
 }
 
-fn is_unfit(cluster: &Cluster, node: u64, reason: &str) -> bool {
+fn is_unhealthy(cluster: &TestCluster, node: u64, reason: &str) -> bool {
     cluster.counter(node, &format!("holdfast_node_unfit{{reason=\"{reason}\"}}")) == 1.0
 }
 
 /// Asserts that `count` stays as it is for several rounds of a running job.
-fn stays(count: impl Fn() -> usize) {
+fn assert_unchanged(count: impl Fn() -> usize) {
     let (before, since) = (count(), Instant::now());
     eventually_true("some rounds pass", PATIENCE, || {
         assert_eq!(count(), before);
@@ -117,12 +117,12 @@ fn a_token_works_at_every_node_as_soon_as_it_exists() {
     cluster
         .ids()
         .into_iter()
-        .for_each(|node| drop(Api::of(&cluster, node).get("devices")));
+        .for_each(|node| drop(NodeApiClient::of(&cluster, node).get("devices")));
     for node in cluster.ids() {
-        let (_, token) = Api::of(&cluster, node % 3 + 1).new_token(&format!("for-{node}"));
-        let holder = Api {
+        let (_, token) = NodeApiClient::of(&cluster, node % 3 + 1).new_token(&format!("for-{node}"));
+        let holder = NodeApiClient {
             token: &token,
-            ..Api::of(&cluster, node)
+            ..NodeApiClient::of(&cluster, node)
         };
         assert_ne!(holder.status("session"), 401);
     }
@@ -131,33 +131,33 @@ fn a_token_works_at_every_node_as_soon_as_it_exists() {
 #[test]
 fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
     let cluster = start(3);
-    let leader = Api::of(&cluster, 1).catalog_leader();
-    let (far, middle) = (leader % 3 + 1, Api::of(&cluster, (leader + 1) % 3 + 1));
+    let leader = NodeApiClient::of(&cluster, 1).catalog_leader();
+    let (partitioned, middle) = (leader % 3 + 1, NodeApiClient::of(&cluster, (leader + 1) % 3 + 1));
     middle.register(80);
     let (id, token) = middle.new_token("leaked");
-    let leaked = Api {
+    let leaked = NodeApiClient {
         token: &token,
-        ..Api::of(&cluster, far)
+        ..NodeApiClient::of(&cluster, partitioned)
     };
     leaked.get("session");
     let events = client(PATIENCE).get(leaked.url("events")).bearer_auth(&token);
     let events = cluster.runtime().block_on(async { events.send().await }).unwrap();
     assert_eq!(events.status(), 200);
-    let job = middle.must(Method::POST, "jobs", &tagging_job())["id"]
+    let job = middle.call_until_ok(Method::POST, "jobs", &tagging_job())["id"]
         .as_str()
         .unwrap()
         .to_owned();
     eventually_true("the job begins", PATIENCE, || middle.count(TAGGED) > 0);
 
-    let fault = json!({ "fault": { "kind": "link.drop", "peer": far }, "ttl_ms": 600_000 });
-    Api::of(&cluster, leader).must(Method::PUT, "chaos/leases/link", &fault);
-    middle.must(Method::DELETE, &format!("tokens/{id}"), &Value::Null);
+    let fault = json!({ "fault": { "kind": "link.drop", "peer": partitioned }, "ttl_ms": 600_000 });
+    NodeApiClient::of(&cluster, leader).call_until_ok(Method::PUT, "chaos/leases/link", &fault);
+    middle.call_until_ok(Method::DELETE, &format!("tokens/{id}"), &Value::Null);
     let (_, token) = middle.new_token("new");
-    let new = Api {
+    let new = NodeApiClient {
         token: &token,
-        ..Api::of(&cluster, far)
+        ..NodeApiClient::of(&cluster, partitioned)
     };
-    middle.must(Method::POST, &format!("jobs/{job}/stop"), &Value::Null);
+    middle.call_until_ok(Method::POST, &format!("jobs/{job}/stop"), &Value::Null);
     eventually_true("the revoked token is refused", PATIENCE, || {
         assert_ne!(
             new.status("session"),
@@ -169,11 +169,11 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
     let ended = cluster.runtime().block_on(events.bytes());
     assert!(!ended.is_err_and(|error| error.is_timeout()), "live events continue");
     eventually_true("the far node has the stop or says that it is behind", PATIENCE, || {
-        is_unfit(&cluster, far, "catalog_behind") || leaked.status("session") == 401
+        is_unhealthy(&cluster, partitioned, "catalog_behind") || leaked.status("session") == 401
     });
-    stays(|| middle.count(TAGGED));
+    assert_unchanged(|| middle.count(TAGGED));
 
-    Api::of(&cluster, leader).must(Method::DELETE, "chaos/leases", &Value::Null);
+    NodeApiClient::of(&cluster, leader).call_until_ok(Method::DELETE, "chaos/leases", &Value::Null);
     new.get("session");
     assert_eq!(leaked.status("session"), 401);
 }
@@ -181,15 +181,15 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
 #[test]
 fn without_a_catalog_leader_devices_and_diagnosis_work_and_tokens_wait() {
     let cluster = start(5);
-    let first = Api::of(&cluster, 1);
+    let first = NodeApiClient::of(&cluster, 1);
     let devices = first.register(20);
     let (_, token) = first.new_token("operator");
     let shard = usize::try_from(devices[0]["shard"].as_u64().unwrap()).unwrap();
     let voters = first.get("cluster")["shards"][shard]["voters"].clone();
     let survivors = [voters[0].as_u64().unwrap(), voters[1].as_u64().unwrap()];
-    let operator = |node| Api {
+    let operator = |node| NodeApiClient {
         token: &token,
-        ..Api::of(&cluster, node)
+        ..NodeApiClient::of(&cluster, node)
     };
     survivors.iter().for_each(|node| drop(operator(*node).get("session")));
     let others = cluster.ids().into_iter().filter(|node| !survivors.contains(node));
@@ -197,65 +197,65 @@ fn without_a_catalog_leader_devices_and_diagnosis_work_and_tokens_wait() {
 
     let node = survivors[0];
     eventually_true("the node reports it", PATIENCE, || {
-        is_unfit(&cluster, node, "catalog_unconfirmed")
+        is_unhealthy(&cluster, node, "catalog_unconfirmed")
     });
     assert_eq!(operator(node).status("devices/pump-0"), 503);
     let warnings = operator(node).get("cluster")["worries"].to_string();
     assert!(warnings.contains("its shards keep the rules"), "{warnings}");
     assert!(cluster.counter(node, "holdfast_catalog_lease_age_seconds") >= 5.0);
-    Api::of(&cluster, node).must(Method::POST, "devices/pump-0/telemetry", &json!({ "t": 1 }));
+    NodeApiClient::of(&cluster, node).call_until_ok(Method::POST, "devices/pump-0/telemetry", &json!({ "t": 1 }));
 }
 
 #[test]
 fn a_disabled_tenants_job_and_rules_wait_until_it_is_enabled() {
     let cluster = start(1);
-    let admin = Api::of(&cluster, 1);
-    admin.must(Method::POST, "tenants", &json!({ "name": "acme" }));
-    let acme = Api {
+    let admin = NodeApiClient::of(&cluster, 1);
+    admin.call_until_ok(Method::POST, "tenants", &json!({ "name": "acme" }));
+    let acme = NodeApiClient {
         tenant: Some("acme"),
-        ..Api::of(&cluster, 1)
+        ..NodeApiClient::of(&cluster, 1)
     };
     acme.register(30);
-    acme.must(
+    acme.call_until_ok(
         Method::PUT,
         "rules/tagged",
         &json!({ "on": "twin", "raise": "tags.hot = true" }),
     );
-    acme.must(Method::POST, "jobs", &tagging_job());
+    acme.call_until_ok(Method::POST, "jobs", &tagging_job());
     eventually_true("the job begins", PATIENCE, || acme.count(TAGGED) > 0);
 
-    admin.must(Method::PATCH, "tenants/acme", &json!({ "enabled": false }));
+    admin.call_until_ok(Method::PATCH, "tenants/acme", &json!({ "enabled": false }));
     // Answered once the node's devices use every earlier change of the catalog.
-    admin.must(Method::PUT, "rules/barrier", &json!({ "raise": "body.t > 80" }));
-    acme.must(Method::PATCH, "devices/pump-0/twin/tags", &json!({ "hot": true }));
-    stays(|| acme.count(TAGGED));
+    admin.call_until_ok(Method::PUT, "rules/barrier", &json!({ "raise": "body.t > 80" }));
+    acme.call_until_ok(Method::PATCH, "devices/pump-0/twin/tags", &json!({ "hot": true }));
+    assert_unchanged(|| acme.count(TAGGED));
     assert_eq!(acme.count("alarms"), 0);
 
     let before = acme.count(TAGGED);
-    admin.must(Method::PATCH, "tenants/acme", &json!({ "enabled": true }));
+    admin.call_until_ok(Method::PATCH, "tenants/acme", &json!({ "enabled": true }));
     eventually_true("the job resumes", PATIENCE, || acme.count(TAGGED) > before);
-    acme.must(Method::PATCH, "devices/pump-1/twin/tags", &json!({ "hot": true }));
+    acme.call_until_ok(Method::PATCH, "devices/pump-1/twin/tags", &json!({ "hot": true }));
     assert!(acme.count("alarms") > 0);
 }
 
 #[test]
 fn a_group_window_that_ends_during_an_outage_is_evaluated() {
     let mut cluster = start(1);
-    let api = Api::of(&cluster, 1);
-    api.must(Method::PUT, "devices/pump", &json!({}));
-    api.must(Method::PATCH, "devices/pump/twin/tags", &json!({ "site": "north" }));
+    let api = NodeApiClient::of(&cluster, 1);
+    api.call_until_ok(Method::PUT, "devices/pump", &json!({}));
+    api.call_until_ok(Method::PATCH, "devices/pump/twin/tags", &json!({ "site": "north" }));
     let rule = json!({ "per": "tags.site", "window": { "tumbling": "10s" }, "raise": "avg(body.t) > 50" });
     let applied = || api.get("cluster")["catalog"]["applied"].as_u64().unwrap();
     let before = applied();
-    api.must(Method::PUT, "rules/hot", &rule);
+    api.call_until_ok(Method::PUT, "rules/hot", &rule);
     eventually_true("the rule's progress is recorded", PATIENCE, || applied() > before + 1);
-    api.must(Method::POST, "devices/pump/telemetry", &json!({ "t": 95 }));
+    api.call_until_ok(Method::POST, "devices/pump/telemetry", &json!({ "t": 95 }));
     cluster.kill(1);
     let killed = Instant::now();
     eventually_true("two windows end", PATIENCE, || {
         killed.elapsed() > Duration::from_secs(23)
     });
     cluster.start(1);
-    let api = Api::of(&cluster, 1);
+    let api = NodeApiClient::of(&cluster, 1);
     eventually_true("the alarm is raised", PATIENCE, || api.count("alarms") == 1);
 }

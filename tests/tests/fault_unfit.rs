@@ -4,45 +4,51 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{client, eventually, Cluster, Plan};
+use holdfast_tests::harness::{client, eventually, TestCluster, TestClusterOptions};
 use reqwest::Method;
 use serde_json::{json, Value};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn ask(cluster: &Cluster, id: u64, method: Method, path: &str, body: &Value) -> Result<(u16, Value), String> {
+fn send_request(
+    cluster: &TestCluster,
+    id: u64,
+    method: Method,
+    path: &str,
+    body: &Value,
+) -> Result<(u16, Value), String> {
     let request = client(Duration::from_secs(5)).request(method, format!("http://{}{path}", cluster.node(id).http));
     let request = request.bearer_auth(&cluster.file.token).json(body);
     cluster.runtime().block_on(async {
-        let answer = request.send().await.map_err(|error| error.to_string())?;
-        Ok((answer.status().as_u16(), answer.json().await.unwrap_or_default()))
+        let response = request.send().await.map_err(|error| error.to_string())?;
+        Ok((response.status().as_u16(), response.json().await.unwrap_or_default()))
     })
 }
 
 /// What `/readyz` names, if the node is not ready.
-fn reasons(cluster: &Cluster, id: u64) -> Result<String, String> {
-    let (status, body) = ask(cluster, id, Method::GET, "/readyz", &Value::Null)?;
+fn reasons(cluster: &TestCluster, id: u64) -> Result<String, String> {
+    let (status, body) = send_request(cluster, id, Method::GET, "/readyz", &Value::Null)?;
     Ok(match status {
         200 => String::new(),
         _ => body["reasons"].to_string(),
     })
 }
 
-fn becomes_ready(cluster: &Cluster, id: u64) {
+fn wait_ready(cluster: &TestCluster, id: u64) {
     eventually("the node is ready again", PATIENCE, || match reasons(cluster, id)? {
         none if none.is_empty() => Ok(()),
         reasons => Err(reasons),
     });
 }
 
-fn install(cluster: &Cluster, id: u64, fault: Value) {
+fn install(cluster: &TestCluster, id: u64, fault: Value) {
     let body = json!({ "fault": fault, "ttl_ms": 600_000 });
-    let (status, answer) = ask(cluster, id, Method::PUT, "/api/v1/chaos/leases/trouble", &body).unwrap();
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = send_request(cluster, id, Method::PUT, "/api/v1/chaos/leases/trouble", &body).unwrap();
+    assert_eq!(status, 200, "{response}");
 }
 
-fn heal(cluster: &Cluster, id: u64) {
-    let healed = ask(
+fn heal(cluster: &TestCluster, id: u64) {
+    let healed = send_request(
         cluster,
         id,
         Method::DELETE,
@@ -50,37 +56,38 @@ fn heal(cluster: &Cluster, id: u64) {
         &Value::Null,
     );
     assert_eq!(healed.unwrap().0, 204);
-    becomes_ready(cluster, id);
+    wait_ready(cluster, id);
 }
 
 /// What another node says of it.
-fn seen(cluster: &Cluster, by: u64, id: u64) -> Result<Value, String> {
-    let (_, body) = ask(cluster, by, Method::GET, "/api/v1/cluster", &Value::Null)?;
+fn node_status(cluster: &TestCluster, by: u64, id: u64) -> Result<Value, String> {
+    let (_, body) = send_request(cluster, by, Method::GET, "/api/v1/cluster", &Value::Null)?;
     let nodes = body["nodes"].as_array().cloned().unwrap_or_default();
     nodes.into_iter().find(|node| node["id"] == id).ok_or(body.to_string())
 }
 
 #[test]
-fn a_node_in_trouble_gives_way_and_says_why() {
+fn unhealthy_node_steps_down_and_reports_why() {
     let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    let cluster = Cluster::start_plan(Plan { nodes: 3, env });
-    cluster.ids().into_iter().for_each(|id| becomes_ready(&cluster, id));
+    let cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
+    cluster.ids().into_iter().for_each(|id| wait_ready(&cluster, id));
 
     install(&cluster, 2, json!({ "kind": "disk.full" }));
     eventually("node 2 leads nothing, and everybody knows why", PATIENCE, || {
-        let (own, told) = (reasons(&cluster, 2)?, seen(&cluster, 1, 2)?);
-        let gave_way = told["leads"] == 0 && told["ready"] == false && told["unfit"][0]["reason"] == "disk_full";
-        let well = reasons(&cluster, 1)?.is_empty() && reasons(&cluster, 3)?.is_empty();
-        (own.contains("disk") && gave_way && well)
+        let (own, reported) = (reasons(&cluster, 2)?, node_status(&cluster, 1, 2)?);
+        let stepped_down =
+            reported["leads"] == 0 && reported["ready"] == false && reported["unfit"][0]["reason"] == "disk_full";
+        let others_ready = reasons(&cluster, 1)?.is_empty() && reasons(&cluster, 3)?.is_empty();
+        (own.contains("disk") && stepped_down && others_ready)
             .then_some(())
-            .ok_or(format!("{own} {told}"))
+            .ok_or(format!("{own} {reported}"))
     });
-    let unfit = "holdfast_node_unfit{reason=\"disk_full\"}";
-    assert_eq!(cluster.counter(2, unfit), 1.0);
+    let unhealthy_metric = "holdfast_node_unfit{reason=\"disk_full\"}";
+    assert_eq!(cluster.counter(2, unhealthy_metric), 1.0);
     heal(&cluster, 2);
     eventually("node 2 leads its share again", PATIENCE, || {
-        let told = seen(&cluster, 1, 2)?;
-        (told["leads"] != 0).then_some(()).ok_or(told.to_string())
+        let reported = node_status(&cluster, 1, 2)?;
+        (reported["leads"] != 0).then_some(()).ok_or(reported.to_string())
     });
 
     install(&cluster, 3, json!({ "kind": "link.drop", "peer": "*" }));
@@ -94,7 +101,7 @@ fn a_node_in_trouble_gives_way_and_says_why() {
     cluster.kill(2);
     cluster.kill(3);
     eventually("the last node claims no leader", PATIENCE, || {
-        let (_, body) = ask(&cluster, 1, Method::GET, "/api/v1/cluster", &Value::Null)?;
+        let (_, body) = send_request(&cluster, 1, Method::GET, "/api/v1/cluster", &Value::Null)?;
         let led = body["shards"]
             .as_array()
             .unwrap()
@@ -106,7 +113,7 @@ fn a_node_in_trouble_gives_way_and_says_why() {
             .ok_or(format!("{own} {}", body["shards"]))
     });
     let dead = json!({ "dead": true });
-    let (status, problem) = ask(&cluster, 1, Method::POST, "/api/v1/cluster/nodes/2/remove", &dead).unwrap();
+    let (status, problem) = send_request(&cluster, 1, Method::POST, "/api/v1/cluster/nodes/2/remove", &dead).unwrap();
     assert_eq!(status, 409, "{problem}");
     assert!(problem["detail"].as_str().unwrap().contains("no majority"), "{problem}");
 }

@@ -7,30 +7,30 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{count, Cluster};
-use holdfast_tests::register::Operators;
-use holdfast_tests::workload::{Plan, Workload};
+use holdfast_tests::harness::{count, TestCluster};
+use holdfast_tests::register::RegisterWorkload;
+use holdfast_tests::workload::{Workload, WorkloadPlan};
 
-const STRETCH: u64 = 1_000;
+const ACKS_PER_STEP: u64 = 1_000;
 
 #[test]
-fn the_cluster_goes_on_without_a_vanished_host() {
-    let mut cluster = Cluster::up(3);
-    let work = Workload::start(&cluster, Plan::busy("vanish"));
+fn cluster_keeps_serving_without_an_unresponsive_host() {
+    let mut cluster = TestCluster::up(3);
+    let work = Workload::start(&cluster, WorkloadPlan::busy("vanish"));
     for round in 0..count("VANISH_ROUNDS", 1, 10) {
-        let operators = Operators::start(&cluster, &format!("twin-{round}"), 16, 6);
-        work.acknowledge(STRETCH);
+        let operators = RegisterWorkload::start(&cluster, &format!("twin-{round}"), 16, 6);
+        work.wait_for_acks(ACKS_PER_STEP);
         let victim = cluster.busiest_leader();
         println!("round {round}: node {victim}");
         cluster.pause(victim);
-        work.every_shard_acknowledges();
-        work.acknowledge(STRETCH);
+        work.wait_for_acks_on_all_shards();
+        work.wait_for_acks(ACKS_PER_STEP);
         cluster.kill(victim);
-        work.acknowledge(STRETCH);
+        work.wait_for_acks(ACKS_PER_STEP);
         operators.finish().assert_linearizable();
         cluster.start(victim);
-        cluster.digests_agree(Duration::from_secs(60));
+        cluster.assert_digests_agree(Duration::from_secs(60));
     }
-    work.finish_and_judge(&cluster);
-    cluster.digests_agree(Duration::from_secs(60));
+    work.finish_and_verify(&cluster);
+    cluster.assert_digests_agree(Duration::from_secs(60));
 }

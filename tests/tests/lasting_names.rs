@@ -12,23 +12,23 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use holdfast_tests::clients::deploy;
-use holdfast_tests::clients::dev::{binary, free_ports, holdfast, told, Cluster};
-use holdfast_tests::clients::raw::{self, Raw};
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
+use holdfast_tests::clients::raw::{self, RawMqttClient};
 use serde_json::Value;
 
-type Names = BTreeSet<String>;
+type PublicNames = BTreeSet<String>;
 
 fn file(list: &str) -> PathBuf {
     deploy::file("tests/names").join(list).with_extension("txt")
 }
 
-fn stored(list: &str) -> Names {
+fn stored(list: &str) -> PublicNames {
     let text = fs::read_to_string(file(list)).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
 /// Compares what there is with the list, or adds to the list.
-fn hold(list: &str, found: &Names) {
+fn assert_names_retained(list: &str, found: &PublicNames) {
     let (file, stored) = (file(list), stored(list));
     if std::env::var_os("HOLDFAST_BLESS").is_some() {
         let all: Vec<&str> = stored.union(found).map(String::as_str).collect();
@@ -36,17 +36,17 @@ fn hold(list: &str, found: &Names) {
         return;
     }
     assert!(!stored.is_empty(), "{} is missing", file.display());
-    let lost: Vec<&str> = stored.difference(found).map(String::as_str).collect();
+    let removed: Vec<&str> = stored.difference(found).map(String::as_str).collect();
     assert!(
-        lost.is_empty(),
+        removed.is_empty(),
         "gone, and programs outside may rely on it:\n  {}\nKeep the former name working as an alias, and list it in \
          docs/reference/aliases.md; see tests/names/{list}.txt",
-        lost.join("\n  ")
+        removed.join("\n  ")
     );
 }
 
 fn output(args: &[&str]) -> String {
-    let (code, text) = told(&holdfast(args));
+    let (code, text) = exit_and_output(&holdfast(args));
     assert_eq!(code, 0, "{args:?}: {text}");
     text
 }
@@ -57,7 +57,7 @@ fn json(args: &[&str]) -> Value {
 
 /// Every command with its options, their values and how many arguments it takes, and all variables, as its help has
 /// them. What stands for a value in the help is no name.
-fn commands(path: &[&str], names: &mut Names) {
+fn commands(path: &[&str], names: &mut PublicNames) {
     let at = [&["holdfast"], path].concat().join(" ");
     names.insert(at.clone());
     let help = output(&[path, &["-h"]].concat());
@@ -71,15 +71,15 @@ fn commands(path: &[&str], names: &mut Names) {
         }
         let text = line.trim_start();
         match entries.last_mut() {
-            Some((_, _, said)) if line.len() - text.len() > 6 => *said = format!("{said} {text}"),
+            Some((_, _, description)) if line.len() - text.len() > 6 => *description = format!("{description} {text}"),
             _ => {
-                let (name, said) = text.split_once("  ").unwrap_or((text, ""));
-                entries.push((section, name, said.to_owned()));
+                let (name, description) = text.split_once("  ").unwrap_or((text, ""));
+                entries.push((section, name, description.to_owned()));
             }
         }
     }
     let mut arguments = 0;
-    for (section, name, said) in &entries {
+    for (section, name, description) in &entries {
         let name = match *section {
             // The top-level help lists its commands under one heading for each topic.
             heading if is_command_list(path, heading) && *name != "help" => {
@@ -96,7 +96,11 @@ fn commands(path: &[&str], names: &mut Names) {
             }
             _ => continue,
         };
-        let listed = |what: &str| said.split_once(what).and_then(|(_, rest)| rest.split(']').next());
+        let listed = |what: &str| {
+            description
+                .split_once(what)
+                .and_then(|(_, rest)| rest.split(']').next())
+        };
         let values = listed("[possible values: ")
             .into_iter()
             .flat_map(|values| values.split(", "));
@@ -114,7 +118,7 @@ fn is_command_list(path: &[&str], heading: &str) -> bool {
 }
 
 /// Adds the stored names that the help no longer shows and that the program still accepts as hidden aliases.
-fn hidden_aliases(names: &mut Names) {
+fn hidden_aliases(names: &mut PublicNames) {
     for name in stored("commands") {
         if names.contains(&name) || !name.starts_with("holdfast ") {
             continue;
@@ -123,7 +127,7 @@ fn hidden_aliases(names: &mut Names) {
         let is_in_path = |word: &&&str| !word.starts_with('-') && **word != "argument";
         let (path, rest) = words.split_at(words.iter().take_while(is_in_path).count());
         // With `--help` at the end the program only parses the line.
-        let run = |args: &[&str]| told(&holdfast(&[path, args, &["--help"]].concat()));
+        let run = |args: &[&str]| exit_and_output(&holdfast(&[path, args, &["--help"]].concat()));
         let accepted = match *rest {
             [] => {
                 if run(&[]).0 == 0 {
@@ -151,14 +155,14 @@ fn hidden_aliases(names: &mut Names) {
 }
 
 #[test]
-fn commands_and_exit_codes_stay() {
-    let mut names = Names::new();
+fn commands_and_exit_codes_are_stable() {
+    let mut names = PublicNames::new();
     commands(&[], &mut names);
     hidden_aliases(&mut names);
-    hold("commands", &names);
+    assert_names_retained("commands", &names);
     let help = output(&["--help"]).replace('\n', " ");
     let codes = help.split_once("Exit codes: ").expect("they are told").1.split(',');
-    hold(
+    assert_names_retained(
         "exit-codes",
         &codes.map(|code| code.trim().trim_end_matches('.').to_owned()).collect(),
     );
@@ -166,9 +170,9 @@ fn commands_and_exit_codes_stay() {
 
 /// The names in the table, which another test compares with the program.
 #[test]
-fn metrics_stay() {
+fn metric_names_are_stable() {
     let page = deploy::text("docs/reference/metrics.md");
-    let mut names = Names::new();
+    let mut names = PublicNames::new();
     for row in page.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let name = cells[1].trim_matches('`');
@@ -176,12 +180,12 @@ fn metrics_stay() {
         let labels = cells[3].split(", ").filter(|label| !label.is_empty());
         names.extend(labels.map(|label| format!("{name} {{{}}}", label.trim_matches('`'))));
     }
-    hold("metrics", &names);
+    assert_names_retained("metrics", &names);
 }
 
 /// Paths of all fields below `value`. The keys of some maps are no names of ours. Where there is nothing this time,
 /// the known fields below it are taken for there.
-fn fields(value: &Value, at: &str, known: &Names, names: &mut Names) {
+fn fields(value: &Value, at: &str, known: &PublicNames, names: &mut PublicNames) {
     match value {
         Value::Object(members) => {
             for (name, value) in members {
@@ -207,21 +211,21 @@ fn fields(value: &Value, at: &str, known: &Names, names: &mut Names) {
 }
 
 /// Routes with their parameters and successes, and the fields and values of documents.
-fn routes(api: &Value) -> Names {
-    let mut names = Names::new();
+fn routes(api: &Value) -> PublicNames {
+    let mut names = PublicNames::new();
     let object = |value: &Value| value.as_object().cloned().unwrap_or_default();
     for (path, methods) in object(&api["paths"]) {
         for (method, route) in object(&methods) {
             let at = format!("{} {path}", method.to_uppercase());
             names.insert(at.clone());
             for parameter in route["parameters"].as_array().into_iter().flatten() {
-                let (place, name) = (parameter["in"].as_str().unwrap(), parameter["name"].as_str().unwrap());
-                names.insert(format!("{at} {place} {name}"));
+                let (location, name) = (parameter["in"].as_str().unwrap(), parameter["name"].as_str().unwrap());
+                names.insert(format!("{at} {location} {name}"));
             }
             let content = object(&route["requestBody"]["content"]);
             names.extend(content.keys().map(|kind| format!("{at} takes {kind}")));
-            let answers = object(&route["responses"]);
-            let successes = answers.keys().filter(|code| code.starts_with(['1', '2', '3']));
+            let responses = object(&route["responses"]);
+            let successes = responses.keys().filter(|code| code.starts_with(['1', '2', '3']));
             names.extend(successes.map(|code| format!("{at} answers {code}")));
         }
     }
@@ -231,7 +235,7 @@ fn routes(api: &Value) -> Names {
     names
 }
 
-fn members(schema: &Value, at: &str, names: &mut Names) {
+fn members(schema: &Value, at: &str, names: &mut PublicNames) {
     for (name, below) in schema["properties"].as_object().into_iter().flatten() {
         names.insert(format!("{at}.{name}"));
         members(below, &format!("{at}.{name}"), names);
@@ -239,8 +243,8 @@ fn members(schema: &Value, at: &str, names: &mut Names) {
     for value in schema["enum"].as_array().into_iter().flatten() {
         names.insert(format!("{at} = {value}"));
     }
-    for several in ["allOf", "oneOf", "anyOf"] {
-        let parts = schema[several].as_array().into_iter().flatten();
+    for combinator in ["allOf", "oneOf", "anyOf"] {
+        let parts = schema[combinator].as_array().into_iter().flatten();
         parts.for_each(|part| members(part, at, names));
     }
     if schema["items"].is_object() {
@@ -249,14 +253,14 @@ fn members(schema: &Value, at: &str, names: &mut Names) {
 }
 
 /// Topics that the documents name and a node takes: from devices, and from those that speak Azure's dialect.
-fn topics(node: SocketAddr) -> Names {
+fn topics(node: SocketAddr) -> PublicNames {
     let page = deploy::text("docs/reference/mqtt.md");
     let quoted = page.split('`').skip(1).step_by(2);
-    let documented: Names = quoted
+    let documented: PublicNames = quoted
         .filter(|topic| ["devices/{id}/", "$iothub/"].iter().any(|root| topic.starts_with(root)))
         .map(str::to_owned)
         .collect();
-    let mut names = Names::new();
+    let mut names = PublicNames::new();
     for topic in documented {
         let (version, user) = match topic.starts_with('$') || topic.contains("property bag") {
             true => (4, Some("hub.example/names/?api-version=2021-04-12")),
@@ -269,12 +273,12 @@ fn topics(node: SocketAddr) -> Names {
             ("publish", raw::publish(version, &real, 7, false, b"{}")),
             ("subscribe", raw::subscribe(version, 7, &real, 1)),
         ] {
-            let mut client = Raw::open(node);
+            let mut client = RawMqttClient::open(node);
             client.send(&raw::connect_as(version, "names", user, None));
             assert_eq!(client.next_packet().expect("a CONNACK").1[1], 0, "{topic}");
             client.send(&request);
             // A publish that is refused has a reason in MQTT 5, and ends a connection in Azure's dialect.
-            let taken = loop {
+            let accepted = loop {
                 match client.next_packet() {
                     None => break false,
                     Some((0x40, body)) => break body.get(2).is_none_or(|reason| *reason != 0x90),
@@ -282,7 +286,7 @@ fn topics(node: SocketAddr) -> Names {
                     Some(_) => {}
                 }
             };
-            if taken {
+            if accepted {
                 names.insert(format!("{verb} {topic}"));
             }
         }
@@ -291,21 +295,21 @@ fn topics(node: SocketAddr) -> Names {
 }
 
 #[test]
-fn what_a_node_offers_stays() {
-    let cluster = Cluster::up(1);
+fn routes_config_and_topics_are_stable() {
+    let cluster = DevCluster::up(1);
     let api = cluster.http(1).get("/openapi.json");
-    hold("routes", &routes(&api.json()));
+    assert_names_retained("routes", &routes(&api.json()));
     let file = fs::read(cluster.path().join("cluster.json")).unwrap();
-    let mut names = Names::new();
+    let mut names = PublicNames::new();
     fields(
         &serde_json::from_slice(&file).unwrap(),
         "",
         &stored("cluster-json"),
         &mut names,
     );
-    hold("cluster-json", &names);
+    assert_names_retained("cluster-json", &names);
     let config = cluster.node(1).config;
-    let told = json(&[
+    let report = json(&[
         "config",
         "check",
         "--show-effective",
@@ -313,12 +317,12 @@ fn what_a_node_offers_stays() {
         "json",
         config.to_str().unwrap(),
     ]);
-    let keys = told["effective"].as_array().unwrap().iter();
-    hold(
+    let keys = report["effective"].as_array().unwrap().iter();
+    assert_names_retained(
         "configuration",
         &keys.map(|key| key["key"].as_str().unwrap().to_owned()).collect(),
     );
-    hold("topics", &topics(cluster.node(1).mqtt));
+    assert_names_retained("topics", &topics(cluster.node(1).mqtt));
 }
 
 const DRILL: &str = r#"
@@ -343,7 +347,7 @@ for = "200ms"
 
 /// A drill leaves its verdict, and below it the report of a simulated fleet.
 #[test]
-fn fields_of_reports_stay() {
+fn report_fields_are_stable() {
     let dir = tempfile::tempdir().unwrap();
     let (drill, out) = (dir.path().join("drill.toml"), dir.path().join("out"));
     fs::write(&drill, DRILL).unwrap();
@@ -357,14 +361,15 @@ fn fields_of_reports_stay() {
         "--out",
         out.to_str().unwrap(),
     ];
-    let ended = Command::new(binary())
+    let result = Command::new(binary())
         .args(args)
         .env("HOLDFAST_WARDEN_STATE", dir.path().join("state"))
         .output()
         .unwrap();
-    let (known, mut names) = (stored("reports"), Names::new());
+    let (known, mut names) = (stored("reports"), PublicNames::new());
     for report in ["result.json", "run/report.json"] {
-        let text = fs::read(out.join(report)).unwrap_or_else(|error| panic!("{report}: {error}: {:?}", told(&ended)));
+        let text = fs::read(out.join(report))
+            .unwrap_or_else(|error| panic!("{report}: {error}: {:?}", exit_and_output(&result)));
         fields(
             &serde_json::from_slice(&text).unwrap(),
             &format!("{report} "),
@@ -372,5 +377,5 @@ fn fields_of_reports_stay() {
             &mut names,
         );
     }
-    hold("reports", &names);
+    assert_names_retained("reports", &names);
 }

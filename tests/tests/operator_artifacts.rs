@@ -8,18 +8,18 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use holdfast_tests::harness::{eventually, eventually_true, Cluster};
+use holdfast_tests::harness::{eventually, eventually_true, TestCluster};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn ask(cluster: &Cluster, arguments: &[&str]) -> Value {
-    let told = cluster.ask(&[arguments, &["--output", "json"]].concat());
-    serde_json::from_str(&told).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {told}"))
+fn run_json(cluster: &TestCluster, arguments: &[&str]) -> Value {
+    let output = cluster.command_output(&[arguments, &["--output", "json"]].concat());
+    serde_json::from_str(&output).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {output}"))
 }
 
 /// Status and body of what `url` gives, asked of another node.
-fn fetch(cluster: &Cluster, node: u64, url: &str, range: Option<&str>) -> (u16, Vec<u8>) {
+fn fetch(cluster: &TestCluster, node: u64, url: &str, range: Option<&str>) -> (u16, Vec<u8>) {
     let (_, path) = url.split_once("/artifacts/").expect("a link");
     let url = format!("http://{}/artifacts/{path}", cluster.node(node).http);
     let mut request = holdfast_tests::harness::client(PATIENCE).get(url);
@@ -33,7 +33,7 @@ fn fetch(cluster: &Cluster, node: u64, url: &str, range: Option<&str>) -> (u16, 
     })
 }
 
-fn images_of(cluster: &Cluster, node: u64) -> Vec<String> {
+fn images_of(cluster: &TestCluster, node: u64) -> Vec<String> {
     let dir = cluster.node(node).dir.join("data/images");
     let entries = dir.read_dir().expect("a directory of images");
     entries
@@ -42,25 +42,25 @@ fn images_of(cluster: &Cluster, node: u64) -> Vec<String> {
 }
 
 #[test]
-fn every_node_has_every_image_and_any_hands_it_out() {
-    let mut cluster = Cluster::up(3);
+fn images_are_replicated_and_served_by_every_node() {
+    let mut cluster = TestCluster::up(3);
     let bytes: Vec<u8> = (0..3_000_000u32).map(|at| (at / 11) as u8).collect();
     let file = cluster.dir().join("pump-2.4.1.bin");
     fs::write(&file, &bytes).unwrap();
 
     cluster.kill(3);
-    let added = ask(&cluster, &["artifact", "add", file.to_str().unwrap()]);
+    let added = run_json(&cluster, &["artifact", "add", file.to_str().unwrap()]);
     assert_eq!(
         (&added["name"], &added["copies"], &added["nodes"]),
         (&"pump-2.4.1.bin".into(), &2.into(), &3.into())
     );
     cluster.start(3);
     eventually("the node that was away has it", PATIENCE, || {
-        let shown = ask(&cluster, &["artifact", "show", "pump-2.4.1.bin"]);
+        let shown = run_json(&cluster, &["artifact", "show", "pump-2.4.1.bin"]);
         (shown["copies"] == 3).then_some(()).ok_or_else(|| shown.to_string())
     });
 
-    let link = ask(&cluster, &["artifact", "link", "pump-2.4.1.bin", "--for", "10m"]);
+    let link = run_json(&cluster, &["artifact", "link", "pump-2.4.1.bin", "--for", "10m"]);
     let url = link["url"].as_str().unwrap().to_owned();
     cluster.kill(1);
     cluster.kill(2);
@@ -81,7 +81,7 @@ fn every_node_has_every_image_and_any_hands_it_out() {
     cluster.start(1);
     assert_eq!(images_of(&cluster, 1), [link["sha256"].as_str().unwrap()]);
 
-    cluster.ask(&["artifact", "remove", "pump-2.4.1.bin"]);
+    cluster.command_output(&["artifact", "remove", "pump-2.4.1.bin"]);
     eventually_true("no node hands it out any more", PATIENCE, || {
         cluster
             .ids()

@@ -8,24 +8,24 @@ use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_tests::harness::{eventually, program, Cluster};
+use holdfast_tests::harness::{eventually, program, TestCluster};
 use reqwest::{Method, StatusCode};
 use serde_json::{json, Value};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-struct Bench {
-    cluster: Cluster,
+struct AuditLogFixture {
+    cluster: TestCluster,
 }
 
-struct Ended {
+struct AuditCommandOutput {
     code: Option<i32>,
     text: String,
 }
 
-impl Bench {
+impl AuditLogFixture {
     /// Asks one node, with the operator's token unless another is given.
-    fn ask(&self, node: u64, method: Method, path: &str, body: Option<Value>, token: Option<&str>) -> (u16, Value) {
+    fn send(&self, node: u64, method: Method, path: &str, body: Option<Value>, token: Option<&str>) -> (u16, Value) {
         let url = format!("http://{}/api/v1{path}", self.cluster.node(node).http);
         let token = token.unwrap_or(&self.cluster.file.token).to_owned();
         self.cluster.runtime().block_on(async move {
@@ -37,9 +37,9 @@ impl Bench {
                     .body(body.to_string());
             }
             match request.send().await {
-                Ok(answer) => {
-                    let status = answer.status().as_u16();
-                    let text = answer.text().await.unwrap_or_default();
+                Ok(response) => {
+                    let status = response.status().as_u16();
+                    let text = response.text().await.unwrap_or_default();
                     (status, serde_json::from_str(&text).unwrap_or(Value::Null))
                 }
                 Err(error) => (0, json!(error.to_string())),
@@ -50,7 +50,7 @@ impl Bench {
     fn patch(&self, node: u64, device: &str, n: u64) -> u16 {
         let body = json!({ "desired": { "n": n } });
         let path = format!("/devices/{device}/twin");
-        self.ask(node, Method::PATCH, &path, Some(body), None).0
+        self.send(node, Method::PATCH, &path, Some(body), None).0
     }
 
     /// All records that fit a query.
@@ -59,7 +59,7 @@ impl Bench {
         loop {
             let path = format!("/audit?limit=100&{query}{cursor}");
             let node = self.cluster.running()[0];
-            let (status, body) = self.ask(node, Method::GET, &path, None, None);
+            let (status, body) = self.send(node, Method::GET, &path, None, None);
             assert_eq!(status, 200, "{body}");
             all.extend(body["items"].as_array().unwrap().iter().cloned());
             match body["next"].as_str() {
@@ -69,18 +69,18 @@ impl Bench {
         }
     }
 
-    fn holdfast(&self, arguments: &[&str]) -> Ended {
+    fn holdfast(&self, arguments: &[&str]) -> AuditCommandOutput {
         let mut command = std::process::Command::new(program());
         command.args(arguments).env("NO_COLOR", "1");
         let output = command.output().expect("the program starts");
         let text = [&output.stdout[..], &output.stderr[..]].concat();
-        Ended {
+        AuditCommandOutput {
             code: output.status.code(),
             text: String::from_utf8_lossy(&text).into_owned(),
         }
     }
 
-    fn audit(&self, arguments: &[&str]) -> Ended {
+    fn audit(&self, arguments: &[&str]) -> AuditCommandOutput {
         let dir = self.cluster.dir().to_str().unwrap().to_owned();
         self.holdfast(&[&["audit"], arguments, &["--dir", &dir]].concat())
     }
@@ -90,7 +90,7 @@ impl Bench {
     }
 }
 
-impl Ended {
+impl AuditCommandOutput {
     #[track_caller]
     fn expect(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{}", self.text);
@@ -106,36 +106,36 @@ fn text<'a>(record: &'a Value, name: &str) -> &'a str {
 
 /// Patches go to every node in turn, and one of them is killed in the middle.
 #[test]
-fn every_change_is_in_the_log_once_and_nothing_is_changed_in_it_unseen() {
-    let mut bench = Bench {
-        cluster: Cluster::up(3),
+fn changes_are_audited_once_and_tampering_is_detected() {
+    let mut fixture = AuditLogFixture {
+        cluster: TestCluster::up(3),
     };
     let devices = ["lamp", "pump", "door", "fan"];
     for device in devices {
-        let status = bench
-            .ask(1, Method::PUT, &format!("/devices/{device}"), Some(json!({})), None)
+        let status = fixture
+            .send(1, Method::PUT, &format!("/devices/{device}"), Some(json!({})), None)
             .0;
         assert_eq!(status, 201);
     }
-    let (status, made) = bench.ask(
+    let (status, created) = fixture.send(
         2,
         Method::POST,
         "/tokens",
         Some(json!({ "name": "looker", "role": "auditor" })),
         None,
     );
-    assert_eq!(status, 201, "{made}");
-    let (id, looker) = (text(&made, "id").to_owned(), text(&made, "token").to_owned());
-    refused(&bench, &looker);
+    assert_eq!(status, 201, "{created}");
+    let (id, auditor_token) = (text(&created, "id").to_owned(), text(&created, "token").to_owned());
+    rejected(&fixture, &auditor_token);
 
     let mut acknowledged: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     for n in 1..=60u64 {
         if n == 30 {
-            bench.cluster.kill(3);
+            fixture.cluster.kill(3);
         }
         let node = if n < 30 { n % 3 + 1 } else { n % 2 + 1 };
         for device in devices {
-            if bench.patch(node, device, n) == 200 {
+            if fixture.patch(node, device, n) == 200 {
                 acknowledged.insert((device, n), node);
             }
         }
@@ -145,41 +145,41 @@ fn every_change_is_in_the_log_once_and_nothing_is_changed_in_it_unseen() {
         "only {} were acknowledged",
         acknowledged.len()
     );
-    bench.cluster.start(3);
+    fixture.cluster.start(3);
 
     for device in devices {
-        each_once(&bench, device, &acknowledged);
+        check_each_patch_recorded_once(&fixture, device, &acknowledged);
     }
-    secrets_and_keys(&bench);
-    called_and_turned_away(&bench);
-    each_tenant_sees_its_own(&bench);
-    refusals(&bench, &id);
-    the_cluster_itself(&bench, &id);
-    verified(&bench);
+    check_keys_are_redacted(&fixture);
+    check_calls_and_auth_failures(&fixture);
+    check_tenant_isolation(&fixture);
+    check_rejections(&fixture, &id);
+    check_cluster_changes(&fixture, &id);
+    check_tamper_detection(&fixture);
 }
 
 /// An auditor may look, and may not change; a stranger may nothing.
-fn refused(bench: &Bench, looker: &str) {
+fn rejected(fixture: &AuditLogFixture, auditor_token: &str) {
     eventually("the token is known", DEADLINE, || {
-        let status = bench.ask(1, Method::GET, "/audit", None, Some(looker)).0;
+        let status = fixture.send(1, Method::GET, "/audit", None, Some(auditor_token)).0;
         (status == 200).then_some(()).ok_or(format!("{status}"))
     });
     let patch = || Some(json!({ "desired": { "n": 0 } }));
     for _ in 0..5 {
-        let status = bench
-            .ask(1, Method::PATCH, "/devices/lamp/twin", patch(), Some(looker))
+        let status = fixture
+            .send(1, Method::PATCH, "/devices/lamp/twin", patch(), Some(auditor_token))
             .0;
         assert_eq!(status, StatusCode::FORBIDDEN);
-        let status = bench
-            .ask(2, Method::PATCH, "/devices/lamp/twin", patch(), Some("nonsense"))
+        let status = fixture
+            .send(2, Method::PATCH, "/devices/lamp/twin", patch(), Some("nonsense"))
             .0;
         assert_eq!(status, StatusCode::UNAUTHORIZED);
     }
 }
 
-fn each_once(bench: &Bench, device: &str, acknowledged: &BTreeMap<(&str, u64), u64>) {
-    let records = bench.records(&format!("device={device}&what=twin&kind=changed"));
-    let mut told: BTreeMap<u64, usize> = BTreeMap::new();
+fn check_each_patch_recorded_once(fixture: &AuditLogFixture, device: &str, acknowledged: &BTreeMap<(&str, u64), u64>) {
+    let records = fixture.records(&format!("device={device}&what=twin&kind=changed"));
+    let mut actual: BTreeMap<u64, usize> = BTreeMap::new();
     let mut before = None;
     for record in &records {
         assert_eq!(
@@ -198,13 +198,13 @@ fn each_once(bench: &Bench, device: &str, acknowledged: &BTreeMap<(&str, u64), u
                 .map(|version| version + 1)
         );
         before = Some(n);
-        *told.entry(n).or_default() += 1;
+        *actual.entry(n).or_default() += 1;
         if let Some(node) = acknowledged.get(&(device, n)) {
             assert_eq!(record["node"].as_u64(), Some(*node), "{record}");
         }
     }
     for n in 1..=60 {
-        let times = told.get(&n).copied().unwrap_or(0);
+        let times = actual.get(&n).copied().unwrap_or(0);
         match acknowledged.contains_key(&(device, n)) {
             true => assert_eq!(times, 1, "patch {n} of {device} stands in the log {times} times"),
             // It may have been committed or not: nobody was told.
@@ -214,8 +214,8 @@ fn each_once(bench: &Bench, device: &str, acknowledged: &BTreeMap<(&str, u64), u
 }
 
 /// Keys are never in the log; that somebody saw them is.
-fn secrets_and_keys(bench: &Bench) {
-    let (status, keys) = bench.ask(
+fn check_keys_are_redacted(fixture: &AuditLogFixture) {
+    let (status, keys) = fixture.send(
         1,
         Method::PUT,
         "/devices/lamp/credentials",
@@ -224,10 +224,10 @@ fn secrets_and_keys(bench: &Bench) {
     );
     assert_eq!(status, 200, "{keys}");
     assert_eq!(
-        bench.ask(2, Method::GET, "/devices/lamp/credentials", None, None).0,
+        fixture.send(2, Method::GET, "/devices/lamp/credentials", None, None).0,
         200
     );
-    let records = bench.records("device=lamp&what=credentials");
+    let records = fixture.records("device=lamp&what=credentials");
     let kinds: Vec<&str> = records.iter().map(|record| text(record, "kind")).collect();
     assert_eq!(kinds, ["changed", "read"], "{records:?}");
     let all = format!("{records:?}");
@@ -237,21 +237,23 @@ fn secrets_and_keys(bench: &Bench) {
     );
 
     let group = "/enrollments/line";
-    assert_eq!(bench.ask(1, Method::PUT, group, Some(json!({})), None).0, 200);
-    assert_eq!(bench.ask(2, Method::GET, group, None, None).0, 200);
-    let records = bench.records("object=enrollment%20line");
+    assert_eq!(fixture.send(1, Method::PUT, group, Some(json!({})), None).0, 200);
+    assert_eq!(fixture.send(2, Method::GET, group, None, None).0, 200);
+    let records = fixture.records("object=enrollment%20line");
     let kinds: Vec<&str> = records.iter().map(|record| text(record, "kind")).collect();
     assert_eq!(kinds, ["changed", "read"], "{records:?}");
 }
 
 /// That a device was to be called stands there before it is; who is not that device stands there too.
-fn called_and_turned_away(bench: &Bench) {
+fn check_calls_and_auth_failures(fixture: &AuditLogFixture) {
     let call = Some(json!({ "payload": { "secret": "s3cr3t" } }));
     assert_eq!(
-        bench.ask(1, Method::POST, "/devices/fan/methods/blink", call, None).0,
+        fixture
+            .send(1, Method::POST, "/devices/fan/methods/blink", call, None)
+            .0,
         404
     );
-    let calls = bench.records("device=fan&what=methods");
+    let calls = fixture.records("device=fan&what=methods");
     assert_eq!(calls.len(), 1, "{calls:?}");
     assert_eq!((text(&calls[0], "kind"), text(&calls[0], "who")), ("read", "config"));
     assert_eq!(calls[0]["after"]["request"]["method"], "blink");
@@ -259,39 +261,39 @@ fn called_and_turned_away(bench: &Bench) {
 
     // CONNECT of MQTT 3.1.1 as the device that has keys by now, without any.
     let connect = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x3c\x00\x04lamp";
-    let mut stream = std::net::TcpStream::connect(bench.cluster.node(1).mqtt).unwrap();
+    let mut stream = std::net::TcpStream::connect(fixture.cluster.node(1).mqtt).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(connect).unwrap();
-    let mut answer = [0; 4];
-    stream.read_exact(&mut answer).unwrap();
-    assert_eq!(answer, [0x20, 2, 0, 5], "not authorised");
+    let mut response = [0; 4];
+    stream.read_exact(&mut response).unwrap();
+    assert_eq!(response, [0x20, 2, 0, 5], "not authorised");
     eventually("it is in the log", DEADLINE, || {
-        let refused = bench.records("kind=refused&device=lamp&what=MQTT%20CONNECT");
-        (refused.len() == 1).then_some(()).ok_or(format!("{refused:?}"))
+        let rejected = fixture.records("kind=refused&device=lamp&what=MQTT%20CONNECT");
+        (rejected.len() == 1).then_some(()).ok_or(format!("{rejected:?}"))
     });
 }
 
-fn each_tenant_sees_its_own(bench: &Bench) {
+fn check_tenant_isolation(fixture: &AuditLogFixture) {
     let name = Some(json!({ "name": "acme" }));
-    assert_eq!(bench.ask(1, Method::POST, "/tenants", name, None).0, 201);
-    let url = format!("http://{}/api/v1/tokens", bench.cluster.node(1).http);
-    let operator = bench.cluster.file.token.clone();
-    let made: Value = bench.cluster.runtime().block_on(async {
+    assert_eq!(fixture.send(1, Method::POST, "/tenants", name, None).0, 201);
+    let url = format!("http://{}/api/v1/tokens", fixture.cluster.node(1).http);
+    let operator = fixture.cluster.file.token.clone();
+    let created: Value = fixture.cluster.runtime().block_on(async {
         let client = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
         let request = client.post(url).bearer_auth(operator).header("Holdfast-Tenant", "acme");
         let body = json!({ "name": "theirs", "role": "owner" }).to_string();
-        let answer = request
+        let response = request
             .header("content-type", "application/json")
             .body(body)
             .send()
             .await
             .unwrap();
-        serde_json::from_str(&answer.text().await.unwrap()).unwrap()
+        serde_json::from_str(&response.text().await.unwrap()).unwrap()
     });
-    let token = text(&made, "token");
+    let token = text(&created, "token");
     let put = |node| {
-        bench
-            .ask(node, Method::PUT, "/devices/lamp", Some(json!({})), Some(token))
+        fixture
+            .send(node, Method::PUT, "/devices/lamp", Some(json!({})), Some(token))
             .0
     };
     eventually("the token is known", DEADLINE, || {
@@ -299,39 +301,39 @@ fn each_tenant_sees_its_own(bench: &Bench) {
         (status == 201).then_some(()).ok_or(format!("{status}"))
     });
     eventually("the token is known there too", DEADLINE, || {
-        let (status, told) = bench.ask(2, Method::GET, "/audit", None, Some(token));
-        (status == 200).then_some(()).ok_or(format!("{status}, {told}"))
+        let (status, actual) = fixture.send(2, Method::GET, "/audit", None, Some(token));
+        (status == 200).then_some(()).ok_or(format!("{status}, {actual}"))
     });
-    let (_, own) = bench.ask(2, Method::GET, "/audit?kind=changed", None, Some(token));
+    let (_, own) = fixture.send(2, Method::GET, "/audit?kind=changed", None, Some(token));
     let items = own["items"].as_array().unwrap();
     // In the order of their times, and two leaders may be a millisecond apart.
-    let told: BTreeSet<(&str, &str)> = items
+    let actual: BTreeSet<(&str, &str)> = items
         .iter()
         .map(|item| (text(item, "object"), text(item, "name")))
         .collect();
     // The token itself was made by the operator, and is the tenant's.
-    let token_object = format!("token {}", text(&made, "id"));
+    let token_object = format!("token {}", text(&created, "id"));
     let expected = [(token_object.as_str(), ""), ("device lamp", "theirs")].into();
-    assert_eq!(told, expected, "{own}");
+    assert_eq!(actual, expected, "{own}");
     assert_eq!(items.len(), 2, "{own}");
-    let chains = bench.ask(1, Method::GET, "/audit/chains", None, Some(token)).1;
+    let chains = fixture.send(1, Method::GET, "/audit/chains", None, Some(token)).1;
     let chains = chains["chains"].as_array().unwrap().clone();
     assert!(!chains.is_empty());
     let all_their_own = chains.iter().all(|chain| text(chain, "chain").starts_with("2-"));
     assert!(all_their_own, "{chains:?}");
-    let other = bench
-        .ask(1, Method::GET, "/audit/chains/1-catalog", None, Some(token))
+    let other = fixture
+        .send(1, Method::GET, "/audit/chains/1-catalog", None, Some(token))
         .0;
-    let cluster = bench
-        .ask(1, Method::GET, "/audit/chains/0-catalog", None, Some(token))
+    let cluster = fixture
+        .send(1, Method::GET, "/audit/chains/0-catalog", None, Some(token))
         .0;
     assert_eq!((other, cluster), (404, 404));
 }
 
-fn refusals(bench: &Bench, id: &str) {
+fn check_rejections(fixture: &AuditLogFixture, id: &str) {
     let who = format!("token:{id}");
-    let (known, stranger) = eventually("refusals are written", DEADLINE, || {
-        let records = bench.records("kind=refused");
+    let (known, anonymous) = eventually("refusals are written", DEADLINE, || {
+        let records = fixture.records("kind=refused");
         let find = |who: &str, node: u64| {
             let of = |record: &&Value| text(record, "who") == who && record["node"] == node;
             records.iter().find(of).cloned()
@@ -342,28 +344,34 @@ fn refusals(bench: &Bench, id: &str) {
     assert_eq!(text(&known, "object"), "/api/v1/devices/lamp/twin");
     assert_eq!(known["after"], json!({ "refused": "forbidden", "status": 403 }));
     assert_eq!(
-        stranger["after"],
+        anonymous["after"],
         json!({ "refused": "unauthenticated", "status": 401 })
     );
     eventually("all of them are counted", Duration::from_secs(90), || {
-        let records = bench.records(&format!("kind=refused&who={who}"));
+        let records = fixture.records(&format!("kind=refused&who={who}"));
         let count: u64 = records.iter().filter_map(|record| record["count"].as_u64()).sum();
         (count == 5).then_some(()).ok_or(format!("{count}"))
     });
 }
 
-fn the_cluster_itself(bench: &Bench, id: &str) {
-    let made = bench.records(&format!("object=token%20{id}"));
-    assert_eq!(made.len(), 1, "{made:?}");
-    assert_eq!((text(&made[0], "who"), made[0]["node"].as_u64()), ("config", Some(2)));
-    assert_eq!(made[0]["before"], Value::Null);
-    assert_eq!(made[0]["after"]["role"], "auditor");
-    assert_eq!(bench.ask(1, Method::POST, "/cluster/nodes/2/drain", None, None).0, 202);
+fn check_cluster_changes(fixture: &AuditLogFixture, id: &str) {
+    let created = fixture.records(&format!("object=token%20{id}"));
+    assert_eq!(created.len(), 1, "{created:?}");
     assert_eq!(
-        bench.ask(1, Method::POST, "/cluster/nodes/2/undrain", None, None).0,
+        (text(&created[0], "who"), created[0]["node"].as_u64()),
+        ("config", Some(2))
+    );
+    assert_eq!(created[0]["before"], Value::Null);
+    assert_eq!(created[0]["after"]["role"], "auditor");
+    assert_eq!(
+        fixture.send(1, Method::POST, "/cluster/nodes/2/drain", None, None).0,
+        202
+    );
+    assert_eq!(
+        fixture.send(1, Method::POST, "/cluster/nodes/2/undrain", None, None).0,
         200
     );
-    let drains = bench.records("object=node%202");
+    let drains = fixture.records("object=node%202");
     let draining: Vec<(&Value, &Value)> = drains
         .iter()
         .map(|record| (&record["before"]["draining"], &record["after"]["draining"]))
@@ -371,17 +379,17 @@ fn the_cluster_itself(bench: &Bench, id: &str) {
     assert_eq!(draining, [(&json!(false), &json!(true)), (&json!(true), &json!(false))]);
 }
 
-fn verified(bench: &Bench) {
-    let (file, heads) = (bench.path("audit.jsonl"), bench.path("heads.json"));
+fn check_tamper_detection(fixture: &AuditLogFixture) {
+    let (file, heads) = (fixture.path("audit.jsonl"), fixture.path("heads.json"));
     let (file, heads) = (file.to_str().unwrap(), heads.to_str().unwrap());
     eventually("every replica says the same", DEADLINE, || {
-        let ended = bench.audit(&["verify", "--save-heads", heads]);
-        let whole = ended.code == Some(0) && ended.text.contains("replicas of nodes 1, 2, 3 say the same");
-        whole.then_some(()).ok_or(ended.text)
+        let result = fixture.audit(&["verify", "--save-heads", heads]);
+        let intact = result.code == Some(0) && result.text.contains("replicas of nodes 1, 2, 3 say the same");
+        intact.then_some(()).ok_or(result.text)
     });
-    bench.audit(&["export", file]).expect(0, &["records"]);
-    bench.audit(&["export", file]).expect(74, &["audit.jsonl"]);
-    let offline = |path: &str| bench.holdfast(&["audit", "verify", "--file", path, "--heads", heads]);
+    fixture.audit(&["export", file]).expect(0, &["records"]);
+    fixture.audit(&["export", file]).expect(74, &["audit.jsonl"]);
+    let offline = |path: &str| fixture.holdfast(&["audit", "verify", "--file", path, "--heads", heads]);
     offline(file).expect(0, &["as they were written"]);
 
     let lines: Vec<String> = std::fs::read_to_string(file)
@@ -399,36 +407,36 @@ fn verified(bench: &Bench) {
     assert_ne!(edited, lines[at]);
     let mut with_edit = lines.clone();
     with_edit[at] = edited;
-    offline(&written(bench, "edited", &with_edit)).expect(1, &[&name(&lines[at]), "was edited"]);
+    offline(&write_export(fixture, "edited", &with_edit)).expect(1, &[&name(&lines[at]), "was edited"]);
     let mut without = lines.clone();
     without.remove(at);
-    offline(&written(bench, "dropped", &without)).expect(1, &[&name(&lines[at]), "was dropped"]);
+    offline(&write_export(fixture, "dropped", &without)).expect(1, &[&name(&lines[at]), "was dropped"]);
     let mut swapped = lines.clone();
     swapped.swap(at, at + 1);
-    offline(&written(bench, "moved", &swapped)).expect(1, &[&name(&lines[at]), "was moved"]);
+    offline(&write_export(fixture, "moved", &swapped)).expect(1, &[&name(&lines[at]), "was moved"]);
     let cut = &lines[..lines.len() - 1];
-    offline(&written(bench, "cut", cut)).expect(1, &["is the last one there"]);
+    offline(&write_export(fixture, "cut", cut)).expect(1, &["is the last one there"]);
 
     // Somebody forgets a whole chain, and mends the first line.
-    let mut opening: Value = serde_json::from_str(&lines[0]).unwrap();
-    opening["chains"] = json!(1);
+    let mut header: Value = serde_json::from_str(&lines[0]).unwrap();
+    header["chains"] = json!(1);
     let chain: Vec<String> = lines
         .iter()
         .filter(|line| line.contains("\"chain\":\"0-catalog\""))
         .cloned()
         .collect();
-    let one = [vec![opening.to_string()], chain].concat();
-    let one = written(bench, "one", &one);
-    bench
+    let one = [vec![header.to_string()], chain].concat();
+    let one = write_export(fixture, "one", &one);
+    fixture
         .holdfast(&["audit", "verify", "--file", &one])
         .expect(0, &["nothing was remembered"]);
     offline(&one).expect(1, &["is gone"]);
-    let garbage = written(bench, "garbage", &["{}".to_owned()]);
+    let garbage = write_export(fixture, "garbage", &["{}".to_owned()]);
     offline(&garbage).expect(65, &["garbage.jsonl:1"]);
 }
 
-fn written(bench: &Bench, name: &str, lines: &[String]) -> String {
-    let path = bench.path(&format!("{name}.jsonl"));
+fn write_export(fixture: &AuditLogFixture, name: &str, lines: &[String]) -> String {
+    let path = fixture.path(&format!("{name}.jsonl"));
     std::fs::write(Path::new(&path), lines.join("\n") + "\n").unwrap();
     path.to_str().unwrap().to_owned()
 }

@@ -4,33 +4,33 @@
 
 use std::fs;
 
-use holdfast_tests::clients::dev::{holdfast, told};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast};
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::founders::Founders;
+use holdfast_tests::clients::production_cluster::ProductionCluster;
 use nix::sys::signal::Signal;
 
 /// There are no devices here whose keys would need wrapping.
 const PLAIN: &str = "keys_at_rest = \"plain\"";
 
 /// The token in a node's standard output.
-fn shown(founders: &Founders, id: usize) -> Option<String> {
-    let (out, _) = founders.said(id);
+fn printed_token(founders: &ProductionCluster, id: usize) -> Option<String> {
+    let (out, _) = founders.output(id);
     let found = out.split_whitespace().find(|word| word.starts_with("hft-"));
     // A whole one: what follows it has been written as well.
     found.filter(|_| out.contains("token revoke")).map(str::to_owned)
 }
 
-fn serves(founders: &Founders, id: usize) {
+fn wait_ready(founders: &ProductionCluster, id: usize) {
     eventually("the node serves", || {
-        let answer = founders
+        let response = founders
             .http(id, "")
             .try_send(reqwest::Method::GET, "/readyz", &[], Vec::new())?;
-        (answer.status == 200).then_some(())
+        (response.status == 200).then_some(())
     });
 }
 
 /// Asks a node that may not have applied everything yet.
-fn accepts(founders: &Founders, id: usize, token: &str) {
+fn wait_token_accepted(founders: &ProductionCluster, id: usize, token: &str) {
     let http = founders.http(id, token);
     eventually("the token counts", || {
         (http.get("/api/v1/cluster").status == 200).then_some(())
@@ -38,18 +38,18 @@ fn accepts(founders: &Founders, id: usize, token: &str) {
 }
 
 /// Long enough after a start: whatever was to be made has been made once the log says so.
-fn has_settled(founders: &Founders, id: usize) {
-    serves(founders, id);
-    let (_, log) = founders.said(id);
+fn assert_no_token_created(founders: &ProductionCluster, id: usize) {
+    wait_ready(founders, id);
+    let (_, log) = founders.output(id);
     assert!(!log.contains("made the first operator token"), "{log}");
 }
 
 #[test]
-fn the_first_start_shows_a_token_once_and_keeps_its_hash() {
-    let mut founders = Founders::design(1, PLAIN, "");
+fn first_start_prints_a_token_once_and_stores_its_hash() {
+    let mut founders = ProductionCluster::configure(1, PLAIN, "");
     founders.start(1);
-    let token = eventually("a token is shown", || shown(&founders, 1));
-    accepts(&founders, 1, &token);
+    let token = eventually("a token is shown", || printed_token(&founders, 1));
+    wait_token_accepted(&founders, 1, &token);
     let (_, rest) = token.split_once('-').unwrap();
     let (id, secret) = rest.split_once('-').unwrap();
     let http = founders.http(1, &token);
@@ -61,15 +61,15 @@ fn the_first_start_shows_a_token_once_and_keeps_its_hash() {
     founders.http(1, "0123456789abcdef").get("/api/v1/cluster").problem(401);
 
     // Neither in the log, nor on the disk, nor in what a node tells of itself, nor in a bundle.
-    let (out, log) = founders.said(1);
+    let (out, log) = founders.output(1);
     assert_eq!(out.matches(secret).count(), 1, "{out}");
     assert!(log.contains("made the first operator token") && !log.contains(secret));
     let log = http.get("/api/v1/node/log/lines").body;
     assert!(!String::from_utf8_lossy(&log).contains(secret));
     let bundle = founders.path().join("bundle.tar.gz");
     let (url, file) = (format!("http://{}", founders.http_at(1)), bundle.to_str().unwrap());
-    let made = holdfast(&["support-bundle", "--url", &url, "--token", &token, "--file", file]);
-    assert_eq!(told(&made).0, 0, "{}", told(&made).1);
+    let output = holdfast(&["support-bundle", "--url", &url, "--token", &token, "--file", file]);
+    assert_eq!(exit_and_output(&output).0, 0, "{}", exit_and_output(&output).1);
     let unpacked = std::process::Command::new("tar")
         .args(["-xzOf", file])
         .output()
@@ -80,17 +80,17 @@ fn the_first_start_shows_a_token_once_and_keeps_its_hash() {
 
     // A restart shows nothing, and the token goes on.
     founders.start(1);
-    has_settled(&founders, 1);
-    accepts(&founders, 1, &token);
+    assert_no_token_created(&founders, 1);
+    wait_token_accepted(&founders, 1, &token);
     // Neither does one after the token is gone: whoever has none left gives one by the configuration.
     let http = founders.http(1, &token);
     http.send("DELETE", &format!("/api/v1/tokens/{id}"), &[], "")
         .expect(204);
     founders.kill(1);
     founders.start(1);
-    has_settled(&founders, 1);
+    assert_no_token_created(&founders, 1);
     founders.http(1, &token).get("/api/v1/cluster").problem(401);
-    assert_eq!(shown(&founders, 1), None);
+    assert_eq!(printed_token(&founders, 1), None);
     let file = founders.config(1);
     let text = fs::read_to_string(&file).unwrap();
     let token = "a-way-back-for-the-owner";
@@ -103,43 +103,43 @@ fn the_first_start_shows_a_token_once_and_keeps_its_hash() {
     )
     .unwrap();
     founders.signal(1, Signal::SIGHUP);
-    accepts(&founders, 1, token);
+    wait_token_accepted(&founders, 1, token);
 }
 
 #[test]
-fn three_founders_show_one_token_between_them() {
-    let mut founders = Founders::design(3, PLAIN, "");
+fn three_nodes_print_only_one_token() {
+    let mut founders = ProductionCluster::configure(3, PLAIN, "");
     founders.start_all();
-    founders.ids().for_each(|id| serves(&founders, id));
+    founders.ids().for_each(|id| wait_ready(&founders, id));
     let token = eventually("one of them shows it", || {
-        founders.ids().find_map(|id| shown(&founders, id))
+        founders.ids().find_map(|id| printed_token(&founders, id))
     });
-    founders.ids().for_each(|id| accepts(&founders, id, &token));
+    founders.ids().for_each(|id| wait_token_accepted(&founders, id, &token));
     let tokens = founders.http(2, &token).get("/api/v1/tokens").expect(200).json();
     assert_eq!(tokens["items"].as_array().unwrap().len(), 1, "{tokens}");
     for _ in 0..2 {
         founders.ids().for_each(|id| founders.kill(id));
         founders.start_all();
-        founders.ids().for_each(|id| has_settled(&founders, id));
-        founders.ids().for_each(|id| accepts(&founders, id, &token));
+        founders.ids().for_each(|id| assert_no_token_created(&founders, id));
+        founders.ids().for_each(|id| wait_token_accepted(&founders, id, &token));
     }
     // In all their runs together it was shown once.
     let outs = fs::read_dir(founders.path()).unwrap().flatten();
     let outs = outs.filter(|entry| entry.path().extension().is_some_and(|kind| kind == "out"));
-    let shown: usize = outs
+    let times_printed: usize = outs
         .map(|out| fs::read_to_string(out.path()).unwrap().matches("hft-").count())
         .sum();
-    assert_eq!(shown, 1);
+    assert_eq!(times_printed, 1);
 }
 
 #[test]
-fn whoever_configures_a_token_is_shown_none() {
+fn no_token_is_printed_if_one_is_configured() {
     let token = "a-token-that-the-owner-chose";
-    let mut founders = Founders::design(1, &format!("operator_token = \"{token}\"\n{PLAIN}"), "");
+    let mut founders = ProductionCluster::configure(1, &format!("operator_token = \"{token}\"\n{PLAIN}"), "");
     founders.start(1);
-    has_settled(&founders, 1);
-    accepts(&founders, 1, token);
+    assert_no_token_created(&founders, 1);
+    wait_token_accepted(&founders, 1, token);
     let tokens = founders.http(1, token).get("/api/v1/tokens").expect(200).json();
     assert_eq!(tokens["items"].as_array().unwrap().len(), 0, "{tokens}");
-    assert_eq!(founders.said(1).0, "");
+    assert_eq!(founders.output(1).0, "");
 }

@@ -5,10 +5,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use holdfast_tests::clients::dev::{binary, free_ports, holdfast, told};
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast};
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::harness::Running;
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::harness::ChildGuard;
 use serde_json::Value;
 
 /// What follows `label` on its line.
@@ -26,12 +26,12 @@ fn command<'a>(text: &'a str, label: &str) -> Vec<&'a str> {
 }
 
 /// A node in the background, as under a supervisor. It ends with the test.
-struct Node {
-    _running: Running,
+struct SupervisedNode {
+    _running: ChildGuard,
     log: PathBuf,
 }
 
-impl Node {
+impl SupervisedNode {
     fn start(command: &[&str], log: &Path) -> Self {
         let file = File::create(log).unwrap();
         let child = Command::new(binary())
@@ -40,13 +40,13 @@ impl Node {
             .stderr(file)
             .spawn();
         Self {
-            _running: Running(child.expect("the program can be started")),
+            _running: ChildGuard(child.expect("the program can be started")),
             log: log.to_owned(),
         }
     }
 }
 
-impl Drop for Node {
+impl Drop for SupervisedNode {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let log = fs::read_to_string(&self.log).unwrap_or_default();
@@ -66,38 +66,38 @@ fn nodes(view: &Value) -> Option<Vec<(u64, &str)>> {
 }
 
 #[test]
-fn whoever_does_what_init_prints_has_a_second_node() {
-    let place = tempfile::tempdir().unwrap();
-    let dir = place.path().join("cluster");
+fn printed_commands_add_a_second_node() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path().join("cluster");
     let dir = dir.to_str().unwrap();
     let base = free_ports(20).to_string();
     let init = ["cluster", "init", "--shards", "4", "--base-port", &base, "--dir", dir];
-    let (code, made) = told(&holdfast(&init));
-    assert_eq!(code, 0, "{made}");
-    let _first = Node::start(&command(&made, "start it"), &place.path().join("first.log"));
-    let invite = command(&made, "next node");
+    let (code, init_output) = exit_and_output(&holdfast(&init));
+    assert_eq!(code, 0, "{init_output}");
+    let _first = SupervisedNode::start(&command(&init_output, "start it"), &temp_dir.path().join("first.log"));
+    let invite = command(&init_output, "next node");
     let invited = eventually("the first node lets another one be invited", || {
-        let (code, text) = told(&holdfast(&invite));
+        let (code, text) = exit_and_output(&holdfast(&invite));
         (code == 0).then_some(text)
     });
     // It has not joined yet, and a second invitation would take its files.
-    let (code, refused) = told(&holdfast(&invite));
+    let (code, refused) = exit_and_output(&holdfast(&invite));
     assert_eq!(code, 65, "{refused}");
     assert!(refused.contains("has not joined"), "{refused}");
-    let _second = Node::start(&command(&invited, "start it"), &place.path().join("second.log"));
+    let _second = SupervisedNode::start(&command(&invited, "start it"), &temp_dir.path().join("second.log"));
 
-    let operators = printed(&made, "operators");
+    let operators = printed(&init_output, "operators");
     let (url, token) = (operators[0], operators[2]);
-    let http = Http::new(url.strip_prefix("http://").unwrap().parse().unwrap(), token);
+    let http = TestHttpClient::new(url.strip_prefix("http://").unwrap().parse().unwrap(), token);
     let up: [(u64, &str); 2] = [(1, "up"), (2, "up")];
     eventually("both nodes are up", || {
-        let answer = http.get("/api/v1/cluster").json();
-        (nodes(&answer)? == up).then_some(())
+        let view = http.get("/api/v1/cluster").json();
+        (nodes(&view)? == up).then_some(())
     });
     // It stands in no cluster.json, and is seen all the same.
-    for which in [&["--dir", dir][..], &["--url", url, "--token", token]] {
+    for target in [&["--dir", dir][..], &["--url", url, "--token", token]] {
         eventually("`cluster status` lists both", || {
-            let status = holdfast(&[&["cluster", "status", "--output", "json"][..], which].concat());
+            let status = holdfast(&[&["cluster", "status", "--output", "json"][..], target].concat());
             let status: Value = serde_json::from_slice(&status.stdout).ok()?;
             (nodes(&status)? == up).then_some(())
         });

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use holdfast_tests::clients::dev::Cluster;
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::http::Http;
+use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::harness;
 use serde_json::{json, Value};
 
 const JOBS: &str = "/api/v1/jobs";
 
 /// Devices of one test, told apart by a tag.
-fn register(http: &Http, site: &str, count: usize) -> Vec<String> {
+fn register(http: &TestHttpClient, site: &str, count: usize) -> Vec<String> {
     let ids: Vec<String> = (0..count).map(|number| format!("{site}-{number}")).collect();
     for id in &ids {
         http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
@@ -23,12 +23,12 @@ fn register(http: &Http, site: &str, count: usize) -> Vec<String> {
     ids
 }
 
-fn begin(http: &Http, job: &Value) -> String {
+fn start_job(http: &TestHttpClient, job: &Value) -> String {
     let job = http.send("POST", JOBS, &[], job.to_string()).expect(201).json();
     job["id"].as_str().unwrap().to_owned()
 }
 
-fn job(http: &Http, id: &str) -> Value {
+fn job(http: &TestHttpClient, id: &str) -> Value {
     let job = http.get(&format!("{JOBS}/{id}")).expect(200).json();
     let counts = job["counts"].as_object().unwrap().values();
     let sum: u64 = counts.map(|count| count.as_u64().unwrap()).sum();
@@ -36,7 +36,7 @@ fn job(http: &Http, id: &str) -> Value {
     job
 }
 
-fn until_state(http: &Http, id: &str, state: &str) -> Value {
+fn wait_for_state(http: &TestHttpClient, id: &str, state: &str) -> Value {
     eventually(&format!("{id} is {state}"), || {
         let job = job(http, id);
         (job["state"] == state).then_some(job)
@@ -44,22 +44,22 @@ fn until_state(http: &Http, id: &str, state: &str) -> Value {
 }
 
 #[test]
-fn a_job_reaches_whom_it_names_and_says_what_became_of_each() {
-    let cluster = Cluster::shared(3);
+fn job_reaches_its_targets_and_reports_each_outcome() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     register(&http, "job-one", 12);
-    let given = json!({
+    let spec = json!({
         "name": "mark", "where": "tags.site = 'job-one'", "do": { "tags": { "mark": 1 } },
         "waves": [{ "share": "10%", "min": 3 }, { "share": "100%" }],
     });
-    let rehearsal = http.send("POST", &format!("{JOBS}?dry_run=true"), &[], given.to_string());
-    let rehearsal = rehearsal.expect(200).json();
+    let dry_run = http.send("POST", &format!("{JOBS}?dry_run=true"), &[], spec.to_string());
+    let dry_run = dry_run.expect(200).json();
     assert_eq!(
-        (&rehearsal["addressed"], &rehearsal["unreachable_now"]),
+        (&dry_run["addressed"], &dry_run["unreachable_now"]),
         (&json!(12), &json!(12))
     );
-    let id = begin(&http, &given);
-    let ended = until_state(&cluster.http(2), &id, "ended");
+    let id = start_job(&http, &spec);
+    let ended = wait_for_state(&cluster.http(2), &id, "ended");
     assert_eq!(
         (&ended["addressed"], &ended["reasons"]),
         (&json!(12), &json!({ "done/proved": 12 }))
@@ -81,12 +81,12 @@ fn a_job_reaches_whom_it_names_and_says_what_became_of_each() {
 }
 
 #[test]
-fn what_was_cancelled_is_tried_again_and_nothing_else() {
-    let cluster = Cluster::shared(3);
+fn retry_runs_only_cancelled_executions() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     let ids = register(&http, "job-two", 8);
     let named: Vec<&str> = ids.iter().map(String::as_str).chain(["job-two-nobody"]).collect();
-    let id = begin(
+    let id = start_job(
         &http,
         &json!({
             "name": "half", "devices": named, "do": { "tags": { "half": true } },
@@ -99,7 +99,7 @@ fn what_was_cancelled_is_tried_again_and_nothing_else() {
     });
     assert_eq!((&half["addressed"], &half["unknown"]), (&json!(8), &json!(1)));
     http.send("POST", &format!("{JOBS}/{id}/stop"), &[], "").expect(200);
-    let stopped = until_state(&http, &id, "stopped");
+    let stopped = wait_for_state(&http, &id, "stopped");
     eventually("all shares have ended", || {
         (job(&http, &id)["counts"]["cancelled"] == 4).then_some(())
     });
@@ -117,17 +117,17 @@ fn what_was_cancelled_is_tried_again_and_nothing_else() {
     });
     http.send("POST", &format!("{JOBS}/{again}/advance"), &[], "")
         .expect(200);
-    let ended = until_state(&http, &again, "ended");
+    let ended = wait_for_state(&http, &again, "ended");
     assert_eq!(ended["reasons"], json!({ "done/proved": 4 }));
 }
 
 #[test]
 fn a_retry_cannot_end_before_its_start() {
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     let ids = register(&http, "job-late", 1);
-    let given = json!({ "name": "late", "devices": ids, "do": { "tags": { "a": 1 } }, "start": "20d", "until": "30d" });
-    let id = begin(&http, &given);
+    let spec = json!({ "name": "late", "devices": ids, "do": { "tags": { "a": 1 } }, "start": "20d", "until": "30d" });
+    let id = start_job(&http, &spec);
     http.send("POST", &format!("{JOBS}/{id}/stop"), &[], "").expect(200);
     let refused = http.send("POST", &format!("{JOBS}/{id}/retry"), &[], "").problem(400);
     assert!(
@@ -137,14 +137,14 @@ fn a_retry_cannot_end_before_its_start() {
 }
 
 #[test]
-fn a_configuration_holds_what_it_says() {
-    let cluster = Cluster::shared(3);
+fn configuration_enforces_its_settings() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     let ids = register(&http, "conf-one", 3);
     let put = json!({ "where": "tags.site = 'conf-one'", "desired": { "interval": 60 }, "priority": 1 });
     let put = http.send("PUT", "/api/v1/configurations/conf-one", &[], put.to_string());
-    let brought = put.expect(200).json()["job"]["id"].as_str().unwrap().to_owned();
-    until_state(&http, &brought, "ended");
+    let rollout_id = put.expect(200).json()["job"]["id"].as_str().unwrap().to_owned();
+    wait_for_state(&http, &rollout_id, "ended");
     let desired = |id: &str| {
         http.get(&format!("/api/v1/devices/{id}/twin/desired"))
             .expect(200)
@@ -154,7 +154,7 @@ fn a_configuration_holds_what_it_says() {
         assert_eq!(desired(id), json!({ "interval": 60 }));
     }
     // A retry would report success without changing a device.
-    http.send("POST", &format!("{JOBS}/{brought}/retry"), &[], "")
+    http.send("POST", &format!("{JOBS}/{rollout_id}/retry"), &[], "")
         .expect(409);
     let twin = format!("/api/v1/devices/{}/twin", ids[0]);
     let patch = json!({ "desired": { "interval": 1 } }).to_string();
@@ -165,11 +165,11 @@ fn a_configuration_holds_what_it_says() {
     );
     http.send("PATCH", &format!("{twin}?override=true"), &[], patch)
         .expect(200);
-    let why = http
+    let explanation = http
         .get(&format!("/api/v1/devices/{}/configurations", ids[0]))
         .expect(200)
         .json();
-    assert_eq!(why["settings"][0]["overridden"], true, "{why}");
+    assert_eq!(explanation["settings"][0]["overridden"], true, "{explanation}");
     // One that comes later has the settings with the change that brings it into scope.
     register(&http, "conf-late", 1);
     http.send(
@@ -184,7 +184,7 @@ fn a_configuration_holds_what_it_says() {
         .send("DELETE", "/api/v1/configurations/conf-one", &[], "")
         .expect(200)
         .json();
-    until_state(&http, gone["job"]["id"].as_str().unwrap(), "ended");
+    wait_for_state(&http, gone["job"]["id"].as_str().unwrap(), "ended");
     assert_eq!(
         (desired("conf-late-0"), desired(&ids[0])),
         (json!({}), json!({ "interval": 1 }))
@@ -193,20 +193,21 @@ fn a_configuration_holds_what_it_says() {
 
 /// The busiest leader dies while the job runs, and then every node.
 #[test]
-fn nodes_that_die_repeat_nothing_and_lose_nobody() {
+fn node_failures_neither_repeat_nor_lose_executions() {
     const DEVICES: usize = 120;
-    let mut cluster = harness::Cluster::up(3);
-    let http = |cluster: &harness::Cluster, id: u64| Http::new(cluster.node(id).http, &cluster.file.token);
+    let mut cluster = harness::TestCluster::up(3);
+    let http =
+        |cluster: &harness::TestCluster, id: u64| TestHttpClient::new(cluster.node(id).http, &cluster.file.token);
     let ids = register(&http(&cluster, 1), "killed", DEVICES);
-    let given = json!({
+    let spec = json!({
         "name": "slowly", "where": "tags.site = 'killed'", "do": { "tags": { "mark": 1 } },
         "waves": [{ "share": "100%", "rate": "20/s" }],
     });
-    let id = begin(&http(&cluster, 1), &given);
-    let done = |cluster: &harness::Cluster, node: u64, at_least: u64| {
+    let id = start_job(&http(&cluster, 1), &spec);
+    let done = |cluster: &harness::TestCluster, node: u64, at_least: u64| {
         harness::eventually("shares are done", Duration::from_secs(60), || {
-            let answer = http(cluster, node).get(&format!("{JOBS}/{id}"));
-            let done = answer.json()["counts"]["done"].as_u64().unwrap_or(0);
+            let response = http(cluster, node).get(&format!("{JOBS}/{id}"));
+            let done = response.json()["counts"]["done"].as_u64().unwrap_or(0);
             if done >= at_least {
                 Ok(())
             } else {
@@ -222,7 +223,7 @@ fn nodes_that_die_repeat_nothing_and_lose_nobody() {
     cluster.kill_all();
     cluster.start_all();
     let first = http(&cluster, 1);
-    let ended = until_state(&first, &id, "ended");
+    let ended = wait_for_state(&first, &id, "ended");
     assert_eq!(ended["reasons"], json!({ "done/proved": DEVICES }));
     for device in ids {
         let twin = first.get(&format!("/api/v1/devices/{device}/twin")).expect(200).json();
@@ -233,28 +234,29 @@ fn nodes_that_die_repeat_nothing_and_lose_nobody() {
 
 /// Over either API: who may not call devices neither begins nor ends a job that does.
 #[test]
-fn nobody_steers_a_job_whose_work_they_may_not_do() {
-    let cluster = Cluster::shared(3);
+fn job_control_requires_permission_for_its_action() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     register(&http, "job-two", 2);
     let narrow =
         json!({ "name": "twins", "role": "developer", "scopes": ["devices:read", "twins:write"], "ttl_secs": 600 });
-    let made = http.send("POST", "/api/v1/tokens", &[], narrow.to_string()).expect(201);
-    let bearer = format!("Bearer {}", made.json()["token"].as_str().unwrap());
-    let theirs = [("authorization", bearer.as_str())];
+    let created = http.send("POST", "/api/v1/tokens", &[], narrow.to_string()).expect(201);
+    let bearer = format!("Bearer {}", created.json()["token"].as_str().unwrap());
+    let restricted = [("authorization", bearer.as_str())];
     let call = json!({
         "jobId": "call-two", "type": "scheduleDeviceMethod", "queryCondition": "tags.site = 'job-two'",
         "cloudToDeviceMethod": { "methodName": "reboot", "responseTimeoutInSeconds": 30 },
         "maxExecutionTimeInSeconds": 600,
     });
     let (path, version) = ("/jobs/v2/call-two", "?api-version=2021-04-12");
-    let put = |who: &[(&str, &str)]| http.send("PUT", &format!("{path}{version}"), who, call.to_string());
+    let put = |headers: &[(&str, &str)]| http.send("PUT", &format!("{path}{version}"), headers, call.to_string());
     // As Azure says it.
-    put(&theirs).expect(401);
+    put(&restricted).expect(401);
     put(&[]).expect(200);
-    let cancel = |who: &[(&str, &str)]| http.send("POST", &format!("{path}/cancel{version}"), who, "");
-    cancel(&theirs).expect(401);
+    let cancel = |headers: &[(&str, &str)]| http.send("POST", &format!("{path}/cancel{version}"), headers, "");
+    cancel(&restricted).expect(401);
     let id = http.get(JOBS).json()["items"][0]["id"].as_str().unwrap().to_owned();
-    http.send("POST", &format!("{JOBS}/{id}/stop"), &theirs, "").expect(403);
+    http.send("POST", &format!("{JOBS}/{id}/stop"), &restricted, "")
+        .expect(403);
     cancel(&[]).expect(200);
 }

@@ -1,7 +1,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
 //! The documented limits of jobs and tables, really sent to three nodes.
 
-use holdfast_tests::clients::dev::Cluster;
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::eventually;
 use serde_json::{json, Value};
 
@@ -13,8 +13,8 @@ fn job(ids: usize, id_chars: usize) -> Value {
 }
 
 #[test]
-fn a_job_names_a_hundred_thousand_devices_and_no_more() {
-    let cluster = Cluster::shared(3);
+fn job_is_limited_to_100_000_devices() {
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(2);
     let last = format!("/api/v1/devices/{:036}", 99_999);
     http.send("PUT", &last, &[], "").expect(201);
@@ -36,13 +36,13 @@ fn a_job_names_a_hundred_thousand_devices_and_no_more() {
 }
 
 #[test]
-fn a_table_has_fifty_thousand_rows_and_no_more() {
+fn table_is_limited_to_50_000_rows() {
     const TABLE: &str = "/api/v1/tables/limits?timeout_ms=60000";
     let table = |rows: usize, note: &str| {
         let row = |number| format!(r#"{{"id":"pump-{number:05}","max":80.5,"note":"{note}"}}"#);
         format!("[{}]", (0..rows).map(row).collect::<Vec<_>>().join(","))
     };
-    let cluster = Cluster::shared(3);
+    let cluster = DevCluster::shared(3);
     let http = cluster.http(2);
     for (refused, limit) in [
         (table(50_001, ""), "50000 rows"),

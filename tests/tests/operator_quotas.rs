@@ -6,35 +6,35 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::raw::{connect_as, publish, subscribe, Raw};
+use holdfast_tests::clients::raw::{connect_as, publish, subscribe, RawMqttClient};
 use serde_json::{json, Value};
 
 /// The CONNACK codes of "come back later".
 const BUSY_V3: u8 = 3;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-fn cli(cluster: &Cluster, arguments: &[&str]) -> Value {
+fn cli(cluster: &DevCluster, arguments: &[&str]) -> Value {
     let dir = cluster.path().to_str().unwrap();
     let output = holdfast(&[arguments, &["--dir", dir, "--output", "json"]].concat());
-    let (code, text) = told(&output);
+    let (code, text) = exit_and_output(&output);
     assert_eq!(code, 0, "{arguments:?}: {text}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
 /// Makes a tenant, and waits until every node judges by its quota.
-fn tenant(cluster: &Cluster, name: &str, quota: &[&str]) {
+fn tenant(cluster: &DevCluster, name: &str, quota: &[&str]) {
     cli(cluster, &[&["tenant", "create", name], quota].concat());
     for node in 1..=3 {
         eventually("every node knows the tenant", || {
-            let told = cluster.http(node).get(&format!("/api/v1/tenants/{name}"));
-            (told.status == 200).then_some(())
+            let response = cluster.http(node).get(&format!("/api/v1/tenants/{name}"));
+            (response.status == 200).then_some(())
         });
     }
 }
 
-fn of(cluster: &Cluster, tenant: &str) -> Value {
+fn get_tenant(cluster: &DevCluster, tenant: &str) -> Value {
     cluster
         .http(1)
         .get(&format!("/api/v1/tenants/{tenant}"))
@@ -44,18 +44,18 @@ fn of(cluster: &Cluster, tenant: &str) -> Value {
 
 /// Waits until every node has heard how many there are. One that does not answer a question at once is
 /// taken to have what it had before, so that from here on a busy machine changes no count.
-fn heard(cluster: &Cluster, tenant: &str, what: &str, count: u64) {
+fn wait_for_usage(cluster: &DevCluster, tenant: &str, resource: &str, count: u64) {
     for node in 1..=3 {
         eventually("every node has heard the count", || {
-            let told = cluster.http(node).get(&format!("/api/v1/tenants/{tenant}"));
-            (told.expect(200).json()["use"][what] == count).then_some(())
+            let response = cluster.http(node).get(&format!("/api/v1/tenants/{tenant}"));
+            (response.expect(200).json()["use"][resource] == count).then_some(())
         });
     }
 }
 
 /// The code of the CONNACK, and the connection.
-fn knock(at: SocketAddr, version: u8, tenant: &str, id: &str) -> (u8, Raw) {
-    let mut raw = Raw::open(at);
+fn try_connect(at: SocketAddr, version: u8, tenant: &str, id: &str) -> (u8, RawMqttClient) {
+    let mut raw = RawMqttClient::open(at);
     raw.send(&connect_as(version, id, Some(&format!("{id}@{tenant}")), None));
     let (first, body) = raw.next_packet().expect("a CONNACK");
     assert_eq!(first, 0x20, "CONNACK expected: {body:?}");
@@ -63,9 +63,9 @@ fn knock(at: SocketAddr, version: u8, tenant: &str, id: &str) -> (u8, Raw) {
 }
 
 /// Sends eight at a time, as fast as they are answered, until it is told to stop; counts what was taken.
-fn flood(at: SocketAddr, version: u8, id: &str, stop: &AtomicBool, taken: &AtomicU64) {
+fn flood(at: SocketAddr, version: u8, id: &str, stop: &AtomicBool, accepted: &AtomicU64) {
     let mut raw = eventually("it is let in", || {
-        let (code, raw) = knock(at, version, "noisy", id);
+        let (code, raw) = try_connect(at, version, "noisy", id);
         (code == 0).then_some(raw)
     });
     let topic = format!("devices/{id}/telemetry");
@@ -75,7 +75,7 @@ fn flood(at: SocketAddr, version: u8, id: &str, stop: &AtomicBool, taken: &Atomi
         }
         for packet_id in 1..=8 {
             assert_eq!(raw.puback(packet_id), 0, "{id}: none is refused, they wait");
-            taken.fetch_add(1, Ordering::Relaxed);
+            accepted.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -85,20 +85,20 @@ fn flood(at: SocketAddr, version: u8, id: &str, stop: &AtomicBool, taken: &Atomi
 #[test]
 fn a_noisy_tenant_gets_its_quota_and_the_others_are_served() {
     const QUOTA: u64 = 20;
-    let cluster = Cluster::up(3);
+    let cluster = DevCluster::up(3);
     tenant(&cluster, "noisy", &["--max-messages-per-sec", &QUOTA.to_string()]);
     tenant(&cluster, "quiet", &[]);
     let mut quiet = eventually("it is let in", || {
-        let (code, raw) = knock(cluster.node(2).mqtt, 4, "quiet", "lamp");
+        let (code, raw) = try_connect(cluster.node(2).mqtt, 4, "quiet", "lamp");
         (code == 0).then_some(raw)
     });
-    let (taken, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    let begun = Instant::now();
+    let (accepted, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let started = Instant::now();
     std::thread::scope(|scope| {
         for number in 0..12 {
             let (at, version) = (cluster.node(number % 3 + 1).mqtt, if number < 9 { 5 } else { 4 });
-            let (stop, taken) = (&stop, &taken);
-            scope.spawn(move || flood(at, version, &format!("n{number}"), stop, taken));
+            let (stop, accepted) = (&stop, &accepted);
+            scope.spawn(move || flood(at, version, &format!("n{number}"), stop, accepted));
         }
         // Past the first moments, when every node lets in a burst.
         for packet_id in 1..=40 {
@@ -106,17 +106,17 @@ fn a_noisy_tenant_gets_its_quota_and_the_others_are_served() {
             quiet.puback(packet_id);
             std::thread::sleep(Duration::from_millis(200));
         }
-        let used = of(&cluster, "noisy");
+        let used = get_tenant(&cluster, "noisy");
         assert_eq!(used["quota"]["messages_per_sec"], QUOTA, "{used}");
         assert!(used["use"]["messages_per_sec"].as_f64().unwrap() > 0.0, "{used}");
         stop.store(true, Ordering::Relaxed);
     });
-    let secs = begun.elapsed().as_secs_f64();
-    let taken = taken.load(Ordering::Relaxed);
+    let secs = started.elapsed().as_secs_f64();
+    let accepted = accepted.load(Ordering::Relaxed);
     // The rate, and on each node a burst of half a second or ten messages, and one under way per device.
-    let most = QUOTA as f64 * (secs + 2.0) + 45.0;
-    assert!((taken as f64) < most, "{taken} in {secs:.1} s");
-    assert!(taken as f64 > QUOTA as f64 * secs / 4.0, "{taken} in {secs:.1} s");
+    let limit = QUOTA as f64 * (secs + 2.0) + 45.0;
+    assert!((accepted as f64) < limit, "{accepted} in {secs:.1} s");
+    assert!(accepted as f64 > QUOTA as f64 * secs / 4.0, "{accepted} in {secs:.1} s");
     assert!(cluster.http(1).metric("holdfast_tenant_refusals_total") > 0.0);
     cluster.assert_no_panic();
 }
@@ -124,36 +124,36 @@ fn a_noisy_tenant_gets_its_quota_and_the_others_are_served() {
 /// A client that is refused a subscription would not ask again, so that it is let in; but the socket rests
 /// before the next one.
 #[test]
-fn subscriptions_beyond_the_quota_are_let_in_one_by_one() {
-    let cluster = Cluster::up(1);
+fn subscriptions_over_quota_are_throttled() {
+    let cluster = DevCluster::up(1);
     cli(&cluster, &["tenant", "create", "acme", "--max-messages-per-sec", "1"]);
     let mut lamp = eventually("it is let in", || {
-        let (code, raw) = knock(cluster.node(1).mqtt, 4, "acme", "lamp");
+        let (code, raw) = try_connect(cluster.node(1).mqtt, 4, "acme", "lamp");
         (code == 0).then_some(raw)
     });
     let all = (1..=20).flat_map(|packet_id| subscribe(4, packet_id, "devices/lamp/twin/desired", 1));
     let all: Vec<u8> = all.collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     lamp.send(&all);
     for _ in 1..=20 {
         let (first, _) = lamp.next_packet().expect("a SUBACK");
         assert_eq!(first, 0x90);
     }
     // Ten may come at once, and then one a second; the others wait for a rest each.
-    assert!(begun.elapsed() > Duration::from_secs(1), "{:?}", begun.elapsed());
+    assert!(started.elapsed() > Duration::from_secs(1), "{:?}", started.elapsed());
     cluster.assert_no_panic();
 }
 
 /// One large message uses up what ten small ones do not, over MQTT and over HTTP.
 #[test]
 fn a_large_message_counts_as_several() {
-    let cluster = Cluster::up(1);
+    let cluster = DevCluster::up(1);
     let large = vec![b'1'; 200_000];
     for name in ["pumps", "pages"] {
         cli(&cluster, &["tenant", "create", name, "--max-messages-per-sec", "1"]);
     }
     let mut pump = eventually("it is let in", || {
-        let (code, raw) = knock(cluster.node(1).mqtt, 5, "pumps", "pump");
+        let (code, raw) = try_connect(cluster.node(1).mqtt, 5, "pumps", "pump");
         (code == 0).then_some(raw)
     });
     pump.send(&publish(5, "devices/pump/telemetry", 1, false, &large));
@@ -174,8 +174,8 @@ fn a_large_message_counts_as_several() {
 }
 
 #[test]
-fn telemetry_over_http_beyond_the_quota_is_told_when_to_come_back() {
-    let cluster = Cluster::up(3);
+fn http_telemetry_over_quota_gets_retry_after() {
+    let cluster = DevCluster::up(3);
     tenant(&cluster, "acme", &["--max-messages-per-sec", "1"]);
     let headers = [("Holdfast-Tenant", "acme")];
     let http = cluster.http(1);
@@ -211,8 +211,8 @@ fn telemetry_over_http_beyond_the_quota_is_told_when_to_come_back() {
 
 /// One after the other, on whichever node: the quota to the letter.
 #[test]
-fn devices_and_connections_end_where_the_quota_does() {
-    let cluster = Cluster::up(3);
+fn device_and_connection_quotas_are_exact() {
+    let cluster = DevCluster::up(3);
     tenant(&cluster, "acme", &["--max-devices", "5", "--max-connections", "3"]);
     let headers = [("Holdfast-Tenant", "acme")];
     let put = |number: usize| {
@@ -222,7 +222,7 @@ fn devices_and_connections_end_where_the_quota_does() {
     for number in 1..=5 {
         put(number).expect(201);
     }
-    heard(&cluster, "acme", "devices", 5);
+    wait_for_usage(&cluster, "acme", "devices", 5);
     let refused = put(6);
     assert!(!refused.header("retry-after").is_empty());
     let problem = refused.problem(429);
@@ -230,17 +230,17 @@ fn devices_and_connections_end_where_the_quota_does() {
     put(5).expect(200);
 
     let connect = |version: u8, number: usize, node: usize| {
-        knock(cluster.node(node).mqtt, version, "acme", &format!("d{number}"))
+        try_connect(cluster.node(node).mqtt, version, "acme", &format!("d{number}"))
     };
-    let mut there: Vec<Raw> = (1..=3)
+    let mut connected: Vec<RawMqttClient> = (1..=3)
         .map(|number| {
             let (code, raw) = connect(5, number, number);
             assert_eq!(code, 0);
             raw
         })
         .collect();
-    heard(&cluster, "acme", "devices", 5);
-    heard(&cluster, "acme", "connections", 3);
+    wait_for_usage(&cluster, "acme", "devices", 5);
+    wait_for_usage(&cluster, "acme", "connections", 3);
     for node in 1..=3 {
         assert_eq!(connect(4, 4, node).0, BUSY_V3);
         assert_eq!(connect(5, 4, node).0, QUOTA_EXCEEDED);
@@ -248,20 +248,20 @@ fn devices_and_connections_end_where_the_quota_does() {
         assert_eq!(connect(5, 9, node).0, QUOTA_EXCEEDED);
     }
     // Who is connected may come again, by another node, and takes over from itself.
-    let (code, back) = connect(5, 1, 2);
+    let (code, reconnected) = connect(5, 1, 2);
     assert_eq!(code, 0);
-    there[0].until_closed();
-    there[0] = back;
-    drop(there.pop());
+    connected[0].until_closed();
+    connected[0] = reconnected;
+    drop(connected.pop());
     eventually("there is a place again", || (connect(4, 4, 1).0 == 0).then_some(()));
 
     cluster
         .http(1)
         .send("DELETE", "/api/v1/devices/d5", &headers, "")
         .expect(204);
-    heard(&cluster, "acme", "devices", 4);
+    wait_for_usage(&cluster, "acme", "devices", 4);
     put(6).expect(201);
-    heard(&cluster, "acme", "devices", 5);
+    wait_for_usage(&cluster, "acme", "devices", 5);
     put(7).problem(429);
     cluster.assert_no_panic();
 }

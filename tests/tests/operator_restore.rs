@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use holdfast_tests::clients::dev::{binary, free_ports, holdfast, told, Cluster};
-use holdfast_tests::clients::http::Http;
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
+use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::{eventually, python};
 use serde_json::{json, Value};
 use tempfile::TempDir;
@@ -18,17 +18,17 @@ pub(crate) fn text(path: &Path) -> &str {
 }
 
 /// A cluster that writes what is new every second.
-pub(crate) fn cluster(nodes: u16, depot: &Path) -> Cluster {
+pub(crate) fn cluster(nodes: u16, backup_dir: &Path) -> DevCluster {
     let mut variables = vec![
-        ("HOLDFAST_BACKUP_DEPOT", text(depot)),
+        ("HOLDFAST_BACKUP_DEPOT", text(backup_dir)),
         ("HOLDFAST_BACKUP_INTERVAL", "1s"),
     ];
     variables.extend(NAMES);
-    Cluster::up_with(nodes, &variables)
+    DevCluster::up_with(nodes, &variables)
 }
 
 /// Waits until everything until now can be restored, and returns such a moment.
-pub(crate) fn backed_up(http: &Http) -> String {
+pub(crate) fn wait_backed_up(http: &TestHttpClient) -> String {
     let clock = http.send("PUT", "/api/v1/devices/clock", &[], "").json();
     let since = clock["updated_at"].as_str().unwrap().to_owned();
     // What is written twice in a row is acknowledged once.
@@ -41,18 +41,25 @@ pub(crate) fn backed_up(http: &Http) -> String {
 }
 
 /// `holdfast backup restore` into a new directory, with more arguments.
-fn restored(depot: &Path, nodes: u16, more: &[&str]) -> TempDir {
+fn restore_to_new_dir(backup_dir: &Path, nodes: u16, extra_args: &[&str]) -> TempDir {
     let dir = tempfile::Builder::new().prefix("holdfast-client-").tempdir().unwrap();
     let (nodes, port) = (nodes.to_string(), free_ports(nodes * 10).to_string());
-    let mut args = vec!["backup", "restore", "--from", text(depot), "--dir", text(dir.path())];
+    let mut args = vec![
+        "backup",
+        "restore",
+        "--from",
+        text(backup_dir),
+        "--dir",
+        text(dir.path()),
+    ];
     args.extend(["--nodes", &nodes, "--base-port", &port]);
-    args.extend(more);
-    let (code, said) = told(&holdfast(&args));
-    assert_eq!(code, 0, "{said}");
+    args.extend(extra_args);
+    let (code, output) = exit_and_output(&holdfast(&args));
+    assert_eq!(code, 0, "{output}");
     dir
 }
 
-pub(crate) fn publish(http: &Http, device: &str, number: u64) -> Value {
+pub(crate) fn publish(http: &TestHttpClient, device: &str, number: u64) -> Value {
     let path = format!("/api/v1/devices/{device}/telemetry");
     let body = json!({ "n": number }).to_string();
     http.send("POST", &path, &[("content-type", "application/json")], body)
@@ -60,7 +67,7 @@ pub(crate) fn publish(http: &Http, device: &str, number: u64) -> Value {
         .json()
 }
 
-fn numbers(http: &Http, device: &str) -> Vec<u64> {
+fn numbers(http: &TestHttpClient, device: &str) -> Vec<u64> {
     let page = http
         .get(&format!("/api/v1/devices/{device}/telemetry?limit=1000"))
         .expect(200)
@@ -70,7 +77,7 @@ fn numbers(http: &Http, device: &str) -> Vec<u64> {
 }
 
 /// What a device is, without what only tells of its connection and its numbers.
-fn documents(http: &Http, device: &str) -> Value {
+fn documents(http: &TestHttpClient, device: &str) -> Value {
     let of = |rest: &str| http.get(&format!("/api/v1/devices/{device}{rest}")).expect(200).json();
     let twin = of("/twin");
     json!({
@@ -81,9 +88,9 @@ fn documents(http: &Http, device: &str) -> Value {
 }
 
 #[test]
-fn a_lost_cluster_comes_back_with_everything_and_new_numbers() {
-    let depot = tempfile::tempdir().unwrap();
-    let lost = cluster(3, depot.path());
+fn lost_cluster_is_fully_restored_with_new_sequence_numbers() {
+    let backup_dir = tempfile::tempdir().unwrap();
+    let lost = cluster(3, backup_dir.path());
     let http = lost.http(1);
     let send = |method, path: &str, body: &str| http.send(method, path, &[("content-type", "application/json")], body);
     send("PUT", "/api/v1/devices/lamp-1", "{}").expect(201);
@@ -92,7 +99,7 @@ fn a_lost_cluster_comes_back_with_everything_and_new_numbers() {
     send("PUT", "/api/v1/devices/lamp-1/twin/tags", r#"{"site":"north"}"#).expect(200);
     send("POST", "/api/v1/devices/lamp-1/messages", r#"{"payload":"hello"}"#).expect(201);
     let first = publish(&http, "lamp-1", 1);
-    let (code, token) = told(&holdfast(&[
+    let (code, token) = exit_and_output(&holdfast(&[
         "token",
         "create",
         "--name",
@@ -110,14 +117,14 @@ fn a_lost_cluster_comes_back_with_everything_and_new_numbers() {
     let version = http.get("/api/v1/devices/lamp-1/twin").json()["versions"]["desired"]
         .as_u64()
         .unwrap();
-    backed_up(&http);
+    wait_backed_up(&http);
     (1..=3).for_each(|id| lost.kill(id));
 
-    let found = Cluster::start_in(restored(depot.path(), 1, &[]), &[]);
-    let http = found.http(1);
+    let recovered = DevCluster::start_in(restore_to_new_dir(backup_dir.path(), 1, &[]), &[]);
+    let http = recovered.http(1);
     assert_eq!(documents(&http, "lamp-1"), before);
     assert_eq!(numbers(&http, "lamp-1"), [1]);
-    let reader = Http::new(found.node(1).http, token["token"].as_str().unwrap());
+    let reader = TestHttpClient::new(recovered.node(1).http, token["token"].as_str().unwrap());
     reader.get("/api/v1/devices/lamp-1").expect(200);
 
     let receipt = first["receipt"].as_str().unwrap();
@@ -133,8 +140,8 @@ fn a_lost_cluster_comes_back_with_everything_and_new_numbers() {
     let next = publish(&http, "lamp-1", 2);
     assert!(next["seq"].as_u64().unwrap() > 1 << 40, "{next}");
     (1..20).for_each(|ahead| {
-        let told = state(&format!("{shard}-{term}-{}-{}", index + 100 + ahead, 2));
-        assert_ne!(told, "committed", "{ahead} entries later");
+        let actual = state(&format!("{shard}-{term}-{}-{}", index + 100 + ahead, 2));
+        assert_ne!(actual, "committed", "{ahead} entries later");
     });
     let body = r#"{"on":false}"#;
     let changed = http.send(
@@ -145,20 +152,20 @@ fn a_lost_cluster_comes_back_with_everything_and_new_numbers() {
     );
     let now = changed.expect(200).json()["versions"]["desired"].as_u64().unwrap();
     assert!(now > version + (1 << 20) && now < 1 << 31, "{version}, {now}");
-    found.assert_no_panic();
+    recovered.assert_no_panic();
 }
 
 #[test]
-fn a_restore_returns_to_a_moment_and_can_be_run_again_after_a_kill() {
-    let depot = tempfile::tempdir().unwrap();
-    let living = cluster(1, depot.path());
-    let http = living.http(1);
+fn point_in_time_restore_can_be_retried_after_a_kill() {
+    let backup_dir = tempfile::tempdir().unwrap();
+    let live = cluster(1, backup_dir.path());
+    let http = live.http(1);
     http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
     (0..30).for_each(|number| drop(publish(&http, "lamp-1", number)));
-    let moment = backed_up(&http);
+    let restore_point = wait_backed_up(&http);
     (30..60).for_each(|number| drop(publish(&http, "lamp-1", number)));
     http.send("DELETE", "/api/v1/devices/lamp-1", &[], "").expect(204);
-    backed_up(&http);
+    wait_backed_up(&http);
 
     let dir = tempfile::Builder::new().prefix("holdfast-client-").tempdir().unwrap();
     let port = free_ports(10).to_string();
@@ -166,9 +173,9 @@ fn a_restore_returns_to_a_moment_and_can_be_run_again_after_a_kill() {
         "backup",
         "restore",
         "--from",
-        text(depot.path()),
+        text(backup_dir.path()),
         "--to",
-        &moment,
+        &restore_point,
         "--nodes",
         "1",
     ];
@@ -187,20 +194,20 @@ fn a_restore_returns_to_a_moment_and_can_be_run_again_after_a_kill() {
     let _ = killed.kill();
     killed.wait().unwrap();
     if !dir.path().join("cluster.json").exists() {
-        let up = told(&holdfast(&["cluster", "up", "--detach", "--dir", text(dir.path())]));
+        let up = exit_and_output(&holdfast(&["cluster", "up", "--detach", "--dir", text(dir.path())]));
         assert_ne!(up.0, 0, "a half restored cluster started: {}", up.1);
-        let (code, said) = told(&restore().output().unwrap());
-        assert_eq!(code, 0, "{said}");
+        let (code, output) = exit_and_output(&restore().output().unwrap());
+        assert_eq!(code, 0, "{output}");
     }
-    let found = Cluster::start_in(dir, &[]);
-    assert_eq!(numbers(&found.http(1), "lamp-1"), (0..30).collect::<Vec<_>>());
+    let recovered = DevCluster::start_in(dir, &[]);
+    assert_eq!(numbers(&recovered.http(1), "lamp-1"), (0..30).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_deleted_device_comes_back_with_its_keys_and_an_erased_one_does_not() {
-    let depot = tempfile::tempdir().unwrap();
-    let living = cluster(1, depot.path());
-    let http = living.http(1);
+fn deleted_device_is_restorable_but_erased_device_is_not() {
+    let backup_dir = tempfile::tempdir().unwrap();
+    let live = cluster(1, backup_dir.path());
+    let http = live.http(1);
     let send = |method, path: &str, body: &str| http.send(method, path, &[("content-type", "application/json")], body);
     for device in ["lamp-1", "lamp-2"] {
         send("PUT", &format!("/api/v1/devices/{device}"), "{}").expect(201);
@@ -218,79 +225,79 @@ fn a_deleted_device_comes_back_with_its_keys_and_an_erased_one_does_not() {
         .expect(200);
     }
     let before = documents(&http, "lamp-1");
-    let moment = backed_up(&http);
+    let restore_point = wait_backed_up(&http);
     http.send("DELETE", "/api/v1/devices/lamp-1", &[], "").expect(204);
     http.send("DELETE", "/api/v1/devices/lamp-2?erase=true", &[], "")
         .expect(204);
 
-    let dir = text(living.path());
+    let dir = text(live.path());
     let restore = [
         "backup",
         "restore",
         "--from",
-        text(depot.path()),
+        text(backup_dir.path()),
         "--to",
-        &moment,
+        &restore_point,
         "--dir",
         dir,
     ];
-    let (code, said) = told(&holdfast(&[&restore[..], &["--device", "lamp-1"]].concat()));
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = exit_and_output(&holdfast(&[&restore[..], &["--device", "lamp-1"]].concat()));
+    assert_eq!(code, 0, "{output}");
     let after = documents(&http, "lamp-1");
     for part in ["credentials", "status", "tags", "desired"] {
         assert_eq!(after[part], before[part], "{part}");
     }
-    let (code, said) = told(&holdfast(&[&restore[..], &["--device", "lamp-2"]].concat()));
-    assert!(code == 65 && said.contains("erase"), "{code}: {said}");
+    let (code, output) = exit_and_output(&holdfast(&[&restore[..], &["--device", "lamp-2"]].concat()));
+    assert!(code == 65 && output.contains("erase"), "{code}: {output}");
 
-    let found = Cluster::start_in(restored(depot.path(), 1, &["--to", &moment]), &[]);
-    found.http(1).get("/api/v1/devices/lamp-1").expect(200);
-    found.http(1).get("/api/v1/devices/lamp-2").expect(404);
+    let recovered = DevCluster::start_in(restore_to_new_dir(backup_dir.path(), 1, &["--to", &restore_point]), &[]);
+    recovered.http(1).get("/api/v1/devices/lamp-1").expect(200);
+    recovered.http(1).get("/api/v1/devices/lamp-2").expect(404);
 }
 
 #[test]
-fn a_drill_proves_a_backup_and_leaves_nothing() {
-    let depot = tempfile::tempdir().unwrap();
-    let living = cluster(3, depot.path());
-    let http = living.http(1);
+fn drill_verifies_a_backup_and_cleans_up() {
+    let backup_dir = tempfile::tempdir().unwrap();
+    let live = cluster(3, backup_dir.path());
+    let http = live.http(1);
     http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
-    backed_up(&http);
+    wait_backed_up(&http);
     (0..20).for_each(|number| drop(publish(&http, "lamp-1", number)));
     // A second base, so that the log between them is replayed and compared.
-    let create = ["backup", "create", "--dir", text(living.path())];
-    let (code, said) = told(&holdfast(&create));
-    assert_eq!(code, 0, "{said}");
+    let create = ["backup", "create", "--dir", text(live.path())];
+    let (code, output) = exit_and_output(&holdfast(&create));
+    assert_eq!(code, 0, "{output}");
     let scratch = tempfile::tempdir().unwrap();
     let drill = [
         "backup",
         "drill",
         "--from",
-        text(depot.path()),
+        text(backup_dir.path()),
         "--scratch",
         text(scratch.path()),
         "--output",
         "json",
     ];
-    let (code, said) = {
-        let ended = holdfast(&drill);
-        (ended.status.code(), String::from_utf8(ended.stdout).unwrap())
+    let (code, output) = {
+        let result = holdfast(&drill);
+        (result.status.code(), String::from_utf8(result.stdout).unwrap())
     };
-    assert_eq!(code, Some(0), "{said}");
-    let verdict: Value = serde_json::from_str(&said).unwrap();
+    assert_eq!(code, Some(0), "{output}");
+    let verdict: Value = serde_json::from_str(&output).unwrap();
     let digests = verdict["digests"].as_array().unwrap();
     assert!(digests.iter().all(|compared| compared["equal"] == true), "{verdict}");
     assert!(digests.iter().any(|compared| compared["replayed"] == true), "{verdict}");
     assert!(verdict["receipts"].as_u64().unwrap() > 0, "{verdict}");
     assert_eq!(scratch.path().read_dir().unwrap().count(), 0, "it leaves nothing");
     eventually("status tells of the drill", || {
-        let (_, status) = living.run(&["status"]);
+        let (_, status) = live.run(&["status"]);
         status.contains("with success").then_some(())
     });
 }
 
 /// Its machines are there, their disks are new: every node restores itself.
-fn disaster(cluster: &Cluster, depot: &Path) {
-    let moment = backed_up(&cluster.http(1));
+fn wipe_and_restore(cluster: &DevCluster, backup_dir: &Path) {
+    let restore_point = wait_backed_up(&cluster.http(1));
     let nodes = cluster.file().nodes;
     (1..=nodes.len()).for_each(|id| cluster.kill(id));
     for node in &nodes {
@@ -303,40 +310,40 @@ fn disaster(cluster: &Cluster, depot: &Path) {
             "restore",
             "--this-node",
             "--from",
-            text(depot),
+            text(backup_dir),
             "--to",
-            &moment,
+            &restore_point,
             "--config",
             config,
         ];
-        let (code, said) = told(&holdfast(&args));
-        assert_eq!(code, 0, "{said}");
+        let (code, output) = exit_and_output(&holdfast(&args));
+        assert_eq!(code, 0, "{output}");
     }
     let up = Command::new(binary())
         .args(["cluster", "up", "--detach", "--dir", text(cluster.path())])
         .envs(NAMES)
         .output();
-    let (code, said) = told(&up.unwrap());
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = exit_and_output(&up.unwrap());
+    assert_eq!(code, 0, "{output}");
 }
 
 #[test]
-fn devices_of_azures_sdk_go_on_with_a_restored_cluster() {
-    let depot = tempfile::tempdir().unwrap();
-    let cluster = cluster(3, depot.path());
-    python::run_azure_with(&cluster, "azure_device.py", "restored", |asked| {
-        if asked == "disaster" {
-            disaster(&cluster, depot.path());
+fn azure_sdk_devices_reconnect_to_a_restored_cluster() {
+    let backup_dir = tempfile::tempdir().unwrap();
+    let cluster = cluster(3, backup_dir.path());
+    python::run_azure_with(&cluster, "azure_device.py", "restored", |step| {
+        if step == "disaster" {
+            wipe_and_restore(&cluster, backup_dir.path());
         }
-        asked == "disaster"
+        step == "disaster"
     });
     cluster.assert_no_panic();
 }
 
 #[test]
-fn a_cluster_that_grows_is_backed_up_all_the_while() {
-    let depot = tempfile::tempdir().unwrap();
-    let growing = cluster(1, depot.path());
+fn backup_continues_during_scale_out() {
+    let backup_dir = tempfile::tempdir().unwrap();
+    let growing = cluster(1, backup_dir.path());
     let http = growing.http(1);
     http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
     let mut next = 0;
@@ -345,11 +352,11 @@ fn a_cluster_that_grows_is_backed_up_all_the_while() {
     for _ in 0..2 {
         let add = Command::new(binary())
             .args(["cluster", "add", "--dir", text(growing.path())])
-            .env("HOLDFAST_BACKUP_DEPOT", depot.path())
+            .env("HOLDFAST_BACKUP_DEPOT", backup_dir.path())
             .env("HOLDFAST_BACKUP_INTERVAL", "1s")
             .output();
-        let (code, said) = told(&add.unwrap());
-        assert_eq!(code, 0, "{said}");
+        let (code, output) = exit_and_output(&add.unwrap());
+        assert_eq!(code, 0, "{output}");
         publish_some();
     }
     // Others lead some of the shards by now, and go on behind what the first node wrote.
@@ -359,12 +366,12 @@ fn a_cluster_that_grows_is_backed_up_all_the_while() {
         shards.iter().any(|shard| shard["leader"] != 1).then_some(())
     });
     publish_some();
-    backed_up(&http);
-    let found = Cluster::start_in(restored(depot.path(), 1, &[]), &[]);
-    assert_eq!(numbers(&found.http(1), "lamp-1"), (0..80).collect::<Vec<_>>());
+    wait_backed_up(&http);
+    let recovered = DevCluster::start_in(restore_to_new_dir(backup_dir.path(), 1, &[]), &[]);
+    assert_eq!(numbers(&recovered.http(1), "lamp-1"), (0..80).collect::<Vec<_>>());
 }
 
-fn publish_next(http: &Http, number: u64) -> u64 {
+fn publish_next(http: &TestHttpClient, number: u64) -> u64 {
     publish(http, "lamp-1", number);
     number + 1
 }

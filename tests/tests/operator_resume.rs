@@ -7,59 +7,59 @@ use std::io::{ErrorKind, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::http::Http;
+use holdfast_tests::clients::http::TestHttpClient;
 use serde_json::{json, Value};
 
-use super::operator_restore::{backed_up, cluster, publish, text};
+use super::operator_restore::{cluster, publish, text, wait_backed_up};
 
-fn run(cluster: &Cluster, args: &[&str]) -> (i32, String) {
-    told(&holdfast(&[args, &["--dir", text(cluster.path())]].concat()))
+fn run(cluster: &DevCluster, args: &[&str]) -> (i32, String) {
+    exit_and_output(&holdfast(&[args, &["--dir", text(cluster.path())]].concat()))
 }
 
 #[track_caller]
-fn ok(cluster: &Cluster, args: &[&str]) -> Value {
+fn ok(cluster: &DevCluster, args: &[&str]) -> Value {
     let output = holdfast(&[args, &["--output", "json", "--dir", text(cluster.path())]].concat());
-    assert!(output.status.success(), "{args:?}: {}", told(&output).1);
+    assert!(output.status.success(), "{args:?}: {}", exit_and_output(&output).1);
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
 #[track_caller]
-fn put(http: &Http, path: &str, body: &Value) {
+fn put(http: &TestHttpClient, path: &str, body: &Value) {
     let headers = [("content-type", "application/json")];
-    let answer = http.send("PUT", &format!("/api/v1/{path}"), &headers, body.to_string());
-    assert!(answer.status < 300, "{path}: {}", answer.json());
+    let response = http.send("PUT", &format!("/api/v1/{path}"), &headers, body.to_string());
+    assert!(response.status < 300, "{path}: {}", response.json());
 }
 
-fn get(http: &Http, path: &str) -> Value {
+fn get(http: &TestHttpClient, path: &str) -> Value {
     http.get(&format!("/api/v1/{path}")).expect(200).json()
 }
 
 /// Loses all data, restores every node by itself, and starts the cluster. Returns the last report.
-fn lose_and_restore(cluster: &Cluster, depot: &Path, name: &str, point: &str) -> Value {
+fn lose_and_restore(cluster: &DevCluster, backup_dir: &Path, name: &str, point: &str) -> Value {
     let nodes = cluster.file().nodes;
     (1..=nodes.len()).for_each(|id| cluster.kill(id));
     let mut report = Value::Null;
     for node in &nodes {
         fs::remove_dir_all(node.dir.join("data")).unwrap();
-        let source = ["--from", text(depot), "--name", name, "--to", point];
+        let source = ["--from", text(backup_dir), "--name", name, "--to", point];
         let target = ["--this-node", "--config", text(&node.config), "--output", "json"];
         let output = holdfast(&[&["backup", "restore"][..], &source, &target].concat());
-        assert!(output.status.success(), "{}", told(&output).1);
+        assert!(output.status.success(), "{}", exit_and_output(&output).1);
         report = serde_json::from_slice(&output.stdout).unwrap();
     }
-    let (code, said) = cluster.run(&["up", "--detach"]);
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = cluster.run(&["up", "--detach"]);
+    assert_eq!(code, 0, "{printed}");
     report
 }
 
-fn backup_name(http: &Http) -> String {
+fn backup_name(http: &TestHttpClient) -> String {
     get(http, "backups")["name"].as_str().unwrap().to_owned()
 }
 
 /// A webhook that is never answered: a connection is proof enough.
-fn destination(cluster: &Cluster, name: &str) -> TcpListener {
+fn destination(cluster: &DevCluster, name: &str) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let mut config = fs::OpenOptions::new()
@@ -80,8 +80,8 @@ fn was_called(listener: &TcpListener) -> bool {
 
 #[test]
 fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
-    let depot = tempfile::tempdir().unwrap();
-    let fleet = cluster(1, depot.path());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let fleet = cluster(1, backup_dir.path());
     let http = fleet.http(1);
     let (lake, pager) = (destination(&fleet, "lake"), destination(&fleet, "pager"));
     put(&http, "devices/pump", &json!({}));
@@ -95,8 +95,8 @@ fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
     let image = fleet.path().join("pump.bin");
     fs::write(&image, "firmware").unwrap();
     ok(&fleet, &["artifact", "add", text(&image)]);
-    let point = backed_up(&http);
-    let report = lose_and_restore(&fleet, depot.path(), &backup_name(&http), &point);
+    let point = wait_backed_up(&http);
+    let report = lose_and_restore(&fleet, backup_dir.path(), &backup_name(&http), &point);
     assert_eq!(report["paused"], true);
     // A client keeps its connection, which a restart ends.
     let http = fleet.http(1);
@@ -117,7 +117,7 @@ fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
         get(&http, &unwanted)["ended_at"].is_string().then_some(())
     });
     let status = eventually("status names the missing image", || {
-        Some(fleet.run(&["status"])).filter(|(_, said)| said.contains("pump.bin"))
+        Some(fleet.run(&["status"])).filter(|(_, printed)| printed.contains("pump.bin"))
     });
     assert!(
         status.0 == 0 && status.1.contains("holdfast backup resume"),
@@ -148,8 +148,8 @@ fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
 
 #[test]
 fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
-    let depot = tempfile::tempdir().unwrap();
-    let fleet = cluster(3, depot.path());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let fleet = cluster(3, backup_dir.path());
     let http = fleet.http(1);
     for device in ["lamp", "disabled", "deleted", "rekeyed"] {
         put(&http, &format!("devices/{device}"), &json!({}));
@@ -158,20 +158,20 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
     let token = token["id"].as_str().unwrap();
     ok(&fleet, &["group", "reset", "billing", "--to", "oldest"]);
     publish(&http, "lamp", 1);
-    let point = backed_up(&http);
+    let point = wait_backed_up(&http);
     ok(&fleet, &["token", "revoke", token]);
     put(&http, "devices/disabled", &json!({ "status": "disabled" }));
     put(&http, "devices/rekeyed/credentials", &json!({ "type": "keys" }));
     http.send("DELETE", "/api/v1/devices/deleted", &[], "").expect(204);
     let heads = fleet.path().join("heads.json");
     ok(&fleet, &["audit", "verify", "--save-heads", text(&heads)]);
-    backed_up(&http);
+    wait_backed_up(&http);
     let name = backup_name(&http);
 
     let shard = get(&http, "devices/lamp")["shard"].as_u64().unwrap();
     let mut used = Vec::new();
     for _ in 0..2 {
-        let report = lose_and_restore(&fleet, depot.path(), &name, &point);
+        let report = lose_and_restore(&fleet, backup_dir.path(), &name, &point);
         let http = fleet.http(1);
         let undone = report["access"]["reenabled"].as_array().unwrap().iter();
         let undone: Vec<_> = undone.map(|one| [one["id"].clone(), one["change"].clone()]).collect();
@@ -224,8 +224,8 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
 
 #[test]
 fn one_command_restores_many_devices_and_continues_after_a_failure() {
-    let depot = tempfile::tempdir().unwrap();
-    let fleet = cluster(1, depot.path());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let fleet = cluster(1, backup_dir.path());
     let http = fleet.http(1);
     let configure = |mode: &str| {
         let body = json!({ "where": "tags.site = 'north'", "priority": 10, "desired": { "mode": mode } });
@@ -250,7 +250,7 @@ fn one_command_restores_many_devices_and_continues_after_a_failure() {
     }
     configure("eco");
     let credentials = get(&http, "devices/a/credentials");
-    let point = backed_up(&http);
+    let point = wait_backed_up(&http);
     let delete = |device: &str| {
         drop(
             http.send("DELETE", &format!("/api/v1/devices/{device}"), &[], "")
@@ -260,7 +260,7 @@ fn one_command_restores_many_devices_and_continues_after_a_failure() {
     ["a", "c"].into_iter().for_each(delete);
     configure("boost");
 
-    let restore = ["backup", "restore", "--from", text(depot.path()), "--to", &point];
+    let restore = ["backup", "restore", "--from", text(backup_dir.path()), "--to", &point];
     let report = ok(&fleet, &[&restore[..], &["--where", "tags.site = 'north'"]].concat());
     assert_eq!(
         (&report["succeeded"], &report["failed"]),
@@ -277,21 +277,21 @@ fn one_command_restores_many_devices_and_continues_after_a_failure() {
 
     let list = fleet.path().join("ids.csv");
     fs::write(&list, "\u{feff}device;site\r\nabsent;x\r\nc;south\r\n").unwrap();
-    let (code, said) = run(
+    let (code, printed) = run(
         &fleet,
         &[&restore[..], &["--devices", text(&list), "--device", "b"]].concat(),
     );
     assert!(
-        code == 65 && said.contains("2 of 3 devices") && said.contains("no device absent"),
-        "{code}: {said}"
+        code == 65 && printed.contains("2 of 3 devices") && printed.contains("no device absent"),
+        "{code}: {printed}"
     );
     assert_eq!(get(&http, "devices/c/twin")["desired"], json!({ "calibration": 17 }));
 }
 
 #[test]
 fn a_tenants_token_restores_only_that_tenants_devices() {
-    let depot = tempfile::tempdir().unwrap();
-    let fleet = cluster(1, depot.path());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let fleet = cluster(1, backup_dir.path());
     let http = fleet.http(1);
     ok(&fleet, &["tenant", "create", "acme"]);
     let token = ok(
@@ -301,16 +301,16 @@ fn a_tenants_token_restores_only_that_tenants_devices() {
         ],
     );
     let token = token["token"].as_str().unwrap();
-    let acme = Http::new(fleet.node(1).http, token);
+    let acme = TestHttpClient::new(fleet.node(1).http, token);
     for (client, owner) in [(&http, "default"), (&acme, "acme")] {
         put(client, "devices/x1", &json!({}));
         put(client, "devices/x1/twin/tags", &json!({ "owner": owner }));
     }
     put(&http, "devices/private", &json!({}));
-    let point = backed_up(&http);
+    let point = wait_backed_up(&http);
     put(&acme, "devices/x1/twin/tags", &json!({}));
 
-    let restore = ["backup", "restore", "--from", text(depot.path()), "--to", &point];
+    let restore = ["backup", "restore", "--from", text(backup_dir.path()), "--to", &point];
     let report = ok(&fleet, &[&restore[..], &["--where", "true", "--token", token]].concat());
     assert_eq!(report["succeeded"], 1, "{report}");
     assert_eq!(get(&acme, "devices/x1/twin")["tags"], json!({ "owner": "acme" }));
@@ -319,8 +319,8 @@ fn a_tenants_token_restores_only_that_tenants_devices() {
 
 #[test]
 fn a_device_that_a_restore_erases_leaves_no_open_job_execution_and_no_alarm() {
-    let depot = tempfile::tempdir().unwrap();
-    let fleet = cluster(1, depot.path());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let fleet = cluster(1, backup_dir.path());
     let http = fleet.http(1);
     put(&http, "devices/pump", &json!({}));
     let job = ok(
@@ -332,30 +332,30 @@ fn a_device_that_a_restore_erases_leaves_no_open_job_execution_and_no_alarm() {
         (get(&http, &job)["counts"]["sent"] == 1).then_some(())
     });
     put(&http, "rules/hot", &json!({ "raise": "body.n > 80" }));
-    let alarms = |http: &Http| get(http, "alarms")["items"].as_array().unwrap().len();
+    let alarms = |http: &TestHttpClient| get(http, "alarms")["items"].as_array().unwrap().len();
     eventually("the device has an alarm", || {
         publish(&http, "pump", 90);
         (alarms(&http) == 1).then_some(())
     });
-    let point = backed_up(&http);
+    let point = wait_backed_up(&http);
     http.send("DELETE", "/api/v1/devices/pump?erase=true", &[], "")
         .expect(204);
-    lose_and_restore(&fleet, depot.path(), &backup_name(&http), &point);
+    lose_and_restore(&fleet, backup_dir.path(), &backup_name(&http), &point);
     assert_eq!(get(&fleet.http(1), &job)["counts"]["cancelled"], 1);
     assert_eq!(alarms(&fleet.http(1)), 0);
 }
 
 #[test]
 fn devices_are_restored_only_from_a_related_backup_unless_that_is_overridden() {
-    let depot = tempfile::tempdir().unwrap();
-    let original = cluster(1, depot.path());
+    let backup_dir = tempfile::tempdir().unwrap();
+    let original = cluster(1, backup_dir.path());
     let http = original.http(1);
     put(&http, "devices/pump", &json!({}));
-    let (point, name) = (backed_up(&http), backup_name(&http));
-    let source = ["--from", text(depot.path()), "--name", &name, "--to", &point];
+    let (point, name) = (wait_backed_up(&http), backup_name(&http));
+    let source = ["--from", text(backup_dir.path()), "--name", &name, "--to", &point];
     let restore = [&["backup", "restore", "--device", "pump"][..], &source].concat();
 
-    let unrelated = Cluster::up(1);
+    let unrelated = DevCluster::up(1);
     let (code, output) = run(&unrelated, &restore);
     assert!(
         code == 65 && output.contains("belongs to another cluster"),
@@ -366,7 +366,7 @@ fn devices_are_restored_only_from_a_related_backup_unless_that_is_overridden() {
     unrelated.http(1).get("/api/v1/devices/pump").expect(200);
 
     // The successor writes no backup, so only its nodes know its lineage.
-    lose_and_restore(&original, depot.path(), &name, &point);
+    lose_and_restore(&original, backup_dir.path(), &name, &point);
     let http = original.http(1);
     http.send("DELETE", "/api/v1/devices/pump", &[], "").expect(204);
     ok(&original, &restore);

@@ -6,33 +6,33 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::raw::{self, Raw};
-use holdfast_tests::harness::{eventually, eventually_true, Cluster, Running};
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::raw::{self, RawMqttClient};
+use holdfast_tests::harness::{eventually, eventually_true, ChildGuard, TestCluster};
 use serde_json::{json, Value};
 
 const PATIENCE: Duration = Duration::from_secs(90);
 const IMAGE: &str = "the image of version 2.0";
 
-fn api(cluster: &Cluster, node: u64) -> Http {
-    Http::new(cluster.node(node).http, &cluster.file.token)
+fn api(cluster: &TestCluster, node: u64) -> TestHttpClient {
+    TestHttpClient::new(cluster.node(node).http, &cluster.file.token)
 }
 
-fn post(http: &Http, path: &str, body: &Value, status: u16) -> Value {
-    let answer = http.send("POST", &format!("/api/v1/{path}"), &[], body.to_string());
-    answer.expect(status).json()
+fn post(http: &TestHttpClient, path: &str, body: &Value, status: u16) -> Value {
+    let response = http.send("POST", &format!("/api/v1/{path}"), &[], body.to_string());
+    response.expect(status).json()
 }
 
-fn run_job(http: &Http, job: &Value) -> String {
+fn run_job(http: &TestHttpClient, job: &Value) -> String {
     post(http, "jobs", job, 201)["id"].as_str().unwrap().to_owned()
 }
 
-fn steer(http: &Http, job: &str, action: &str) -> u16 {
+fn control_job(http: &TestHttpClient, job: &str, action: &str) -> u16 {
     http.send("POST", &format!("/api/v1/jobs/{job}/{action}"), &[], "")
         .status
 }
 
-fn await_job(http: &Http, id: &str, condition: impl Fn(&Value) -> bool) -> Value {
+fn await_job(http: &TestHttpClient, id: &str, condition: impl Fn(&Value) -> bool) -> Value {
     eventually("the job reaches the expected state", PATIENCE, || {
         let job = http.get(&format!("/api/v1/jobs/{id}")).json();
         condition(&job).then(|| job.clone()).ok_or_else(|| job.to_string())
@@ -40,16 +40,16 @@ fn await_job(http: &Http, id: &str, condition: impl Fn(&Value) -> bool) -> Value
 }
 
 /// Returns the device's shard.
-fn register(http: &Http, id: &str) -> u64 {
+fn register(http: &TestHttpClient, id: &str) -> u64 {
     let device = http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
     device.json()["shard"].as_u64().unwrap()
 }
 
-fn twin(http: &Http, id: &str) -> Value {
+fn twin(http: &TestHttpClient, id: &str) -> Value {
     http.get(&format!("/api/v1/devices/{id}/twin")).json()
 }
 
-fn firmware(http: &Http, soak: &str) -> Value {
+fn firmware(http: &TestHttpClient, soak: &str) -> Value {
     let binary = [("content-type", "application/octet-stream")];
     let image = http
         .send("POST", "/api/v1/artifacts", &binary, IMAGE)
@@ -58,19 +58,19 @@ fn firmware(http: &Http, soak: &str) -> Value {
     json!({ "firmware": { "artifact": image["artifact"], "version": "2.0", "soak": soak } })
 }
 
-fn reference_device(cluster: &Cluster, id: &str, options: &[&str]) -> Running {
+fn reference_device(cluster: &TestCluster, id: &str, options: &[&str]) -> ChildGuard {
     let python = std::env::var("HOLDFAST_PYTHON").expect("`make test` sets HOLDFAST_PYTHON");
     let (script, mqtt) = ("../examples/firmware_device.py", cluster.node(1).mqtt);
     let mut command = Command::new(python);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(script)).arg(id);
     command.args(["--host", &mqtt.ip().to_string(), "--port", &mqtt.port().to_string()]);
     command.arg("--dir").arg(cluster.dir().join(id)).args(options);
-    Running(command.spawn().unwrap())
+    ChildGuard(command.spawn().unwrap())
 }
 
 #[test]
 fn the_reference_device_updates_sleeps_and_rolls_back() {
-    let cluster = Cluster::up(1);
+    let cluster = TestCluster::up(1);
     let http = api(&cluster, 1);
     let kinds: [(&str, &[&str]); 4] = [
         ("periodic", &["--report-every", "0.5"]),
@@ -100,7 +100,7 @@ fn the_reference_device_updates_sleeps_and_rolls_back() {
 
 #[test]
 fn a_stop_withdraws_orders_and_revokes_the_link() {
-    let mut cluster = Cluster::up(1);
+    let mut cluster = TestCluster::up(1);
     let http = api(&cluster, 1);
     register(&http, "pump");
     let interval = json!({ "interval": 30 });
@@ -128,7 +128,9 @@ fn a_stop_withdraws_orders_and_revokes_the_link() {
     cluster.start(1);
     let http = api(&cluster, 1);
     for id in &jobs {
-        eventually_true("the stop is accepted", PATIENCE, || steer(&http, id, "stop") == 200);
+        eventually_true("the stop is accepted", PATIENCE, || {
+            control_job(&http, id, "stop") == 200
+        });
         await_job(&http, id, |job| job["counts"]["cancelled"] == 1);
     }
     assert_eq!(
@@ -141,7 +143,7 @@ fn a_stop_withdraws_orders_and_revokes_the_link() {
 }
 
 /// Requests the image over MQTT, and returns the topic and payload of the answer as one text.
-fn fetch_piece(device: &mut Raw, id: &str, digest: &str) -> String {
+fn fetch_piece(device: &mut RawMqttClient, id: &str, digest: &str) -> String {
     let topic = format!("devices/{id}/artifacts/{digest}/get/1");
     device.send(&raw::publish(4, topic, 2, false, br#"{"offset":0,"length":1024}"#));
     loop {
@@ -154,14 +156,14 @@ fn fetch_piece(device: &mut Raw, id: &str, digest: &str) -> String {
 
 #[test]
 fn a_withdrawn_order_ends_the_download_over_mqtt() {
-    let cluster = Cluster::up(1);
+    let cluster = TestCluster::up(1);
     let http = api(&cluster, 1);
     let update = firmware(&http, "0s");
     let artifact = update["firmware"]["artifact"].as_str().unwrap();
     let digest = artifact.trim_start_matches("sha256:");
     let [mut ordered, mut other] = ["ordered", "other"].map(|id| {
         register(&http, id);
-        let mut device = Raw::connected(cluster.node(1).mqtt, 4, id);
+        let mut device = RawMqttClient::connected(cluster.node(1).mqtt, 4, id);
         device.send(&raw::subscribe(4, 1, format!("devices/{id}/artifacts/#"), 0));
         assert_eq!(device.next_packet().unwrap().0, 0x90);
         device
@@ -170,7 +172,7 @@ fn a_withdrawn_order_ends_the_download_over_mqtt() {
     await_job(&http, &id, |job| job["counts"]["sent"] == 1);
     assert!(fetch_piece(&mut ordered, "ordered", digest).ends_with(IMAGE));
 
-    assert_eq!(steer(&http, &id, "stop"), 200);
+    assert_eq!(control_job(&http, &id, "stop"), 200);
     await_job(&http, &id, |job| job["counts"]["cancelled"] == 1);
     let refusal = fetch_piece(&mut ordered, "ordered", digest);
     assert!(
@@ -186,7 +188,7 @@ fn a_withdrawn_order_ends_the_download_over_mqtt() {
 
 #[test]
 fn definitions_refuse_numbers_that_would_be_rounded() {
-    let cluster = Cluster::up(1);
+    let cluster = TestCluster::up(1);
     let http = api(&cluster, 1);
     for (method, path, body) in [
         (
@@ -206,7 +208,7 @@ fn definitions_refuse_numbers_that_would_be_rounded() {
 
 #[test]
 fn skipped_devices_use_neither_the_rate_nor_the_canary_wave() {
-    let cluster = Cluster::up(1);
+    let cluster = TestCluster::up(1);
     let http = api(&cluster, 1);
     for number in 0..12 {
         register(&http, &format!("pump-{number}"));
@@ -240,23 +242,23 @@ fn skipped_devices_use_neither_the_rate_nor_the_canary_wave() {
 
 #[test]
 fn an_identical_configuration_changes_nothing() {
-    let cluster = Cluster::up(1);
+    let cluster = TestCluster::up(1);
     let http = api(&cluster, 1);
     let put = |priority: u32| {
         let body = json!({ "where": "true", "desired": { "interval": 30 }, "priority": priority });
-        let answer = http.send("PUT", "/api/v1/configurations/all", &[], body.to_string());
-        answer.expect(200).json()
+        let response = http.send("PUT", "/api/v1/configurations/all", &[], body.to_string());
+        response.expect(200).json()
     };
     let (first, again, changed) = (put(1), put(1), put(2));
     assert_eq!(first["configuration"], again["configuration"]);
-    let flags = [&first, &again, &changed].map(|answer| answer["changed"].as_bool().unwrap());
+    let flags = [&first, &again, &changed].map(|response| response["changed"].as_bool().unwrap());
     assert_eq!(flags, [true, false, true]);
     assert_eq!(http.get("/api/v1/jobs").json()["items"].as_array().unwrap().len(), 2);
 }
 
 #[test]
 fn waves_and_the_failure_threshold_work_while_a_shard_is_unavailable() {
-    let cluster = Cluster::up(5);
+    let cluster = TestCluster::up(5);
     let status = api(&cluster, 1).get("/api/v1/cluster").expect(200).json();
     let voters = |group: &Value| -> BTreeSet<u64> {
         let voters = group["voters"].as_array().unwrap().iter();
@@ -296,14 +298,14 @@ fn waves_and_the_failure_threshold_work_while_a_shard_is_unavailable() {
         twin(&http, &offline)["desired"] == json!({ "firmware": {} })
     });
     eventually("the job explains its missing counts", PATIENCE, || {
-        let answer = http
+        let response = http
             .get(&format!("/api/v1/jobs/{id}?timeout_ms=1000"))
             .json()
             .to_string();
-        answer
+        response
             .contains("is stopped, but its counts are unavailable")
             .then_some(())
-            .ok_or(answer)
+            .ok_or(response)
     });
 
     // A job that is created during the outage passes its canary wave, and cannot end.

@@ -4,17 +4,17 @@
 
 use std::time::Duration;
 
-use holdfast_tests::clients::dev::Cluster;
-use holdfast_tests::clients::events::Feed;
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::raw::{connect_as, publish, Raw};
+use holdfast_tests::clients::dev::DevCluster;
+use holdfast_tests::clients::events::EventStreamClient;
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::raw::{connect_as, publish, RawMqttClient};
 use holdfast_tests::harness::eventually_true;
 use serde_json::json;
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
 /// Creates a tenant and returns a token of it.
-fn tenant(http: &Http, name: &str) -> String {
+fn tenant(http: &TestHttpClient, name: &str) -> String {
     let body = json!({ "name": name }).to_string();
     http.send("POST", "/api/v1/tenants", &[JSON], body).expect(201);
     let body = json!({"name": "test", "role": "owner"}).to_string();
@@ -22,7 +22,7 @@ fn tenant(http: &Http, name: &str) -> String {
     created.expect(201).json()["token"].as_str().unwrap().to_owned()
 }
 
-fn share_refusals(http: &Http, tenant: &str, resource: &str) -> f64 {
+fn share_refusals(http: &TestHttpClient, tenant: &str, resource: &str) -> f64 {
     let labels = format!("tenant=\"{tenant}\",resource=\"{resource}\"");
     http.metric(&format!("holdfast_tenant_share_refusals_total{{{labels}}}"))
 }
@@ -34,7 +34,7 @@ fn exhaust<T>(take: impl FnMut(usize) -> Option<T>) -> Vec<T> {
 
 #[test]
 fn a_tenant_that_exhausts_a_limit_leaves_the_reservation_of_another() {
-    let cluster = Cluster::up_with(
+    let cluster = DevCluster::up_with(
         1,
         &[
             ("HOLDFAST_ARTIFACTS_BYTES_MAX", "1200"),
@@ -46,20 +46,21 @@ fn a_tenant_that_exhausts_a_limit_leaves_the_reservation_of_another() {
     let (busy, quiet) = (tenant(&cluster.http(1), "busy"), tenant(&cluster.http(1), "quiet"));
 
     let upload = |token: &str, byte: usize| {
-        let answer = Http::new(node.http, token).send("POST", "/api/v1/artifacts", &[], vec![byte as u8; 100]);
-        assert!(matches!(answer.status, 201 | 409), "{}", answer.json());
-        (answer.status == 201).then_some(())
+        let response =
+            TestHttpClient::new(node.http, token).send("POST", "/api/v1/artifacts", &[], vec![byte as u8; 100]);
+        assert!(matches!(response.status, 201 | 409), "{}", response.json());
+        (response.status == 201).then_some(())
     };
     assert_eq!(exhaust(|number| upload(&busy, number)).len(), 8);
     assert_eq!(exhaust(|number| upload(&quiet, 100 + number)).len(), 2);
 
-    let subscribe = |token: &str| Feed::try_open(node.http, token, "", None).ok();
+    let subscribe = |token: &str| EventStreamClient::try_open(node.http, token, "", None).ok();
     let subscribers = exhaust(|_| subscribe(&busy));
     assert_eq!(subscribers.len(), 8);
     assert_eq!(exhaust(|_| subscribe(&quiet)).len(), 2);
 
     let connect = |tenant: &str, number: usize| {
-        let (id, mut raw) = (format!("d{number}"), Raw::open(node.mqtt));
+        let (id, mut raw) = (format!("d{number}"), RawMqttClient::open(node.mqtt));
         raw.send(&connect_as(5, &id, Some(&format!("{id}@{tenant}")), None));
         let (_, body) = raw.next_packet().expect("a CONNACK");
         (body[1] == 0).then_some(raw)
@@ -75,10 +76,10 @@ fn a_tenant_that_exhausts_a_limit_leaves_the_reservation_of_another() {
 
 #[test]
 fn publishes_beyond_a_tenants_share_of_the_shard_queue_are_counted_and_not_lost() {
-    let cluster = Cluster::up_with(1, &[("HOLDFAST_LIMITS_SHARD_QUEUE_MAX", "4")]);
+    let cluster = DevCluster::up_with(1, &[("HOLDFAST_LIMITS_SHARD_QUEUE_MAX", "4")]);
     let http = cluster.http(1);
     let token = tenant(&http, "busy");
-    let mut raw = Raw::open(cluster.node(1).mqtt);
+    let mut raw = RawMqttClient::open(cluster.node(1).mqtt);
     raw.send(&connect_as(5, "lamp", Some("lamp@busy"), None));
     assert_eq!(raw.next_packet().expect("a CONNACK").1[1], 0);
     let mut sent = 0;
@@ -90,20 +91,20 @@ fn publishes_beyond_a_tenants_share_of_the_shard_queue_are_counted_and_not_lost(
         sent += 8;
         share_refusals(&http, "busy", "shard_queue") > 0.0
     });
-    let lamp = Http::new(cluster.node(1).http, &token).get("/api/v1/devices/lamp");
+    let lamp = TestHttpClient::new(cluster.node(1).http, &token).get("/api/v1/devices/lamp");
     assert_eq!(lamp.json()["telemetry"]["last_seq"], sent);
 }
 
 /// Five tenants at their own limit of 100 would use all 500 groups of the cluster.
 #[test]
 fn several_tenants_together_leave_enrollment_groups_for_another() {
-    let cluster = Cluster::up(1);
+    let cluster = DevCluster::up(1);
     let tokens: Vec<String> = (0..6).map(|n| tenant(&cluster.http(1), &format!("t{n}"))).collect();
     for token in &tokens {
-        let http = Http::new(cluster.node(1).http, token);
+        let http = TestHttpClient::new(cluster.node(1).http, token);
         let created = exhaust(|number| {
-            let answer = http.send("PUT", &format!("/api/v1/enrollments/g{number}"), &[JSON], "{}");
-            (answer.status < 300).then_some(())
+            let response = http.send("PUT", &format!("/api/v1/enrollments/g{number}"), &[JSON], "{}");
+            (response.status < 300).then_some(())
         });
         // Half of 500, divided by these tenants and `default`.
         assert!(created.len() >= 35, "{}", created.len());
@@ -113,11 +114,11 @@ fn several_tenants_together_leave_enrollment_groups_for_another() {
 /// Nine tenants at their own limit of 100 would use all 900 tokens of the cluster's tenants.
 #[test]
 fn several_tenants_together_leave_api_tokens_for_another() {
-    let cluster = Cluster::up(1);
+    let cluster = DevCluster::up(1);
     let admin = cluster.http(1);
     let tokens: Vec<String> = (0..29).map(|n| tenant(&admin, &format!("t{n}"))).collect();
     let fill = |token: &str| {
-        let http = Http::new(cluster.node(1).http, token);
+        let http = TestHttpClient::new(cluster.node(1).http, token);
         let body = r#"{"name":"test","role":"auditor"}"#;
         let create = |_| (http.send("POST", "/api/v1/tokens", &[JSON], body).status == 201).then_some(());
         // With the one that it has already.
@@ -131,7 +132,7 @@ fn several_tenants_together_leave_api_tokens_for_another() {
 
 #[test]
 fn a_deleted_device_is_purged_and_its_etag_is_not_reused() {
-    let cluster = Cluster::up(1);
+    let cluster = DevCluster::up(1);
     let (http, path) = (cluster.http(1), "/api/v1/devices/lamp");
     let first = http.send("PUT", path, &[JSON], "{}").expect(201);
     http.send("DELETE", path, &[], "").expect(204);

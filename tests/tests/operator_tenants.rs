@@ -7,13 +7,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
 
-use actors::device::Key;
+use actors::device::SecretKey;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::raw::{connect_as, packet, publish, subscribe, Raw};
-use holdfast_tests::clients::{eventually, tools, PATIENCE};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::raw::{connect_as, packet, publish, subscribe, RawMqttClient};
+use holdfast_tests::clients::{eventually, tools, WAIT_TIMEOUT};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -27,58 +27,58 @@ const SECRET: &str = "zeta-keeps-this-to-itself";
 const REQUESTS: usize = 600;
 const SEED: u64 = 36;
 
-fn cli(cluster: &Cluster, arguments: &[&str]) -> Value {
+fn cli(cluster: &DevCluster, arguments: &[&str]) -> Value {
     let dir = cluster.path().to_str().unwrap();
     let output = holdfast(&[arguments, &["--dir", dir, "--output", "json"]].concat());
-    let (code, text) = told(&output);
+    let (code, text) = exit_and_output(&output);
     assert_eq!(code, 0, "{arguments:?}: {text}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
 /// A tenant with an owner's token, which every node knows.
-struct Tenant {
-    cluster: Arc<Cluster>,
+struct TenantFixture {
+    cluster: Arc<DevCluster>,
     token: String,
 }
 
-impl Tenant {
-    fn new(cluster: &Arc<Cluster>, name: &str, more: &[&str]) -> Self {
+impl TenantFixture {
+    fn new(cluster: &Arc<DevCluster>, name: &str, more: &[&str]) -> Self {
         cli(cluster, &[&["tenant", "create", name], more].concat());
         let token = eventually("the token is made where the tenant is known", || {
             let dir = cluster.path().to_str().unwrap();
-            let make = [
+            let create_args = [
                 "token", "create", "--name", "a test", "--role", "owner", "--tenant", name,
             ];
-            let output = holdfast(&[&make[..], &["--dir", dir, "--output", "json"]].concat());
-            let made: Value = serde_json::from_slice(&output.stdout).ok()?;
-            Some(made["token"].as_str()?.to_owned())
+            let output = holdfast(&[&create_args[..], &["--dir", dir, "--output", "json"]].concat());
+            let created: Value = serde_json::from_slice(&output.stdout).ok()?;
+            Some(created["token"].as_str()?.to_owned())
         });
         let tenant = Self {
             cluster: cluster.clone(),
             token,
         };
-        tenant.every_node_says(200);
+        tenant.wait_for_status(200);
         tenant
     }
 
-    fn http(&self, node: usize) -> Http {
-        Http::new(self.cluster.node(node).http, &self.token)
+    fn http(&self, node: usize) -> TestHttpClient {
+        TestHttpClient::new(self.cluster.node(node).http, &self.token)
     }
 
-    fn every_node_says(&self, status: u16) {
+    fn wait_for_status(&self, status: u16) {
         for node in 1..=3 {
             eventually("every node judges the tenant alike", || {
-                let answer = self.http(node).get("/api/v1/devices");
-                (answer.status == status).then_some(())
+                let response = self.http(node).get("/api/v1/devices");
+                (response.status == status).then_some(())
             });
         }
     }
 
     fn write(&self, node: usize, method: &str, path: &str, body: &Value) -> Value {
         let path = format!("/api/v1{path}");
-        let answer = self.http(node).send(method, &path, &[], body.to_string());
-        assert!((200..300).contains(&answer.status), "{path}: {}", answer.json());
-        answer.json()
+        let response = self.http(node).send(method, &path, &[], body.to_string());
+        assert!((200..300).contains(&response.status), "{path}: {}", response.json());
+        response.json()
     }
 
     /// A device with keys; returns the first of them.
@@ -94,12 +94,12 @@ impl Tenant {
     }
 
     /// All that it has, as it sees it itself.
-    fn all(&self) -> String {
+    fn snapshot(&self) -> String {
         let http = self.http(1);
         let read = |path: &str| {
-            let answer = http.get(&format!("/api/v1{path}"));
-            assert!(matches!(answer.status, 200 | 404), "{path}: {}", answer.status);
-            String::from_utf8_lossy(&answer.body).into_owned()
+            let response = http.get(&format!("/api/v1{path}"));
+            assert!(matches!(response.status, 200 | 404), "{path}: {}", response.status);
+            String::from_utf8_lossy(&response.body).into_owned()
         };
         let mut devices = http.get("/api/v1/devices?limit=1000").expect(200).json();
         // Others' writes move the shards on.
@@ -123,8 +123,8 @@ impl Tenant {
 }
 
 /// The code of the CONNACK, and the connection.
-fn knock(address: SocketAddr, id: &str, username: &str, password: &str) -> (u8, Raw) {
-    let mut raw = Raw::open(address);
+fn try_login(address: SocketAddr, id: &str, username: &str, password: &str) -> (u8, RawMqttClient) {
+    let mut raw = RawMqttClient::open(address);
     raw.send(&connect_as(4, id, Some(username), Some(password.as_bytes())));
     let (first, body) = raw.next_packet().expect("a CONNACK");
     assert_eq!(first, 0x20, "CONNACK expected: {body:?}");
@@ -132,7 +132,7 @@ fn knock(address: SocketAddr, id: &str, username: &str, password: &str) -> (u8, 
 }
 
 /// What a device sends that has this key: a token over `resource`.
-fn signed(key: &Key, resource: &str) -> String {
+fn sas_token(key: &SecretKey, resource: &str) -> String {
     let resource = resource.replace('/', "%2F");
     let signature = STANDARD.encode(key.sign(format!("{resource}\n4102444800").as_bytes()));
     let signature = signature.replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
@@ -140,33 +140,33 @@ fn signed(key: &Key, resource: &str) -> String {
 }
 
 #[test]
-fn a_device_is_of_the_tenant_it_names_and_proves_itself_there() {
-    let cluster = Arc::new(Cluster::up(3));
-    let acme = Tenant::new(&cluster, "acme", &["--host", "acme.test", "--host", "localhost"]);
-    let zeta = Tenant::new(&cluster, "zeta", &["--host", "zeta.test"]);
-    let (acmes, zetas) = (acme.device("lamp"), zeta.device("lamp"));
+fn device_authenticates_only_in_the_tenant_it_names() {
+    let cluster = Arc::new(DevCluster::up(3));
+    let acme = TenantFixture::new(&cluster, "acme", &["--host", "acme.test", "--host", "localhost"]);
+    let zeta = TenantFixture::new(&cluster, "zeta", &["--host", "zeta.test"]);
+    let (acme_key, zeta_key) = (acme.device("lamp"), zeta.device("lamp"));
     // By name, on any node; each key opens its own device only.
     for node in 1..=3 {
         let at = cluster.node(node).mqtt;
         for (username, key, code) in [
-            ("lamp@acme", &acmes, ACCEPTED),
-            ("lamp@zeta.test", &zetas, ACCEPTED),
-            ("lamp@acme", &zetas, NOT_AUTHORISED),
-            ("lamp@zeta", &acmes, NOT_AUTHORISED),
-            ("lamp@nobody", &acmes, NOT_AUTHORISED),
+            ("lamp@acme", &acme_key, ACCEPTED),
+            ("lamp@zeta.test", &zeta_key, ACCEPTED),
+            ("lamp@acme", &zeta_key, NOT_AUTHORISED),
+            ("lamp@zeta", &acme_key, NOT_AUTHORISED),
+            ("lamp@nobody", &acme_key, NOT_AUTHORISED),
         ] {
-            assert_eq!(knock(at, "lamp", username, key).0, code, "node {node}: {username}");
+            assert_eq!(try_login(at, "lamp", username, key).0, code, "node {node}: {username}");
         }
     }
     // By the host of an Azure client; its token is for that host, and by that device's key.
-    let key = |text: &str| Key(STANDARD.decode(text).unwrap());
+    let key = |text: &str| SecretKey(STANDARD.decode(text).unwrap());
     let azure = |host: &str, token: &str| {
         let username = format!("{host}/lamp/?api-version=2021-04-12");
-        knock(cluster.node(1).mqtt, "lamp", &username, token).0
+        try_login(cluster.node(1).mqtt, "lamp", &username, token).0
     };
     let (own, others) = (
-        signed(&key(&acmes), "acme.test/devices/lamp"),
-        signed(&key(&zetas), "acme.test/devices/lamp"),
+        sas_token(&key(&acme_key), "acme.test/devices/lamp"),
+        sas_token(&key(&zeta_key), "acme.test/devices/lamp"),
     );
     assert_eq!(azure("acme.test", &own), ACCEPTED);
     assert_eq!(azure("acme.test", &others), NOT_AUTHORISED);
@@ -178,12 +178,12 @@ fn a_device_is_of_the_tenant_it_names_and_proves_itself_there() {
         command.args(["-h", "localhost", "-p", &port, "--cafile"]).arg(&ca);
         command.args(["-i", "lamp", "-u", username, "-P", key, "-q", "1"]);
         command.args(["-t", "devices/lamp/telemetry", "-m", "\"by SNI\""]);
-        told(&command.output().unwrap()).0
+        exit_and_output(&command.output().unwrap()).0
     };
-    assert_eq!(tls("lamp", &acmes), 0);
-    assert_eq!(tls("lamp@acme", &acmes), 0);
-    assert_ne!(tls("lamp@zeta", &zetas), 0);
-    assert_ne!(tls("lamp", &zetas), 0);
+    assert_eq!(tls("lamp", &acme_key), 0);
+    assert_eq!(tls("lamp@acme", &acme_key), 0);
+    assert_ne!(tls("lamp@zeta", &zeta_key), 0);
+    assert_ne!(tls("lamp", &zeta_key), 0);
     assert_eq!(acme.http(3).telemetry("lamp").len(), 2);
     assert_eq!(zeta.http(3).telemetry("lamp").len(), 0);
     assert_eq!(
@@ -195,60 +195,66 @@ fn a_device_is_of_the_tenant_it_names_and_proves_itself_there() {
 }
 
 #[test]
-fn a_disabled_tenant_is_out_on_every_node_and_the_others_do_not_notice() {
-    let cluster = Arc::new(Cluster::up(3));
-    let (acme, zeta) = (Tenant::new(&cluster, "acme", &[]), Tenant::new(&cluster, "zeta", &[]));
-    let (acmes, zetas) = (acme.device("lamp"), zeta.device("lamp"));
+fn disabled_tenant_is_rejected_without_affecting_others() {
+    let cluster = Arc::new(DevCluster::up(3));
+    let (acme, zeta) = (
+        TenantFixture::new(&cluster, "acme", &[]),
+        TenantFixture::new(&cluster, "zeta", &[]),
+    );
+    let (acme_key, zeta_key) = (acme.device("lamp"), zeta.device("lamp"));
     let ids = ["z1", "z2", "z3"];
     let keys = ids.map(|id| zeta.device(id));
-    let mut there: Vec<Raw> = (0..3)
+    let mut connected: Vec<RawMqttClient> = (0..3)
         .map(|at| {
             let username = format!("{}@zeta", ids[at]);
-            let (code, raw) = knock(cluster.node(at + 1).mqtt, ids[at], &username, &keys[at]);
+            let (code, raw) = try_login(cluster.node(at + 1).mqtt, ids[at], &username, &keys[at]);
             assert_eq!(code, ACCEPTED);
             raw
         })
         .collect();
-    let (_, mut other) = knock(cluster.node(2).mqtt, "lamp", "lamp@acme", &acmes);
+    let (_, mut other) = try_login(cluster.node(2).mqtt, "lamp", "lamp@acme", &acme_key);
     cli(&cluster, &["tenant", "set", "zeta", "--disable"]);
-    for raw in &mut there {
+    for raw in &mut connected {
         // Returns when the node closes.
         raw.until_closed();
     }
-    zeta.every_node_says(403);
+    zeta.wait_for_status(403);
     for node in 1..=3 {
         assert_eq!(
-            knock(cluster.node(node).mqtt, "lamp", "lamp@zeta", &zetas).0,
+            try_login(cluster.node(node).mqtt, "lamp", "lamp@zeta", &zeta_key).0,
             NOT_AUTHORISED
         );
     }
     other.send(&publish(4, "devices/lamp/telemetry", 1, false, b"1"));
     other.puback(1);
-    acme.every_node_says(200);
+    acme.wait_for_status(200);
     cli(&cluster, &["tenant", "set", "zeta", "--enable"]);
-    zeta.every_node_says(200);
-    assert_eq!(knock(cluster.node(3).mqtt, "lamp", "lamp@zeta", &zetas).0, ACCEPTED);
+    zeta.wait_for_status(200);
+    assert_eq!(
+        try_login(cluster.node(3).mqtt, "lamp", "lamp@zeta", &zeta_key).0,
+        ACCEPTED
+    );
     cluster.assert_no_panic();
 }
 
 /// Asks for a registration and for what became of it, as the protocol has it.
 fn register(at: SocketAddr, scope: &str, id: &str, group: &str) -> (u16, Value) {
-    let derived = Key(Key(STANDARD.decode(group).unwrap()).sign(id.as_bytes()).to_vec());
-    let token = signed(&derived, &format!("{scope}/registrations/{id}"));
+    let derived = SecretKey(SecretKey(STANDARD.decode(group).unwrap()).sign(id.as_bytes()).to_vec());
+    let token = sas_token(&derived, &format!("{scope}/registrations/{id}"));
     let headers = [("authorization", token.as_str())];
-    let http = Http::new(at, "none").without_token();
+    let http = TestHttpClient::new(at, "none").without_token();
     let put = http.send("PUT", &format!("/{scope}/registrations/{id}/register"), &headers, "{}");
     let Some(operation) = put.json()["operationId"].as_str().map(str::to_owned) else {
         return (put.status, put.json());
     };
     let path = format!("/{scope}/registrations/{id}/operations/{operation}");
-    let told = http.send("GET", &path, &headers, "");
-    (told.status, told.json())
+    let reply = http.send("GET", &path, &headers, "");
+    (reply.status, reply.json())
 }
 
 #[test]
 fn devices_register_themselves_in_the_tenant_of_their_scope() {
-    let cluster = Arc::new(Cluster::up(1));
+    let cluster = Arc::new(DevCluster::up(1));
     let of = |name: &str, scope: &str| {
         let host = format!("{name}.test");
         cli(
@@ -258,17 +264,17 @@ fn devices_register_themselves_in_the_tenant_of_their_scope() {
         let group = cli(&cluster, &["enrollment", "create", "meters", "--tenant", name]);
         group["primary_key"].as_str().unwrap().to_owned()
     };
-    let (acmes, zetas) = (of("acme", "0neACME"), of("zeta", "0neZETA"));
+    let (acme_key, zeta_key) = (of("acme", "0neACME"), of("zeta", "0neZETA"));
     let at = cluster.node(1).http;
-    for (scope, key, hub) in [("0neACME", &acmes, "acme.test"), ("0neZETA", &zetas, "zeta.test")] {
-        let (status, told) = register(at, scope, "sn-7", key);
-        assert_eq!(status, 200, "{told}");
-        assert_eq!(told["registrationState"]["assignedHub"], hub);
+    for (scope, key, hub) in [("0neACME", &acme_key, "acme.test"), ("0neZETA", &zeta_key, "zeta.test")] {
+        let (status, reply) = register(at, scope, "sn-7", key);
+        assert_eq!(status, 200, "{reply}");
+        assert_eq!(reply["registrationState"]["assignedHub"], hub);
     }
     // A group vouches within its own tenant, under its scope.
-    for (scope, key) in [("0neACME", &zetas), ("0neZETA", &acmes), ("0neNONE", &acmes)] {
-        let (status, told) = register(at, scope, "sn-8", key);
-        assert_eq!(status, 401, "{scope}: {told}");
+    for (scope, key) in [("0neACME", &zeta_key), ("0neZETA", &acme_key), ("0neNONE", &acme_key)] {
+        let (status, reply) = register(at, scope, "sn-8", key);
+        assert_eq!(status, 401, "{scope}: {reply}");
     }
     for name in ["acme", "zeta"] {
         cli(&cluster, &["device", "get", "sn-7", "--tenant", name]);
@@ -285,50 +291,50 @@ fn devices_register_themselves_in_the_tenant_of_their_scope() {
 }
 
 /// One request as it is written, which no client mends; the answer as it comes.
-fn ask(at: SocketAddr, request: &str) -> String {
+fn send_raw(at: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(at).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // A reset after the answer is an end as well.
-    let _ = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 /// Live events of everything that a token sees.
-struct Feed {
+struct TenantEventStream {
     stream: TcpStream,
-    heard: String,
+    received: String,
 }
 
-impl Feed {
+impl TenantEventStream {
     fn open(at: SocketAddr, token: &str) -> Self {
         let mut stream = TcpStream::connect(at).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let request = format!("GET /api/v1/events HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n");
         stream.write_all(request.as_bytes()).unwrap();
         let mut feed = Self {
             stream,
-            heard: String::new(),
+            received: String::new(),
         };
-        feed.until("retry:");
+        feed.read_until("retry:");
         feed
     }
 
     /// All that was heard when this was.
-    fn until(&mut self, text: &str) -> &str {
+    fn read_until(&mut self, text: &str) -> &str {
         let mut buffer = [0; 4096];
-        while !self.heard.contains(text) {
+        while !self.received.contains(text) {
             let count = self.stream.read(&mut buffer).expect("an event in time");
-            assert_ne!(count, 0, "the feed ended: {}", self.heard);
-            self.heard += &String::from_utf8_lossy(&buffer[..count]);
+            assert_ne!(count, 0, "the feed ended: {}", self.received);
+            self.received += &String::from_utf8_lossy(&buffer[..count]);
         }
-        &self.heard
+        &self.received
     }
 }
 
 /// Method and path of everything in the node's own description, but the feed, which has no end.
-fn operations(cluster: &Cluster) -> Vec<(String, String)> {
+fn operations(cluster: &DevCluster) -> Vec<(String, String)> {
     let document = cluster.http(1).get("/openapi.json").expect(200).json();
     let paths = document["paths"].as_object().unwrap();
     let all = paths.iter().flat_map(|(path, item)| {
@@ -455,7 +461,7 @@ fn try_topic(rng: &mut SmallRng, at: SocketAddr, key: &str) -> (String, String) 
         "devices/{}/messages/devicebound/#",
     ];
     let topic = forms.choose(rng).unwrap().replace("{}", ids.choose(rng).unwrap());
-    let (code, mut raw) = knock(at, "prober", "prober@acme", key);
+    let (code, mut raw) = try_login(at, "prober", "prober@acme", key);
     assert_eq!(code, ACCEPTED);
     if rng.random_bool(0.5) {
         raw.send(&subscribe(4, 1, &topic, 1));
@@ -463,24 +469,24 @@ fn try_topic(rng: &mut SmallRng, at: SocketAddr, key: &str) -> (String, String) 
         raw.send(&publish(4, &topic, 1, false, br#"{"x":1}"#));
     }
     raw.send(&packet(0xc0, &[]));
-    let mut told = String::new();
+    let mut reply = String::new();
     // Until the answer to the ping, or the end.
     while let Some((first, body)) = raw.next_packet() {
         if first == 0xd0 {
             break;
         }
-        told += &String::from_utf8_lossy(&body);
+        reply += &String::from_utf8_lossy(&body);
     }
-    (topic, told)
+    (topic, reply)
 }
 
 /// `HOLDFAST_SEED` chooses other tricks; a failure names seed, number and what was asked.
 #[test]
 fn no_path_topic_or_id_leads_to_another_tenant() {
-    let cluster = Arc::new(Cluster::up(3));
-    let acme = Tenant::new(&cluster, "acme", &["--host", "acme.test"]);
-    let zeta = Tenant::new(&cluster, "zeta", &["--host", "zeta.test"]);
-    let mut feed = Feed::open(cluster.node(2).http, &acme.token);
+    let cluster = Arc::new(DevCluster::up(3));
+    let acme = TenantFixture::new(&cluster, "acme", &["--host", "acme.test"]);
+    let zeta = TenantFixture::new(&cluster, "zeta", &["--host", "zeta.test"]);
+    let mut feed = TenantEventStream::open(cluster.node(2).http, &acme.token);
     acme.device("lamp");
     let key = acme.device("prober");
     for id in ["lamp", "zeta-own"] {
@@ -497,7 +503,7 @@ fn no_path_topic_or_id_leads_to_another_tenant() {
     zeta.write(1, "PUT", "/enrollments/zgroup", &json!({"desired": {"secret": SECRET}}));
     let page = zeta.http(1).get("/api/v1/devices?limit=1").expect(200).json();
     let cursor = page["next"].as_str().unwrap();
-    let before = zeta.all();
+    let before = zeta.snapshot();
     assert!(before.contains(SECRET));
 
     let seed = std::env::var("HOLDFAST_SEED")
@@ -506,25 +512,28 @@ fn no_path_topic_or_id_leads_to_another_tenant() {
         .unwrap_or(SEED);
     let mut rng = SmallRng::seed_from_u64(seed);
     let operations = operations(&cluster);
-    let mut done = 0;
+    let mut succeeded = 0;
     for number in 0..REQUESTS {
         let node = cluster.node(number % 3 + 1);
-        let (what, told) = if number % 4 == 0 {
+        let (sent, reply) = if number % 4 == 0 {
             try_topic(&mut rng, node.mqtt, &key)
         } else {
             let request = request(&mut rng, &operations, &acme.token, cursor);
-            let told = ask(node.http, &request);
-            (request, told)
+            let reply = send_raw(node.http, &request);
+            (request, reply)
         };
-        assert!(!told.contains(SECRET), "seed {seed}, number {number}: {what}: {told}");
-        done += usize::from(told.starts_with("HTTP/1.1 2"));
+        assert!(!reply.contains(SECRET), "seed {seed}, number {number}: {sent}: {reply}");
+        succeeded += usize::from(reply.starts_with("HTTP/1.1 2"));
         if number % 100 == 99 {
-            assert_eq!(zeta.all(), before, "seed {seed}, before number {number}");
+            assert_eq!(zeta.snapshot(), before, "seed {seed}, before number {number}");
         }
     }
-    assert!(done > 20, "only {done} requests did anything at all");
+    assert!(succeeded > 20, "only {succeeded} requests did anything at all");
     acme.device("the-last-one");
-    let heard = feed.until("the-last-one");
-    assert!(heard.contains("prober") && !heard.contains("zeta-own"), "{heard}");
+    let received = feed.read_until("the-last-one");
+    assert!(
+        received.contains("prober") && !received.contains("zeta-own"),
+        "{received}"
+    );
     cluster.assert_no_panic();
 }

@@ -4,18 +4,18 @@
 use std::process::Command;
 use std::time::Duration;
 
-use holdfast_tests::clients::http::{Answer, Http};
-use holdfast_tests::harness::{eventually, program, Cluster};
+use holdfast_tests::clients::http::{TestHttpClient, TestHttpResponse};
+use holdfast_tests::harness::{eventually, program, TestCluster};
 use serde_json::{json, Value};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn with(cluster: &Cluster, node: u64, token: &str) -> Http {
-    Http::new(cluster.node(node).http, token)
+fn http_with_token(cluster: &TestCluster, node: u64, token: &str) -> TestHttpClient {
+    TestHttpClient::new(cluster.node(node).http, token)
 }
 
 /// Runs a `holdfast token` command with the token of the cluster's directory.
-fn holdfast(cluster: &Cluster, arguments: &[&str]) -> (i32, Value) {
+fn holdfast(cluster: &TestCluster, arguments: &[&str]) -> (i32, Value) {
     let dir = cluster.dir().to_str().expect("text");
     let output = Command::new(program())
         .args(arguments)
@@ -28,27 +28,27 @@ fn holdfast(cluster: &Cluster, arguments: &[&str]) -> (i32, Value) {
     (code, serde_json::from_slice(&output.stdout).unwrap_or(Value::Null))
 }
 
-fn create(cluster: &Cluster, arguments: &[&str]) -> (String, String) {
-    let (code, made) = holdfast(cluster, &[&["token", "create", "--name", "a test"], arguments].concat());
-    assert_eq!(code, 0, "{made}");
-    let text = |name: &str| made[name].as_str().expect("a text").to_owned();
+fn create(cluster: &TestCluster, arguments: &[&str]) -> (String, String) {
+    let (code, created) = holdfast(cluster, &[&["token", "create", "--name", "a test"], arguments].concat());
+    assert_eq!(code, 0, "{created}");
+    let text = |name: &str| created[name].as_str().expect("a text").to_owned();
     (text("id"), text("token"))
 }
 
 /// Waits until every node answers the token as `wanted` says, with the same request.
 #[track_caller]
-fn every_node(cluster: &Cluster, token: &str, path: &str, wanted: impl Fn(&Answer) -> bool) {
+fn wait_on_every_node(cluster: &TestCluster, token: &str, path: &str, is_expected: impl Fn(&TestHttpResponse) -> bool) {
     for node in cluster.ids() {
         eventually("every node judges alike", PATIENCE, || {
-            let answer = with(cluster, node, token).get(path);
+            let response = http_with_token(cluster, node, token).get(path);
             let text = || {
                 format!(
                     "node {node}: {} {}",
-                    answer.status,
-                    String::from_utf8_lossy(&answer.body)
+                    response.status,
+                    String::from_utf8_lossy(&response.body)
                 )
             };
-            wanted(&answer).then_some(()).ok_or_else(text)
+            is_expected(&response).then_some(()).ok_or_else(text)
         });
     }
 }
@@ -56,20 +56,20 @@ fn every_node(cluster: &Cluster, token: &str, path: &str, wanted: impl Fn(&Answe
 /// Made through one node a token counts on every one, for its role and scopes; it survives the
 /// sudden death of all nodes; revoked, it counts nowhere, also not after another one.
 #[test]
-fn tokens_are_judged_alike_by_every_node_and_survive_them() {
-    let mut cluster = Cluster::up(3);
+fn tokens_are_consistent_across_nodes_and_restarts() {
+    let mut cluster = TestCluster::up(3);
     let (developer_id, developer) = create(&cluster, &["--role", "developer"]);
     let (_, reader) = create(
         &cluster,
         &["--role", "auditor", "--scope", "devices:read", "--ttl", "1h"],
     );
     for token in [&developer, &reader] {
-        every_node(&cluster, token, "/api/v1/devices", |answer| answer.status == 200);
+        wait_on_every_node(&cluster, token, "/api/v1/devices", |response| response.status == 200);
     }
 
     let on = |node: u64, token: &str, method: &str, path: &str| {
         let body = if method == "PUT" { "{}" } else { "" };
-        with(&cluster, node, token).send(method, path, &[], body)
+        http_with_token(&cluster, node, token).send(method, path, &[], body)
     };
     on(2, &developer, "PUT", "/api/v1/devices/lamp").expect(201);
     let refused = on(3, &developer, "POST", "/api/v1/cluster/nodes/1/drain").problem(403);
@@ -80,19 +80,21 @@ fn tokens_are_judged_alike_by_every_node_and_survive_them() {
     on(1, &reader, "GET", "/api/v1/cluster").problem(403);
     on(1, &reader, "DELETE", "/api/v1/devices/lamp").problem(403);
     let body = json!({"name": "mine", "role": "owner"}).to_string();
-    with(&cluster, 1, &developer)
+    http_with_token(&cluster, 1, &developer)
         .send("POST", "/api/v1/tokens", &[], body)
         .problem(403);
 
     cluster.kill_all();
     cluster.start_all();
     for token in [&developer, &reader] {
-        every_node(&cluster, token, "/api/v1/devices/lamp", |answer| answer.status == 200);
+        wait_on_every_node(&cluster, token, "/api/v1/devices/lamp", |response| {
+            response.status == 200
+        });
     }
 
-    let revoked = |answer: &Answer| answer.status == 401;
+    let revoked = |response: &TestHttpResponse| response.status == 401;
     assert_eq!(holdfast(&cluster, &["token", "revoke", &developer_id]).0, 0);
-    every_node(&cluster, &developer, "/api/v1/devices/lamp", revoked);
+    wait_on_every_node(&cluster, &developer, "/api/v1/devices/lamp", revoked);
     assert_eq!(holdfast(&cluster, &["token", "revoke", &developer_id]).0, 65);
     let (_, listed) = holdfast(&cluster, &["token", "list"]);
     let names: Vec<&Value> = listed["items"]
@@ -107,6 +109,8 @@ fn tokens_are_judged_alike_by_every_node_and_survive_them() {
     cluster.kill_all();
     cluster.start_all();
     // The other one counts, so what was applied before is applied again.
-    every_node(&cluster, &reader, "/api/v1/devices/lamp", |answer| answer.status == 200);
-    every_node(&cluster, &developer, "/api/v1/devices/lamp", revoked);
+    wait_on_every_node(&cluster, &reader, "/api/v1/devices/lamp", |response| {
+        response.status == 200
+    });
+    wait_on_every_node(&cluster, &developer, "/api/v1/devices/lamp", revoked);
 }

@@ -9,7 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use holdfast_tests::clients::tools;
-use holdfast_tests::harness::{eventually_true, program, Cluster};
+use holdfast_tests::harness::{eventually_true, program, TestCluster};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ fn holdfast(arguments: &[&str]) -> Output {
 }
 
 #[track_caller]
-fn said(output: &Output, code: i32) -> String {
+fn expect_exit(output: &Output, code: i32) -> String {
     let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
     assert_eq!(output.status.code(), Some(code), "{text}");
     text
@@ -34,32 +34,32 @@ fn said(output: &Output, code: i32) -> String {
 
 /// The command on this cluster, as JSON.
 #[track_caller]
-fn json(cluster: &Cluster, arguments: &[&str]) -> Value {
+fn json(cluster: &TestCluster, arguments: &[&str]) -> Value {
     let dir = cluster.dir().to_str().expect("text").to_owned();
     let output = holdfast(&[arguments, &["--dir", &dir, "--output", "json"]].concat());
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {output:?}"))
 }
 
-fn configure(cluster: &Cluster, id: u64, from: &str, to: &str) {
+fn configure(cluster: &TestCluster, id: u64, from: &str, to: &str) {
     let file = cluster.node(id).dir.join("node.toml");
     let text = fs::read_to_string(&file).expect("a configuration");
     assert!(text.contains(from), "{from:?} in {text}");
     fs::write(&file, text.replace(from, to)).expect("written");
 }
 
-fn hang_up(cluster: &Cluster, id: u64) {
+fn send_sighup(cluster: &TestCluster, id: u64) {
     cluster.process(id).signal(Signal::SIGHUP).expect("it runs");
 }
 
-fn reloads(cluster: &Cluster, id: u64, result: &str) -> f64 {
+fn reloads(cluster: &TestCluster, id: u64, result: &str) -> f64 {
     cluster.counter(id, &format!("holdfast_config_reloads_total{{result=\"{result}\"}}"))
 }
 
 /// A subscriber that was connected before the reloads hears of what was published after them.
-struct Listener(std::process::Child);
+struct ReloadSubscriber(std::process::Child);
 
-impl Listener {
-    fn new(cluster: &Cluster, id: u64) -> Self {
+impl ReloadSubscriber {
+    fn new(cluster: &TestCluster, id: u64) -> Self {
         let at = cluster.node(id).mqtt;
         // By lines: into a pipe it would keep what it says to itself until it ends.
         let child = Command::new(tools::require("stdbuf", "coreutils"))
@@ -87,7 +87,7 @@ impl Listener {
     }
 }
 
-impl Drop for Listener {
+impl Drop for ReloadSubscriber {
     fn drop(&mut self) {
         // It may have ended; then there is nothing to end.
         let _ = self.0.kill();
@@ -96,10 +96,10 @@ impl Drop for Listener {
 }
 
 #[test]
-fn a_reload_takes_what_it_can_and_refuses_what_is_wrong() {
-    let mut cluster = Cluster::up(1);
-    let mut listener = Listener::new(&cluster, 1);
-    let mut heard = listener.subscribed();
+fn reload_applies_valid_changes_and_rejects_invalid_files() {
+    let mut cluster = TestCluster::up(1);
+    let mut listener = ReloadSubscriber::new(&cluster, 1);
+    let mut subscriber_output = listener.subscribed();
 
     // Taken: a filter, a quota, a token. Named: what needs a restart.
     let old_token = cluster.file.token.clone();
@@ -110,7 +110,7 @@ fn a_reload_takes_what_it_can_and_refuses_what_is_wrong() {
         "operator_token_file = \"../token\"",
         "operator_token = \"another-token-of-the-test\"",
     );
-    hang_up(&cluster, 1);
+    send_sighup(&cluster, 1);
     eventually_true("the change is logged", PATIENCE, || {
         cluster.log_contains(1, "configuration read again")
     });
@@ -145,7 +145,7 @@ fn a_reload_takes_what_it_can_and_refuses_what_is_wrong() {
         "--token",
         &cluster.file.token,
     ]);
-    assert!(said(&tags, 65).contains("tags"));
+    assert!(expect_exit(&tags, 65).contains("tags"));
 
     // Refused as a whole, with line and key; what was in force stays.
     configure(
@@ -154,7 +154,7 @@ fn a_reload_takes_what_it_can_and_refuses_what_is_wrong() {
         "tags_bytes_max = 16",
         "tags_bytes_max = 8192\nhartbeat = 1",
     );
-    hang_up(&cluster, 1);
+    send_sighup(&cluster, 1);
     eventually_true("the refusal is logged", PATIENCE, || {
         reloads(&cluster, 1, "refused") == 1.0
     });
@@ -182,9 +182,9 @@ fn a_reload_takes_what_it_can_and_refuses_what_is_wrong() {
 
     // By command, with the same words.
     let refused = holdfast(&["cluster", "reload", "--url", &url, "--token", &cluster.file.token]);
-    assert!(said(&refused, 65).contains("limits.hartbeat: unknown key"));
+    assert!(expect_exit(&refused, 65).contains("limits.hartbeat: unknown key"));
     configure(&cluster, 1, "hartbeat = 1", "");
-    let taken = holdfast(&[
+    let applied = holdfast(&[
         "cluster",
         "reload",
         "--url",
@@ -194,11 +194,14 @@ fn a_reload_takes_what_it_can_and_refuses_what_is_wrong() {
         "--output",
         "json",
     ]);
-    let told: Value = serde_json::from_slice(&taken.stdout).expect("JSON");
-    assert_eq!(told["nodes"][0]["changed"][0]["key"], "limits.tags_bytes_max", "{told}");
+    let report: Value = serde_json::from_slice(&applied.stdout).expect("JSON");
     assert_eq!(
-        told["nodes"][0]["needs_restart"][0]["key"], "limits.packet_bytes_max",
-        "{told}"
+        report["nodes"][0]["changed"][0]["key"], "limits.tags_bytes_max",
+        "{report}"
+    );
+    assert_eq!(
+        report["nodes"][0]["needs_restart"][0]["key"], "limits.packet_bytes_max",
+        "{report}"
     );
 
     // The connection from before all that is still there.
@@ -213,56 +216,56 @@ fn a_reload_takes_what_it_can_and_refuses_what_is_wrong() {
         "--token",
         &cluster.file.token,
     ]);
-    said(&patch, 0);
+    expect_exit(&patch, 0);
     let mut rest = String::new();
-    std::io::Read::read_to_string(&mut heard, &mut rest).expect("text");
+    std::io::Read::read_to_string(&mut subscriber_output, &mut rest).expect("text");
     assert!(rest.contains("\"lit\":true"), "{rest}");
 }
 
 #[test]
-fn log_levels_change_at_once_and_fall_back_by_themselves() {
-    let cluster = Cluster::up(1);
+fn log_filter_changes_immediately_and_expires() {
+    let cluster = TestCluster::up(1);
     let filter = |view: Value| view["nodes"][0]["filter"].as_str().expect("a filter").to_owned();
     let configured = filter(json(&cluster, &["log", "level"]));
     json(&cluster, &["log", "level", "--filter", "trace"]);
     eventually_true("trace lines appear", PATIENCE, || cluster.log_contains(1, "TRACE"));
     assert_eq!(filter(json(&cluster, &["log", "level", "--reset"])), configured);
-    let borrowed = json(
+    let temporary = json(
         &cluster,
         &["log", "level", "--filter", "info,cluster=debug", "--for", "1s"],
     );
-    assert!(borrowed["nodes"][0]["until"].is_string(), "{borrowed}");
+    assert!(temporary["nodes"][0]["until"].is_string(), "{temporary}");
     eventually_true("the configured filter is back", PATIENCE, || {
         filter(json(&cluster, &["log", "level"])) == configured
     });
     assert!(cluster.log_contains(1, "the configured log filter is in force again"));
     let dir = cluster.dir().to_str().expect("text");
     let bad = holdfast(&["log", "level", "--filter", "x=y=z", "--dir", dir]);
-    assert!(said(&bad, 65).contains("x=y=z"));
+    assert!(expect_exit(&bad, 65).contains("x=y=z"));
     assert_eq!(filter(json(&cluster, &["log", "level"])), configured);
     let lines = holdfast(&["log", "lines", "--dir", dir]);
-    assert!(said(&lines, 0).contains("in force again"));
+    assert!(expect_exit(&lines, 0).contains("in force again"));
 }
 
 #[test]
-fn a_support_bundle_is_made_while_a_node_is_down_and_holds_no_secret() {
-    let mut cluster = Cluster::up(3);
+fn support_bundle_tolerates_a_down_node_and_has_no_secrets() {
+    let mut cluster = TestCluster::up(3);
     // A request with a token in a place where logs could pick it up.
     cluster.status_of(1).expect("it answers");
     cluster.stop(3);
-    let place = tempfile::tempdir().expect("a temporary directory");
+    let work_dir = tempfile::tempdir().expect("a temporary directory");
     let dir = cluster.dir().to_str().expect("text").to_owned();
-    let file = place.path().join("bundle.tar.gz");
-    let told = said(
+    let file = work_dir.path().join("bundle.tar.gz");
+    let report = expect_exit(
         &holdfast(&["support-bundle", "--dir", &dir, "--file", file.to_str().unwrap()]),
         0,
     );
     assert!(
-        told.contains("not collected: everything that node 3 knows itself"),
-        "{told}"
+        report.contains("not collected: everything that node 3 knows itself"),
+        "{report}"
     );
-    let files = unpacked(&file, place.path());
-    for wanted in [
+    let files = unpack(&file, work_dir.path());
+    for expected in [
         "manifest.json",
         "machine.json",
         "status.json",
@@ -279,25 +282,25 @@ fn a_support_bundle_is_made_while_a_node_is_down_and_holds_no_secret() {
         "nodes/3/node.log",
         "nodes/3/config-file.json",
     ] {
-        let found = files.iter().find(|(name, _)| name == wanted);
+        let found = files.iter().find(|(name, _)| name == expected);
         assert!(
             found.is_some_and(|(_, bytes)| !bytes.is_empty()),
-            "{wanted} in {:?}",
+            "{expected} in {:?}",
             names(&files)
         );
     }
-    no_secrets(&cluster, &files);
+    assert_no_secrets(&cluster, &files);
     let node: Value =
         serde_json::from_slice(&files.iter().find(|(name, _)| name == "nodes/1/node.json").unwrap().1).unwrap();
     assert!(node["storage"]["state"]["rocksdb.estimate-num-keys"].is_u64(), "{node}");
     assert!(node["disk"]["free_bytes"].as_u64() > Some(0) && node["version"].is_string());
 
     // The same file is not written twice, and by address the nodes are found through one of them.
-    said(
+    expect_exit(
         &holdfast(&["support-bundle", "--dir", &dir, "--file", file.to_str().unwrap()]),
         65,
     );
-    let second = place.path().join("second.tar.gz");
+    let second = work_dir.path().join("second.tar.gz");
     let url = format!("http://{}", cluster.node(2).http);
     let arguments = [
         "support-bundle",
@@ -308,14 +311,14 @@ fn a_support_bundle_is_made_while_a_node_is_down_and_holds_no_secret() {
         "--file",
         second.to_str().unwrap(),
     ];
-    said(&holdfast(&arguments), 0);
-    let files = unpacked(&second, place.path());
+    expect_exit(&holdfast(&arguments), 0);
+    let files = unpack(&second, work_dir.path());
     assert!(names(&files).contains(&"nodes/1/metrics.txt") && names(&files).contains(&"nodes/2/recent.log"));
-    no_secrets(&cluster, &files);
+    assert_no_secrets(&cluster, &files);
 }
 
-fn unpacked(archive: &Path, place: &Path) -> Vec<(String, Vec<u8>)> {
-    let to = place.join(archive.file_stem().expect("a name"));
+fn unpack(archive: &Path, work_dir: &Path) -> Vec<(String, Vec<u8>)> {
+    let to = work_dir.join(archive.file_stem().expect("a name"));
     fs::create_dir(&to).expect("made");
     let status = Command::new("tar")
         .arg("xzf")
@@ -357,7 +360,7 @@ fn names(files: &[(String, Vec<u8>)]) -> Vec<&str> {
     files.iter().map(|(name, _)| name.as_str()).collect()
 }
 
-fn no_secrets(cluster: &Cluster, files: &[(String, Vec<u8>)]) {
+fn assert_no_secrets(cluster: &TestCluster, files: &[(String, Vec<u8>)]) {
     let secret = fs::read_to_string(cluster.dir().join("secret")).expect("a secret");
     for (name, bytes) in files {
         for hidden in [cluster.file.token.as_str(), secret.trim()] {
@@ -369,7 +372,7 @@ fn no_secrets(cluster: &Cluster, files: &[(String, Vec<u8>)]) {
 
 #[test]
 fn a_node_is_drained_by_address() {
-    let cluster = Cluster::up(3);
+    let cluster = TestCluster::up(3);
     let url = format!("http://{}", cluster.node(1).http);
     let drain = |verb: &str, more: &[&str]| {
         let arguments = [
@@ -377,7 +380,7 @@ fn a_node_is_drained_by_address() {
             more,
         ]
         .concat();
-        said(&holdfast(&arguments), 0);
+        expect_exit(&holdfast(&arguments), 0);
     };
     drain("drain", &[]);
     let led = |id| {
@@ -387,8 +390,8 @@ fn a_node_is_drained_by_address() {
     };
     assert_eq!(led(2), Ok(Some(0)));
     let ready = format!("http://{}", cluster.node(2).http);
-    assert!(said(&holdfast(&["probe", "ready", "--url", &ready]), 69).contains("draining"));
-    said(&holdfast(&["probe", "live", "--url", &ready]), 0);
+    assert!(expect_exit(&holdfast(&["probe", "ready", "--url", &ready]), 69).contains("draining"));
+    expect_exit(&holdfast(&["probe", "live", "--url", &ready]), 0);
     drain("undrain", &["--wait", "30s"]);
     eventually_true("it is ready again", PATIENCE, || {
         holdfast(&["probe", "ready", "--url", &ready]).status.success()
@@ -396,10 +399,10 @@ fn a_node_is_drained_by_address() {
 }
 
 #[test]
-fn pages_and_completions_cover_every_command() {
+fn man_pages_and_completions_cover_every_command() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let man = dir.path().join("man");
-    said(&holdfast(&["man", "--dir", man.to_str().unwrap()]), 0);
+    expect_exit(&holdfast(&["man", "--dir", man.to_str().unwrap()]), 0);
     for page in [
         "holdfast.1",
         "holdfast-cluster-up.1",
@@ -412,7 +415,7 @@ fn pages_and_completions_cover_every_command() {
         }
     }
     for shell in ["bash", "zsh", "fish"] {
-        let script = said(&holdfast(&["completions", shell]), 0);
+        let script = expect_exit(&holdfast(&["completions", shell]), 0);
         for word in ["support-bundle", "undrain", "telemetry", "show-effective"] {
             assert!(script.contains(word), "{shell}: {word}");
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use holdfast_tests::clients::dev::{binary, free_ports, holdfast, told};
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast};
 use serde_json::Value;
 
 const PASS: i32 = 0;
@@ -19,13 +19,13 @@ const DISK: i32 = 74;
 const HARNESS: i32 = 75;
 
 /// Debian's mosquitto on a port of its own.
-struct Mosquitto {
+struct MosquittoProcess {
     child: Child,
     address: SocketAddr,
     _dir: tempfile::TempDir,
 }
 
-impl Mosquitto {
+impl MosquittoProcess {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let address: SocketAddr = format!("127.0.0.1:{}", free_ports(1)).parse().unwrap();
@@ -54,7 +54,7 @@ impl Mosquitto {
     }
 }
 
-impl Drop for Mosquitto {
+impl Drop for MosquittoProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -70,7 +70,7 @@ fn write(dir: &Path, text: &str) -> PathBuf {
 }
 
 fn sim(args: &[&str]) -> (i32, String) {
-    told(&holdfast(&[&["sim"], args].concat()))
+    exit_and_output(&holdfast(&[&["sim"], args].concat()))
 }
 
 fn run(file: &Path, out: &Path, more: &[&str]) -> (i32, String) {
@@ -83,7 +83,7 @@ fn report(out: &Path) -> Value {
 }
 
 #[test]
-fn a_start_is_written_checked_and_never_overwritten() {
+fn init_writes_a_valid_scenario_and_never_overwrites() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("fleet.toml");
     let path = file.to_str().unwrap();
@@ -123,7 +123,7 @@ fn profiles_are_listed_and_shown() {
 
 /// Mistakes are named with file, line and key; absurd numbers with the limit they break.
 #[test]
-fn mistakes_have_line_and_key() {
+fn errors_name_line_and_key() {
     let dir = tempfile::tempdir().unwrap();
     for (from, to, parts) in [
         (
@@ -161,7 +161,7 @@ fn mistakes_have_line_and_key() {
 }
 
 #[test]
-fn nobody_there_is_unavailable() {
+fn unreachable_target_exits_as_unavailable() {
     let dir = tempfile::tempdir().unwrap();
     let (code, text) = run(&write(dir.path(), SMALL), &dir.path().join("out"), &[]);
     assert_eq!(code, UNAVAILABLE, "{text}");
@@ -172,14 +172,15 @@ fn nobody_there_is_unavailable() {
 /// act as one fleet with one history and one report.
 #[test]
 fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
-    let broker = Mosquitto::start();
+    let broker = MosquittoProcess::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let address = broker.address.to_string();
     let more = ["--broker", "--mqtt", &address, "--workers", "2", "--threads", "2"];
     // As it would drive a Holdfast: what only that can do is left out.
-    let whole = SMALL.replace("mqtt311 = 1", "mqtt311 = 1, http = 1, mqtt5-ws = 1") + "[operator]\nread_rate = 5\n";
-    let (code, text) = run(&write(dir.path(), &whole), &out, &more);
+    let full_scenario =
+        SMALL.replace("mqtt311 = 1", "mqtt311 = 1, http = 1, mqtt5-ws = 1") + "[operator]\nread_rate = 5\n";
+    let (code, text) = run(&write(dir.path(), &full_scenario), &out, &more);
     assert_eq!(code, PASS, "{text}");
     assert!(text.contains("no audit: the target is a plain MQTT broker"), "{text}");
     let report = report(&out);
@@ -195,15 +196,18 @@ fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
     let acked = entries
         .iter()
         .filter(|entry| entry["kind"] == "telemetry" && entry["outcome"] == "ok");
-    let late: Vec<u64> = acked
+    let latencies: Vec<u64> = acked
         .map(|entry| entry["done_us"].as_u64().unwrap() - entry["intended_us"].as_u64().unwrap())
         .collect();
-    assert_eq!(Value::from(late.len()), report["counts"]["acked"]);
-    let (most, told) = (
-        *late.iter().max().unwrap() as f64 / 1e3,
+    assert_eq!(Value::from(latencies.len()), report["counts"]["acked"]);
+    let (max_latency, reported) = (
+        *latencies.iter().max().unwrap() as f64 / 1e3,
         report["latency_ms"]["max"].as_f64().unwrap(),
     );
-    assert!((most - told).abs() <= told * 0.002, "{most} ms, the report says {told}");
+    assert!(
+        (max_latency - reported).abs() <= reported * 0.002,
+        "{max_latency} ms, the report says {reported}"
+    );
     // Made again from the directory alone, it says the same.
     fs::remove_file(out.join("report.json")).unwrap();
     assert_eq!(sim(&["report", out.to_str().unwrap()]).0, PASS);
@@ -219,8 +223,8 @@ fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
 }
 
 #[test]
-fn a_broken_threshold_fails_the_run_and_junit_says_so() {
-    let broker = Mosquitto::start();
+fn violated_threshold_fails_the_run_and_junit_report() {
+    let broker = MosquittoProcess::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let file = write(
@@ -246,7 +250,7 @@ fn a_broken_threshold_fails_the_run_and_junit_says_so() {
 /// Meanwhile the figures are served for Prometheus.
 #[test]
 fn an_interrupted_run_writes_its_report() {
-    let broker = Mosquitto::start();
+    let broker = MosquittoProcess::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     // Only a whole run can be held to these.
@@ -268,7 +272,7 @@ fn an_interrupted_run_writes_its_report() {
         .spawn();
     let mut child = child.unwrap();
     let end = Instant::now() + Duration::from_secs(60);
-    while scraped(&metrics).is_none_or(|acked| acked <= 100) {
+    while scrape_acked(&metrics).is_none_or(|acked| acked <= 100) {
         assert!(Instant::now() < end, "nothing is acknowledged");
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -288,7 +292,7 @@ fn an_interrupted_run_writes_its_report() {
 }
 
 /// `holdfast_sim_acked_total`, if somebody serves it.
-fn scraped(address: &str) -> Option<u64> {
+fn scrape_acked(address: &str) -> Option<u64> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").ok()?;
     let mut text = String::new();
@@ -301,8 +305,8 @@ fn scraped(address: &str) -> Option<u64> {
 
 /// No room under the history: sending stops, the report is written, and the exit code is the disk's.
 #[test]
-fn a_full_disk_under_the_history_ends_the_run_honestly() {
-    let broker = Mosquitto::start();
+fn full_history_disk_stops_the_run_with_a_report() {
+    let broker = MosquittoProcess::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let file = write(
@@ -317,7 +321,7 @@ fn a_full_disk_under_the_history_ends_the_run_honestly() {
         out.display(),
         broker.address
     );
-    let (code, text) = told(&Command::new("bash").args(["-c", &script]).output().unwrap());
+    let (code, text) = exit_and_output(&Command::new("bash").args(["-c", &script]).output().unwrap());
     assert_eq!(code, DISK, "{text}");
     assert!(text.contains("the history cannot be written"), "{text}");
     assert!(out.join("report.html").exists(), "{text}");
@@ -326,8 +330,8 @@ fn a_full_disk_under_the_history_ends_the_run_honestly() {
 /// A simulator that is killed leaves a history that can be judged and gone on with: what it
 /// recorded before stays, and the run ends as if it had been one.
 #[test]
-fn a_killed_simulator_is_gone_on_with() {
-    let broker = Mosquitto::start();
+fn killed_simulator_can_be_resumed() {
+    let broker = MosquittoProcess::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let file = write(dir.path(), &SMALL.replace("\"3s\"", "\"12s\""));

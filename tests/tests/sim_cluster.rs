@@ -7,14 +7,17 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_tests::harness::{count, Cluster};
-use holdfast_tests::sim::{drive, drive_and, judged, operations, went_well};
-use simulator::audit::{audit, Claims, Fact, Final, Findings, HttpSource, Registration, Source, Stored, Twins, Whom};
+use holdfast_tests::harness::{count, TestCluster};
+use holdfast_tests::sim::{count_succeeded, drive, drive_and, evaluate, operations};
+use simulator::audit::{
+    audit, AuditFindings, AuditInput, AuditInvariant, AuditSource, AuditedDevice, AuditedRegistration, FinalSection,
+    FinalTwin, HttpAuditSource, ReadBackMessage,
+};
 use simulator::drive::Endpoints;
-use simulator::history::Kind;
-use simulator::plan::Plan;
-use simulator::report::Verdict;
-use simulator::run::api::{runtime, ApiError};
+use simulator::history::SimOpKind;
+use simulator::plan::LoadPlan;
+use simulator::report::SimulatorVerdict;
+use simulator::run::api::{runtime, SimApiError};
 use simulator::scenario;
 
 /// A fleet of every kind that Holdfast takes, `scale` of each.
@@ -63,7 +66,7 @@ fn mixed(cluster: &Path, scale: u64, seconds: u64) -> String {
 #[test]
 fn a_mixed_fleet_survives_a_killed_node_and_all_numbers_agree() {
     let (scale, seconds) = (count("SIM_SCALE", 3, 50), count("SIM_SECONDS", 30, 600));
-    let mut cluster = Cluster::up(3);
+    let mut cluster = TestCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = mixed(cluster.dir(), scale, seconds);
@@ -73,13 +76,13 @@ fn a_mixed_fleet_survives_a_killed_node_and_all_numbers_agree() {
     });
     cluster.start(victim);
     assert_eq!(file.incomplete, None);
-    let report = judged(&out);
+    let report = evaluate(&out);
     let audit = report.audit.as_ref().unwrap();
     assert!(audit.is_clean(), "{:#?}", audit.violations);
-    assert_eq!(report.verdict, Verdict::Pass, "{:?}", report.reasons);
+    assert_eq!(report.verdict, SimulatorVerdict::Pass, "{:?}", report.reasons);
     let acked: usize = operations(&out)
         .values()
-        .map(|ops| went_well(ops, Kind::Telemetry))
+        .map(|ops| count_succeeded(ops, SimOpKind::Telemetry))
         .sum();
     assert_eq!(
         (report.counts.acked, report.acked_latency_ms.count),
@@ -102,7 +105,7 @@ fn a_mixed_fleet_survives_a_killed_node_and_all_numbers_agree() {
 
 /// What was planted into what is read back.
 #[derive(Clone, Copy, Debug)]
-enum Plant {
+enum ReadBackFault {
     Delete,
     Duplicate,
     Swap,
@@ -110,40 +113,40 @@ enum Plant {
 }
 
 /// A cluster that lies about one device.
-struct Tampered {
-    inner: HttpSource,
+struct TamperedSource {
+    inner: HttpAuditSource,
     device: String,
-    plant: Plant,
+    fault: ReadBackFault,
 }
 
-impl Source for Tampered {
-    async fn registration(&self, device: Whom<'_>) -> Result<Option<Registration>, ApiError> {
+impl AuditSource for TamperedSource {
+    async fn registration(&self, device: AuditedDevice<'_>) -> Result<Option<AuditedRegistration>, SimApiError> {
         self.inner.registration(device).await
     }
 
-    async fn telemetry(&self, device: Whom<'_>, after: u64) -> Result<Vec<Stored>, ApiError> {
+    async fn telemetry(&self, device: AuditedDevice<'_>, after: u64) -> Result<Vec<ReadBackMessage>, SimApiError> {
         let mut page = self.inner.telemetry(device, after).await?;
         if device.id == self.device && after == 0 {
-            match self.plant {
-                Plant::Delete => drop(page.remove(2)),
-                Plant::Duplicate => {
+            match self.fault {
+                ReadBackFault::Delete => drop(page.remove(2)),
+                ReadBackFault::Duplicate => {
                     let seq = page.last().unwrap().seq + 1;
-                    page.push(Stored { seq, ..page[2].clone() });
+                    page.push(ReadBackMessage { seq, ..page[2].clone() });
                 }
-                Plant::Swap => {
+                ReadBackFault::Swap => {
                     page.swap(2, 3);
                     (page[2].seq, page[3].seq) = (page[3].seq, page[2].seq);
                 }
-                Plant::LostDesired => {}
+                ReadBackFault::LostDesired => {}
             }
         }
         Ok(page)
     }
 
-    async fn twins(&self, device: Whom<'_>) -> Result<Option<Twins>, ApiError> {
+    async fn twins(&self, device: AuditedDevice<'_>) -> Result<Option<FinalTwin>, SimApiError> {
         let mut twins = self.inner.twins(device).await?;
-        if let (Plant::LostDesired, Some(twins), true) = (self.plant, &mut twins, device.id == self.device) {
-            twins.desired = Final {
+        if let (ReadBackFault::LostDesired, Some(twins), true) = (self.fault, &mut twins, device.id == self.device) {
+            twins.desired = FinalSection {
                 version: twins.desired.version - 1,
                 mark: None,
             };
@@ -155,7 +158,7 @@ impl Source for Tampered {
 /// Faults planted into what a real cluster stored: each is found, named with its device, and nothing else is.
 #[test]
 fn planted_faults_in_a_real_cluster_are_found() {
-    let cluster = Cluster::up(1);
+    let cluster = TestCluster::up(1);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = format!(
@@ -163,18 +166,24 @@ fn planted_faults_in_a_real_cluster_are_found() {
         cluster.dir().display()
     );
     drive(&text, &out);
-    let report = judged(&out);
-    assert_eq!(report.verdict, Verdict::Pass, "{:?} {:?}", report.reasons, report.audit);
-    let found = |plant| -> Findings {
+    let report = evaluate(&out);
+    assert_eq!(
+        report.verdict,
+        SimulatorVerdict::Pass,
+        "{:?} {:?}",
+        report.reasons,
+        report.audit
+    );
+    let found = |fault| -> AuditFindings {
         let loaded = scenario::load(&out.join("scenario.toml")).unwrap();
         let endpoints = Endpoints::resolve(&loaded).unwrap();
-        let plan = Plan::new(Arc::new(loaded));
-        let source = Tampered {
-            inner: HttpSource::new(&endpoints, Duration::from_secs(10)).unwrap(),
+        let plan = LoadPlan::new(Arc::new(loaded));
+        let source = TamperedSource {
+            inner: HttpAuditSource::new(&endpoints, Duration::from_secs(10)).unwrap(),
             device: "t-3".into(),
-            plant,
+            fault,
         };
-        let claims = Claims {
+        let claims = AuditInput {
             plan: &plan,
             history: &out.join("history"),
             runs: &report.run.runs,
@@ -185,32 +194,35 @@ fn planted_faults_in_a_real_cluster_are_found() {
         };
         runtime().unwrap().block_on(audit(&claims, &source)).unwrap()
     };
-    for (plant, fact) in [
-        (Plant::Delete, Fact::AckedSurvive),
-        (Plant::Duplicate, Fact::StoredOnce),
-        (Plant::Swap, Fact::InOrder),
-        (Plant::LostDesired, Fact::TwinWritesSurvive),
+    for (fault, fact) in [
+        (ReadBackFault::Delete, AuditInvariant::AckedSurvive),
+        (ReadBackFault::Duplicate, AuditInvariant::StoredOnce),
+        (ReadBackFault::Swap, AuditInvariant::InOrder),
+        (ReadBackFault::LostDesired, AuditInvariant::TwinWritesSurvive),
     ] {
-        let findings = found(plant);
-        assert_eq!(findings.count(fact), 1, "{plant:?}: {:?}", findings.violations);
+        let findings = found(fault);
+        assert_eq!(findings.count(fact), 1, "{fault:?}: {:?}", findings.violations);
         assert!(
             findings.violations.iter().all(|violation| violation.device == "t-3"),
-            "{plant:?}"
+            "{fault:?}"
         );
-        let told = findings
+        let matching = findings
             .violations
             .iter()
             .find(|violation| violation.fact == fact)
             .unwrap();
-        assert!(matches!(plant, Plant::LostDesired) || told.receipt.is_some(), "{told}");
+        assert!(
+            matches!(fault, ReadBackFault::LostDesired) || matching.receipt.is_some(),
+            "{matching}"
+        );
     }
 }
 
 /// The whole cluster is killed and comes back: devices wait, return, send what they kept, and
 /// nothing is missing.
 #[test]
-fn a_cluster_that_is_gone_for_a_while_costs_nothing_but_time() {
-    let mut cluster = Cluster::up(3);
+fn full_cluster_outage_loses_nothing() {
+    let mut cluster = TestCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = format!(
@@ -221,8 +233,14 @@ fn a_cluster_that_is_gone_for_a_while_costs_nothing_but_time() {
         cluster.kill_all();
         cluster.start_all();
     });
-    let report = judged(&out);
-    assert_eq!(report.verdict, Verdict::Pass, "{:?} {:?}", report.reasons, report.audit);
+    let report = evaluate(&out);
+    assert_eq!(
+        report.verdict,
+        SimulatorVerdict::Pass,
+        "{:?} {:?}",
+        report.reasons,
+        report.audit
+    );
     assert!(
         report.counts.lost >= 30 && report.counts.resent > 0,
         "{:?}",

@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_tests::harness::{eventually, Cluster};
-use holdfast_tests::sim::{drive, drive_connected_and, judged, operations, plan, went_well};
+use holdfast_tests::harness::{eventually, TestCluster};
+use holdfast_tests::sim::{count_succeeded, drive, drive_connected_and, evaluate, operations, plan};
 use serde_json::Value;
-use simulator::history::{Kind, Op, Outcome};
-use simulator::report::{Report, Verdict};
+use simulator::history::{HistoryOp, SimOpKind, SimOpOutcome};
+use simulator::report::{SimulatorReport, SimulatorVerdict};
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// A scenario of `fleets` on `cluster`, `secs` long.
-fn scenario(cluster: &Cluster, head: &str, fleets: &str, secs: u32) -> String {
+fn scenario(cluster: &TestCluster, head: &str, fleets: &str, secs: u32) -> String {
     format!(
         "name = \"kinds\"\nseed = 3\n{head}\n[target]\ncluster = \"{}\"\n[run]\nconnect_rate = 1000\nack_timeout = \"20s\"\ndrain = \"60s\"\n{fleets}\n[[phase]]\nkind = \"steady\"\nduration = \"{secs}s\"\n",
         cluster.dir().display()
@@ -23,9 +23,15 @@ fn scenario(cluster: &Cluster, head: &str, fleets: &str, secs: u32) -> String {
 }
 
 #[track_caller]
-fn passes(out: &Path) -> Report {
-    let report = judged(out);
-    assert_eq!(report.verdict, Verdict::Pass, "{:?} {:?}", report.reasons, report.audit);
+fn assert_passed(out: &Path) -> SimulatorReport {
+    let report = evaluate(out);
+    assert_eq!(
+        report.verdict,
+        SimulatorVerdict::Pass,
+        "{:?} {:?}",
+        report.reasons,
+        report.audit
+    );
     report
 }
 
@@ -33,21 +39,21 @@ fn passes(out: &Path) -> Report {
 /// versions of MQTT; the cluster knows whose they are.
 #[test]
 fn children_of_gateways_keep_order_and_sequence_of_their_own() {
-    let cluster = Cluster::up(3);
+    let cluster = TestCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let fleets = "[[fleet]]\nname = \"hub\"\nprofile = \"gateway\"\ncount = 4\ninterval = \"500ms\"\nprotocols = { mqtt5 = 1, mqtt311 = 1 }";
     drive(&scenario(&cluster, "", fleets, 8), &out);
-    let report = passes(&out);
+    let report = assert_passed(&out);
     assert_eq!(report.audit.as_ref().unwrap().acked, report.counts.acked);
     let plan = plan(&out);
-    let spoken: BTreeSet<&str> = (0..4).map(|n| plan.device(n).protocol.name()).collect();
-    assert_eq!(spoken, BTreeSet::from(["mqtt311", "mqtt5"]));
+    let protocols: BTreeSet<&str> = (0..4).map(|n| plan.device(n).protocol.name()).collect();
+    assert_eq!(protocols, BTreeSet::from(["mqtt311", "mqtt5"]));
     let operations = operations(&out);
     for (gateway, child) in (1..=4).flat_map(|gateway| (1..=10).map(move |child| (gateway, child))) {
         let (gateway, child) = (format!("hub-{gateway}"), format!("hub-{gateway}-c{child}"));
         let sent = &operations[&child];
-        assert!(went_well(sent, Kind::Telemetry) >= 3, "{child}: {sent:?}");
+        assert!(count_succeeded(sent, SimOpKind::Telemetry) >= 3, "{child}: {sent:?}");
         let numbers: Vec<u64> = sent.iter().map(|op| op.n).collect();
         assert!(numbers.is_sorted(), "{child} answers out of order: {numbers:?}");
         let known: Value = cluster.get(1, &format!("/api/v1/devices/{child}")).unwrap();
@@ -58,31 +64,31 @@ fn children_of_gateways_keep_order_and_sequence_of_their_own() {
 /// WebSocket in both versions and HTTP ingest, mixed with plain MQTT in one fleet: each protocol
 /// is really spoken, and everything is stored once and in order.
 #[test]
-fn one_fleet_speaks_every_protocol() {
-    let cluster = Cluster::up(1);
+fn one_fleet_uses_every_protocol() {
+    let cluster = TestCluster::up(1);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let fleets = "[[fleet]]\nname = \"any\"\nprofile = \"constant\"\ncount = 20\nrate = 100\nprotocols = { mqtt5 = 1, mqtt311 = 1, mqtt5-ws = 1, mqtt311-ws = 1, http = 1 }";
     drive(&scenario(&cluster, "", fleets, 8), &out);
-    let report = passes(&out);
+    let report = assert_passed(&out);
     assert_eq!((report.counts.unknown, report.counts.refused), (0, 0));
     let (plan, operations) = (plan(&out), operations(&out));
-    let mut spoken = BTreeSet::new();
+    let mut protocols = BTreeSet::new();
     for number in 0..20 {
         let device = plan.device(number);
-        let acked: Vec<&Op> = operations[&device.id].iter().collect();
+        let acked: Vec<&HistoryOp> = operations[&device.id].iter().collect();
         assert!(acked.len() >= 20, "{} sent {}", device.id, acked.len());
-        assert!(acked.iter().all(|op| op.outcome == Outcome::Ok && op.has_id));
-        spoken.insert(device.protocol.name());
+        assert!(acked.iter().all(|op| op.outcome == SimOpOutcome::Ok && op.has_id));
+        protocols.insert(device.protocol.name());
     }
-    assert_eq!(spoken.len(), 5, "{spoken:?}");
+    assert_eq!(protocols.len(), 5, "{protocols:?}");
 }
 
 /// A rollout while time is compressed: devices that can, end with the new version and say so; a
 /// device whose downloads break off says that, and keeps the old one.
 #[test]
-fn firmware_is_rolled_out_and_failures_are_told() {
-    let cluster = Cluster::up(1);
+fn firmware_is_rolled_out_and_failures_are_reported() {
+    let cluster = TestCluster::up(1);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let profile = |name: &str, fails: &str| {
@@ -98,7 +104,7 @@ fn firmware_is_rolled_out_and_failures_are_told() {
     );
     // Ten minutes in twenty seconds; the last is asked in the middle.
     drive(&scenario(&cluster, "compression = 30", &fleets, 600), &out);
-    let report = passes(&out);
+    let report = assert_passed(&out);
     assert!(report.counts.left >= 6, "nobody rebooted: {:?}", report.counts);
     let twin = |device: String| -> Value { cluster.get(1, &format!("/api/v1/devices/{device}/twin")).unwrap() };
     for number in 1..=6 {
@@ -110,21 +116,21 @@ fn firmware_is_rolled_out_and_failures_are_told() {
     for number in 1..=3 {
         let twin = twin(format!("torn-{number}"));
         let firmware = &twin["reported"]["firmware"];
-        let told = [&firmware["state"], &firmware["error"], &firmware["version"]];
-        assert_eq!(told, ["failed", "the download broke off", "1.0.0"], "{twin}");
+        let reported = [&firmware["state"], &firmware["error"], &firmware["version"]];
+        assert_eq!(reported, ["failed", "the download broke off", "1.0.0"], "{twin}");
     }
 }
 
 /// What an operator desires reaches the device, which obeys and says so; reads at any node are
 /// never stale; calls are answered.
 #[test]
-fn what_an_operator_does_reaches_the_devices() {
-    let cluster = Cluster::up(3);
+fn operator_actions_reach_the_devices() {
+    let cluster = TestCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let fleets = "[operator]\ndesired_rate = 10\nread_rate = 20\nmethod_rate = 5\n[[fleet]]\nname = \"t\"\nprofile = \"thermostat\"\ncount = 8\ninterval = \"1s\"\nprotocols = { mqtt5 = 1, mqtt311 = 1 }";
     drive(&scenario(&cluster, "", fleets, 12), &out);
-    let report = passes(&out);
+    let report = assert_passed(&out);
     assert!(
         report.audit.as_ref().unwrap().twin_operations > 200,
         "{:?}",
@@ -134,11 +140,11 @@ fn what_an_operator_does_reaches_the_devices() {
     for (device, ops) in operations(&out) {
         let newest = |kind| {
             ops.iter()
-                .filter(|op| op.kind == kind && op.outcome == Outcome::Ok)
+                .filter(|op| op.kind == kind && op.outcome == SimOpOutcome::Ok)
                 .map(|op| op.version)
                 .max()
         };
-        let (written, seen) = (newest(Kind::DesiredWrite), newest(Kind::DesiredSeen));
+        let (written, seen) = (newest(SimOpKind::DesiredWrite), newest(SimOpKind::DesiredSeen));
         assert!(
             written.is_some() && seen >= written,
             "{device}: {written:?} was written, {seen:?} seen"
@@ -148,10 +154,10 @@ fn what_an_operator_does_reaches_the_devices() {
             twin["reported"]["setpoint"], twin["desired"]["setpoint"],
             "{device} does not obey: {twin}"
         );
-        reads += went_well(&ops, Kind::OperatorRead);
+        reads += count_succeeded(&ops, SimOpKind::OperatorRead);
         calls += ops
             .iter()
-            .filter(|op| op.kind == Kind::Method && op.version == 200)
+            .filter(|op| op.kind == SimOpKind::Method && op.version == 200)
             .count();
     }
     assert!(reads > 100 && calls > 20, "{reads} reads, {calls} calls");
@@ -160,7 +166,7 @@ fn what_an_operator_does_reaches_the_devices() {
 /// Every shipped device that is more than a load takes over how often it shall send, says so, and
 /// answers a call. The bad citizen does too, when it feels like it.
 #[test]
-fn shipped_devices_obey_and_answer() {
+fn built_in_profiles_apply_settings_and_handle_calls() {
     const PROFILES: [&str; 7] = [
         "elevator",
         "firmware-updater",
@@ -170,12 +176,12 @@ fn shipped_devices_obey_and_answer() {
         "vehicle",
         "vibration-sensor",
     ];
-    let cluster = Cluster::up(1);
+    let cluster = TestCluster::up(1);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let fleet = |name: &&str| format!("[[fleet]]\nname = \"{name}\"\nprofile = \"{name}\"\ncount = 1\n");
     let fleets: String = PROFILES.iter().map(fleet).collect();
-    let ask = || {
+    let exercise_devices = || {
         for name in PROFILES {
             let device = format!("{name}-1");
             cluster.command(&["device", "twin", &device, "--desired", r#"{"interval_secs":3}"#]);
@@ -185,13 +191,19 @@ fn shipped_devices_obey_and_answer() {
             });
             eventually("the device says what it obeys", PATIENCE, || {
                 let twin: Value = cluster.get(1, &format!("/api/v1/devices/{device}/twin"))?;
-                let obeys = twin["reported"]["interval_secs"].as_f64() == Some(3.0);
-                obeys.then_some(()).ok_or_else(|| twin.to_string())
+                let is_applied = twin["reported"]["interval_secs"].as_f64() == Some(3.0);
+                is_applied.then_some(()).ok_or_else(|| twin.to_string())
             });
         }
     };
     let devices = PROFILES.len() as u32;
-    drive_connected_and(&scenario(&cluster, "", &fleets, 600), &out, devices, "asked", ask);
-    let report = passes(&out);
+    drive_connected_and(
+        &scenario(&cluster, "", &fleets, 600),
+        &out,
+        devices,
+        "asked",
+        exercise_devices,
+    );
+    let report = assert_passed(&out);
     assert!(report.counts.method_calls >= u64::from(devices), "{:?}", report.counts);
 }

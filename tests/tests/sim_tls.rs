@@ -7,23 +7,23 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_tests::clients::dev::{holdfast, told, Cluster};
-use holdfast_tests::sim::{drive, drive_connected_and, judged, operations};
-use simulator::drive::tls::{TlsSpec, Trust};
-use simulator::history::{Kind, Outcome};
-use simulator::report::Verdict;
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::sim::{drive, drive_connected_and, evaluate, operations};
+use simulator::drive::tls::{TlsClientFactory, TlsSpec};
+use simulator::history::{SimOpKind, SimOpOutcome};
+use simulator::report::SimulatorVerdict;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Base64 of 32 bytes.
 const GROUP_KEY: &str = "YWJjZGVmZ2hpamtsbW5vcHFyc3R1dnd4eXowMTIzNDU=";
 
-fn secret(path: &Path, text: &str) {
+fn write_secret(path: &Path, text: &str) {
     fs::write(path, text).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-fn scenario(cluster: &Cluster, tls: &str, fleet: &str, phases: &str) -> String {
+fn scenario(cluster: &DevCluster, tls: &str, fleet: &str, phases: &str) -> String {
     format!(
         "name = \"tls\"\nseed = 5\n[target]\ncluster = \"{}\"\n{tls}\n\
          [run]\nconnect_rate = 200\nconnect_timeout = \"20s\"\nbackoff_max = \"1s\"\ndrain = \"30s\"\n{fleet}\n{phases}",
@@ -42,10 +42,10 @@ const STORM: &str =
 /// MQTT in both versions, WebSocket and HTTP over TLS, operator and audit over HTTPS, keys derived
 /// from a group's: nothing is lost, and after a storm devices resume their sessions.
 #[test]
-fn a_fleet_over_tls_proves_who_it_is_and_resumes_after_a_storm() {
-    let cluster = Cluster::shared(1);
+fn tls_fleet_authenticates_and_resumes_after_a_storm() {
+    let cluster = DevCluster::shared(1);
     let dir = tempfile::tempdir().unwrap();
-    secret(&dir.path().join("group.key"), GROUP_KEY);
+    write_secret(&dir.path().join("group.key"), GROUP_KEY);
     let fleets = fleet(
         "tls-mixed",
         24,
@@ -64,10 +64,10 @@ fn a_fleet_over_tls_proves_who_it_is_and_resumes_after_a_storm() {
     );
     let out = dir.path().join("run");
     drive(&scenario(&cluster, "tls = {}", &fleets, STORM), &out);
-    let report = judged(&out);
+    let report = evaluate(&out);
     assert_eq!(
         report.verdict,
-        Verdict::Pass,
+        SimulatorVerdict::Pass,
         "{:?} {:?}",
         report.reasons,
         report.errors
@@ -89,10 +89,10 @@ fn a_fleet_over_tls_proves_who_it_is_and_resumes_after_a_storm() {
         }
     }
     // Devices have what they present: nobody comes in without, and no other key will do.
-    let stranger = fleet("tls-keys", 4, "");
+    let anonymous = fleet("tls-keys", 4, "");
     let refused = dir.path().join("refused");
-    drive(&scenario(&cluster, "tls = {}", &stranger, STEADY), &refused);
-    let report = judged(&refused);
+    drive(&scenario(&cluster, "tls = {}", &anonymous, STEADY), &refused);
+    let report = evaluate(&refused);
     assert_eq!(report.counts.connects, 0, "{:?}", report.counts);
     assert!(
         report.errors.keys().any(|kind| kind.contains("CONNACK 0x87")),
@@ -103,17 +103,17 @@ fn a_fleet_over_tls_proves_who_it_is_and_resumes_after_a_storm() {
 }
 
 #[test]
-fn devices_show_certificates_of_their_own() {
-    let cluster = Cluster::shared(1);
+fn devices_authenticate_with_client_certificates() {
+    let cluster = DevCluster::shared(1);
     let dir = tempfile::tempdir().unwrap();
     let ca = dir.path().join("ca");
     let ca = ca.to_str().unwrap();
-    let (code, said) = told(&holdfast(&["cert", "init", "--cluster", "fleet", "--dir", ca]));
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = exit_and_output(&holdfast(&["cert", "init", "--cluster", "fleet", "--dir", ca]));
+    assert_eq!(code, 0, "{output}");
     for number in 1..=3 {
         let id = format!("tls-shown-{number}");
-        let (code, said) = told(&holdfast(&["cert", "issue", "--device", &id, "--dir", ca]));
-        assert_eq!(code, 0, "{said}");
+        let (code, output) = exit_and_output(&holdfast(&["cert", "issue", "--device", &id, "--dir", ca]));
+        assert_eq!(code, 0, "{output}");
     }
     let with = |name: &str, count| {
         fleet(
@@ -124,10 +124,10 @@ fn devices_show_certificates_of_their_own() {
     };
     let out = dir.path().join("run");
     drive(&scenario(&cluster, "tls = {}", &with("tls-shown", 3), STEADY), &out);
-    let report = judged(&out);
+    let report = evaluate(&out);
     assert_eq!(
         report.verdict,
-        Verdict::Pass,
+        SimulatorVerdict::Pass,
         "{:?} {:?}",
         report.reasons,
         report.errors
@@ -141,16 +141,16 @@ fn devices_show_certificates_of_their_own() {
     let bare = fleet("tls-shown", 3, "id = \"tls-shown-${n}\"");
     let refused = dir.path().join("refused");
     drive(&scenario(&cluster, "tls = {}", &bare, STEADY), &refused);
-    assert_eq!(judged(&refused).counts.connects, 0);
+    assert_eq!(evaluate(&refused).counts.connects, 0);
 }
 
 /// Whom not to trust is said before anything is driven, and how to mend it.
 #[test]
-fn a_server_that_cannot_be_trusted_is_a_clear_error() {
-    let cluster = Cluster::shared(1);
+fn untrusted_server_gives_a_clear_error() {
+    let cluster = DevCluster::shared(1);
     let dir = tempfile::tempdir().unwrap();
     let ca = dir.path().join("ca");
-    let (code, said) = told(&holdfast(&[
+    let (code, output) = exit_and_output(&holdfast(&[
         "cert",
         "init",
         "--cluster",
@@ -158,7 +158,7 @@ fn a_server_that_cannot_be_trusted_is_a_clear_error() {
         "--dir",
         ca.to_str().unwrap(),
     ]));
-    assert_eq!(code, 0, "{said}");
+    assert_eq!(code, 0, "{output}");
     let file = dir.path().join("s.toml");
     let other = ca.join("ca.pem");
     let (other, own) = (other.to_str().unwrap(), cluster.file().ca);
@@ -174,15 +174,15 @@ fn a_server_that_cannot_be_trusted_is_a_clear_error() {
             .join(format!("run-{}", fs::read_dir(dir.path()).unwrap().count()));
         let mut all = vec!["sim", "run", file.to_str().unwrap(), "--out", out.to_str().unwrap()];
         all.extend_from_slice(args);
-        told(&holdfast(&all))
+        exit_and_output(&holdfast(&all))
     };
-    let place = cluster.path().to_str().unwrap();
+    let location = cluster.path().to_str().unwrap();
     let secure = format!("mqtts://127.0.0.1:{}", node.mqtts.port());
     let plain = format!("mqtts://127.0.0.1:{}", node.mqtt.port());
     let rows: [(&str, &[&str], i32, &str); 6] = [
         (
             "",
-            &["--dir", place, "--tls", "--roots", other],
+            &["--dir", location, "--tls", "--roots", other],
             69,
             "none of the trusted roots",
         ),
@@ -208,23 +208,23 @@ fn a_server_that_cannot_be_trusted_is_a_clear_error() {
         ),
     ];
     for (target, args, exit, word) in rows {
-        let (code, said) = run(target, args);
-        assert!(code == exit && said.contains(word), "{args:?}: {code} {said}");
+        let (code, output) = run(target, args);
+        assert!(code == exit && output.contains(word), "{args:?}: {code} {output}");
     }
     // Only who says it in so many words goes without.
-    let (code, said) = run(
+    let (code, output) = run(
         "tls = { insecure_accept_any_certificate = true }",
         &["--mqtt", &secure, "--no-audit"],
     );
-    assert_eq!(code, 0, "{said}");
+    assert_eq!(code, 0, "{output}");
 }
 
 /// 1,000 devices publish on three nodes while the root is rotated in all its steps: nobody is
 /// disconnected, and in the end only the new root vouches for the nodes.
 #[test]
-fn a_thousand_devices_stay_through_a_rotation_of_the_root() {
+fn root_rotation_keeps_1000_devices_connected() {
     const DEVICES: u32 = 1_000;
-    let cluster = Cluster::up(3);
+    let cluster = DevCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let (old, both) = (dir.path().join("old.pem"), dir.path().join("both.pem"));
     let bundle = cluster.file().ca;
@@ -235,22 +235,24 @@ fn a_thousand_devices_stay_through_a_rotation_of_the_root() {
             roots_file: Some(roots.to_owned()),
             ..Default::default()
         };
-        let trust = Trust::new(&spec).unwrap();
+        let trust = TlsClientFactory::new(&spec).unwrap();
         let nodes = cluster.file().nodes;
-        let told = nodes
+        let handshakes = nodes
             .iter()
             .map(|node| trust.try_handshake(&node.mqtts, "127.0.0.1", PATIENCE));
-        told.collect::<Result<Vec<()>, _>>().map_err(|error| error.to_string())
+        handshakes
+            .collect::<Result<Vec<()>, _>>()
+            .map_err(|error| error.to_string())
     };
     let cert = |arguments: &[&str]| {
-        let (code, said) = told(&holdfast(
+        let (code, output) = exit_and_output(&holdfast(
             &[&["cert"], arguments, &["--dir", ca.to_str().unwrap()]].concat(),
         ));
-        assert_eq!(code, 0, "{arguments:?}: {said}");
+        assert_eq!(code, 0, "{arguments:?}: {output}");
     };
     let reload = || {
-        let (code, said) = cluster.run(&["reload"]);
-        assert_eq!(code, 0, "{said}");
+        let (code, output) = cluster.run(&["reload"]);
+        assert_eq!(code, 0, "{output}");
     };
     let rotate = || {
         // 1: a new root signs, both are trusted. 2: whoever has either trusts the nodes.
@@ -261,8 +263,8 @@ fn a_thousand_devices_stay_through_a_rotation_of_the_root() {
         // 3: every node shows a certificate of the new root.
         for node in cluster.file().nodes {
             let (id, out) = (node.id.to_string(), node.dir.to_str().unwrap().to_owned());
-            let who = ["--node", &id, "--name", "localhost", "--ip", "127.0.0.1", "--out", &out];
-            cert(&[&["issue"][..], &who].concat());
+            let subject_args = ["--node", &id, "--name", "localhost", "--ip", "127.0.0.1", "--out", &out];
+            cert(&[&["issue"][..], &subject_args].concat());
         }
         reload();
         assert!(trusted(&both).is_ok());
@@ -279,10 +281,10 @@ fn a_thousand_devices_stay_through_a_rotation_of_the_root() {
     let phases = "[[phase]]\nkind = \"ramp\"\nduration = \"10s\"\n[[phase]]\nkind = \"steady\"\nduration = \"10m\"\n";
     let text = scenario(&cluster, "tls = {}", &fleets, phases);
     drive_connected_and(&text, &out, DEVICES, "root rotated", rotate);
-    let report = judged(&out);
+    let report = evaluate(&out);
     assert_eq!(
         report.verdict,
-        Verdict::Pass,
+        SimulatorVerdict::Pass,
         "{:?} {:?}",
         report.reasons,
         report.errors
@@ -301,17 +303,17 @@ fn a_thousand_devices_stay_through_a_rotation_of_the_root() {
 /// Devices that lose their connections when the old root is gone come back by the new one: roots are
 /// read again, by the operator's and the audit's side of the run too.
 #[test]
-fn a_fleet_comes_back_after_its_root_was_rotated() {
+fn fleet_reconnects_after_root_rotation() {
     const DEVICES: u32 = 12;
-    let cluster = Cluster::up(1);
+    let cluster = DevCluster::up(1);
     let dir = tempfile::tempdir().unwrap();
     let ca = cluster.file().ca.parent().unwrap().to_owned();
     let rotate = || {
         let node = cluster.node(1);
         let cert = |arguments: &[&str]| {
-            let place = ["--dir", ca.to_str().unwrap()];
-            let (code, said) = told(&holdfast(&[&["cert"], arguments, &place].concat()));
-            assert_eq!(code, 0, "{arguments:?}: {said}");
+            let location = ["--dir", ca.to_str().unwrap()];
+            let (code, output) = exit_and_output(&holdfast(&[&["cert"], arguments, &location].concat()));
+            assert_eq!(code, 0, "{arguments:?}: {output}");
         };
         cert(&["rotate"]);
         let out = node.dir.to_str().unwrap();
@@ -335,20 +337,20 @@ fn a_fleet_comes_back_after_its_root_was_rotated() {
     let phases = "[operator]\nread_rate = 5\n[[phase]]\nkind = \"steady\"\nduration = \"10m\"\n";
     let text = scenario(&cluster, "tls = { resume = false }", &thermostats, phases);
     drive_connected_and(&text, &out, DEVICES, "root rotated, node restarted", rotate);
-    let report = judged(&out);
+    let report = evaluate(&out);
     let (reasons, errors) = (&report.reasons, &report.errors);
-    assert_eq!(report.verdict, Verdict::Pass, "{reasons:?} {errors:?}");
+    assert_eq!(report.verdict, SimulatorVerdict::Pass, "{reasons:?} {errors:?}");
     assert!(report.counts.connects >= u64::from(2 * DEVICES), "{:?}", report.counts);
-    let deed = report
+    let rotation_note = report
         .run
         .notes
         .iter()
         .find(|note| note.text.starts_with("root rotated"));
-    let since = deed.unwrap().at_us;
+    let since = rotation_note.unwrap().at_us;
     let reads = operations(&out).into_values().flatten();
-    let mut reads = reads.filter(|op| op.kind == Kind::OperatorRead && op.sent_us > since);
+    let mut reads = reads.filter(|op| op.kind == SimOpKind::OperatorRead && op.sent_us > since);
     assert!(
-        reads.any(|op| op.outcome == Outcome::Ok),
+        reads.any(|op| op.outcome == SimOpOutcome::Ok),
         "the operator was not let in again"
     );
 }
@@ -356,34 +358,34 @@ fn a_fleet_comes_back_after_its_root_was_rotated() {
 /// Two tenants with devices of the same names in one run: each fleet is driven, operated and read
 /// back in its own.
 #[test]
-fn fleets_of_two_tenants_share_their_names_and_nothing_else() {
-    let cluster = Cluster::shared(1);
-    let place = cluster.path().to_str().unwrap();
+fn tenant_fleets_with_the_same_ids_are_isolated() {
+    let cluster = DevCluster::shared(1);
+    let location = cluster.path().to_str().unwrap();
     for tenant in ["acme", "zeta"] {
-        let (code, said) = told(&holdfast(&["tenant", "create", tenant, "--dir", place]));
-        assert_eq!(code, 0, "{said}");
+        let (code, output) = exit_and_output(&holdfast(&["tenant", "create", tenant, "--dir", location]));
+        assert_eq!(code, 0, "{output}");
     }
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("group.key");
-    secret(&key, GROUP_KEY);
+    write_secret(&key, GROUP_KEY);
     let lamps = |name: &str, tenant: &str, more: &str| {
         let shared = format!("id = \"lamp-${{n}}\"\n{tenant}\n{more}\n");
         fleet(name, 8, &shared)
     };
     let every = "protocols = { mqtt5 = 1, mqtt311 = 1, mqtt5-ws = 1, http = 1 }";
-    let proven = format!(
+    let credentials = format!(
         "credentials = {{ group_key_file = \"{}\", register = true }}",
         key.display()
     );
     let fleets =
-        lamps("one", "tenant = \"acme\"", every) + &lamps("two", "", &proven).replace("constant", "thermostat");
+        lamps("one", "tenant = \"acme\"", every) + &lamps("two", "", &credentials).replace("constant", "thermostat");
     let text =
         scenario(&cluster, "tenant = \"zeta\"", &fleets, STEADY) + "[operator]\nread_rate = 10\ndesired_rate = 10\n";
     let out = dir.path().join("run");
     drive(&text, &out);
-    let report = judged(&out);
+    let report = evaluate(&out);
     let (reasons, errors) = (&report.reasons, &report.errors);
-    assert_eq!(report.verdict, Verdict::Pass, "{reasons:?} {errors:?}");
+    assert_eq!(report.verdict, SimulatorVerdict::Pass, "{reasons:?} {errors:?}");
     let audit = report.audit.as_ref().unwrap();
     assert_eq!((audit.acked, audit.others), (report.counts.acked, 0));
     assert!(audit.twin_operations > 20, "{audit:?}");
@@ -397,7 +399,7 @@ fn fleets_of_two_tenants_share_their_names_and_nothing_else() {
     fs::write(&file, scenario(&cluster, "", &fleet("tls-none", 1, ""), STEADY)).unwrap();
     let file = file.to_str().unwrap();
     let nowhere = dir.path().join("nowhere");
-    let asked = [
+    let args = [
         "sim",
         "run",
         file,
@@ -406,9 +408,9 @@ fn fleets_of_two_tenants_share_their_names_and_nothing_else() {
         "--out",
         nowhere.to_str().unwrap(),
     ];
-    let (code, said) = told(&holdfast(&asked));
+    let (code, output) = exit_and_output(&holdfast(&args));
     assert!(
-        code == 65 && said.contains("holdfast tenant create nobody"),
-        "{code} {said}"
+        code == 65 && output.contains("holdfast tenant create nobody"),
+        "{code} {output}"
     );
 }

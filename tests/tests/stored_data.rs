@@ -15,9 +15,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-use holdfast_tests::clients::dev::{binary, free_ports, holdfast, told, Cluster};
-use holdfast_tests::clients::http::Http;
-use holdfast_tests::clients::raw::{self, Raw};
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
+use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::raw::{self, RawMqttClient};
 use holdfast_tests::clients::{deploy, eventually};
 use holdfast_tests::harness::eventually_true;
 use serde_json::Value;
@@ -101,7 +101,7 @@ const DOCUMENTS: [(&str, &str); 38] = [
 ];
 
 /// Members that depend on the present: connections, quota use, log positions, and lag, which shrinks as feeds expire.
-const OF_NOW: [&str; 4] = ["connection", "use", "as_of", "behind"];
+const VOLATILE_FIELDS: [&str; 4] = ["connection", "use", "as_of", "behind"];
 
 /// Documents that a restore leaves unchanged. In the others, counters continue beyond those of the original cluster.
 const RESTORED_UNCHANGED: [&str; 8] = [
@@ -115,14 +115,14 @@ const RESTORED_UNCHANGED: [&str; 8] = [
     "/configurations",
 ];
 
-struct Node {
+struct StoredDataNode {
     child: Child,
     mqtt: SocketAddr,
-    http: Http,
+    http: TestHttpClient,
     url: String,
 }
 
-impl Node {
+impl StoredDataNode {
     /// Runs the node of a directory, at ports of its own.
     fn start(dir: &Path) -> Self {
         let (base, file) = (free_ports(4), dir.join("node.toml"));
@@ -132,25 +132,29 @@ impl Node {
         });
         let own = dir.join("own.toml");
         fs::write(&own, ports).unwrap();
-        let said = File::create(dir.join("said")).unwrap();
+        let output = File::create(dir.join("said")).unwrap();
         let child = Command::new(binary())
             .args(["node", "--config"])
             .arg(&own)
             .stdout(Stdio::null())
-            .stderr(said)
+            .stderr(output)
             .spawn()
             .unwrap();
         let at = |port| SocketAddr::from(([127, 0, 0, 1], base + port));
         let mut node = Self {
             child,
             mqtt: at(0),
-            http: Http::new(at(1), TOKEN),
+            http: TestHttpClient::new(at(1), TOKEN),
             url: format!("http://{}", at(1)),
         };
         eventually("the node serves", || {
-            let ended = node.child.try_wait().unwrap();
-            let said = || fs::read_to_string(dir.join("said")).unwrap();
-            assert!(ended.is_none(), "the node ended with {ended:?}: {}", said());
+            let exit_status = node.child.try_wait().unwrap();
+            let output = || fs::read_to_string(dir.join("said")).unwrap();
+            assert!(
+                exit_status.is_none(),
+                "the node ended with {exit_status:?}: {}",
+                output()
+            );
             let ready = node.http.try_send(reqwest::Method::GET, "/readyz", &[], Vec::new())?;
             (ready.status == 200).then_some(())
         });
@@ -163,8 +167,8 @@ impl Node {
     }
 
     fn command(&self, args: &[&str]) {
-        let (code, said) = told(&holdfast(&[args, &["--url", &self.url, "--token", TOKEN]].concat()));
-        assert_eq!(code, 0, "{args:?}: {said}");
+        let (code, output) = exit_and_output(&holdfast(&[args, &["--url", &self.url, "--token", TOKEN]].concat()));
+        assert_eq!(code, 0, "{args:?}: {output}");
     }
 
     /// What feature level 1 added: jobs, configurations, rules, alarms, firmware, routes and consumer offsets.
@@ -214,7 +218,7 @@ impl Node {
     }
 
     fn publish(&self, version: u8, device: &str, topic: &str, payload: &str) {
-        let mut client = Raw::connected(self.mqtt, version, device);
+        let mut client = RawMqttClient::connected(self.mqtt, version, device);
         client.send(&raw::publish(
             version,
             format!("devices/{device}/{topic}"),
@@ -226,23 +230,27 @@ impl Node {
     }
 
     /// A session of MQTT 3.1.1 that outlives its connection, and whether there was one.
-    fn sleeper(&self) -> (Raw, bool) {
-        let mut client = Raw::open(self.mqtt);
+    fn open_persistent_session(&self) -> (RawMqttClient, bool) {
+        let mut client = RawMqttClient::open(self.mqtt);
         let body = [raw::text("MQTT"), vec![4, 0, 0, 60], raw::text("sleeper")].concat();
         client.send(&raw::packet(0x10, &body));
-        let (_, answer) = client.next_packet().expect("a CONNACK");
-        assert_eq!(answer[1], 0, "let in");
-        (client, answer[0] == 1)
+        let (_, response) = client.next_packet().expect("a CONNACK");
+        assert_eq!(response[1], 0, "let in");
+        (client, response[0] == 1)
     }
 
     fn fill(&self) {
         let key = "bm90IGEgc2VjcmV0IHRoYXQgbWF0dGVycyBhdCBhbGw=";
         let keys = format!(r#""primary_key":"{key}","secondary_key":"{key}""#);
         let set = |method, path: &str, tenant, body: &str| {
-            let answer = self
+            let response = self
                 .http
                 .send(method, &format!("/api/v1/{path}"), &[("Holdfast-Tenant", tenant)], body);
-            assert!(answer.status < 300, "{path}: {}", String::from_utf8_lossy(&answer.body));
+            assert!(
+                response.status < 300,
+                "{path}: {}",
+                String::from_utf8_lossy(&response.body)
+            );
         };
         set(
             "POST",
@@ -251,10 +259,10 @@ impl Node {
             r#"{"name":"acme","hosts":["acme.example"],"quota":{"devices":9}}"#,
         );
         eventually("the tenant is known", || {
-            let answer = self
+            let response = self
                 .http
                 .send("GET", "/api/v1/devices", &[("Holdfast-Tenant", "acme")], "");
-            (answer.status == 200).then_some(())
+            (response.status == 200).then_some(())
         });
         for tenant in ["default", "acme"] {
             set("PUT", "devices/lamp", tenant, "{}");
@@ -303,7 +311,7 @@ impl Node {
             "default",
             r#"{"name":"ingest","role":"developer","ttl_secs":31622400}"#,
         );
-        let (mut client, _) = self.sleeper();
+        let (mut client, _) = self.open_persistent_session();
         client.send(&raw::subscribe(4, 1, "devices/sleeper/messages/#", 1));
         assert_eq!(client.next_packet().expect("a SUBACK").1[2], 1);
         drop(client);
@@ -324,7 +332,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for StoredDataNode {
     /// As by a power cut.
     fn drop(&mut self) {
         let _ = self.child.kill();
@@ -333,18 +341,18 @@ impl Drop for Node {
 }
 
 /// Reads a document by its name in the inventory: tenant and path.
-fn document(http: &Http, name: &str) -> Value {
+fn document(http: &TestHttpClient, name: &str) -> Value {
     let (tenant, path) = name.split_once(' ').unwrap();
-    let answer = http.send("GET", path, &[("Holdfast-Tenant", tenant)], "");
-    answer.expect(200).json()
+    let response = http.send("GET", path, &[("Holdfast-Tenant", tenant)], "");
+    response.expect(200).json()
 }
 
 fn tar(args: &[&str], archive: &Path, dir: &Path) {
-    let (done, said) = deploy::run(Command::new("tar").args(args).arg(archive).arg("-C").arg(dir).arg("."));
-    assert!(done, "{said}");
+    let (done, output) = deploy::run(Command::new("tar").args(args).arg(archive).arg("-C").arg(dir).arg("."));
+    assert!(done, "{output}");
 }
 
-fn make(name: &str) {
+fn create_archive(name: &str) {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("node.toml"), CONFIG).unwrap();
     fs::write(
@@ -353,7 +361,7 @@ fn make(name: &str) {
     )
     .unwrap();
     fs::set_permissions(dir.path().join("root_key"), fs::Permissions::from_mode(0o600)).unwrap();
-    let node = Node::start(dir.path());
+    let node = StoredDataNode::start(dir.path());
     node.fill_fleet_features();
     node.fill();
     node.command(&["backup", "create", "--to", dir.path().join("backup").to_str().unwrap()]);
@@ -361,27 +369,30 @@ fn make(name: &str) {
     drop(node);
     fs::write(dir.path().join("inventory.json"), inventory).unwrap();
     let archive = deploy::file("tests/released").join(name).with_extension("tar.gz");
-    let without = ["reserve", "spent", "own.toml", "said"].map(|name| format!("--exclude={name}"));
+    let excludes = ["reserve", "spent", "own.toml", "said"].map(|name| format!("--exclude={name}"));
     let own = ["--owner=0", "--group=0", "--sort=name"];
-    let args: Vec<&str> = without.iter().map(String::as_str).chain(own).chain(["-czf"]).collect();
+    let args: Vec<&str> = excludes.iter().map(String::as_str).chain(own).chain(["-czf"]).collect();
     tar(&args, &archive, dir.path());
 }
 
 /// What is no longer as it was. More members are no difference: later programs may tell more.
-fn differences(before: &Value, now: &Value, at: &str, found: &mut Vec<String>) {
+fn collect_differences(before: &Value, now: &Value, at: &str, found: &mut Vec<String>) {
     match (before, now) {
         (Value::Object(before), Value::Object(now)) => {
-            for (name, value) in before.iter().filter(|(name, _)| !OF_NOW.contains(&name.as_str())) {
+            for (name, value) in before
+                .iter()
+                .filter(|(name, _)| !VOLATILE_FIELDS.contains(&name.as_str()))
+            {
                 let at = format!("{at}.{name}");
                 match now.get(name) {
-                    Some(now) => differences(value, now, &at, found),
+                    Some(now) => collect_differences(value, now, &at, found),
                     None => found.push(format!("{at} is gone")),
                 }
             }
         }
         (Value::Array(before), Value::Array(now)) if before.len() == now.len() => {
             for (number, (before, now)) in before.iter().zip(now).enumerate() {
-                differences(before, now, &format!("{at}[{number}]"), found);
+                collect_differences(before, now, &format!("{at}[{number}]"), found);
             }
         }
         _ if before == now => {}
@@ -392,28 +403,29 @@ fn differences(before: &Value, now: &Value, at: &str, found: &mut Vec<String>) {
     }
 }
 
-fn open(archive: &Path) {
+fn check_archive(archive: &Path) {
     let dir = tempfile::tempdir().unwrap();
     tar(&["--no-same-owner", "-xzf"], archive, dir.path());
     let text = fs::read(dir.path().join("inventory.json")).unwrap();
     let stored: BTreeMap<String, Value> = serde_json::from_slice(&text).unwrap();
-    let made = fs::metadata(dir.path().join("inventory.json"))
+    let created_at = fs::metadata(dir.path().join("inventory.json"))
         .unwrap()
         .modified()
         .unwrap();
-    let within_a_year = SystemTime::now().duration_since(made).unwrap_or_default() < Duration::from_secs(360 * 86_400);
-    let node = Node::start(dir.path());
+    let within_a_year =
+        SystemTime::now().duration_since(created_at).unwrap_or_default() < Duration::from_secs(360 * 86_400);
+    let node = StoredDataNode::start(dir.path());
     let mut found = Vec::new();
     for (path, before) in &stored {
         // Messages and tokens end after a year.
         if within_a_year || !["/messages", "/tokens"].iter().any(|ends| path.contains(ends)) {
-            differences(before, &document(&node.http, path), path, &mut found);
+            collect_differences(before, &document(&node.http, path), path, &mut found);
         }
     }
     assert!(found.is_empty(), "{}:\n{}", archive.display(), found.join("\n"));
-    let (mut client, was_there) = node.sleeper();
+    let (mut client, session_present) = node.open_persistent_session();
     if within_a_year {
-        assert!(was_there, "the session is there");
+        assert!(session_present, "the session is there");
         let (_, message) = client.next_packet().expect("the message that waited");
         assert!(String::from_utf8_lossy(&message).contains("wake"), "{message:?}");
     }
@@ -442,20 +454,20 @@ fn restore(release: &Path, stored: &BTreeMap<String, Value>) {
     ];
     let options = options.iter().flat_map(|(name, value)| [*name, value.as_str()]);
     let args: Vec<&str> = ["backup", "restore"].into_iter().chain(options).collect();
-    let (code, said) = told(&holdfast(&args));
-    assert_eq!(code, 0, "{said}");
-    let cluster = Cluster::start_in(dir, &[("HOLDFAST_RETENTION_TELEMETRY_AGE", "3650d")]);
+    let (code, output) = exit_and_output(&holdfast(&args));
+    assert_eq!(code, 0, "{output}");
+    let cluster = DevCluster::start_in(dir, &[("HOLDFAST_RETENTION_TELEMETRY_AGE", "3650d")]);
     let (http, mut found) = (cluster.http(1), Vec::new());
     for (name, before) in stored {
         if name.ends_with("/keys") {
             // Connection strings contain the address of the new cluster.
             assert_eq!(before["primary_key"], document(&http, name)["primary_key"], "{name}");
         } else if RESTORED_UNCHANGED.iter().any(|part| name.contains(part)) {
-            differences(before, &document(&http, name), name, &mut found);
+            collect_differences(before, &document(&http, name), name, &mut found);
         } else if name.ends_with("/twin") {
             let now = document(&http, name);
             for section in ["tags", "desired", "reported"] {
-                differences(&before[section], &now[section], name, &mut found);
+                collect_differences(&before[section], &now[section], name, &mut found);
             }
         }
     }
@@ -463,19 +475,19 @@ fn restore(release: &Path, stored: &BTreeMap<String, Value>) {
 }
 
 #[test]
-fn what_releases_stored_opens() {
+fn data_of_earlier_releases_is_readable() {
     if let Ok(name) = std::env::var("HOLDFAST_RELEASE") {
-        make(&name);
+        create_archive(&name);
     }
     let archives = fs::read_dir(deploy::file("tests/released")).unwrap();
     let archives: Vec<_> = archives.map(|entry| entry.unwrap().path()).collect();
     assert!(!archives.is_empty());
-    archives.iter().for_each(|archive| open(archive));
+    archives.iter().for_each(|archive| check_archive(archive));
 }
 
 /// The released program can come back to it until somebody says that it need not.
 #[test]
-fn what_is_new_waits_until_the_way_back_is_given_up() {
+fn feature_level_is_raised_only_on_request() {
     for (release, level) in [("2ebfd92", 0), ("85a7ab0b", 1)] {
         level_is_raised_on_request(release, level);
     }
@@ -488,26 +500,28 @@ fn level_is_raised_on_request(release: &str, level: u64) {
         &deploy::file(&format!("tests/released/{release}.tar.gz")),
         dir.path(),
     );
-    let node = Node::start(dir.path());
+    let node = StoredDataNode::start(dir.path());
     let levels = || {
         let known = node.http.get("/api/v1/cluster").json()["feature_level"].clone();
         (known["used"].as_u64().unwrap(), known["spoken"].as_u64().unwrap())
     };
     // It speaks a higher one as soon as it has told the catalog of its version.
-    let spoken = eventually("the node has registered", || {
-        Some(levels().1).filter(|spoken| *spoken > level)
+    let supported = eventually("the node has registered", || {
+        Some(levels().1).filter(|supported| *supported > level)
     });
-    assert_eq!(levels(), (level, spoken));
+    assert_eq!(levels(), (level, supported));
     let raised = node
         .http
         .send("POST", "/api/v1/cluster/level", &[], "")
         .expect(200)
         .json();
-    assert_eq!(raised["level"], spoken);
-    eventually("the node uses it", || (levels() == (spoken, spoken)).then_some(()));
+    assert_eq!(raised["level"], supported);
+    eventually("the node uses it", || {
+        (levels() == (supported, supported)).then_some(())
+    });
     node.publish(5, "lamp", "telemetry", "{}");
     drop(node);
-    Node::start(dir.path());
+    StoredDataNode::start(dir.path());
 }
 
 /// 85a7ab0b left a tombstone of the device `gone`.
@@ -516,7 +530,7 @@ fn a_device_that_a_release_deleted_is_purged_after_the_upgrade() {
     let dir = tempfile::tempdir().unwrap();
     let archive = deploy::file("tests/released/85a7ab0b.tar.gz");
     tar(&["--no-same-owner", "-xzf"], &archive, dir.path());
-    let node = Node::start(dir.path());
+    let node = StoredDataNode::start(dir.path());
     let twin = node.http.get("/api/v1/devices/lamp/twin").json();
     eventually("the upgrade is finished", || {
         let raised = node.http.send("POST", "/api/v1/cluster/level", &[], "");
@@ -527,7 +541,7 @@ fn a_device_that_a_release_deleted_is_purged_after_the_upgrade() {
     assert_eq!(purged(), 1.0);
     drop(node);
 
-    let node = Node::start(dir.path());
+    let node = StoredDataNode::start(dir.path());
     let created = node
         .http
         .send("PUT", "/api/v1/devices/gone", &[], "{}")
@@ -565,7 +579,7 @@ fn routes_and_sessions_work_below_feature_level_2() {
     let dir = tempfile::tempdir().unwrap();
     let archive = deploy::file("tests/released/85a7ab0b.tar.gz");
     tar(&["--no-same-owner", "-xzf"], &archive, dir.path());
-    let node = Node::start(dir.path());
+    let node = StoredDataNode::start(dir.path());
     let http = &node.http;
     let level = || http.get("/api/v1/cluster").json()["feature_level"].clone();
     // The destination `nowhere`.

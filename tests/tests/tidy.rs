@@ -33,9 +33,9 @@ fn code(text: &str) -> String {
 }
 
 /// Whether a path starts at `name`: `name::…`, and not `other_name::` or `self::name::`.
-fn names(code: &str, name: &str) -> bool {
-    let wanted = format!("{name}::");
-    code.match_indices(&wanted).any(|(at, _)| {
+fn uses_path(code: &str, name: &str) -> bool {
+    let prefix = format!("{name}::");
+    code.match_indices(&prefix).any(|(at, _)| {
         let before = code[..at].chars().next_back();
         !before.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':')
     })
@@ -53,7 +53,7 @@ fn depends_on(folder: &str) -> Vec<String> {
 }
 
 #[test]
-fn arrows_between_crates_point_down() {
+fn crate_dependencies_follow_the_layering() {
     for (name, allowed) in [
         ("actors", &[][..]),
         ("cluster", &["actors"]),
@@ -118,7 +118,7 @@ fn arrows_between_crates_point_down() {
 }
 
 /// The module that each `crate::…` names first; of `crate::{…}` each one in the list.
-fn rooms_named(code: &str) -> BTreeSet<String> {
+fn referenced_modules(code: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for (at, _) in code.match_indices("crate::") {
         let rest = &code[at + "crate::".len()..];
@@ -142,9 +142,9 @@ fn is_for_tests(path: &Path) -> bool {
 
 /// The rooms of a crate, which are the modules below its root, and the others that each of them names. Tests may
 /// name what they like.
-fn rooms_of(name: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn module_graph(name: &str) -> BTreeMap<String, BTreeSet<String>> {
     let src = root().join(name).join("src");
-    let mut rooms = BTreeMap::<String, BTreeSet<String>>::new();
+    let mut modules = BTreeMap::<String, BTreeSet<String>>::new();
     for (path, text) in sources(&src) {
         let path = path.strip_prefix(&src).unwrap();
         if is_for_tests(path) {
@@ -152,61 +152,70 @@ fn rooms_of(name: &str) -> BTreeMap<String, BTreeSet<String>> {
         }
         let code = code(&text);
         let code = code.split("\nmod tests {").next().unwrap();
-        let room = path.iter().next().unwrap().to_str().unwrap();
-        let room = rooms.entry(room.trim_end_matches(".rs").to_owned()).or_default();
-        room.extend(rooms_named(code));
+        let module = path.iter().next().unwrap().to_str().unwrap();
+        let module = modules.entry(module.trim_end_matches(".rs").to_owned()).or_default();
+        module.extend(referenced_modules(code));
     }
-    let names: BTreeSet<String> = rooms.keys().cloned().collect();
-    for (room, named) in &mut rooms {
-        named.retain(|other| other != room && names.contains(other));
+    let module_names: BTreeSet<String> = modules.keys().cloned().collect();
+    for (module, named) in &mut modules {
+        named.retain(|other| other != module && module_names.contains(other));
     }
-    rooms
+    modules
 }
 
 /// Goes on from the end of `way` until it is back where it began, if there is such a way.
-fn goes_round(rooms: &BTreeMap<String, BTreeSet<String>>, way: &mut Vec<String>, seen: &mut BTreeSet<String>) -> bool {
-    let here = way.last().expect("a way begins somewhere").clone();
-    for next in &rooms[&here] {
-        way.push(next.clone());
-        if way[0] == *next || seen.insert(next.clone()) && goes_round(rooms, way, seen) {
+fn has_cycle(
+    modules: &BTreeMap<String, BTreeSet<String>>,
+    chain: &mut Vec<String>,
+    visited: &mut BTreeSet<String>,
+) -> bool {
+    let current = chain.last().expect("a way begins somewhere").clone();
+    for next in &modules[&current] {
+        chain.push(next.clone());
+        if chain[0] == *next || visited.insert(next.clone()) && has_cycle(modules, chain, visited) {
             return true;
         }
-        way.pop();
+        chain.pop();
     }
     false
 }
 
 /// What depends on itself cannot be read, compiled or replaced in parts.
-fn rooms_have_no_circle(name: &str) {
-    let rooms = rooms_of(name);
-    assert!(rooms.len() > 10, "the rooms of {name} are somewhere else now");
-    for room in rooms.keys() {
-        let mut way = vec![room.clone()];
-        let circle = goes_round(&rooms, &mut way, &mut BTreeSet::new());
-        assert!(!circle, "a circle in {name}: {}", way.join(" → "));
+fn assert_no_module_cycles(name: &str) {
+    let modules = module_graph(name);
+    assert!(modules.len() > 10, "the rooms of {name} are somewhere else now");
+    for module in modules.keys() {
+        let mut chain = vec![module.clone()];
+        let is_cyclic = has_cycle(&modules, &mut chain, &mut BTreeSet::new());
+        assert!(!is_cyclic, "a circle in {name}: {}", chain.join(" → "));
     }
 }
 
 #[test]
-fn rooms_of_cluster_have_no_circle() {
-    rooms_have_no_circle("cluster");
+fn cluster_modules_have_no_cycles() {
+    assert_no_module_cycles("cluster");
 }
 
 #[test]
-fn rooms_of_node_have_no_circle() {
-    rooms_have_no_circle("node/base");
+fn node_base_modules_have_no_cycles() {
+    assert_no_module_cycles("node/base");
 }
 
 #[test]
-fn simulator_and_chaos_know_ids_and_wire_formats_only() {
+fn simulator_and_chaos_use_only_ids_and_wire_formats() {
     for name in ["simulator", "chaos"] {
         for (path, text) in sources(&root().join(name).join("src")) {
             let code = code(&text);
             for (at, _) in code.match_indices("actors::") {
                 let rest = &code[at + "actors::".len()..];
-                let fine =
+                let is_allowed =
                     ["id", "wire"].iter().any(|module| rest.starts_with(module)) || starts_with_allowed_list(rest);
-                assert!(fine, "{}: actors::{}", path.display(), rest.lines().next().unwrap());
+                assert!(
+                    is_allowed,
+                    "{}: actors::{}",
+                    path.display(),
+                    rest.lines().next().unwrap()
+                );
             }
         }
     }
@@ -221,24 +230,24 @@ fn starts_with_allowed_list(rest: &str) -> bool {
 }
 
 /// Whether a file may name a library.
-type IsAllowed = fn(&str) -> bool;
+type PathFilter = fn(&str) -> bool;
 
 /// Who judges the product in the fault tests shares no code with what the product judges itself by.
 #[test]
-fn the_witness_names_neither_simulator_nor_chaos() {
+fn reference_checker_uses_neither_simulator_nor_chaos() {
     let witness = sources(&root().join("tests/src/witness"));
     assert!(!witness.is_empty(), "the witness is somewhere else now");
     for (path, text) in witness {
         let code = code(&text);
         for library in ["simulator", "chaos"] {
-            assert!(!names(&code, library), "{} names {library}", path.display());
+            assert!(!uses_path(&code, library), "{} names {library}", path.display());
         }
     }
 }
 
 #[test]
-fn libraries_are_named_where_the_design_says() {
-    let allowed: [(&str, IsAllowed); 4] = [
+fn libraries_are_used_only_where_allowed() {
+    let allowed: [(&str, PathFilter); 4] = [
         ("openraft", |path| path.starts_with("cluster/")),
         ("rocksdb", |path| {
             path.starts_with("cluster/src/storage/") || path.starts_with("cluster/tests/storage/")
@@ -249,7 +258,7 @@ fn libraries_are_named_where_the_design_says() {
         ("simulator", |path| {
             ["chaos/", "simulator/", "node/cli/", "tests/"]
                 .iter()
-                .any(|place| path.starts_with(place))
+                .any(|location| path.starts_with(location))
         }),
     ];
     for name in CRATES {
@@ -257,19 +266,22 @@ fn libraries_are_named_where_the_design_says() {
             let short = path.strip_prefix(root()).unwrap().to_str().unwrap().to_owned();
             let code = code(&text);
             for (library, is_allowed) in &allowed {
-                assert!(is_allowed(&short) || !names(&code, library), "{short} names {library}");
+                assert!(
+                    is_allowed(&short) || !uses_path(&code, library),
+                    "{short} names {library}"
+                );
             }
         }
     }
 }
 
 #[test]
-fn files_open_with_what_they_are_for() {
+fn every_file_has_a_module_comment() {
     for name in CRATES {
         for (path, text) in sources(&root().join(name)) {
             let first = text.lines().find(|line| !line.starts_with("#!["));
-            let says = first.is_some_and(|line| line.starts_with("//! "));
-            assert!(says, "{} does not open with //!", path.display());
+            let has_module_comment = first.is_some_and(|line| line.starts_with("//! "));
+            assert!(has_module_comment, "{} does not open with //!", path.display());
         }
     }
 }
@@ -298,14 +310,14 @@ fn anchors(page: &str) -> BTreeSet<String> {
         .filter(|line| line.starts_with('#'))
         .map(|line| {
             let text = line.trim_start_matches('#').trim().to_lowercase();
-            let kept = text.chars().filter(|c| c.is_alphanumeric() || "-_ ".contains(*c));
-            kept.map(|c| if c == ' ' { '-' } else { c }).collect()
+            let allowed_chars = text.chars().filter(|c| c.is_alphanumeric() || "-_ ".contains(*c));
+            allowed_chars.map(|c| if c == ' ' { '-' } else { c }).collect()
         })
         .collect()
 }
 
 /// Why a link leads nowhere, if it does.
-fn broken(from: &Path, link: &str) -> Option<String> {
+fn link_error(from: &Path, link: &str) -> Option<String> {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if path.is_empty() {
         from.to_owned()
@@ -315,13 +327,13 @@ fn broken(from: &Path, link: &str) -> Option<String> {
     if !target.exists() {
         return Some(format!("{}: {link} is not there", from.display()));
     }
-    let leads = anchor.is_empty() || anchors(&fs::read_to_string(&target).unwrap()).contains(anchor);
-    (!leads).then(|| format!("{}: {link} has no such heading", from.display()))
+    let resolves = anchor.is_empty() || anchors(&fs::read_to_string(&target).unwrap()).contains(anchor);
+    (!resolves).then(|| format!("{}: {link} has no such heading", from.display()))
 }
 
 /// Links between pages, and the pages that the program, its alerts and its files name.
 #[test]
-fn links_between_pages_lead_somewhere() {
+fn documentation_links_resolve() {
     let mut wrong = Vec::new();
     for page in files(&root(), &[".md"]) {
         let text = fs::read_to_string(&page).unwrap();
@@ -330,7 +342,7 @@ fn links_between_pages_lead_somewhere() {
             wrong.extend(
                 links
                     .filter(|link| !link.contains(':'))
-                    .filter_map(|link| broken(&page, link)),
+                    .filter_map(|link| link_error(&page, link)),
             );
         }
     }
@@ -340,7 +352,9 @@ fn links_between_pages_lead_somewhere() {
             let is_part = |c: char| c.is_ascii_alphanumeric() || "-_/.#".contains(c);
             let named = rest.split(|c| !is_part(c)).next().unwrap().trim_end_matches('.');
             if named.contains(".md") {
-                wrong.extend(broken(&root().join("docs/x"), named).map(|why| format!("{}: {why}", file.display())));
+                wrong.extend(
+                    link_error(&root().join("docs/x"), named).map(|reason| format!("{}: {reason}", file.display())),
+                );
             }
         }
     }
@@ -362,23 +376,23 @@ fn drills_are_documented() {
 
 /// A file that its program does not name would be compiled by nobody, and its tests not missed.
 #[test]
-fn every_file_of_tests_is_run() {
+fn every_test_file_is_declared() {
     let files = CRATES.iter().flat_map(|name| sources(&root().join(name)));
-    let programs: Vec<_> = files.filter(|(path, _)| path.ends_with("tests/all.rs")).collect();
-    assert!(programs.len() > 2, "programs of tests have another name now");
-    for (program, text) in programs {
-        for entry in fs::read_dir(program.parent().unwrap()).unwrap() {
+    let test_roots: Vec<_> = files.filter(|(path, _)| path.ends_with("tests/all.rs")).collect();
+    assert!(test_roots.len() > 2, "programs of tests have another name now");
+    for (test_root, text) in test_roots {
+        for entry in fs::read_dir(test_root.parent().unwrap()).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_stem().unwrap().to_str().unwrap();
-            let is_named = path == program || text.contains(&format!("\nmod {name};\n"));
-            assert!(is_named, "{} does not name {name}", program.display());
+            let is_named = path == test_root || text.contains(&format!("\nmod {name};\n"));
+            assert!(is_named, "{} does not name {name}", test_root.display());
         }
     }
 }
 
 /// Whoever runs the tests does not run examples in comments.
 #[test]
-fn examples_in_comments_promise_nothing() {
+fn comment_code_blocks_are_marked_as_text() {
     for name in CRATES {
         for (path, text) in sources(&root().join(name)) {
             let comments = text.lines().map(str::trim_start);
@@ -392,7 +406,7 @@ fn examples_in_comments_promise_nothing() {
 }
 
 #[test]
-fn nothing_is_left_for_later() {
+fn no_todo_or_debug_macros() {
     for name in CRATES {
         for (path, text) in sources(&root().join(name)) {
             let code = code(&text);
@@ -429,7 +443,7 @@ fn metrics_are_documented() {
 
 /// Every test that the page of attacks names is there, and every test of attacks is named on it.
 #[test]
-fn attacks_name_tests_that_exist() {
+fn attack_list_references_existing_tests() {
     let page = fs::read_to_string(root().join("docs/reference/attacks.md")).unwrap();
     let named: Vec<(&str, &str)> = page
         .split('`')
@@ -442,13 +456,13 @@ fn attacks_name_tests_that_exist() {
         })
         .collect();
     for (file, test) in &named {
-        let places = match file.ends_with(".rs") {
+        let candidates = match file.ends_with(".rs") {
             true => vec![(*file).to_owned()],
             false => vec![format!("tests/tests/{file}.rs"), format!("node/mqtt/tests/{file}.rs")],
         };
-        let texts = places
+        let texts = candidates
             .iter()
-            .filter_map(|place| fs::read_to_string(root().join(place)).ok());
+            .filter_map(|location| fs::read_to_string(root().join(location)).ok());
         let definition = format!("fn {test}(");
         let found = texts.into_iter().any(|text| text.contains(&definition));
         assert!(found, "{file}::{test} is named, and not there");

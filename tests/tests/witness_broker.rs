@@ -6,16 +6,16 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use holdfast_tests::witness::{Fleet, FleetConfig, Load, Progress, Timing};
+use holdfast_tests::witness::{FleetConfig, WitnessFleet, WitnessLoad, WitnessProgress, WitnessTiming};
 
-struct Broker {
+struct RestartableMosquitto {
     child: Option<Child>,
     config: std::path::PathBuf,
     address: SocketAddr,
 }
 
-impl Broker {
-    fn start(name: &str) -> Broker {
+impl RestartableMosquitto {
+    fn start(name: &str) -> RestartableMosquitto {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let config = std::env::temp_dir().join(format!("holdfast-{name}-{}.conf", std::process::id()));
         let mut file = std::fs::File::create(&config).unwrap();
@@ -24,7 +24,7 @@ impl Broker {
             "listener {port} 127.0.0.1\nallow_anonymous true\nmax_inflight_messages 1000"
         )
         .unwrap();
-        let mut broker = Broker {
+        let mut broker = RestartableMosquitto {
             child: None,
             config,
             address: ([127, 0, 0, 1], port).into(),
@@ -55,7 +55,7 @@ impl Broker {
     }
 }
 
-impl Drop for Broker {
+impl Drop for RestartableMosquitto {
     fn drop(&mut self) {
         self.kill();
         let _ = std::fs::remove_file(&self.config);
@@ -74,31 +74,31 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 /// killed in the middle and what was outstanding had to be sent again.
 #[test]
 fn every_publish_is_acknowledged_once_across_a_broker_restart() {
-    let mut broker = Broker::start("restart");
+    let mut broker = RestartableMosquitto::start("restart");
     let per_device = 2_000;
     let config = FleetConfig {
         endpoints: vec![broker.address],
         devices: 20,
-        load: Load::Closed { window: 16 },
-        timing: Timing {
+        load: WitnessLoad::Closed { window: 16 },
+        timing: WitnessTiming {
             messages_per_device_max: per_device,
             ..Default::default()
         },
         threads: 2,
         ..Default::default()
     };
-    let fleet = Fleet::start(config).unwrap();
+    let fleet = WitnessFleet::start(config).unwrap();
     assert!(fleet.wait_connected(20, Duration::from_secs(10)));
     fleet.measure();
     fleet.publish();
     eventually("nothing is acknowledged", || {
-        Progress::read(&fleet.progress.acknowledged) > 5_000
+        WitnessProgress::read(&fleet.progress.acknowledged) > 5_000
     });
     broker.kill();
     broker.run();
     let all = 20 * u64::from(per_device);
     eventually("not all is acknowledged", || {
-        Progress::read(&fleet.progress.acknowledged) == all
+        WitnessProgress::read(&fleet.progress.acknowledged) == all
     });
     let report = fleet.finish(Duration::from_secs(10)).unwrap();
     assert_eq!(report.ledger.acknowledged(), all);
@@ -113,24 +113,24 @@ fn every_publish_is_acknowledged_once_across_a_broker_restart() {
 
 /// An open load keeps its rate, and the window does not make it lose its place.
 #[test]
-fn open_load_sends_what_was_intended() {
-    let broker = Broker::start("open");
+fn open_loop_load_follows_its_schedule() {
+    let broker = RestartableMosquitto::start("open");
     let config = FleetConfig {
         endpoints: vec![broker.address],
         devices: 10,
-        load: Load::open(1_000.0, 10, 8),
-        timing: Timing {
+        load: WitnessLoad::open(1_000.0, 10, 8),
+        timing: WitnessTiming {
             messages_per_device_max: 100,
             ..Default::default()
         },
         ..Default::default()
     };
-    let fleet = Fleet::start(config).unwrap();
+    let fleet = WitnessFleet::start(config).unwrap();
     assert!(fleet.wait_connected(10, Duration::from_secs(10)));
     let started = Instant::now();
     fleet.publish();
     eventually("not all is acknowledged", || {
-        Progress::read(&fleet.progress.acknowledged) == 1_000
+        WitnessProgress::read(&fleet.progress.acknowledged) == 1_000
     });
     // 100 messages 10 ms apart cannot take less: nothing is sent before it is due.
     assert!(started.elapsed() >= Duration::from_millis(985));

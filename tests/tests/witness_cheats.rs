@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use holdfast_tests::witness::{
-    read_back, Fact, Findings, Fleet, FleetConfig, Load, Progress, ReadBack, Timing, Verdict,
+    read_back, FleetConfig, ReadBackConfig, WitnessFindings, WitnessFleet, WitnessInvariant, WitnessLoad,
+    WitnessProgress, WitnessTiming, WitnessVerdict,
 };
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::{v3, v5};
@@ -23,23 +24,23 @@ use tokio_util::codec::{Decoder, Encoder};
 /// Publishes after which a connection is cut.
 const CUT_AFTER: usize = 70;
 /// A cheater cheats on each message whose place divides by this.
-const CHEAT_EVERY: usize = 50;
+const BUG_INTERVAL: usize = 50;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Cheat {
-    Nothing,
+enum BrokerBug {
+    Disabled,
     /// Acknowledges some messages and stores nothing.
-    Loses,
+    LoseMessages,
     /// Stores a resent message again.
-    StoresAgain,
+    StoreDuplicates,
     /// Now and then stores a message before the one that came earlier.
-    Reorders,
+    ReorderMessages,
     /// Acknowledges twin reports and forgets them.
-    ForgetsTwin,
+    LoseTwinReports,
 }
 
 #[derive(Default)]
-struct Device {
+struct FaultyBrokerDevice {
     stored: Vec<Value>,
     received: usize,
     /// By packet id: what was stored last under it, and its seq.
@@ -48,17 +49,17 @@ struct Device {
     version: u64,
 }
 
-struct Broker {
-    cheat: Cheat,
-    devices: Mutex<BTreeMap<String, Device>>,
+struct FaultyBroker {
+    bug: BrokerBug,
+    devices: Mutex<BTreeMap<String, FaultyBrokerDevice>>,
 }
 
-enum Codec {
+enum FaultyBrokerCodec {
     V3(v3::Codec),
     V5(v5::Codec),
 }
 
-impl Broker {
+impl FaultyBroker {
     /// Returns the seq for the receipt.
     fn store(&self, name: &str, publish: &Publish) -> u64 {
         let mut devices = self.devices.lock().unwrap();
@@ -68,15 +69,15 @@ impl Broker {
             .recent
             .get(&id)
             .filter(|(payload, _)| publish.dup && *payload == publish.payload);
-        if let (Some((_, seq)), true) = (known, self.cheat != Cheat::StoresAgain) {
+        if let (Some((_, seq)), true) = (known, self.bug != BrokerBug::StoreDuplicates) {
             return *seq;
         }
         device.received += 1;
         let body: Value = serde_json::from_slice(&publish.payload).unwrap();
-        let cheats = device.received.is_multiple_of(CHEAT_EVERY);
-        match self.cheat {
-            Cheat::Loses if cheats => return 0,
-            Cheat::Reorders if cheats => {
+        let triggers_bug = device.received.is_multiple_of(BUG_INTERVAL);
+        match self.bug {
+            BrokerBug::LoseMessages if triggers_bug => return 0,
+            BrokerBug::ReorderMessages if triggers_bug => {
                 let before = device.stored.len() - 1;
                 device.stored.insert(before, body);
                 return 0;
@@ -91,7 +92,7 @@ impl Broker {
     fn report(&self, name: &str, payload: &[u8]) -> u64 {
         let mut devices = self.devices.lock().unwrap();
         let device = devices.entry(name.to_owned()).or_default();
-        if self.cheat != Cheat::ForgetsTwin || device.version == 0 {
+        if self.bug != BrokerBug::LoseTwinReports || device.version == 0 {
             device.reported = serde_json::from_slice(payload).unwrap();
         }
         device.version += 1;
@@ -105,9 +106,9 @@ impl Broker {
             read(&mut stream, &mut input).await?;
         }
         let mut codec = if input[8] == 5 {
-            Codec::V5(v5::Codec::new(0, 0))
+            FaultyBrokerCodec::V5(v5::Codec::new(0, 0))
         } else {
-            Codec::V3(v3::Codec::new(0))
+            FaultyBrokerCodec::V3(v3::Codec::new(0))
         };
         let mut name = String::new();
         loop {
@@ -124,7 +125,7 @@ impl Broker {
                             true => {
                                 let version = self.report(&name, &publish.payload);
                                 let rid = publish.topic.rsplit('/').next().unwrap();
-                                codec.answer(&name, rid, version, &mut out);
+                                codec.twin_response(&name, rid, version, &mut out);
                                 0
                             }
                         };
@@ -144,7 +145,7 @@ impl Broker {
     }
 
     /// One HTTP request of the read-back.
-    async fn answer(&self, stream: TcpStream) -> Option<()> {
+    async fn serve_http(&self, stream: TcpStream) -> Option<()> {
         let mut reader = BufReader::new(stream);
         let (mut first, mut line) = (String::new(), String::new());
         reader.read_line(&mut first).await.ok()?;
@@ -187,16 +188,16 @@ enum Packet {
     Other,
 }
 
-impl Codec {
+impl FaultyBrokerCodec {
     fn next(&mut self, input: &mut BytesMut) -> Option<Packet> {
         Some(match self {
-            Codec::V3(codec) => match codec.decode(input).unwrap()?.0 {
+            FaultyBrokerCodec::V3(codec) => match codec.decode(input).unwrap()?.0 {
                 v3::Packet::Connect(connect) => Packet::Connect(connect.client_id.to_string()),
                 v3::Packet::Publish(publish) => Packet::Publish(publish),
                 v3::Packet::Disconnect => Packet::End,
                 _ => Packet::Other,
             },
-            Codec::V5(codec) => match codec.decode(input).unwrap()?.0 {
+            FaultyBrokerCodec::V5(codec) => match codec.decode(input).unwrap()?.0 {
                 v5::Packet::Connect(connect) => Packet::Connect(connect.client_id.to_string()),
                 v5::Packet::Publish(publish) => Packet::Publish(publish),
                 v5::Packet::Disconnect(_) => Packet::End,
@@ -207,14 +208,14 @@ impl Codec {
 
     fn accept(&mut self, out: &mut BytesMut) {
         match self {
-            Codec::V3(codec) => {
+            FaultyBrokerCodec::V3(codec) => {
                 let ack = v3::ConnectAck {
                     return_code: v3::ConnectAckReason::ConnectionAccepted,
                     session_present: true,
                 };
                 codec.encode(v3::Packet::ConnectAck(ack), out).unwrap();
             }
-            Codec::V5(codec) => {
+            FaultyBrokerCodec::V5(codec) => {
                 let ack = v5::ConnectAck {
                     session_present: true,
                     ..Default::default()
@@ -226,8 +227,8 @@ impl Codec {
 
     fn acknowledge(&mut self, packet_id: std::num::NonZeroU16, seq: u64, out: &mut BytesMut) {
         match self {
-            Codec::V3(codec) => codec.encode(v3::Packet::PublishAck { packet_id }, out).unwrap(),
-            Codec::V5(codec) => {
+            FaultyBrokerCodec::V3(codec) => codec.encode(v3::Packet::PublishAck { packet_id }, out).unwrap(),
+            FaultyBrokerCodec::V5(codec) => {
                 let receipt = ("holdfast-receipt".into(), format!("1-1-{seq}-{seq}").into());
                 let ack = v5::PublishAck {
                     packet_id,
@@ -239,7 +240,7 @@ impl Codec {
         }
     }
 
-    fn answer(&mut self, name: &str, rid: &str, version: u64, out: &mut BytesMut) {
+    fn twin_response(&mut self, name: &str, rid: &str, version: u64, out: &mut BytesMut) {
         let publish = Box::new(Publish {
             dup: false,
             retain: false,
@@ -247,11 +248,11 @@ impl Codec {
             topic: format!("devices/{name}/twin/res/{rid}").into(),
             packet_id: None,
             payload: json!({"status": 204, "version": version}).to_string().into(),
-            properties: matches!(self, Codec::V5(_)).then(Default::default),
+            properties: matches!(self, FaultyBrokerCodec::V5(_)).then(Default::default),
         });
         match self {
-            Codec::V3(codec) => codec.encode(v3::Packet::Publish(publish), out).unwrap(),
-            Codec::V5(codec) => codec.encode(v5::Packet::Publish(publish), out).unwrap(),
+            FaultyBrokerCodec::V3(codec) => codec.encode(v3::Packet::Publish(publish), out).unwrap(),
+            FaultyBrokerCodec::V5(codec) => codec.encode(v5::Packet::Publish(publish), out).unwrap(),
         }
     }
 }
@@ -260,7 +261,7 @@ async fn read(stream: &mut TcpStream, input: &mut BytesMut) -> Option<()> {
     (stream.read_buf(input).await.ok()? > 0).then_some(())
 }
 
-async fn listen(broker: Arc<Broker>, mqtt: bool) -> SocketAddr {
+async fn listen(broker: Arc<FaultyBroker>, mqtt: bool) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -269,7 +270,7 @@ async fn listen(broker: Arc<Broker>, mqtt: bool) -> SocketAddr {
             tokio::spawn(async move {
                 match mqtt {
                     true => broker.serve(stream).await,
-                    false => broker.answer(stream).await,
+                    false => broker.serve_http(stream).await,
                 }
             });
         }
@@ -278,17 +279,17 @@ async fn listen(broker: Arc<Broker>, mqtt: bool) -> SocketAddr {
 }
 
 /// Six devices of both versions send 300 messages each, and twin reports beside them.
-async fn judge(cheat: Cheat) -> Findings {
-    let broker = Arc::new(Broker {
-        cheat,
+async fn run_and_check(bug: BrokerBug) -> WitnessFindings {
+    let broker = Arc::new(FaultyBroker {
+        bug,
         devices: Mutex::default(),
     });
     let (mqtt, http) = (listen(broker.clone(), true).await, listen(broker, false).await);
     let config = FleetConfig {
         endpoints: vec![mqtt],
         devices: 6,
-        load: Load::Closed { window: 8 },
-        timing: Timing {
+        load: WitnessLoad::Closed { window: 8 },
+        timing: WitnessTiming {
             messages_per_device_max: 300,
             twin_interval: Some(Duration::from_millis(2)),
             ..Default::default()
@@ -297,11 +298,11 @@ async fn judge(cheat: Cheat) -> Findings {
         ..Default::default()
     };
     let report = tokio::task::spawn_blocking(move || {
-        let fleet = Fleet::start(config).unwrap();
+        let fleet = WitnessFleet::start(config).unwrap();
         fleet.publish();
         let end = Instant::now() + Duration::from_secs(30);
-        while Progress::read(&fleet.progress.acknowledged) < 1_800
-            || Progress::read(&fleet.progress.twin_acknowledged) < 12
+        while WitnessProgress::read(&fleet.progress.acknowledged) < 1_800
+            || WitnessProgress::read(&fleet.progress.twin_acknowledged) < 12
         {
             assert!(Instant::now() < end, "not everything is acknowledged");
             std::thread::sleep(Duration::from_millis(5));
@@ -310,7 +311,7 @@ async fn judge(cheat: Cheat) -> Findings {
     });
     let ledger = report.await.unwrap().ledger;
     assert!(ledger.reconnects() >= 6 * 3, "the broker cuts connections");
-    let from = ReadBack {
+    let from = ReadBackConfig {
         nodes: vec![http],
         token: "x".into(),
         request_deadline: Duration::from_secs(10),
@@ -320,10 +321,10 @@ async fn judge(cheat: Cheat) -> Findings {
 
 /// Cut connections, resends and both versions of the protocol leave a record that holds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_honest_broker_passes() {
-    let findings = judge(Cheat::Nothing).await;
+async fn correct_broker_passes() {
+    let findings = run_and_check(BrokerBug::Disabled).await;
     assert!(
-        matches!(Verdict::of(&findings), Verdict::Pass),
+        matches!(WitnessVerdict::of(&findings), WitnessVerdict::Pass),
         "{:?}",
         findings.breaches
     );
@@ -336,16 +337,19 @@ async fn an_honest_broker_passes() {
 
 /// Each way to cheat is seen for what it is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cheating_broker_is_caught() {
+async fn faulty_broker_is_detected() {
     let cases = [
-        (Cheat::Loses, Fact::AckedSurvive),
-        (Cheat::StoresAgain, Fact::StoredOnce),
-        (Cheat::Reorders, Fact::InOrder),
-        (Cheat::ForgetsTwin, Fact::AckedTwinVersionsSurvive),
+        (BrokerBug::LoseMessages, WitnessInvariant::AckedSurvive),
+        (BrokerBug::StoreDuplicates, WitnessInvariant::StoredOnce),
+        (BrokerBug::ReorderMessages, WitnessInvariant::InOrder),
+        (BrokerBug::LoseTwinReports, WitnessInvariant::AckedTwinVersionsSurvive),
     ];
-    for (cheat, fact) in cases {
-        let findings = judge(cheat).await;
+    for (bug, fact) in cases {
+        let findings = run_and_check(bug).await;
         assert!(findings.count(fact) > 0, "{fact} holds: {:?}", findings.breaches);
-        assert!(matches!(Verdict::of(&findings), Verdict::Violation { .. }));
+        assert!(matches!(
+            WitnessVerdict::of(&findings),
+            WitnessVerdict::Violation { .. }
+        ));
     }
 }

@@ -2,18 +2,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::credentials::{Credentials, CredentialsKind};
-use super::jobs::{JobId, Shares};
-use super::messages::{DeadLetter, Queued};
-use super::rejections::{RejectionCommand, Rejections};
-use super::twin::told_section;
-use super::window::{stands_for, Windows};
-use super::{Command, DeviceState, Enrolled, Event, Fence, Origin, Refusal, Section, Status, Subscription, Telemetry};
-use crate::id::{DeviceId, Gateway};
+use super::credentials::{CredentialsKind, DeviceCredentials};
+use super::dedup::{is_derived_id, DedupWindows};
+use super::jobs::{DeviceJobs, JobId};
+use super::messages::{DeadLetterEntry, QueuedMessage};
+use super::rejections::{RejectionCommand, RejectionLog};
+use super::twin::split_model;
+use super::{
+    Command, DeviceState, EnrollmentRecord, Event, Fence, Refusal, RegistrationStatus, SessionSubscription,
+    TelemetryMessage, TwinSection, WriteOrigin,
+};
+use crate::id::{DeviceId, GatewayId};
 use crate::time::Timestamp;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum CommandResponse {
     Device(Box<DeviceView>),
     Twin(Box<TwinView>),
     Deleted,
@@ -21,7 +24,7 @@ pub enum Answer {
         generation: u64,
         session_present: bool,
         expiry_secs: u32,
-        subscriptions: Vec<Subscription>,
+        subscriptions: Vec<SessionSubscription>,
         /// Messages in the queue.
         messages: u32,
         /// Version of the desired section.
@@ -36,7 +39,7 @@ pub enum Answer {
     },
     TwinUpdated {
         twin_version: u64,
-        /// In the order of [`Section::ALL`].
+        /// In the order of [`TwinSection::ALL`].
         versions: [u64; 3],
     },
     /// A session's command was refused, and that is committed: its ordinal is consumed.
@@ -53,7 +56,7 @@ pub enum Answer {
     /// A message is in the queue, now or before.
     MessageQueued {
         /// `None`: it was queued before, and has ended since.
-        queued: Option<Box<Queued>>,
+        queued: Option<Box<QueuedMessage>>,
         repeated: bool,
     },
     Messages(Box<MessagesView>),
@@ -70,24 +73,24 @@ pub enum Answer {
     },
 
     Credentials {
-        credentials: Option<Box<Credentials>>,
+        credentials: Option<Box<DeviceCredentials>>,
         /// Of the registration they are part of.
         etag: u64,
         /// Likewise: while it is disabled, they let nobody in.
-        status: Status,
+        status: RegistrationStatus,
     },
-    Shares(Box<Shares>),
+    JobExecutions(Box<DeviceJobs>),
     /// The jobs whose executions the command started. The sender calls their methods, if they have any.
     Started(Vec<JobId>),
     /// The list as it was before the command.
-    Rejections(Box<Rejections>),
+    Rejections(Box<RejectionLog>),
 }
 
 /// The head of a device's queue, for people.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagesView {
-    pub queue: Vec<Queued>,
-    pub dead: Vec<DeadLetter>,
+    pub queue: Vec<QueuedMessage>,
+    pub dead: Vec<DeadLetterEntry>,
     /// Generation of the live connection; what was sent to it is on its way.
     pub live: Option<u64>,
 }
@@ -104,8 +107,8 @@ pub struct TakenMessage {
     pub expires_at: Timestamp,
 }
 
-impl From<&Queued> for TakenMessage {
-    fn from(queued: &Queued) -> Self {
+impl From<&QueuedMessage> for TakenMessage {
+    fn from(queued: &QueuedMessage) -> Self {
         Self {
             number: queued.number,
             row: queued.row,
@@ -120,13 +123,13 @@ impl From<&Queued> for TakenMessage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceView {
     pub id: DeviceId,
-    pub status: Status,
+    pub status: RegistrationStatus,
     pub etag: u64,
     pub version: u64,
     pub created_at: Timestamp,
     pub updated_at: Timestamp,
     pub automatic: bool,
-    pub connection: Option<Connection>,
+    pub connection: Option<ConnectionView>,
     pub last_seq: u64,
     pub first_seq: u64,
     pub last_telemetry_at: Option<Timestamp>,
@@ -136,16 +139,16 @@ pub struct DeviceView {
     /// What kind of credentials it has: `none`, `keys`, `thumbprints` or `authority`.
     pub credentials: CredentialsKind,
     /// If it registered itself.
-    pub enrolled: Option<Enrolled>,
-    /// Messages that wait for it. Travels in [`super::AnswerMore`].
+    pub enrolled: Option<EnrollmentRecord>,
+    /// Messages that wait for it. Travels in [`super::ResponseExtension`].
     #[serde(skip)]
     pub messages: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Connection {
+pub struct ConnectionView {
     pub connected: bool,
-    pub gateway: Gateway,
+    pub gateway: GatewayId,
     pub generation: u64,
     pub since: Timestamp,
     pub protocol: u8,
@@ -164,16 +167,16 @@ pub struct TwinView {
     /// The device's version.
     pub version: u64,
     pub twin_version: u64,
-    /// In the order of [`Section::ALL`].
+    /// In the order of [`TwinSection::ALL`].
     pub sections: [SectionView; 3],
-    /// The model after which the device says that it is built, if it ever said so. Travels in [`super::AnswerMore`].
+    /// The model after which the device says that it is built, if it ever said so. Travels in [`super::ResponseExtension`].
     #[serde(skip)]
     pub model: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SectionView {
-    pub section: Section,
+    pub section: TwinSection,
     pub version: u64,
     pub updated_at: Option<Timestamp>,
     /// Canonical JSON object.
@@ -181,46 +184,52 @@ pub struct SectionView {
 }
 
 /// What the caller of `command` learns, given that `events` led from `before` to `after`.
-pub fn answer(id: &DeviceId, before: &DeviceState, after: &DeviceState, command: &Command, events: &[Event]) -> Answer {
-    let command = command.plain();
-    if let Some(refusal) = refusal_of(before, command, events) {
-        return Answer::Refused(refusal);
+pub fn answer(
+    id: &DeviceId,
+    before: &DeviceState,
+    after: &DeviceState,
+    command: &Command,
+    events: &[Event],
+) -> CommandResponse {
+    let command = command.without_audit();
+    if let Some(refusal) = rejection_of(before, command, events) {
+        return CommandResponse::Refused(refusal);
     }
     match command {
         Command::PutDevice { .. } | Command::PatchDevice { .. } | Command::ReadDevice => {
-            device_view(id, after).map_or(Answer::Deleted, |view| Answer::Device(Box::new(view)))
+            device_view(id, after).map_or(CommandResponse::Deleted, |view| CommandResponse::Device(Box::new(view)))
         }
         Command::SetCredentials { .. } | Command::ReadCredentials => match &after.registration {
-            Some(registration) => Answer::Credentials {
+            Some(registration) => CommandResponse::Credentials {
                 credentials: registration.credentials.clone(),
                 etag: registration.etag,
                 status: registration.status,
             },
-            None => Answer::Deleted,
+            None => CommandResponse::Deleted,
         },
-        Command::DeleteDevice { .. } => Answer::Deleted,
+        Command::DeleteDevice { .. } => CommandResponse::Deleted,
         Command::OpenSession(_) => session_opened(after),
         Command::RecordTelemetry { origin, telemetry } => telemetry_recorded(before, origin, telemetry, events),
         Command::RecordBatch { telemetry, key } => {
             let repeated = key.as_deref().filter(|_| events.is_empty());
             let repeated = repeated.and_then(|key| Some((key, before.windows.batch(key)?.first_seq)));
-            Answer::Batch(match repeated {
-                Some(place) => batch_repeated(&before.windows, place, telemetry),
+            CommandResponse::Batch(match repeated {
+                Some(known_batch) => batch_repeated(&before.windows, known_batch, telemetry),
                 None => batch_recorded(before, after, telemetry, events),
             })
         }
-        Command::ReadTwin => Answer::Twin(Box::new(twin_view(id, after))),
-        Command::UpdateTwin { .. } => Answer::TwinUpdated {
+        Command::ReadTwin => CommandResponse::Twin(Box::new(twin_view(id, after))),
+        Command::UpdateTwin { .. } => CommandResponse::TwinUpdated {
             twin_version: after.twin.version,
             versions: after.twin.section_versions(),
         },
-        Command::AnnounceSession { .. } => Answer::SessionLive {
+        Command::AnnounceSession { .. } => CommandResponse::SessionLive {
             messages: queue_len(after),
-            desired: after.twin.section(Section::Desired).version,
+            desired: after.twin.section(TwinSection::Desired).version,
         },
         Command::EnqueueMessage { message, .. } => message_queued(after, &message.id, events),
         Command::ReplayMessage { id, .. } => message_queued(after, id, events),
-        Command::ReadMessages => Answer::Messages(Box::new(MessagesView {
+        Command::ReadMessages => CommandResponse::Messages(Box::new(MessagesView {
             queue: after.messages().queue.clone(),
             dead: after.messages().dead.clone(),
             live: after.session.as_deref().filter(|s| s.connected).map(|s| s.generation),
@@ -230,15 +239,15 @@ pub fn answer(id: &DeviceId, before: &DeviceState, after: &DeviceState, command:
             held,
             count_max,
         } => messages_taken(after, *generation, (held, usize::from(*count_max)), events),
-        Command::PurgeMessages { .. } | Command::DropDeadLetters { .. } | Command::TendMessages => {
-            Answer::MessagesEnded {
-                count: left(command, events),
+        Command::PurgeMessages { .. } | Command::DropDeadLetters { .. } | Command::MaintainMessages => {
+            CommandResponse::MessagesEnded {
+                count: removed_count(command, events),
             }
         }
-        Command::Rejections(RejectionCommand::Record(..)) => Answer::Done,
-        Command::Rejections(_) => Answer::Rejections(before.rejections.clone().unwrap_or_default()),
-        Command::ReadShares => Answer::Shares(Box::new(after.shares().clone())),
-        Command::Share(_) => Answer::Started(started_jobs(before, events)),
+        Command::Rejections(RejectionCommand::Record(..)) => CommandResponse::Done,
+        Command::Rejections(_) => CommandResponse::Rejections(before.rejections.clone().unwrap_or_default()),
+        Command::ReadJobExecutions => CommandResponse::JobExecutions(Box::new(after.executions().clone())),
+        Command::JobExecution(_) => CommandResponse::Started(started_jobs(before, events)),
         Command::CloseSession { .. }
         | Command::SettleMessages { .. }
         | Command::Subscribe { .. }
@@ -246,10 +255,10 @@ pub fn answer(id: &DeviceId, before: &DeviceState, after: &DeviceState, command:
         | Command::ExpireSession
         | Command::PublishWill
         | Command::TrimTelemetry { .. }
-        | Command::NoteEnrollment { .. }
+        | Command::RecordEnrollment { .. }
         | Command::Rules(_)
         | Command::PurgeTombstone
-        | Command::Audited { .. } => Answer::Done,
+        | Command::Audited { .. } => CommandResponse::Done,
     }
 }
 
@@ -264,7 +273,7 @@ pub fn device_view(id: &DeviceId, state: &DeviceState) -> Option<DeviceView> {
         created_at: registration.created_at,
         updated_at: registration.updated_at,
         automatic: registration.automatic,
-        connection: state.session.as_deref().map(|session| Connection {
+        connection: state.session.as_deref().map(|session| ConnectionView {
             connected: session.connected,
             gateway: session.gateway,
             generation: session.generation,
@@ -288,14 +297,14 @@ pub fn device_view(id: &DeviceId, state: &DeviceState) -> Option<DeviceView> {
 
 fn twin_view(id: &DeviceId, state: &DeviceState) -> TwinView {
     let mut model = None;
-    let sections = Section::ALL.map(|section| {
-        let kept = state.twin.section(section);
-        let (json, named) = told_section(kept.json.as_deref().unwrap_or("{}"));
-        model = model.take().or(named);
+    let sections = TwinSection::ALL.map(|section| {
+        let stored = state.twin.section(section);
+        let (json, announced_model) = split_model(stored.json.as_deref().unwrap_or("{}"));
+        model = model.take().or(announced_model);
         SectionView {
             section,
-            version: kept.version,
-            updated_at: kept.updated_at,
+            version: stored.version,
+            updated_at: stored.updated_at,
             json: json.into_owned(),
         }
     });
@@ -309,7 +318,7 @@ fn twin_view(id: &DeviceId, state: &DeviceState) -> TwinView {
 }
 
 /// The refusal of this command, be it new or one whose answer got lost on the way.
-fn refusal_of(before: &DeviceState, command: &Command, events: &[Event]) -> Option<Refusal> {
+fn rejection_of(before: &DeviceState, command: &Command, events: &[Event]) -> Option<Refusal> {
     let fence = fence_of(command)?;
     let new = events.iter().find_map(|event| match event {
         Event::SessionCommandRefused { refusal, .. } => Some(refusal.as_ref().clone()),
@@ -327,39 +336,44 @@ fn fence_of(command: &Command) -> Option<&Fence> {
     match command {
         Command::Subscribe { fence, .. } | Command::Unsubscribe { fence, .. } => Some(fence),
         Command::RecordTelemetry { origin, .. } | Command::UpdateTwin { origin, .. } => match origin {
-            Origin::Session { fence, .. } => Some(fence),
-            Origin::Operator | Origin::Overriding => None,
+            WriteOrigin::Session { fence, .. } => Some(fence),
+            WriteOrigin::Operator | WriteOrigin::Overriding => None,
         },
         _ => None,
     }
 }
 
 /// The same to a CONNECT that is asked again.
-fn session_opened(after: &DeviceState) -> Answer {
+fn session_opened(after: &DeviceState) -> CommandResponse {
     let session = after.session.as_deref();
-    Answer::SessionOpened {
+    CommandResponse::SessionOpened {
         generation: session.map_or(0, |s| s.generation),
         session_present: session.is_some_and(|s| s.first_generation < s.generation),
         expiry_secs: session.map_or(0, |s| s.expiry_secs),
         subscriptions: session.map(|s| s.subscriptions.clone()).unwrap_or_default(),
         messages: queue_len(after),
-        desired: after.twin.section(Section::Desired).version,
+        desired: after.twin.section(TwinSection::Desired).version,
     }
 }
 
-fn telemetry_recorded(before: &DeviceState, origin: &Origin, telemetry: &Telemetry, events: &[Event]) -> Answer {
+fn telemetry_recorded(
+    before: &DeviceState,
+    origin: &WriteOrigin,
+    telemetry: &TelemetryMessage,
+    events: &[Event],
+) -> CommandResponse {
     let stored = events.iter().find_map(|event| match event {
         Event::TelemetryRecorded(recorded) if !recorded.will => Some(recorded.seq),
         _ => None,
     });
     let first = || match (&telemetry.message_id, origin) {
         (Some(id), _) => before.windows.message(id),
-        (None, Origin::Session { delivery: Some(d), .. }) => {
+        (None, WriteOrigin::Session { delivery: Some(d), .. }) => {
             before.windows.packet(d.packet_id, d.digest, before.telemetry.last_seq)
         }
         _ => None,
     };
-    Answer::Telemetry {
+    CommandResponse::Telemetry {
         seq: stored.or_else(first).unwrap_or(0),
         repeated: stored.is_none(),
     }
@@ -370,7 +384,7 @@ fn telemetry_recorded(before: &DeviceState, origin: &Origin, telemetry: &Telemet
 fn batch_recorded(
     before: &DeviceState,
     after: &DeviceState,
-    batch: &[Telemetry],
+    batch: &[TelemetryMessage],
     events: &[Event],
 ) -> Vec<(u64, bool)> {
     let mut recorded = events
@@ -380,7 +394,7 @@ fn batch_recorded(
             _ => None,
         })
         .peekable();
-    let one = |telemetry: &Telemetry| {
+    let result_of = |telemetry: &TelemetryMessage| {
         if let Some(new) = recorded.next_if(|recorded| recorded.telemetry == *telemetry) {
             return (new.seq, false);
         }
@@ -388,16 +402,20 @@ fn batch_recorded(
         let seq = id.and_then(|id| before.windows.message(id).or_else(|| after.windows.message(id)));
         (seq.unwrap_or(0), true)
     };
-    batch.iter().map(one).collect()
+    batch.iter().map(result_of).collect()
 }
 
 /// Its new messages lie one after the other from `first_seq`. Those with ids of their own may have been
 /// stored before it; once that is forgotten of one, nobody knows where the next ones lie.
-fn batch_repeated(windows: &Windows, (key, first_seq): (&str, u64), batch: &[Telemetry]) -> Vec<(u64, bool)> {
+fn batch_repeated(
+    windows: &DedupWindows,
+    (key, first_seq): (&str, u64),
+    batch: &[TelemetryMessage],
+) -> Vec<(u64, bool)> {
     let mut next = Some(first_seq);
-    let one = |telemetry: &Telemetry| {
+    let result_of = |telemetry: &TelemetryMessage| {
         let id = telemetry.message_id.as_deref();
-        let seq = match id.filter(|id| !stands_for(Some(key), id)) {
+        let seq = match id.filter(|id| !is_derived_id(Some(key), id)) {
             Some(own) => windows.message(own),
             None => next,
         };
@@ -407,17 +425,17 @@ fn batch_repeated(windows: &Windows, (key, first_seq): (&str, u64), batch: &[Tel
         };
         (seq.unwrap_or(0), true)
     };
-    batch.iter().map(one).collect()
+    batch.iter().map(result_of).collect()
 }
 
 fn queue_len(state: &DeviceState) -> u32 {
     u32::try_from(state.messages().queue.len()).unwrap_or(u32::MAX)
 }
 
-fn message_queued(after: &DeviceState, id: &str, events: &[Event]) -> Answer {
+fn message_queued(after: &DeviceState, id: &str, events: &[Event]) -> CommandResponse {
     let queued = after.messages().queue.iter().find(|queued| *queued.id == *id);
     let new = |event: &Event| matches!(event, Event::MessageQueued(_) | Event::DeadLetterReplayed { .. });
-    Answer::MessageQueued {
+    CommandResponse::MessageQueued {
         queued: queued.cloned().map(Box::new),
         repeated: !events.iter().any(new),
     }
@@ -429,7 +447,7 @@ fn messages_taken(
     generation: u64,
     (held, count_max): (&[u64], usize),
     events: &[Event],
-) -> Answer {
+) -> CommandResponse {
     let queue = after.messages().queue.iter();
     // What is held may have been settled, and have left the queue.
     let others = queue.filter(|queued| !held.contains(&queued.number));
@@ -438,14 +456,14 @@ fn messages_taken(
     let ended = events
         .iter()
         .filter(|event| matches!(event, Event::MessageEnded { .. }));
-    Answer::MessagesTaken {
+    CommandResponse::MessagesTaken {
         more: others.count() > taken.len(),
         taken,
         ended: u32::try_from(ended.count()).unwrap_or(u32::MAX),
     }
 }
 
-fn left(command: &Command, events: &[Event]) -> u32 {
+fn removed_count(command: &Command, events: &[Event]) -> u32 {
     let dropping = matches!(command, Command::DropDeadLetters { .. });
     let counts = |event: &&Event| match event {
         Event::MessageEnded { .. } => true,
@@ -456,9 +474,14 @@ fn left(command: &Command, events: &[Event]) -> u32 {
 }
 
 fn started_jobs(before: &DeviceState, events: &[Event]) -> Vec<JobId> {
-    let was_waiting = |job| before.shares().of(job).is_some_and(|share| share.begun_at.is_none());
+    let was_waiting = |job| {
+        before
+            .executions()
+            .get(job)
+            .is_some_and(|share| share.started_at.is_none())
+    };
     let started = events.iter().filter_map(|event| match event {
-        Event::ShareChanged(share) if share.begun_at.is_some() && was_waiting(share.job) => Some(share.job),
+        Event::JobExecutionChanged(share) if share.started_at.is_some() && was_waiting(share.job) => Some(share.job),
         _ => None,
     });
     started.collect()

@@ -5,31 +5,32 @@
 
 mod messages;
 
-use super::state::REFUSALS_KEPT;
-use super::window::KnownBatch;
+use super::dedup::KnownBatch;
+use super::state::SESSION_REJECTIONS_MAX;
 use super::{
-    CloseCause, Credentials, DeviceState, Enrolled, Event, Refusal, Registration, Session, SessionOpened, Status,
-    Subscription, TelemetryHead, TelemetryRecorded, TwinSectionChanged, Windows,
+    CloseCause, DedupWindows, DeviceCredentials, DeviceRegistration, DeviceSession, DeviceState, EnrollmentRecord,
+    Event, Refusal, RegistrationStatus, SessionOpened, SessionSubscription, TelemetryHead, TelemetryRecorded,
+    TwinSectionChanged,
 };
-use crate::id::{DeviceId, Gateway};
-use crate::rules::Tracks;
+use crate::id::{DeviceId, GatewayId};
+use crate::rules::DeviceRuleState;
 use crate::time::Timestamp;
 
 /// The event contradicts the state; the device must be quarantined.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("event does not fit the state: {0}")]
-pub struct Unappliable(pub &'static str);
+pub struct InvalidEvent(pub &'static str);
 
 /// Carries `event`, decided at `at`, out on `state`.
 ///
 /// # Errors
-/// `Unappliable` when the event was not decided on this state; the state is as it was.
-pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<(), Unappliable> {
+/// `InvalidEvent` when the event was not decided on this state; the state is as it was.
+pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<(), InvalidEvent> {
     require(!state.quarantined, "the device is quarantined")?;
     let version = state
         .version
         .checked_add(1)
-        .ok_or(Unappliable("the version is exhausted"))?;
+        .ok_or(InvalidEvent("the version is exhausted"))?;
     match event {
         Event::DeviceRegistered { status, automatic } => register(state, *status, *automatic, version, at)?,
         Event::StatusChanged { status } => change_status(state, *status, version, at)?,
@@ -39,19 +40,21 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
         Event::SessionResumed { generation, gateway } => resume_session(state, *generation, *gateway, at)?,
         Event::SessionExpired { generation } => expire_session(state, *generation)?,
         Event::Subscribed { ordinal, subscriptions } => {
-            subscribe(state.take_turn(*ordinal)?, subscriptions);
+            subscribe(state.consume_ordinal(*ordinal)?, subscriptions);
         }
         Event::Unsubscribed { ordinal, filters } => {
-            let session = state.take_turn(*ordinal)?;
-            session.subscriptions.retain(|kept| !filters.contains(&kept.filter));
+            let session = state.consume_ordinal(*ordinal)?;
+            session
+                .subscriptions
+                .retain(|existing| !filters.contains(&existing.filter));
         }
         Event::TelemetryRecorded(recorded) => record(state, recorded, at)?,
         Event::TelemetryTrimmed { before_seq, oldest_at } => trim(&mut state.telemetry, *before_seq, *oldest_at)?,
         Event::TwinSectionChanged(changed) => change_section(state, changed, at)?,
         Event::OrdinalAdvanced { ordinal } => {
-            state.take_turn(*ordinal)?;
+            state.consume_ordinal(*ordinal)?;
         }
-        Event::SessionCommandRefused { ordinal, refusal } => remember_refusal(state, *ordinal, refusal)?,
+        Event::SessionCommandRefused { ordinal, refusal } => store_rejection(state, *ordinal, refusal)?,
         Event::WillDropped { generation } => drop_will(state.live_session(*generation)?),
         Event::GatewayAssigned { gateway } => assign_gateway(state, gateway.clone(), version, at)?,
         Event::MessageQueued(queued) => messages::queue(state, queued, version, at)?,
@@ -65,8 +68,8 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             number,
             outcome,
             feedback_seq,
-            kept,
-        } => messages::end(state, *number, (*outcome, *feedback_seq, *kept), at)?,
+            is_dead_lettered: existing,
+        } => messages::end(state, *number, (*outcome, *feedback_seq, *existing), at)?,
         Event::DeadLetterDropped { number } => messages::drop_dead(state, *number)?,
         Event::DeadLetterReplayed {
             number,
@@ -74,43 +77,43 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             expires_at,
         } => messages::replay(state, *number, (*new_number, *expires_at), version, at)?,
         Event::FeedbackTrimmed { before_seq } => messages::trim_feedback(state, *before_seq)?,
-        Event::MessagesNudged { next } => messages::nudge(state, *next)?,
+        Event::DeliveryReminded { next } => messages::record_reminder(state, *next)?,
         Event::CredentialsChanged { credentials } => change_credentials(state, credentials, version, at)?,
         Event::Enrolled { group } => enroll(state, group, at)?,
         Event::BatchRecorded { key, digest, first_seq } => {
             require(state.registration.is_some(), "the device is not registered")?;
             let (digest, first_seq) = (*digest, *first_seq);
-            state.windows.remember_batch(key, KnownBatch { digest, first_seq });
+            state.windows.record_batch(key, KnownBatch { digest, first_seq });
         }
         Event::PacketRepeated { ordinal, packet_id } => {
-            state.take_turn(*ordinal)?;
+            state.consume_ordinal(*ordinal)?;
             state.windows.renew_packet(*packet_id, at);
         }
         Event::Audited(_) => return Ok(()),
-        Event::ShareChanged(share) => {
+        Event::JobExecutionChanged(execution) => {
             require(state.registration.is_some(), "the device is not registered")?;
-            let shares = state.shares.get_or_insert_default();
-            require(shares.put(share), "the share has ended before")?;
+            let executions = state.jobs.get_or_insert_default();
+            require(executions.put(execution), "the share has ended before")?;
         }
         Event::JobUndoChanged(records) => {
             require(state.registration.is_some(), "the device is not registered")?;
-            state.shares.get_or_insert_default().undo.clone_from(records);
+            state.jobs.get_or_insert_default().undo.clone_from(records);
         }
         Event::RolloutsStopped(jobs) => {
             require(state.registration.is_some(), "the device is not registered")?;
-            state.shares.get_or_insert_default().stopped_rollouts.clone_from(jobs);
+            state.jobs.get_or_insert_default().stopped_rollouts.clone_from(jobs);
         }
-        Event::SettingsHeld(held) => {
+        Event::ManagedSettingsChanged(held) => {
             require(state.registration.is_some(), "the device is not registered")?;
-            state.shares.get_or_insert_default().held.clone_from(held);
+            state.jobs.get_or_insert_default().held.clone_from(held);
         }
         Event::Rejections(event) => {
             require(state.registration.is_some(), "the device is not registered")?;
             state.rejections.get_or_insert_default().apply(event, at);
         }
-        Event::RuleMoved(moved) => change_rules(state, |tracks| tracks.apply(moved)),
+        Event::RuleStateChanged(moved) => change_rules(state, |tracks| tracks.apply(moved)),
         Event::AlarmChanged(changed) => change_rules(state, |tracks| tracks.apply_alarm(changed)),
-        Event::NoticesSettled(settled) => change_rules(state, |tracks| tracks.settle(settled, at)),
+        Event::NotificationsSettled(settled) => change_rules(state, |tracks| tracks.settle(settled, at)),
         Event::TombstonePurged => {
             require(state.is_tombstone(), "the device is no tombstone")?;
             *state = DeviceState::default();
@@ -127,7 +130,7 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
 }
 
 /// Also of a device that is gone: somebody may still have to be told of its alarms.
-fn change_rules(state: &mut DeviceState, change: impl FnOnce(&mut Tracks)) {
+fn change_rules(state: &mut DeviceState, change: impl FnOnce(&mut DeviceRuleState)) {
     let tracks = state.rules.get_or_insert_default();
     change(tracks);
     if tracks.is_empty() {
@@ -135,23 +138,23 @@ fn change_rules(state: &mut DeviceState, change: impl FnOnce(&mut Tracks)) {
     }
 }
 
-fn require(fits: bool, otherwise: &'static str) -> Result<(), Unappliable> {
-    if fits {
+fn require(condition: bool, message: &'static str) -> Result<(), InvalidEvent> {
+    if condition {
         Ok(())
     } else {
-        Err(Unappliable(otherwise))
+        Err(InvalidEvent(message))
     }
 }
 
 fn register(
     state: &mut DeviceState,
-    status: Status,
+    status: RegistrationStatus,
     automatic: bool,
     version: u64,
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     require(state.registration.is_none(), "the device is registered already")?;
-    state.registration = Some(Registration {
+    state.registration = Some(DeviceRegistration {
         status,
         etag: version,
         created_at: at,
@@ -161,31 +164,36 @@ fn register(
         credentials: None,
         enrolled: None,
     });
-    forget_belongings(state);
+    clear_device_data(state);
     Ok(())
 }
 
-fn change_status(state: &mut DeviceState, status: Status, version: u64, at: Timestamp) -> Result<(), Unappliable> {
+fn change_status(
+    state: &mut DeviceState,
+    status: RegistrationStatus,
+    version: u64,
+    at: Timestamp,
+) -> Result<(), InvalidEvent> {
     let registration = state
         .registration
         .as_mut()
-        .ok_or(Unappliable("the device is not registered"))?;
+        .ok_or(InvalidEvent("the device is not registered"))?;
     registration.status = status;
     registration.etag = version;
     registration.updated_at = at;
     // A disabled device writes nothing, not even its will.
-    if let (Status::Disabled, Some(session)) = (status, state.session.as_deref_mut()) {
+    if let (RegistrationStatus::Disabled, Some(session)) = (status, state.session.as_deref_mut()) {
         drop_will(session);
     }
     Ok(())
 }
 
 /// Nobody's condition on the registration is about this, so that its etag stays.
-fn enroll(state: &mut DeviceState, group: &str, at: Timestamp) -> Result<(), Unappliable> {
+fn enroll(state: &mut DeviceState, group: &str, at: Timestamp) -> Result<(), InvalidEvent> {
     let registration = state.registration.as_mut();
-    let registration = registration.ok_or(Unappliable("the device is not registered"))?;
+    let registration = registration.ok_or(InvalidEvent("the device is not registered"))?;
     let before = registration.enrolled.take();
-    registration.enrolled = Some(Box::new(Enrolled {
+    registration.enrolled = Some(Box::new(EnrollmentRecord {
         group: group.to_owned(),
         first_at: before.as_ref().map_or(at, |before| before.first_at),
         last_at: at,
@@ -199,9 +207,9 @@ fn assign_gateway(
     gateway: Option<DeviceId>,
     version: u64,
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     let registration = state.registration.as_mut();
-    let registration = registration.ok_or(Unappliable("the device is not registered"))?;
+    let registration = registration.ok_or(InvalidEvent("the device is not registered"))?;
     registration.gateway = gateway;
     registration.etag = version;
     registration.updated_at = at;
@@ -210,42 +218,42 @@ fn assign_gateway(
 
 fn change_credentials(
     state: &mut DeviceState,
-    credentials: &Option<Box<Credentials>>,
+    credentials: &Option<Box<DeviceCredentials>>,
     version: u64,
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     let registration = state.registration.as_mut();
-    let registration = registration.ok_or(Unappliable("the device is not registered"))?;
+    let registration = registration.ok_or(InvalidEvent("the device is not registered"))?;
     registration.credentials = credentials.clone();
     registration.etag = version;
     registration.updated_at = at;
     Ok(())
 }
 
-fn delete(state: &mut DeviceState) -> Result<(), Unappliable> {
+fn delete(state: &mut DeviceState) -> Result<(), InvalidEvent> {
     require(state.registration.is_some(), "the device is not registered")?;
     state.registration = None;
     if let Some(tracks) = &mut state.rules {
-        tracks.forget_ended();
+        tracks.clear_ended();
     }
-    state.twin.forget();
-    forget_belongings(state);
+    state.twin.clear();
+    clear_device_data(state);
     Ok(())
 }
 
-fn forget_belongings(state: &mut DeviceState) {
+fn clear_device_data(state: &mut DeviceState) {
     state.session = None;
     state.telemetry = TelemetryHead::default();
-    state.windows = Windows::default();
+    state.windows = DedupWindows::default();
     state.messages = None;
     state.rejections = None;
-    if let Some(shares) = &mut state.shares {
-        shares.held.clear();
-        shares.stopped_rollouts.clear();
+    if let Some(executions) = &mut state.jobs {
+        executions.held.clear();
+        executions.stopped_rollouts.clear();
     }
 }
 
-fn open_session(state: &mut DeviceState, opened: &SessionOpened, at: Timestamp) -> Result<(), Unappliable> {
+fn open_session(state: &mut DeviceState, opened: &SessionOpened, at: Timestamp) -> Result<(), InvalidEvent> {
     require(state.registration.is_some(), "the device is not registered")?;
     require(
         state.last_generation.checked_add(1) == Some(opened.generation),
@@ -254,11 +262,11 @@ fn open_session(state: &mut DeviceState, opened: &SessionOpened, at: Timestamp) 
     // It may have been taken over.
     state.end_connection(at);
     let (subscriptions, first_generation) = match state.session.take() {
-        Some(former) if !opened.clean => (former.subscriptions, former.first_generation),
+        Some(previous) if !opened.clean => (previous.subscriptions, previous.first_generation),
         _ => (Vec::new(), opened.generation),
     };
     state.last_generation = opened.generation;
-    state.session = Some(Box::new(Session {
+    state.session = Some(Box::new(DeviceSession {
         generation: opened.generation,
         gateway: opened.gateway,
         connected: true,
@@ -286,11 +294,11 @@ fn close_session(
     generation: u64,
     cause: CloseCause,
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     let session = state.live_session(generation)?;
     require(session.connected || session.lost, "the session is closed already")?;
     match cause {
-        CloseCause::Goodbye { is_answered: true, .. } => state.windows.forget_packets(),
+        CloseCause::Goodbye { is_answered: true, .. } => state.windows.clear_packets(),
         _ => state.end_connection(at),
     }
     let session = state.live_session(generation)?;
@@ -316,9 +324,9 @@ fn close_session(
 fn resume_session(
     state: &mut DeviceState,
     generation: u64,
-    gateway: Gateway,
+    gateway: GatewayId,
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     let session = state.live_session(generation)?;
     require(!session.connected, "the session is connected already")?;
     session.gateway = gateway;
@@ -330,23 +338,27 @@ fn resume_session(
     Ok(())
 }
 
-fn expire_session(state: &mut DeviceState, generation: u64) -> Result<(), Unappliable> {
+fn expire_session(state: &mut DeviceState, generation: u64) -> Result<(), InvalidEvent> {
     let session = state.live_session(generation)?;
     require(!session.connected, "the session is connected")?;
     state.session = None;
     Ok(())
 }
 
-fn subscribe(session: &mut Session, subscriptions: &[Subscription]) {
+fn subscribe(session: &mut DeviceSession, subscriptions: &[SessionSubscription]) {
     for new in subscriptions {
-        match session.subscriptions.iter_mut().find(|kept| kept.filter == new.filter) {
-            Some(kept) => kept.clone_from(new),
+        match session
+            .subscriptions
+            .iter_mut()
+            .find(|existing| existing.filter == new.filter)
+        {
+            Some(existing) => existing.clone_from(new),
             None => session.subscriptions.push(new.clone()),
         }
     }
 }
 
-fn record(state: &mut DeviceState, recorded: &TelemetryRecorded, at: Timestamp) -> Result<(), Unappliable> {
+fn record(state: &mut DeviceState, recorded: &TelemetryRecorded, at: Timestamp) -> Result<(), InvalidEvent> {
     require(state.registration.is_some(), "the device is not registered")?;
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::ReuseSeq) && recorded.seq > 0 {
@@ -359,9 +371,9 @@ fn record(state: &mut DeviceState, recorded: &TelemetryRecorded, at: Timestamp) 
     )?;
     if recorded.will {
         let session = state.session.as_deref_mut().filter(|session| session.will.is_some());
-        drop_will(session.ok_or(Unappliable("no session has a will"))?);
+        drop_will(session.ok_or(InvalidEvent("no session has a will"))?);
     } else if recorded.ordinal != 0 {
-        state.take_turn(recorded.ordinal)?;
+        state.consume_ordinal(recorded.ordinal)?;
     }
     let head = &mut state.telemetry;
     if !head.has_rows() {
@@ -370,27 +382,27 @@ fn record(state: &mut DeviceState, recorded: &TelemetryRecorded, at: Timestamp) 
     }
     head.last_seq = recorded.seq;
     head.last_at = Some(at);
-    remember(&mut state.windows, recorded, at);
+    add_to_dedup_window(&mut state.windows, recorded, at);
     Ok(())
 }
 
 /// By its message id, if it has one, else by its packet id.
-fn remember(windows: &mut Windows, recorded: &TelemetryRecorded, at: Timestamp) {
+fn add_to_dedup_window(windows: &mut DedupWindows, recorded: &TelemetryRecorded, at: Timestamp) {
     match (&recorded.telemetry.message_id, recorded.packet) {
-        (None, Some(packet)) => windows.remember_packet(packet, (recorded.seq, at), recorded.packet_ids_max),
+        (None, Some(packet)) => windows.record_packet(packet, (recorded.seq, at), recorded.packet_ids_max),
         (None, None) => {}
         (Some(id), packet) => {
             if let Some((packet_id, _)) = packet {
                 windows.free_packet(packet_id);
             }
             if recorded.message_ids_max > 0 {
-                windows.remember_message(id, recorded.seq, recorded.message_ids_max);
+                windows.record_message(id, recorded.seq, recorded.message_ids_max);
             }
         }
     }
 }
 
-fn trim(head: &mut TelemetryHead, before_seq: u64, oldest_at: Option<Timestamp>) -> Result<(), Unappliable> {
+fn trim(head: &mut TelemetryHead, before_seq: u64, oldest_at: Option<Timestamp>) -> Result<(), InvalidEvent> {
     let end = head.last_seq.saturating_add(1);
     require(
         (head.first_seq..=end).contains(&before_seq),
@@ -405,7 +417,7 @@ fn trim(head: &mut TelemetryHead, before_seq: u64, oldest_at: Option<Timestamp>)
     Ok(())
 }
 
-fn change_section(state: &mut DeviceState, changed: &TwinSectionChanged, at: Timestamp) -> Result<(), Unappliable> {
+fn change_section(state: &mut DeviceState, changed: &TwinSectionChanged, at: Timestamp) -> Result<(), InvalidEvent> {
     require(state.registration.is_some(), "the device is not registered")?;
     let before = state.twin.section(changed.section).version;
     require(
@@ -416,9 +428,9 @@ fn change_section(state: &mut DeviceState, changed: &TwinSectionChanged, at: Tim
         .twin
         .version
         .checked_add(1)
-        .ok_or(Unappliable("the twin's version is exhausted"))?;
+        .ok_or(InvalidEvent("the twin's version is exhausted"))?;
     if changed.ordinal != 0 {
-        state.take_turn(changed.ordinal)?;
+        state.consume_ordinal(changed.ordinal)?;
     }
     state.twin.version = twin_version;
     let section = state.twin.section_mut(changed.section);
@@ -428,16 +440,16 @@ fn change_section(state: &mut DeviceState, changed: &TwinSectionChanged, at: Tim
     Ok(())
 }
 
-fn remember_refusal(state: &mut DeviceState, ordinal: u64, refusal: &Refusal) -> Result<(), Unappliable> {
-    let session = state.take_turn(ordinal)?;
-    if session.refused.len() >= REFUSALS_KEPT {
+fn store_rejection(state: &mut DeviceState, ordinal: u64, refusal: &Refusal) -> Result<(), InvalidEvent> {
+    let session = state.consume_ordinal(ordinal)?;
+    if session.refused.len() >= SESSION_REJECTIONS_MAX {
         session.refused.remove(0);
     }
     session.refused.push((ordinal, refusal.clone()));
     Ok(())
 }
 
-fn drop_will(session: &mut Session) {
+fn drop_will(session: &mut DeviceSession) {
     session.will = None;
     session.will_due = None;
 }
@@ -447,10 +459,10 @@ fn after_secs(at: Timestamp, secs: u32) -> Timestamp {
 }
 
 impl DeviceState {
-    fn live_session(&mut self, generation: u64) -> Result<&mut Session, Unappliable> {
+    fn live_session(&mut self, generation: u64) -> Result<&mut DeviceSession, InvalidEvent> {
         let session = self.session.as_deref_mut();
         let live = session.filter(|session| session.generation == generation);
-        live.ok_or(Unappliable("the session is not the live one"))
+        live.ok_or(InvalidEvent("the session is not the live one"))
     }
 
     fn end_connection(&mut self, at: Timestamp) {
@@ -460,8 +472,8 @@ impl DeviceState {
     }
 
     /// Counts a command of the session in; `ordinal` must be the next.
-    fn take_turn(&mut self, ordinal: u64) -> Result<&mut Session, Unappliable> {
-        let session = self.session.as_deref_mut().ok_or(Unappliable("there is no session"))?;
+    fn consume_ordinal(&mut self, ordinal: u64) -> Result<&mut DeviceSession, InvalidEvent> {
+        let session = self.session.as_deref_mut().ok_or(InvalidEvent("there is no session"))?;
         require(
             session.last_ordinal.checked_add(1) == Some(ordinal),
             "the ordinal is not the next one",

@@ -4,36 +4,36 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::credentials::{Credentials, Proof};
-use super::jobs::{ShareAsk, Standing};
-use super::messages::{Message, Settlement};
+use super::credentials::{AuthProof, DeviceCredentials};
+use super::jobs::{ActiveJobSet, ExecutionRequest};
+use super::messages::{CloudToDeviceMessage, Settlement};
 use super::rejections::RejectionCommand;
-use super::wrapped::KeyCare;
-use super::Status;
-use crate::audit::{unnested, By, Keep};
-use crate::id::{DeviceId, Gateway};
-use crate::rules::{Book, RuleAsk};
-use crate::time::{Steps, Timestamp};
+use super::wrapped::KeyProtection;
+use super::RegistrationStatus;
+use crate::audit::{unnested, AuditOrigin, AuditRetention};
+use crate::id::{DeviceId, GatewayId};
+use crate::rules::{RuleRequest, RuleSet};
+use crate::time::{ClockSteps, Timestamp};
 
 /// Everything a device's actor can be asked. Commands cross nodes when they are forwarded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// HTTP PUT: creates the device, or replaces its registration.
     PutDevice {
-        status: Status,
+        status: RegistrationStatus,
         condition: Precondition,
         /// The gateway device that may act for it.
         gateway: Option<DeviceId>,
         /// What it must prove from now on; `None`: a new device nothing, another what it had to.
-        credentials: Option<Box<Credentials>>,
+        credentials: Option<Box<DeviceCredentials>>,
     },
     /// HTTP PATCH: changes what is named. `None` leaves a field alone.
     PatchDevice {
-        status: Option<Status>,
+        status: Option<RegistrationStatus>,
         condition: Precondition,
         /// `Some(None)` takes the gateway away.
         gateway: Option<Option<DeviceId>>,
-        credentials: Option<Box<Credentials>>,
+        credentials: Option<Box<DeviceCredentials>>,
     },
     DeleteDevice {
         condition: Precondition,
@@ -48,11 +48,11 @@ pub enum Command {
     /// A gateway says it still holds this session (to a new leader, or after a silence).
     AnnounceSession {
         generation: u64,
-        gateway: Gateway,
+        gateway: GatewayId,
     },
     Subscribe {
         fence: Fence,
-        subscriptions: Vec<Subscription>,
+        subscriptions: Vec<SessionSubscription>,
     },
     Unsubscribe {
         fence: Fence,
@@ -60,14 +60,14 @@ pub enum Command {
     },
 
     RecordTelemetry {
-        origin: Origin,
-        telemetry: Telemetry,
+        origin: WriteOrigin,
+        telemetry: TelemetryMessage,
     },
 
     ReadTwin,
     /// All writes or none.
     UpdateTwin {
-        origin: Origin,
+        origin: WriteOrigin,
         writes: Vec<SectionWrite>,
         condition: Option<TwinMatch>,
     },
@@ -86,14 +86,14 @@ pub enum Command {
     /// Messages of one request, stored in their order in one commit; those whose id is known are
     /// passed over.
     RecordBatch {
-        telemetry: Vec<Telemetry>,
+        telemetry: Vec<TelemetryMessage>,
         /// Names the whole batch: sent again under it, nothing is stored. It also stands for the message
         /// ids that begin with it and a slash.
         key: Option<String>,
     },
     /// Queues a message for the device. An id that is known is acknowledged again.
     EnqueueMessage {
-        message: Box<Message>,
+        message: Box<CloudToDeviceMessage>,
         /// `None`: the policy's default.
         ttl_secs: Option<u32>,
     },
@@ -124,11 +124,11 @@ pub enum Command {
         id: Option<String>,
     },
     /// From the due index: a message has expired, or its gateway is to be reminded.
-    TendMessages,
+    MaintainMessages,
 
     /// Replaces what the device must prove; `None`: nothing, where policy allows that.
     SetCredentials {
-        credentials: Option<Box<Credentials>>,
+        credentials: Option<Box<DeviceCredentials>>,
         condition: Precondition,
     },
     /// The secrets themselves, for whoever may see them.
@@ -137,20 +137,20 @@ pub enum Command {
     /// Another command, of which the audit log shall say who asked for it: what changes something
     /// is recorded in the commit that does, a read in one of its own.
     Audited {
-        by: Box<By>,
+        by: Box<AuditOrigin>,
         #[serde(deserialize_with = "unnested")]
         command: Box<Command>,
     },
     /// The device registered itself, and this enrollment group vouched for it.
-    NoteEnrollment {
+    RecordEnrollment {
         group: String,
     },
     /// What a job wants of it. From [`crate::level::Level::JOBS`] on, like the next.
-    Share(ShareAsk),
+    JobExecution(ExecutionRequest),
     /// Its open shares, and what configurations hold.
-    ReadShares,
+    ReadJobExecutions,
     /// From [`crate::level::Level::RULES`] on.
-    Rules(RuleAsk),
+    Rules(RuleRequest),
     /// Removes the tombstone of a deleted device, unless it is still needed. From
     /// [`crate::level::Level::TOMBSTONE_PURGE`] on.
     PurgeTombstone,
@@ -160,7 +160,7 @@ pub enum Command {
 
 impl Command {
     /// The command itself, without who asked for it.
-    pub fn plain(&self) -> &Self {
+    pub fn without_audit(&self) -> &Self {
         match self {
             Self::Audited { command, .. } => command,
             command => command,
@@ -168,14 +168,14 @@ impl Command {
     }
 
     /// Whether it changes nothing, whatever the device's state.
-    pub fn only_reads(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         matches!(
             self,
             Self::ReadDevice
                 | Self::ReadTwin
                 | Self::ReadMessages
                 | Self::ReadCredentials
-                | Self::ReadShares
+                | Self::ReadJobExecutions
                 | Self::Rejections(RejectionCommand::Read)
         )
     }
@@ -226,20 +226,20 @@ pub struct Policy {
     /// Age at which they go. Default 400 days; 1 day..=3650 days.
     pub audit_age_secs: u32,
     /// How keys are kept.
-    pub keys: KeyCare,
+    pub keys: KeyProtection,
     /// Where the clock was corrected.
-    pub steps: Steps,
+    pub clock_steps: ClockSteps,
     /// Jobs and configurations.
-    pub standing: Arc<Standing>,
+    pub active_jobs: Arc<ActiveJobSet>,
     /// What people want to be watched for.
-    pub rules: Arc<Book>,
+    pub rules: Arc<RuleSet>,
 }
 
 impl Policy {
     /// How much of the audit log is kept. Records do not grow old by a correction of the clock.
-    pub fn audit_keep(&self) -> Keep {
-        let corrected = u32::try_from(self.steps.forward_ms() / 1000).unwrap_or(u32::MAX);
-        Keep {
+    pub fn audit_retention(&self) -> AuditRetention {
+        let corrected = u32::try_from(self.clock_steps.forward_ms() / 1000).unwrap_or(u32::MAX);
+        AuditRetention {
             records_max: self.audit_records_max,
             age_secs: self.audit_age_secs.saturating_add(corrected),
         }
@@ -269,9 +269,9 @@ impl Default for Policy {
             feedback_max: 200,
             audit_records_max: 100_000,
             audit_age_secs: 400 * 24 * 3600,
-            keys: KeyCare::default(),
-            steps: Steps::default(),
-            standing: Arc::default(),
+            keys: KeyProtection::default(),
+            clock_steps: ClockSteps::default(),
+            active_jobs: Arc::default(),
             rules: Arc::default(),
         }
     }
@@ -295,7 +295,7 @@ pub enum TwinMatch {
     /// The twin's version (any section counts).
     Twin(u64),
     /// One section's version.
-    Section(Section, u64),
+    Section(TwinSection, u64),
     /// The versions of both sections that operators write: what the device reports meanwhile does
     /// not matter.
     Operators { tags: u64, desired: u64 },
@@ -306,7 +306,7 @@ pub enum TwinMatch {
 /// The device accepts the next ordinal, answers an older one again without storing anything,
 /// and refuses a later one ([`super::Refusal::OrdinalGap`]); the gateway then resends from the gap.
 /// A command that is refused for another reason consumes its ordinal: that is
-/// [`super::Answer::Refused`], and the next ordinal may follow. Only `StaleSession`, `OrdinalGap`,
+/// [`super::CommandResponse::Refused`], and the next ordinal may follow. Only `StaleSession`, `OrdinalGap`,
 /// `NotRegistered`, `Disabled` and `Quarantined` come as errors; they consume nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
@@ -316,9 +316,12 @@ pub struct Fence {
 
 /// Who sends a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Origin {
+pub enum WriteOrigin {
     /// A device over its session. `delivery` is there for QoS 1.
-    Session { fence: Fence, delivery: Option<Delivery> },
+    Session {
+        fence: Fence,
+        delivery: Option<PublishDelivery>,
+    },
     /// The operator API.
     Operator,
     /// Likewise, also against what a standing configuration holds. From [`crate::level::Level::JOBS`] on.
@@ -328,7 +331,7 @@ pub enum Origin {
 /// How a QoS 1 publish came in. For publishes without a message id, a DUP packet is matched
 /// against the window of (packet id, payload digest).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Delivery {
+pub struct PublishDelivery {
     pub packet_id: u16,
     pub dup: bool,
     /// xxh3 of topic, properties that matter and payload; computed once, by the gateway.
@@ -337,7 +340,7 @@ pub struct Delivery {
 
 /// One telemetry message as the device sent it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Telemetry {
+pub struct TelemetryMessage {
     /// Empty for the device's default stream.
     pub stream: String,
     pub content_type: Option<String>,
@@ -351,7 +354,7 @@ pub struct Telemetry {
     pub body: Vec<u8>,
 }
 
-impl Telemetry {
+impl TelemetryMessage {
     /// Bytes of its payload and of all that describes it.
     pub fn bytes(&self) -> usize {
         let properties = self.properties.iter().map(|(name, value)| name.len() + value.len());
@@ -365,27 +368,27 @@ impl Telemetry {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Section {
+pub enum TwinSection {
     Tags,
     Desired,
     Reported,
 }
 
-impl Section {
-    pub const ALL: [Section; 3] = [Section::Tags, Section::Desired, Section::Reported];
+impl TwinSection {
+    pub const ALL: [TwinSection; 3] = [TwinSection::Tags, TwinSection::Desired, TwinSection::Reported];
 
     pub fn name(self) -> &'static str {
         match self {
-            Section::Tags => "tags",
-            Section::Desired => "desired",
-            Section::Reported => "reported",
+            TwinSection::Tags => "tags",
+            TwinSection::Desired => "desired",
+            TwinSection::Reported => "reported",
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SectionWrite {
-    pub section: Section,
+    pub section: TwinSection,
     pub mode: WriteMode,
     /// A JSON object as text; checked by `decide` (size, depth, that it is an object).
     pub json: String,
@@ -405,7 +408,7 @@ pub enum Qos {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subscription {
+pub struct SessionSubscription {
     pub filter: String,
     pub qos: Qos,
     /// What MQTT 5 clients find on messages that this filter let through; 0: nothing.
@@ -415,7 +418,7 @@ pub struct Subscription {
 /// CONNECT, as far as the device's state is concerned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSession {
-    pub gateway: Gateway,
+    pub gateway: GatewayId,
     /// MQTT 5 clean start, or 3.1.1 clean session.
     pub clean_start: bool,
     /// Seconds the session outlives its connection; 0 ends with it. `decide` caps it by policy.
@@ -426,12 +429,12 @@ pub struct OpenSession {
     pub will: Option<Will>,
     /// The gateway device that opens it for this one, over its own connection.
     pub via: Option<DeviceId>,
-    pub proof: Proof,
+    pub proof: AuthProof,
     /// Drawn for each CONNECT, and the same whenever it is asked again because its answer got lost: the
     /// session that it has opened already is found by it. 0: it is never asked again.
     pub connect_id: u64,
     /// The model after which the device says that it is built; at most 256 bytes. `None`: it says nothing.
-    /// Travels in [`super::CommandMore`].
+    /// Travels in [`super::CommandExtension`].
     #[serde(skip)]
     pub model: Option<String>,
 }
@@ -440,7 +443,7 @@ pub struct OpenSession {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Will {
     pub delay_secs: u32,
-    pub telemetry: Telemetry,
+    pub telemetry: TelemetryMessage,
 }
 
 /// A session expiry that no policy shortens: the session lasts as long as its device is registered.

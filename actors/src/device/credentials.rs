@@ -22,9 +22,9 @@ pub const SIGNED_BYTES_MAX: usize = 1024;
 
 /// A shared secret, as it is or wrapped (see `wrapped`). Never printed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Key(#[serde(with = "serde_bytes")] pub Vec<u8>);
+pub struct SecretKey(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
-impl fmt::Debug for Key {
+impl fmt::Debug for SecretKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key(***)")
     }
@@ -36,9 +36,9 @@ pub struct Thumbprint(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
 /// What a device must prove. Two of each, so that one can be replaced while the other is in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Credentials {
+pub enum DeviceCredentials {
     /// Knowledge of one of two shared secrets.
-    Keys { primary: Key, secondary: Key },
+    Keys { primary: SecretKey, secondary: SecretKey },
     /// Possession of the key of one of two certificates, whoever issued them.
     Thumbprints {
         primary: Option<Thumbprint>,
@@ -50,7 +50,7 @@ pub enum Credentials {
 
 /// What a device presents with its CONNECT.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Proof {
+pub enum AuthProof {
     #[default]
     Nothing,
     /// A text and its HMAC-SHA256 by one of the keys. Whether the text speaks of this device was
@@ -62,7 +62,7 @@ pub enum Proof {
         expires_at: Timestamp,
     },
     /// One of the keys itself.
-    Password(Key),
+    Password(SecretKey),
     /// The TLS handshake proved that the client has the key of this certificate.
     Certificate {
         sha1: [u8; 20],
@@ -76,7 +76,7 @@ pub enum Proof {
 
 /// By what a session was opened: once that is no credential of the device any more, it ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Proven {
+pub enum VerifiedCredential {
     /// Nothing was asked of it.
     #[default]
     Nothing,
@@ -102,12 +102,12 @@ pub enum CredentialsKind {
 }
 
 impl CredentialsKind {
-    pub fn of(credentials: Option<&Credentials>) -> Self {
+    pub fn of(credentials: Option<&DeviceCredentials>) -> Self {
         match credentials {
             None => Self::None,
-            Some(Credentials::Keys { .. }) => Self::Keys,
-            Some(Credentials::Thumbprints { .. }) => Self::Thumbprints,
-            Some(Credentials::Authority) => Self::Authority,
+            Some(DeviceCredentials::Keys { .. }) => Self::Keys,
+            Some(DeviceCredentials::Thumbprints { .. }) => Self::Thumbprints,
+            Some(DeviceCredentials::Authority) => Self::Authority,
         }
     }
 
@@ -121,30 +121,30 @@ impl CredentialsKind {
     }
 }
 
-impl Credentials {
+impl DeviceCredentials {
     /// # Errors
     /// A key or thumbprint of a length that is none, or no thumbprint at all.
     pub fn check(&self) -> Result<(), Refusal> {
         let bad = |reason: String| Err(Refusal::CredentialsInvalid { reason });
         match self {
-            Credentials::Keys { primary, secondary } => {
+            DeviceCredentials::Keys { primary, secondary } => {
                 primary.check()?;
                 secondary.check()
             }
-            Credentials::Thumbprints { primary, secondary } => {
+            DeviceCredentials::Thumbprints { primary, secondary } => {
                 if primary.is_none() && secondary.is_none() {
                     return bad("at least one thumbprint is needed".to_owned());
                 }
                 let mut given = [primary, secondary].into_iter().flatten();
                 match given.find(|thumbprint| !matches!(thumbprint.0.len(), 20 | 32)) {
-                    Some(odd) => bad(format!(
+                    Some(invalid) => bad(format!(
                         "a thumbprint has {} bytes; it is SHA-1 (20) or SHA-256 (32)",
-                        odd.0.len()
+                        invalid.0.len()
                     )),
                     None => Ok(()),
                 }
             }
-            Credentials::Authority => Ok(()),
+            DeviceCredentials::Authority => Ok(()),
         }
     }
 
@@ -153,11 +153,16 @@ impl Credentials {
     /// # Errors
     /// It proves nothing: of another kind, of another key, or too late. One refusal for all, so
     /// that nobody learns how close a guess was.
-    pub fn prove(&self, proof: &Proof, now: Timestamp, tolerance_secs: u32) -> Result<Proven, Refusal> {
+    pub fn verify(
+        &self,
+        proof: &AuthProof,
+        now: Timestamp,
+        tolerance_secs: u32,
+    ) -> Result<VerifiedCredential, Refusal> {
         match (self, proof) {
             (
-                Credentials::Keys { primary, secondary },
-                Proof::Signature {
+                DeviceCredentials::Keys { primary, secondary },
+                AuthProof::Signature {
                     signed,
                     signature,
                     expires_at,
@@ -167,42 +172,45 @@ impl Credentials {
                 if signed.len() > SIGNED_BYTES_MAX || end <= now {
                     return Err(Refusal::NotProven);
                 }
-                let made = |key: &Key| made_by(key, signed.as_bytes(), signature);
-                either(primary, secondary, made)
+                let is_signed_by = |key: &SecretKey| signature_matches(key, signed.as_bytes(), signature);
+                match_either_key(primary, secondary, is_signed_by)
             }
-            (Credentials::Keys { primary, secondary }, Proof::Password(given)) => {
-                either(primary, secondary, |key| is_same(key, given))
+            (DeviceCredentials::Keys { primary, secondary }, AuthProof::Password(given)) => {
+                match_either_key(primary, secondary, |key| key_matches(key, given))
             }
-            (Credentials::Thumbprints { primary, secondary }, Proof::Certificate { sha1, sha256, .. }) => {
-                let matches = |kept: &&Thumbprint| kept.0 == sha1 || kept.0 == sha256;
-                let mut kept = [primary, secondary].into_iter().flatten();
-                let found = kept.find(matches).ok_or(Refusal::NotProven)?;
-                Ok(Proven::Thumbprint(found.clone()))
+            (DeviceCredentials::Thumbprints { primary, secondary }, AuthProof::Certificate { sha1, sha256, .. }) => {
+                let matches = |stored: &&Thumbprint| stored.0 == sha1 || stored.0 == sha256;
+                let mut stored = [primary, secondary].into_iter().flatten();
+                let found = stored.find(matches).ok_or(Refusal::NotProven)?;
+                Ok(VerifiedCredential::Thumbprint(found.clone()))
             }
-            (Credentials::Authority, Proof::Certificate { authorised: true, .. }) => Ok(Proven::Authority),
+            (DeviceCredentials::Authority, AuthProof::Certificate { authorised: true, .. }) => {
+                Ok(VerifiedCredential::Authority)
+            }
             // In the place of the device's own key, and of nothing else.
-            (Credentials::Keys { .. }, Proof::Policy(key)) => Ok(Proven::Policy(*key)),
+            (DeviceCredentials::Keys { .. }, AuthProof::Policy(key)) => Ok(VerifiedCredential::Policy(*key)),
             _ => Err(Refusal::NotProven),
         }
     }
 
     /// Whether what opened a session is still a credential.
-    pub fn covers(&self, proven: &Proven) -> bool {
+    pub fn covers(&self, proven: &VerifiedCredential) -> bool {
         match (self, proven) {
-            (_, Proven::Gateway) => true,
-            (Credentials::Keys { primary, secondary }, Proven::Key(digest)) => {
+            (_, VerifiedCredential::Gateway) => true,
+            (DeviceCredentials::Keys { primary, secondary }, VerifiedCredential::Key(digest)) => {
                 [primary, secondary].iter().any(|key| key.digest() == *digest)
             }
-            (Credentials::Thumbprints { primary, secondary }, Proven::Thumbprint(known)) => {
-                [primary, secondary].into_iter().flatten().any(|kept| kept == known)
+            (DeviceCredentials::Thumbprints { primary, secondary }, VerifiedCredential::Thumbprint(known)) => {
+                [primary, secondary].into_iter().flatten().any(|stored| stored == known)
             }
-            (Credentials::Authority, Proven::Authority) | (Credentials::Keys { .. }, Proven::Policy(_)) => true,
+            (DeviceCredentials::Authority, VerifiedCredential::Authority)
+            | (DeviceCredentials::Keys { .. }, VerifiedCredential::Policy(_)) => true,
             _ => false,
         }
     }
 }
 
-impl Key {
+impl SecretKey {
     /// # Errors
     /// It has a length that no key has.
     pub fn check(&self) -> Result<(), Refusal> {
@@ -217,17 +225,17 @@ impl Key {
     /// SHA-256 of the key itself, also of a wrapped one.
     pub fn digest(&self) -> [u8; 32] {
         self.wrapped()
-            .map_or_else(|| self.own_digest(), |wrapped| wrapped.digest)
+            .map_or_else(|| self.raw_digest(), |wrapped| wrapped.digest)
     }
 
     /// What tells it apart from others and gives nothing away, in hexadecimal digits; the same wrapped
     /// and plain.
-    pub fn told(&self) -> String {
+    pub fn fingerprint(&self) -> String {
         short_hex(&self.digest())
     }
 
     /// Of what stands here, whatever it looks like.
-    fn own_digest(&self) -> [u8; 32] {
+    fn raw_digest(&self) -> [u8; 32] {
         Sha256::digest(&self.0).into()
     }
 
@@ -243,23 +251,27 @@ impl Key {
     }
 }
 
-fn made_by(key: &Key, signed: &[u8], signature: &[u8]) -> Choice {
-    let made = key.mac(signed).finalize().into_bytes();
-    made.as_slice().ct_eq(signature)
+fn signature_matches(key: &SecretKey, signed: &[u8], signature: &[u8]) -> Choice {
+    let expected = key.mac(signed).finalize().into_bytes();
+    expected.as_slice().ct_eq(signature)
 }
 
 /// Over digests, because keys differ in length. What is given is never a wrapped key: a digest that
 /// somebody read on a disk must not stand in for the key.
-fn is_same(key: &Key, given: &Key) -> Choice {
-    key.digest().ct_eq(&given.own_digest())
+fn key_matches(key: &SecretKey, given: &SecretKey) -> Choice {
+    key.digest().ct_eq(&given.raw_digest())
 }
 
 /// Both are always tried.
-fn either(primary: &Key, secondary: &Key, is_meant: impl Fn(&Key) -> Choice) -> Result<Proven, Refusal> {
-    let (first, second) = (is_meant(primary), is_meant(secondary));
+fn match_either_key(
+    primary: &SecretKey,
+    secondary: &SecretKey,
+    is_match: impl Fn(&SecretKey) -> Choice,
+) -> Result<VerifiedCredential, Refusal> {
+    let (first, second) = (is_match(primary), is_match(secondary));
     match (bool::from(first), bool::from(second)) {
-        (true, _) => Ok(Proven::Key(primary.digest())),
-        (false, true) => Ok(Proven::Key(secondary.digest())),
+        (true, _) => Ok(VerifiedCredential::Key(primary.digest())),
+        (false, true) => Ok(VerifiedCredential::Key(secondary.digest())),
         (false, false) => Err(Refusal::NotProven),
     }
 }
@@ -275,15 +287,15 @@ mod tests {
         base64::engine::general_purpose::STANDARD.decode(text).unwrap()
     }
 
-    fn keys() -> Credentials {
-        Credentials::Keys {
-            primary: Key(decoded("ZGV2aWNlLWtleS1vbmUtMDEyMzQ1Njc4OWFiY2RlZiE=")),
-            secondary: Key(b"another key of 16+".to_vec()),
+    fn keys() -> DeviceCredentials {
+        DeviceCredentials::Keys {
+            primary: SecretKey(decoded("ZGV2aWNlLWtleS1vbmUtMDEyMzQ1Njc4OWFiY2RlZiE=")),
+            secondary: SecretKey(b"another key of 16+".to_vec()),
         }
     }
 
-    fn token(resource: &str, signature: &str) -> Proof {
-        Proof::Signature {
+    fn token(resource: &str, signature: &str) -> AuthProof {
+        AuthProof::Signature {
             signed: format!("{resource}\n4102444800"),
             signature: decoded(signature),
             expires_at: Timestamp(4_102_444_800_000),
@@ -292,7 +304,7 @@ mod tests {
 
     /// Tokens that real clients made with this key, in each of their spellings.
     #[test]
-    fn tokens_of_real_clients_prove_their_key() {
+    fn tokens_from_real_clients_are_accepted() {
         for (resource, signature) in [
             (
                 "hub.test%2Fdevices%2Fdev1",
@@ -308,82 +320,86 @@ mod tests {
             ),
         ] {
             let proof = token(resource, signature);
-            assert!(keys().prove(&proof, Timestamp(0), 0).is_ok(), "{resource}");
+            assert!(keys().verify(&proof, Timestamp(0), 0).is_ok(), "{resource}");
             let other = token("hub.test%2Fdevices%2Fdev2", signature);
-            assert_eq!(keys().prove(&other, Timestamp(0), 0), Err(Refusal::NotProven));
+            assert_eq!(keys().verify(&other, Timestamp(0), 0), Err(Refusal::NotProven));
         }
     }
 
     #[test]
-    fn a_token_ends_but_for_the_tolerance() {
+    fn token_expires_after_tolerance() {
         let proof = token(
             "hub.test%2Fdevices%2Fdev1",
             "mtPz/BNDae23CWTNJHtMN+gf3MBYTlZbcXOMu7EsVNY=",
         );
         let end = 4_102_444_800_000;
-        for (now, tolerance, lasts) in [
+        for (now, tolerance, is_valid) in [
             (end - 1, 0, true),
             (end, 0, false),
             (end + 59_999, 60, true),
             (end + 60_000, 60, false),
         ] {
-            let proven = keys().prove(&proof, Timestamp(now), tolerance);
-            assert_eq!(proven.is_ok(), lasts, "{now} {tolerance}");
+            let proven = keys().verify(&proof, Timestamp(now), tolerance);
+            assert_eq!(proven.is_ok(), is_valid, "{now} {tolerance}");
         }
     }
 
     #[test]
-    fn each_kind_of_credentials_takes_its_own_kind_of_proof() {
-        let certificate = |authorised| Proof::Certificate {
+    fn credentials_accept_only_matching_proof_kind() {
+        let certificate = |authorised| AuthProof::Certificate {
             sha1: [1; 20],
             sha256: [2; 32],
             authorised,
         };
-        let thumbprints = |bytes: &[u8]| Credentials::Thumbprints {
+        let thumbprints = |bytes: &[u8]| DeviceCredentials::Thumbprints {
             primary: None,
             secondary: Some(Thumbprint(bytes.to_vec())),
         };
-        let password = |text: &[u8]| Proof::Password(Key(text.to_vec()));
+        let password = |text: &[u8]| AuthProof::Password(SecretKey(text.to_vec()));
         let now = Timestamp(0);
-        let holds = |credentials: &Credentials, proof: &Proof| credentials.prove(proof, now, 0).is_ok();
-        assert!(holds(&keys(), &password(b"another key of 16+")));
-        assert!(!holds(&keys(), &password(b"another key of 16")));
-        assert!(!holds(&keys(), &Proof::Nothing));
-        assert!(!holds(&keys(), &certificate(true)));
-        assert!(holds(&thumbprints(&[1; 20]), &certificate(false)));
-        assert!(holds(&thumbprints(&[2; 32]), &certificate(false)));
-        assert!(!holds(&thumbprints(&[2; 20]), &certificate(true)));
-        assert!(holds(&keys(), &Proof::Policy([1; 32])));
-        assert!(!holds(&thumbprints(&[1; 20]), &Proof::Policy([1; 32])));
-        assert!(!holds(&Credentials::Authority, &Proof::Policy([1; 32])));
-        assert!(holds(&Credentials::Authority, &certificate(true)));
-        assert!(!holds(&Credentials::Authority, &certificate(false)));
+        let accepts = |credentials: &DeviceCredentials, proof: &AuthProof| credentials.verify(proof, now, 0).is_ok();
+        assert!(accepts(&keys(), &password(b"another key of 16+")));
+        assert!(!accepts(&keys(), &password(b"another key of 16")));
+        assert!(!accepts(&keys(), &AuthProof::Nothing));
+        assert!(!accepts(&keys(), &certificate(true)));
+        assert!(accepts(&thumbprints(&[1; 20]), &certificate(false)));
+        assert!(accepts(&thumbprints(&[2; 32]), &certificate(false)));
+        assert!(!accepts(&thumbprints(&[2; 20]), &certificate(true)));
+        assert!(accepts(&keys(), &AuthProof::Policy([1; 32])));
+        assert!(!accepts(&thumbprints(&[1; 20]), &AuthProof::Policy([1; 32])));
+        assert!(!accepts(&DeviceCredentials::Authority, &AuthProof::Policy([1; 32])));
+        assert!(accepts(&DeviceCredentials::Authority, &certificate(true)));
+        assert!(!accepts(&DeviceCredentials::Authority, &certificate(false)));
     }
 
     /// One key can be replaced while the other is in use; the session that used the old one ends.
     #[test]
-    fn a_session_lasts_as_long_as_what_opened_it() {
+    fn session_is_valid_while_its_credential_is() {
         let proven = keys()
-            .prove(&Proof::Password(Key(b"another key of 16+".to_vec())), Timestamp(0), 0)
+            .verify(
+                &AuthProof::Password(SecretKey(b"another key of 16+".to_vec())),
+                Timestamp(0),
+                0,
+            )
             .unwrap();
         assert!(keys().covers(&proven));
-        let Credentials::Keys { primary, secondary } = keys() else {
+        let DeviceCredentials::Keys { primary, secondary } = keys() else {
             unreachable!("they are keys");
         };
-        let new = Key(vec![7; 32]);
-        let other_rotated = Credentials::Keys {
+        let new = SecretKey(vec![7; 32]);
+        let other_rotated = DeviceCredentials::Keys {
             primary: new.clone(),
             secondary,
         };
         assert!(other_rotated.covers(&proven));
-        let own_rotated = Credentials::Keys {
+        let own_rotated = DeviceCredentials::Keys {
             primary,
             secondary: new,
         };
         assert!(!own_rotated.covers(&proven));
-        assert!(!Credentials::Authority.covers(&proven));
-        assert!(Credentials::Authority.covers(&Proven::Gateway));
-        assert!(!keys().covers(&Proven::Nothing));
+        assert!(!DeviceCredentials::Authority.covers(&proven));
+        assert!(DeviceCredentials::Authority.covers(&VerifiedCredential::Gateway));
+        assert!(!keys().covers(&VerifiedCredential::Nothing));
     }
 
     #[test]
@@ -391,7 +407,7 @@ mod tests {
         let text = format!(
             "{:?} {:?}",
             keys(),
-            Proof::Password(Key(b"another key of 16+".to_vec()))
+            AuthProof::Password(SecretKey(b"another key of 16+".to_vec()))
         );
         assert!(!text.contains("another") && !text.contains("97"), "{text}");
     }

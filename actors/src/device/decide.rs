@@ -1,19 +1,22 @@
 //! What becomes of a command: events, or a refusal.
 //!
 //! Knows the state, the policy and the time it is handed, nothing else. Writes over a session go
-//! through [`DecisionContext::over_session`], which gives each its turn.
+//! through [`DecisionContext::in_session`], which gives each its turn.
 
+mod executions;
 mod firmware;
 mod messages;
 mod registry;
 mod sections;
 mod session;
 mod settings;
-mod shares;
 mod telemetry;
 mod withdrawal;
 
-use super::{Command, DeviceState, Event, Fence, Origin, Policy, Refusal, Registration, Session, Status};
+use super::{
+    Command, DeviceRegistration, DeviceSession, DeviceState, Event, Fence, Policy, Refusal, RegistrationStatus,
+    WriteOrigin,
+};
 use crate::id::DeviceKey;
 use crate::rules;
 use crate::time::Timestamp;
@@ -42,11 +45,11 @@ pub fn decide(
         now,
     };
     #[cfg(feature = "planted")]
-    if let Some(events) = context.former_session(command) {
+    if let Some(events) = context.planted_stale_session(command) {
         return events;
     }
     let events = context.decide(command)?;
-    Ok(context.follow(command, events))
+    Ok(context.with_job_effects(command, events))
 }
 
 impl DecisionContext<'_> {
@@ -69,9 +72,9 @@ impl DecisionContext<'_> {
             | Command::ReadTwin
             | Command::ReadMessages
             | Command::ReadCredentials
-            | Command::ReadShares => self.registered().map(|_| Vec::new()),
+            | Command::ReadJobExecutions => self.registered().map(|_| Vec::new()),
             Command::SetCredentials { credentials, condition } => self.set_credentials(credentials, *condition),
-            Command::NoteEnrollment { group } => self.registered().map(|_| {
+            Command::RecordEnrollment { group } => self.registered().map(|_| {
                 let group = group.clone();
                 vec![Event::Enrolled { group }]
             }),
@@ -80,10 +83,10 @@ impl DecisionContext<'_> {
             Command::CloseSession { generation, cause } => Ok(self.close_session(*generation, *cause)),
             Command::AnnounceSession { generation, gateway } => self.announce_session(*generation, *gateway),
             Command::Subscribe { fence, subscriptions } => {
-                self.over_session(fence, |events| self.subscribe(fence.ordinal, subscriptions, events))
+                self.in_session(fence, |events| self.subscribe(fence.ordinal, subscriptions, events))
             }
             Command::Unsubscribe { fence, filters } => {
-                self.over_session(fence, |events| self.unsubscribe(fence.ordinal, filters, events))
+                self.in_session(fence, |events| self.unsubscribe(fence.ordinal, filters, events))
             }
 
             Command::RecordTelemetry { origin, telemetry } => {
@@ -110,18 +113,23 @@ impl DecisionContext<'_> {
             Command::PurgeMessages { id } => self.purge_messages(id.as_deref()),
             Command::ReplayMessage { id, ttl_secs } => self.replay_message(id, *ttl_secs),
             Command::DropDeadLetters { id } => self.drop_dead_letters(id.as_deref()),
-            Command::TendMessages => Ok(self.tend_messages()),
+            Command::MaintainMessages => Ok(self.maintain_messages()),
 
             Command::Audited { by, command } => {
                 let mut events = decide(self.key, self.state, command, self.policy, self.now)?;
-                if !events.is_empty() || command.only_reads() {
-                    events.push(super::audit::note(self.state, by, self.policy.audit_keep(), &events));
+                if !events.is_empty() || command.is_read_only() {
+                    events.push(super::audit::audit_event(
+                        self.state,
+                        by,
+                        self.policy.audit_retention(),
+                        &events,
+                    ));
                 }
                 Ok(events)
             }
             Command::Rejections(command) => super::rejections::decide(self.state, command),
-            Command::Share(ask) => self.answer_share(ask),
-            Command::Rules(ask) => rules::decide(ask, (self.key, self.state), self.policy, self.now),
+            Command::JobExecution(request) => self.decide_execution(request),
+            Command::Rules(request) => rules::decide(request, (self.key, self.state), self.policy, self.now),
             Command::PurgeTombstone => {
                 let is_purgeable = self.state.is_purgeable(self.key.tenant, self.policy, self.now);
                 Ok(Vec::from_iter(is_purgeable.then_some(Event::TombstonePurged)))
@@ -141,21 +149,21 @@ struct DecisionContext<'a> {
 
 impl DecisionContext<'_> {
     /// The session, unless it has ended by now.
-    fn session(&self) -> Option<&Session> {
-        self.state.session_at(self.now, &self.policy.steps)
+    fn session(&self) -> Option<&DeviceSession> {
+        self.state.session_at(self.now, &self.policy.clock_steps)
     }
 
     /// Whether what began at `since` and lasts until `until` is over, however the clock was corrected.
-    fn is_over(&self, since: Timestamp, until: Timestamp) -> bool {
-        self.policy.steps.is_over(since, until, self.now)
+    fn has_elapsed(&self, since: Timestamp, until: Timestamp) -> bool {
+        self.policy.clock_steps.has_elapsed(since, until, self.now)
     }
 
     /// A message over a session that was taken over is taken, as if that were still there.
     #[cfg(feature = "planted")]
-    fn former_session(&self, command: &Command) -> Option<Result<Vec<Event>, Refusal>> {
+    fn planted_stale_session(&self, command: &Command) -> Option<Result<Vec<Event>, Refusal>> {
         use crate::planted::{is, Planted};
         let Command::RecordTelemetry {
-            origin: Origin::Session { fence, .. },
+            origin: WriteOrigin::Session { fence, .. },
             telemetry,
         } = command
         else {
@@ -166,16 +174,16 @@ impl DecisionContext<'_> {
             return None;
         }
         let mut events = Vec::new();
-        let recorded = self.record_telemetry(&Origin::Operator, telemetry, &mut events);
+        let recorded = self.record_telemetry(&WriteOrigin::Operator, telemetry, &mut events);
         Some(recorded.map(|()| events))
     }
 
-    fn registered(&self) -> Result<&Registration, Refusal> {
+    fn registered(&self) -> Result<&DeviceRegistration, Refusal> {
         self.state.registration.as_ref().ok_or(Refusal::NotRegistered)
     }
 
     /// Whether a device of this name may be made; those that there are stay.
-    fn may_be_registered(&self) -> Result<(), Refusal> {
+    fn check_id_not_reserved(&self) -> Result<(), Refusal> {
         let id = &self.key.device;
         match matches!(id.as_str(), "." | "..") || rules::is_group(id) {
             true => Err(Refusal::IdReserved { id: id.clone() }),
@@ -185,19 +193,19 @@ impl DecisionContext<'_> {
 
     fn enabled(&self) -> Result<(), Refusal> {
         match self.registered()?.status {
-            Status::Enabled => Ok(()),
-            Status::Disabled => Err(Refusal::Disabled),
+            RegistrationStatus::Enabled => Ok(()),
+            RegistrationStatus::Disabled => Err(Refusal::Disabled),
         }
     }
 
     fn write(
         &self,
-        origin: &Origin,
+        origin: &WriteOrigin,
         act: impl FnOnce(&mut Vec<Event>) -> Result<(), Refusal>,
     ) -> Result<Vec<Event>, Refusal> {
         match origin {
-            Origin::Session { fence, .. } => self.over_session(fence, act),
-            Origin::Operator | Origin::Overriding => {
+            WriteOrigin::Session { fence, .. } => self.in_session(fence, act),
+            WriteOrigin::Operator | WriteOrigin::Overriding => {
                 self.registered()?;
                 let mut events = Vec::new();
                 act(&mut events)?;
@@ -208,7 +216,7 @@ impl DecisionContext<'_> {
 
     /// Lets a session's command act in its turn. Whatever comes of it, the turn is over: a refusal
     /// by `act` becomes an event, and so does having nothing to do.
-    fn over_session(
+    fn in_session(
         &self,
         fence: &Fence,
         act: impl FnOnce(&mut Vec<Event>) -> Result<(), Refusal>,

@@ -2,14 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::credentials::{Credentials, Proven};
-use super::jobs::{Held, Share};
-use super::messages::{Message, Outcome};
+use super::credentials::{DeviceCredentials, VerifiedCredential};
+use super::jobs::{JobExecution, ManagedPath};
+use super::messages::{CloudToDeviceMessage, DeliveryOutcome};
 use super::rejections::RejectionEvent;
-use super::{CloseCause, Refusal, Section, Status, Subscription, Telemetry, VersionFloor, Will};
-use crate::audit::Audited;
-use crate::id::{DeviceId, Gateway};
-use crate::rules::{AlarmChanged, Settled, TrackMoved};
+use super::{
+    CloseCause, Refusal, RegistrationStatus, SessionSubscription, TelemetryMessage, TwinSection, VersionFloor, Will,
+};
+use crate::audit::AuditedChange;
+use crate::id::{DeviceId, GatewayId};
+use crate::rules::{AlarmChanged, NotificationOutcome, RuleStateUpdate};
 use crate::time::Timestamp;
 
 /// A decided fact. Each one raises the device's version by exactly 1, except `Audited`, `TombstonePurged` and
@@ -19,11 +21,11 @@ pub enum Event {
     /// Also brings back a deleted device: telemetry starts again at seq 1, all versions and the session
     /// generation go on growing.
     DeviceRegistered {
-        status: Status,
+        status: RegistrationStatus,
         automatic: bool,
     },
     StatusChanged {
-        status: Status,
+        status: RegistrationStatus,
     },
     DeviceDeleted,
 
@@ -35,14 +37,14 @@ pub enum Event {
     /// A session marked offline by mistake is alive after all.
     SessionResumed {
         generation: u64,
-        gateway: Gateway,
+        gateway: GatewayId,
     },
     SessionExpired {
         generation: u64,
     },
     Subscribed {
         ordinal: u64,
-        subscriptions: Vec<Subscription>,
+        subscriptions: Vec<SessionSubscription>,
     },
     Unsubscribed {
         ordinal: u64,
@@ -89,10 +91,10 @@ pub enum Event {
     },
     MessageEnded {
         number: u64,
-        outcome: Outcome,
+        outcome: DeliveryOutcome,
         feedback_seq: u64,
         /// As a dead letter.
-        kept: bool,
+        is_dead_lettered: bool,
     },
     DeadLetterDropped {
         number: u64,
@@ -107,17 +109,17 @@ pub enum Event {
         before_seq: u64,
     },
     /// The gateway was reminded, and will be again at `next`.
-    MessagesNudged {
+    DeliveryReminded {
         next: Option<Timestamp>,
     },
 
     /// What the device must prove from now on.
     CredentialsChanged {
-        credentials: Option<Box<Credentials>>,
+        credentials: Option<Box<DeviceCredentials>>,
     },
     /// Who caused the events before this one of the same commit, for the audit log. Changes nothing
     /// of the device, its version included.
-    Audited(Box<Audited>),
+    Audited(Box<AuditedChange>),
     /// It registered itself, and this enrollment group vouched for it.
     Enrolled {
         group: String,
@@ -135,14 +137,14 @@ pub enum Event {
         packet_id: u16,
     },
     /// Its share of a job, as it is now. From [`crate::level::Level::JOBS`] on, like the next.
-    ShareChanged(Box<Share>),
+    JobExecutionChanged(Box<JobExecution>),
     /// What standing configurations have set in `desired`.
-    SettingsHeld(Vec<Held>),
+    ManagedSettingsChanged(Vec<ManagedPath>),
     /// What a rule remembers of it. From [`crate::level::Level::RULES`] on, like the next.
-    RuleMoved(Box<TrackMoved>),
+    RuleStateChanged(Box<RuleStateUpdate>),
     AlarmChanged(Box<AlarmChanged>),
     /// What became of notices about alarms.
-    NoticesSettled(Settled),
+    NotificationsSettled(NotificationOutcome),
     /// Resets a tombstone to the default state, which has no rows. Always alone in its item, like the next. From
     /// [`crate::level::Level::TOMBSTONE_PURGE`] on.
     TombstonePurged,
@@ -164,13 +166,13 @@ pub struct MessageQueued {
     /// How many ids are remembered: from the leader's policy, so that all replicas forget alike.
     pub ids_max: u16,
     pub digest: u64,
-    pub message: Message,
+    pub message: CloudToDeviceMessage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionOpened {
     pub generation: u64,
-    pub gateway: Gateway,
+    pub gateway: GatewayId,
     /// Subscriptions of the former session are dropped.
     pub clean: bool,
     pub expiry_secs: u32,
@@ -179,7 +181,7 @@ pub struct SessionOpened {
     pub will: Option<Will>,
     /// The gateway device that opened it for this one.
     pub via: Option<DeviceId>,
-    pub proven: Proven,
+    pub proven: VerifiedCredential,
     /// [`super::OpenSession::connect_id`].
     pub connect_id: u64,
 }
@@ -197,12 +199,12 @@ pub struct TelemetryRecorded {
     /// forget alike. 0: this id is not remembered, the key of its batch is.
     pub message_ids_max: u16,
     pub packet_ids_max: u16,
-    pub telemetry: Telemetry,
+    pub telemetry: TelemetryMessage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinSectionChanged {
-    pub section: Section,
+    pub section: TwinSection,
     /// 0 when it did not come over a session, or when an earlier event of the same command has it.
     pub ordinal: u64,
     /// The section's version after this change.

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::window::Ring;
+use super::dedup::EntryRing;
 use super::{check_properties, Policy, Refusal};
 use crate::id::DeviceId;
 use crate::time::Timestamp;
@@ -14,9 +14,9 @@ use crate::time::Timestamp;
 pub const PUSHED_MAX: usize = 16;
 /// How long a connected device may leave messages unsettled before its gateway is reminded of
 /// them; doubled each time, because a reminder may get lost and a device may never answer.
-pub(super) const NUDGE_AFTER_MS: u64 = 10_000;
+pub(super) const REMINDER_AFTER_MS: u64 = 10_000;
 /// Doublings of that.
-pub(super) const NUDGE_DOUBLINGS_MAX: u8 = 6;
+pub(super) const REMINDER_DOUBLINGS_MAX: u8 = 6;
 /// Packet ids of messages have the upper half to themselves: they outlive a connection.
 pub const PACKET_IDS: std::ops::RangeInclusive<u16> = 0x8000..=u16::MAX;
 /// Names that stand for something else where a message id would stand.
@@ -24,7 +24,7 @@ const RESERVED_IDS: [&str; 4] = ["dead", "feedback", "events", "devicebound"];
 
 /// What an operator sends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Message {
+pub struct CloudToDeviceMessage {
     /// 1 to 128 of the characters of device ids; the last part of the topic.
     pub id: String,
     pub content_type: Option<String>,
@@ -34,7 +34,7 @@ pub struct Message {
     pub body: Vec<u8>,
 }
 
-impl Message {
+impl CloudToDeviceMessage {
     /// Bytes of its payload and of all that describes it.
     pub fn bytes(&self) -> usize {
         let properties = self.properties.iter().map(|(name, value)| name.len() + value.len());
@@ -63,13 +63,13 @@ impl Message {
 ///
 /// # Errors
 /// `MessageInvalid`, with the rule that is broken, or `MessageTooLarge`.
-pub fn check_message(message: &Message, ttl_secs: Option<u32>, policy: &Policy) -> Result<(), Refusal> {
-    let refuse = |reason: String| Err(Refusal::MessageInvalid { reason });
+pub fn check_message(message: &CloudToDeviceMessage, ttl_secs: Option<u32>, policy: &Policy) -> Result<(), Refusal> {
+    let reject = |reason: String| Err(Refusal::MessageInvalid { reason });
     if DeviceId::parse(&message.id).is_err() {
-        return refuse("a message id has 1 to 128 characters, those of device ids".to_owned());
+        return reject("a message id has 1 to 128 characters, those of device ids".to_owned());
     }
     if RESERVED_IDS.contains(&message.id.as_str()) {
-        return refuse(format!(
+        return reject(format!(
             "{:?} cannot be a message id, it names something else",
             message.id
         ));
@@ -79,7 +79,7 @@ pub fn check_message(message: &Message, ttl_secs: Option<u32>, policy: &Policy) 
         return Err(Refusal::MessageTooLarge { bytes, max });
     }
     if let Err(reason) = check_properties(&message.properties, message.content_type.as_deref()) {
-        return refuse(reason);
+        return reject(reason);
     }
     check_ttl(ttl_secs, policy)
 }
@@ -97,7 +97,7 @@ pub(super) fn check_ttl(ttl_secs: Option<u32>, policy: &Policy) -> Result<(), Re
 /// How the life of a message in the queue ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Outcome {
+pub enum DeliveryOutcome {
     /// The device acknowledged it.
     Completed,
     /// Its time to live ran out.
@@ -110,38 +110,38 @@ pub enum Outcome {
     Purged,
 }
 
-impl Outcome {
-    pub const ALL: [Outcome; 5] = [
-        Outcome::Completed,
-        Outcome::Expired,
-        Outcome::Rejected,
-        Outcome::MaxDeliveries,
-        Outcome::Purged,
+impl DeliveryOutcome {
+    pub const ALL: [DeliveryOutcome; 5] = [
+        DeliveryOutcome::Completed,
+        DeliveryOutcome::Expired,
+        DeliveryOutcome::Rejected,
+        DeliveryOutcome::MaxDeliveries,
+        DeliveryOutcome::Purged,
     ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Outcome::Completed => "completed",
-            Outcome::Expired => "expired",
-            Outcome::Rejected => "rejected",
-            Outcome::MaxDeliveries => "max-deliveries",
-            Outcome::Purged => "purged",
+            DeliveryOutcome::Completed => "completed",
+            DeliveryOutcome::Expired => "expired",
+            DeliveryOutcome::Rejected => "rejected",
+            DeliveryOutcome::MaxDeliveries => "max-deliveries",
+            DeliveryOutcome::Purged => "purged",
         }
     }
 
     /// Whether the message is kept as a dead letter.
-    pub fn is_dead(self) -> bool {
-        self != Outcome::Completed
+    pub fn is_dead_lettered(self) -> bool {
+        self != DeliveryOutcome::Completed
     }
 }
 
 /// The head of a device's queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Messages {
+pub struct MessageQueueState {
     /// In the order of their numbers, which is that of delivery.
-    pub queue: Vec<Queued>,
+    pub queue: Vec<QueuedMessage>,
     /// Oldest first.
-    pub dead: Vec<DeadLetter>,
+    pub dead: Vec<DeadLetterEntry>,
     /// Seq of the newest feedback; 0 before the first.
     pub last_feedback: u64,
     /// Feedback up to this seq is gone.
@@ -149,15 +149,15 @@ pub struct Messages {
     /// The packet id given out last.
     pub last_packet_id: u16,
     /// Reminders since something was queued or settled.
-    pub nudges: u8,
+    pub reminders: u8,
     /// When the gateway is to be reminded; `None` while there is nothing to remind of.
-    pub nudge_at: Option<Timestamp>,
+    pub reminder_at: Option<Timestamp>,
     ids: MessageIds,
 }
 
 /// One message that waits, or is on its way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Queued {
+pub struct QueuedMessage {
     /// The device's version that queued it: grows, and is never used again.
     pub number: u64,
     /// The number under which its content was stored; another one for a replayed dead letter.
@@ -177,7 +177,7 @@ pub struct Queued {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeadLetter {
+pub struct DeadLetterEntry {
     pub number: u64,
     pub row: u64,
     pub id: Box<str>,
@@ -185,7 +185,7 @@ pub struct DeadLetter {
     pub enqueued_at: Timestamp,
     pub died_at: Timestamp,
     pub deliveries: u16,
-    pub reason: Outcome,
+    pub reason: DeliveryOutcome,
 }
 
 /// What a gateway says of a message it had handed over.
@@ -196,28 +196,28 @@ pub struct Settlement {
     pub accepted: bool,
 }
 
-static NO_MESSAGES: Messages = Messages {
+static NO_MESSAGES: MessageQueueState = MessageQueueState {
     queue: Vec::new(),
     dead: Vec::new(),
     last_feedback: 0,
     trimmed_feedback: 0,
     last_packet_id: 0,
-    nudges: 0,
-    nudge_at: None,
-    ids: MessageIds(Ring::EMPTY),
+    reminders: 0,
+    reminder_at: None,
+    ids: MessageIds(EntryRing::EMPTY),
 };
 
-impl Messages {
+impl MessageQueueState {
     /// Of a device that never had one.
-    pub(super) fn none() -> &'static Messages {
+    pub(super) fn none() -> &'static MessageQueueState {
         &NO_MESSAGES
     }
 
-    pub fn queued(&self, number: u64) -> Option<&Queued> {
+    pub fn queued(&self, number: u64) -> Option<&QueuedMessage> {
         self.position(number).map(|at| &self.queue[at])
     }
 
-    pub fn dead_letter(&self, number: u64) -> Option<&DeadLetter> {
+    pub fn dead_letter(&self, number: u64) -> Option<&DeadLetterEntry> {
         self.dead.iter().find(|letter| letter.number == number)
     }
 
@@ -226,16 +226,16 @@ impl Messages {
     }
 
     /// The digest of a message with this id, as long as it is remembered.
-    pub(super) fn known(&self, id: &str) -> Option<u64> {
+    pub(super) fn known_digest(&self, id: &str) -> Option<u64> {
         self.ids.digest(id)
     }
 
-    pub(super) fn remember(&mut self, id: &str, digest: u64, count_max: u16) {
-        self.ids.remember(id, digest, count_max);
+    pub(super) fn record_id(&mut self, id: &str, digest: u64, count_max: u16) {
+        self.ids.record_id(id, digest, count_max);
     }
 
     /// Whether the id names a message that is still here.
-    pub fn holds(&self, id: &str) -> bool {
+    pub fn contains_id(&self, id: &str) -> bool {
         self.queue.iter().any(|queued| &*queued.id == id) || self.dead.iter().any(|letter| &*letter.id == id)
     }
 
@@ -246,7 +246,7 @@ impl Messages {
     /// When time will ask something of the queue.
     pub fn due(&self) -> Option<Timestamp> {
         let expiry = self.queue.iter().map(|queued| queued.expires_at).min();
-        [expiry, self.nudge_at].into_iter().flatten().min()
+        [expiry, self.reminder_at].into_iter().flatten().min()
     }
 }
 
@@ -255,20 +255,20 @@ const ID_LEN: usize = 24;
 
 /// The ids queued lately, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct MessageIds(Ring<ID_LEN>);
+struct MessageIds(EntryRing<ID_LEN>);
 
 impl MessageIds {
     fn digest(&self, id: &str) -> Option<u64> {
-        let hash = super::window::hash_of(id);
+        let hash = super::dedup::hash_of(id);
         let entry = self.0.entries().rev().find(|entry| entry[..16] == hash)?;
         Some(u64::from_le_bytes(
             entry[16..].try_into().expect("an entry has 24 bytes"),
         ))
     }
 
-    fn remember(&mut self, id: &str, digest: u64, count_max: u16) {
+    fn record_id(&mut self, id: &str, digest: u64, count_max: u16) {
         let mut entry = [0; ID_LEN];
-        entry[..16].copy_from_slice(&super::window::hash_of(id));
+        entry[..16].copy_from_slice(&super::dedup::hash_of(id));
         entry[16..].copy_from_slice(&digest.to_le_bytes());
         self.0.push(&entry, count_max);
     }

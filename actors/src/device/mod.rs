@@ -8,8 +8,10 @@ mod audit;
 mod command;
 mod credentials;
 mod decide;
+mod dedup;
 mod document;
 mod event;
+mod extensions;
 pub mod jobs;
 mod messages;
 mod refusal;
@@ -17,40 +19,46 @@ mod rejections;
 mod restored;
 mod state;
 mod tombstone;
-mod travel;
 mod twin;
-mod window;
 mod wrapped;
 
 pub use answer::{
-    answer, device_view, Answer, Connection, DeviceView, MessagesView, SectionView, TakenMessage, TwinView,
+    answer, device_view, CommandResponse, ConnectionView, DeviceView, MessagesView, SectionView, TakenMessage, TwinView,
 };
-pub use apply::{apply, Unappliable};
+pub use apply::{apply, InvalidEvent};
 pub use command::{
-    CloseCause, Command, Delivery, Fence, OpenSession, Origin, Policy, Precondition, Qos, Section, SectionWrite,
-    Subscription, Telemetry, TwinMatch, Will, WriteMode, EXPIRY_NEVER_SECS,
+    CloseCause, Command, Fence, OpenSession, Policy, Precondition, PublishDelivery, Qos, SectionWrite,
+    SessionSubscription, TelemetryMessage, TwinMatch, TwinSection, Will, WriteMode, WriteOrigin, EXPIRY_NEVER_SECS,
 };
 pub use credentials::{
-    Credentials, CredentialsKind, Key, Proof, Proven, Thumbprint, KEY_BYTES_MAX, KEY_BYTES_MIN, SIGNED_BYTES_MAX,
+    AuthProof, CredentialsKind, DeviceCredentials, SecretKey, Thumbprint, VerifiedCredential, KEY_BYTES_MAX,
+    KEY_BYTES_MIN, SIGNED_BYTES_MAX,
 };
 use decide::check_properties;
 pub use decide::{check_telemetry, decide};
+pub use dedup::DedupWindows;
 pub use document::is_exact;
 pub use event::{Event, MessageQueued, SessionOpened, TelemetryRecorded, TwinSectionChanged};
-pub(crate) use jobs::Settings;
-pub use jobs::{place_of, JobId, Share, ShareAsk, ShareState, Shares, Standing, Why};
-pub use messages::{check_message, DeadLetter, Message, Messages, Outcome, Queued, Settlement, PACKET_IDS, PUSHED_MAX};
+pub use extensions::{CommandExtension, ResponseExtension};
+pub(crate) use jobs::ConfigurationSettings;
+pub use jobs::{
+    rollout_position, ActiveJobSet, DeviceJobs, ExecutionReason, ExecutionRequest, ExecutionState, JobExecution, JobId,
+};
+pub use messages::{
+    check_message, CloudToDeviceMessage, DeadLetterEntry, DeliveryOutcome, MessageQueueState, QueuedMessage,
+    Settlement, PACKET_IDS, PUSHED_MAX,
+};
 pub use refusal::Refusal;
 pub use rejections::{
-    PublishPosition, RejectedMessage, RejectionCommand, RejectionEvent, Rejections, REJECTED_BYTES_MAX, REJECTIONS_MAX,
+    PublishPosition, RejectedMessage, RejectionCommand, RejectionEvent, RejectionLog, REJECTED_BYTES_MAX,
+    REJECTIONS_MAX,
 };
 pub use restored::{after_restore, next_era, twin_version_after_restore, TWIN_VERSIONS_SKIPPED};
 pub use state::{
-    DeviceState, Due, Enrolled, Registration, SectionState, Session, Status, TelemetryHead, Twin, REFUSALS_KEPT,
+    DeviceDeadlines, DeviceRegistration, DeviceSession, DeviceState, DeviceTwin, EnrollmentRecord, RegistrationStatus,
+    SectionState, TelemetryHead, SESSION_REJECTIONS_MAX,
 };
 pub use tombstone::VersionFloor;
-pub use travel::{AnswerMore, CommandMore};
 pub(crate) use twin::MODEL;
-pub use twin::{check_section_write, desired_patch_json, told_section};
-pub use window::Windows;
-pub use wrapped::{KeyCare, NoChance, Owner, RootId, Wrapped, Wrapper, NONCE_BYTES};
+pub use twin::{check_section_write, desired_patch_json, split_model};
+pub use wrapped::{KeyOwner, KeyProtection, KeyWrapper, RandomUnavailableError, RootId, WrappedKey, NONCE_BYTES};

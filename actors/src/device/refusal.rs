@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Section;
+use super::TwinSection;
 use crate::id::DeviceId;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -22,14 +22,14 @@ pub enum Refusal {
     #[error("ordinal {given} came before {expected}")]
     OrdinalGap { given: u64, expected: u64 },
     #[error("section {} has {bytes} bytes, at most {max} are allowed", section.name())]
-    SectionTooLarge { section: Section, bytes: u64, max: u64 },
+    SectionTooLarge { section: TwinSection, bytes: u64, max: u64 },
     #[error("section {} nests deeper than {max} levels", section.name())]
-    SectionTooDeep { section: Section, max: u64 },
+    SectionTooDeep { section: TwinSection, max: u64 },
     #[error("section {}: {reason}", section.name())]
-    SectionInvalid { section: Section, reason: String },
+    SectionInvalid { section: TwinSection, reason: String },
     /// Devices write `reported`, operators `tags` and `desired`.
     #[error("section {} cannot be written from this side", section.name())]
-    SectionForbidden { section: Section },
+    SectionForbidden { section: TwinSection },
     #[error("more than {max} subscriptions")]
     TooManySubscriptions { max: u64 },
     #[error("the device's state was damaged and is quarantined; see docs/operations")]
@@ -62,13 +62,13 @@ pub enum Refusal {
     #[error(
         "the key is wrapped by the root key {root}, which this node does not have, or it was not wrapped for its place"
     )]
-    KeyOutOfReach { root: String },
+    RootKeyUnavailable { root: String },
     /// Not the device's to say: its tenant has as many devices as it may.
     #[error("the tenant has {max} devices already, as many as its quota allows")]
     TenantFull { max: u64 },
     /// Not the device's fault, nor the asker's: a key could not be wrapped.
     #[error("the system gives no random bytes")]
-    NoChance,
+    RandomUnavailable,
     /// `.` or `..`: programs take such a name out of every address, so that the device could not be managed. Or the
     /// name stands for a group.
     #[error("a device cannot be called {id}: . and .. are places in an address, and @group-… stands for a group")]
@@ -78,5 +78,5 @@ pub enum Refusal {
     #[error("the rule {rule} has no alarm for it")]
     AlarmNotFound { rule: String },
     #[error("there is no such notice that nobody took")]
-    NoticeNotFound,
+    NotificationNotFound,
 }

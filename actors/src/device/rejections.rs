@@ -32,7 +32,7 @@ pub struct RejectedMessage {
 }
 
 impl RejectedMessage {
-    /// Without a reason yet; see [`Self::because`].
+    /// Without a reason yet; see [`Self::with_reason`].
     pub fn new(topic: &str, payload: &[u8], acknowledged: bool) -> Self {
         Self {
             topic: truncated(topic),
@@ -44,7 +44,7 @@ impl RejectedMessage {
     }
 
     #[must_use]
-    pub fn because(self, reason: &str, detail: &str) -> Self {
+    pub fn with_reason(self, reason: &str, detail: &str) -> Self {
         Self {
             reason: truncated(reason),
             detail: truncated(detail),
@@ -83,7 +83,7 @@ pub enum RejectionEvent {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rejections {
+pub struct RejectionLog {
     /// Since the list was last cleared, including records that were deleted to stay within [`REJECTIONS_MAX`].
     pub total: u64,
     /// Oldest first.
@@ -91,7 +91,7 @@ pub struct Rejections {
     last: PublishPosition,
 }
 
-impl Rejections {
+impl RejectionLog {
     pub fn heap_bytes(&self) -> usize {
         let records = self.recent.iter();
         records.map(|record| size_of_val(record) + record.1.heap_bytes()).sum()
@@ -136,9 +136,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_text_is_cut_between_characters() {
+    fn long_text_is_truncated_at_character_boundary() {
         let topic = format!("a{}", "é".repeat(300));
-        let message = RejectedMessage::new(&topic, &[7; 1000], true).because("reason", &topic);
+        let message = RejectedMessage::new(&topic, &[7; 1000], true).with_reason("reason", &topic);
         assert_eq!((message.topic.len(), message.detail.len()), (255, 255));
         assert_eq!((message.payload_bytes, message.payload_start), (1000, vec![7; 256]));
     }

@@ -48,7 +48,7 @@ pub fn twin_version_after_restore(version: u64, now: Timestamp, restores: u64) -
 }
 
 /// A lower bound of the numbers in `first..=last` that were used: a restore leaves a gap.
-pub(super) fn given_out(first: u64, last: u64) -> u64 {
+pub(super) fn used_count(first: u64, last: u64) -> u64 {
     match last >= ERA && first / NUMBERS_PER_SEC < last / NUMBERS_PER_SEC {
         true => last % NUMBERS_PER_SEC,
         false => last.saturating_sub(first).saturating_add(1),
@@ -62,8 +62,9 @@ impl DeviceState {
         self.version = after_restore(self.version, now);
         // While there was no cluster, nobody could have come back to it.
         if let Some(session) = self.session.as_deref_mut().filter(|session| !session.connected) {
-            let left = |end: Timestamp| now.plus_millis(end.0.saturating_sub(session.since.0));
-            (session.expires_at, session.will_due) = (session.expires_at.map(left), session.will_due.map(left));
+            let restarted = |end: Timestamp| now.plus_millis(end.0.saturating_sub(session.since.0));
+            (session.expires_at, session.will_due) =
+                (session.expires_at.map(restarted), session.will_due.map(restarted));
             session.since = now;
         }
         self.twin
@@ -81,10 +82,10 @@ impl DeviceState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::device::{Section, TelemetryHead};
+    use crate::device::{TelemetryHead, TwinSection};
 
     #[test]
-    fn numbers_go_on_where_none_was_given_out() {
+    fn counters_continue_at_unused_numbers() {
         let mut state = DeviceState {
             version: 7,
             telemetry: TelemetryHead {
@@ -94,7 +95,7 @@ mod tests {
             },
             ..DeviceState::default()
         };
-        state.twin.section_mut(Section::Desired).version = 3;
+        state.twin.section_mut(TwinSection::Desired).version = 3;
         state.restored(Timestamp(0), 1);
         assert_eq!(state.version, ERA);
         assert_eq!((state.telemetry.first_seq, state.telemetry.last_seq), (2, ERA));
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_without_telemetry_has_none_and_its_first_message_another_number() {
+    fn empty_telemetry_stays_empty_and_skips_seqs() {
         for (first_seq, last_seq) in [(1, 0), (6, 5)] {
             let mut state = DeviceState {
                 telemetry: TelemetryHead {
@@ -133,8 +134,8 @@ mod tests {
             "a clock is behind"
         );
         assert!(of_same_backup < 1 << 53);
-        assert_eq!(given_out(first + 1, of_same_backup + 2), 2);
-        assert_eq!(given_out(first + 1, first + 9), 9);
+        assert_eq!(used_count(first + 1, of_same_backup + 2), 2);
+        assert_eq!(used_count(first + 1, first + 9), 9);
     }
 
     #[test]
@@ -160,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_gap_between_eras_counts_no_messages() {
-        assert_eq!(given_out(3, 5), 3);
-        assert_eq!(given_out(3, ERA + 2), 2);
+        assert_eq!(used_count(3, 5), 3);
+        assert_eq!(used_count(3, ERA + 2), 2);
     }
 }

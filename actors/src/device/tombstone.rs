@@ -7,9 +7,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::restored::{after_restore, twin_version_after_restore};
-use super::{DeviceState, Policy, Section};
+use super::{DeviceState, Policy, TwinSection};
 use crate::id::TenantId;
-use crate::rules::Tracks;
+use crate::rules::DeviceRuleState;
 use crate::time::Timestamp;
 
 /// How long the dead-lettered notifications of a deleted device stay available for replay.
@@ -23,13 +23,13 @@ pub struct VersionFloor {
     version: u64,
     generation: u64,
     twin: u64,
-    /// In the order of [`Section::ALL`].
+    /// In the order of [`TwinSection::ALL`].
     sections: [u64; 3],
 }
 
 impl VersionFloor {
     /// The counters of one device.
-    pub fn of(state: &DeviceState) -> Self {
+    pub fn from_state(state: &DeviceState) -> Self {
         let generation = state.last_generation.checked_next_multiple_of(GENERATION_STEP);
         Self {
             version: state.version,
@@ -65,7 +65,7 @@ impl VersionFloor {
             ..DeviceState::default()
         };
         state.twin.version = self.twin;
-        for (section, version) in Section::ALL.into_iter().zip(self.sections) {
+        for (section, version) in TwinSection::ALL.into_iter().zip(self.sections) {
             if version > 0 {
                 state.twin.section_mut(section).version = version;
             }
@@ -87,15 +87,21 @@ impl DeviceState {
     /// Whether this is a tombstone that no job, alarm or notification needs any more.
     pub(super) fn is_purgeable(&self, tenant: TenantId, policy: &Policy, now: Timestamp) -> bool {
         // A running job could address the id again, and would count it twice.
-        let is_running = |job| policy.standing.is_behind || policy.standing.order(tenant, job).is_some();
-        let is_finished = |tracks: &Tracks| {
-            let is_expired = |at: Timestamp| policy.steps.is_over(at, at.plus_millis(DEAD_LETTER_RETENTION_MS), now);
+        let is_running = |job| policy.active_jobs.is_stale || policy.active_jobs.job_spec(tenant, job).is_some();
+        let is_finished = |tracks: &DeviceRuleState| {
+            let is_expired = |at: Timestamp| {
+                policy
+                    .clock_steps
+                    .has_elapsed(at, at.plus_millis(DEAD_LETTER_RETENTION_MS), now)
+            };
             tracks.all.is_empty()
-                && tracks.owed.is_empty()
+                && tracks.pending.is_empty()
                 && tracks.ended.is_empty()
                 && tracks.dead.iter().all(|dead| is_expired(dead.died_at))
         };
-        self.is_tombstone() && !self.shares().jobs().any(is_running) && self.rules.as_deref().is_none_or(is_finished)
+        self.is_tombstone()
+            && !self.executions().jobs().any(is_running)
+            && self.rules.as_deref().is_none_or(is_finished)
     }
 }
 
@@ -111,20 +117,20 @@ mod tests {
             ..DeviceState::default()
         };
         assert!(!tombstone.has_never_connected());
-        let successor = VersionFloor::of(&tombstone).state();
+        let successor = VersionFloor::from_state(&tombstone).state();
         assert!(successor.has_never_connected() && successor.last_generation >= 3);
     }
 
     #[test]
-    fn a_restore_raises_a_floor_as_it_raises_a_tombstone() {
+    fn restore_advances_floor_and_tombstone_equally() {
         let mut tombstone = DeviceState {
             version: 9,
             ..DeviceState::default()
         };
-        tombstone.twin.section_mut(Section::Tags).version = 4;
-        let mut floor = VersionFloor::of(&tombstone);
+        tombstone.twin.section_mut(TwinSection::Tags).version = 4;
+        let mut floor = VersionFloor::from_state(&tombstone);
         floor.restored(Timestamp(1_800_000_000_000), 1);
         tombstone.restored(Timestamp(1_800_000_000_000), 1);
-        assert_eq!(floor, VersionFloor::of(&tombstone));
+        assert_eq!(floor, VersionFloor::from_state(&tombstone));
     }
 }

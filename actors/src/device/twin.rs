@@ -4,14 +4,14 @@
 
 use std::borrow::Cow;
 
-use super::document::{self, Json, Object};
-use super::{Policy, Refusal, Section, SectionWrite, WriteMode};
+use super::document::{self, CanonicalJson, CanonicalObject};
+use super::{Policy, Refusal, SectionWrite, TwinSection, WriteMode};
 
 /// Under which name a device's model is kept in what it reports. Nobody else writes it, because names that
-/// start with `$` are reserved, and nobody reads it there: see [`told_section`].
+/// start with `$` are reserved, and nobody reads it there: see [`split_model`].
 pub(crate) const MODEL: &str = "$model";
 /// Room for it beside what the device reports.
-const MODEL_ROOM: usize = 1024;
+const MODEL_BYTES_MAX: usize = 1024;
 
 /// A text may be this many times longer than its canonical form is allowed to be: spaces, escapes.
 const RAW_FACTOR: usize = 4;
@@ -26,40 +26,40 @@ pub fn check_section_write(write: &SectionWrite, policy: &Policy) -> Result<(), 
 }
 
 /// The section's canonical text after `write`.
-pub(super) fn written(current: Option<&str>, write: &SectionWrite, policy: &Policy) -> Result<String, Refusal> {
+pub(super) fn apply_write(current: Option<&str>, write: &SectionWrite, policy: &Policy) -> Result<String, Refusal> {
     let section = write.section;
     let patch = parse_write(write, policy)?;
     let mut object = match (write.mode, current) {
         (WriteMode::Merge, Some(json)) => parse_object(section, json)?,
-        _ => Object::new(),
+        _ => CanonicalObject::new(),
     };
     merge(&mut object, patch);
-    let room = if object.contains_key(MODEL) { MODEL_ROOM } else { 0 };
-    let json = Json::Object(object).to_string();
-    check_size(section, json.len(), bytes_max(section, policy) + room)?;
+    let allowance = if object.contains_key(MODEL) { MODEL_BYTES_MAX } else { 0 };
+    let json = CanonicalJson::JsonObject(object).to_string();
+    check_size(section, json.len(), bytes_max(section, policy) + allowance)?;
     Ok(json)
 }
 
 /// The reported section's canonical text with the model that the device names; `None`: it is there already.
 pub(super) fn with_model(current: Option<&str>, model: &str) -> Option<String> {
     let mut object = document::parse_object(current.unwrap_or("{}")).ok()?;
-    let model = Json::Scalar(serde_json::to_string(model).ok()?.into());
-    if object.get(MODEL) == Some(&model) || model.to_string().len() + MODEL.len() + 8 > MODEL_ROOM {
+    let model = CanonicalJson::Scalar(serde_json::to_string(model).ok()?.into());
+    if object.get(MODEL) == Some(&model) || model.to_string().len() + MODEL.len() + 8 > MODEL_BYTES_MAX {
         return None;
     }
     object.insert(MODEL.to_owned(), model);
-    Some(Json::Object(object).to_string())
+    Some(CanonicalJson::JsonObject(object).to_string())
 }
 
 /// A section's document as it is told, and the model that is kept in it, if one is.
-pub fn told_section(json: &str) -> (Cow<'_, str>, Option<String>) {
+pub fn split_model(json: &str) -> (Cow<'_, str>, Option<String>) {
     if !json.contains(MODEL) {
         return (json.into(), None);
     }
     let mut object = document::parse_object(json).unwrap_or_default();
     match object.remove(MODEL) {
-        Some(Json::Scalar(model)) => (
-            Json::Object(object).to_string().into(),
+        Some(CanonicalJson::Scalar(model)) => (
+            CanonicalJson::JsonObject(object).to_string().into(),
             serde_json::from_str(&model).ok(),
         ),
         _ => (json.into(), None),
@@ -69,11 +69,11 @@ pub fn told_section(json: &str) -> (Cow<'_, str>, Option<String>) {
 /// What a device is told of a change of `desired`: the patch with `"$version"`.
 pub fn desired_patch_json(write: &SectionWrite, version: u64) -> String {
     let mut patch = parse_object(write.section, &write.json).unwrap_or_default();
-    patch.insert("$version".to_owned(), Json::Scalar(version.to_string().into()));
-    Json::Object(patch).to_string()
+    patch.insert("$version".to_owned(), CanonicalJson::Scalar(version.to_string().into()));
+    CanonicalJson::JsonObject(patch).to_string()
 }
 
-fn parse_write(write: &SectionWrite, policy: &Policy) -> Result<Object, Refusal> {
+fn parse_write(write: &SectionWrite, policy: &Policy) -> Result<CanonicalObject, Refusal> {
     let section = write.section;
     let max = bytes_max(section, policy);
     if write.json.len() > max.saturating_mul(RAW_FACTOR) {
@@ -97,12 +97,16 @@ fn parse_write(write: &SectionWrite, policy: &Policy) -> Result<Object, Refusal>
         ));
     }
     if write.json.len() > max {
-        check_size(section, Json::Object(object.clone()).to_string().len(), max)?;
+        check_size(
+            section,
+            CanonicalJson::JsonObject(object.clone()).to_string().len(),
+            max,
+        )?;
     }
     Ok(object)
 }
 
-fn parse_object(section: Section, json: &str) -> Result<Object, Refusal> {
+fn parse_object(section: TwinSection, json: &str) -> Result<CanonicalObject, Refusal> {
     document::parse_object(json).map_err(|error| {
         let reason = match error.classify() {
             serde_json::error::Category::Data if !json.trim_start().starts_with('{') => "not a JSON object".to_owned(),
@@ -113,7 +117,7 @@ fn parse_object(section: Section, json: &str) -> Result<Object, Refusal> {
     })
 }
 
-fn check_keys(section: Section, object: &Object) -> Result<(), Refusal> {
+fn check_keys(section: TwinSection, object: &CanonicalObject) -> Result<(), Refusal> {
     for (key, value) in object {
         if key.is_empty() || key.chars().any(char::is_control) {
             return Err(invalid(
@@ -126,27 +130,27 @@ fn check_keys(section: Section, object: &Object) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_values(section: Section, value: &Json) -> Result<(), Refusal> {
+fn check_values(section: TwinSection, value: &CanonicalJson) -> Result<(), Refusal> {
     match value {
-        Json::Object(object) => check_keys(section, object),
-        Json::Array(items) => items.iter().try_for_each(|item| check_values(section, item)),
+        CanonicalJson::JsonObject(object) => check_keys(section, object),
+        CanonicalJson::Array(items) => items.iter().try_for_each(|item| check_values(section, item)),
         _ => Ok(()),
     }
 }
 
 /// RFC 7396 on objects.
-fn merge(target: &mut Object, patch: Object) {
+fn merge(target: &mut CanonicalObject, patch: CanonicalObject) {
     for (key, value) in patch {
         match value {
-            Json::Null => {
+            CanonicalJson::Null => {
                 target.remove(&key);
             }
-            Json::Object(inner) => {
-                let slot = target.entry(key).or_insert(Json::Null);
-                if !matches!(slot, Json::Object(_)) {
-                    *slot = Json::Object(Object::new());
+            CanonicalJson::JsonObject(inner) => {
+                let slot = target.entry(key).or_insert(CanonicalJson::Null);
+                if !matches!(slot, CanonicalJson::JsonObject(_)) {
+                    *slot = CanonicalJson::JsonObject(CanonicalObject::new());
                 }
-                if let Json::Object(object) = slot {
+                if let CanonicalJson::JsonObject(object) = slot {
                     merge(object, inner);
                 }
             }
@@ -177,14 +181,14 @@ fn depth(text: &str) -> usize {
     deepest
 }
 
-fn bytes_max(section: Section, policy: &Policy) -> usize {
+fn bytes_max(section: TwinSection, policy: &Policy) -> usize {
     match section {
-        Section::Tags => policy.tags_bytes_max,
-        Section::Desired | Section::Reported => policy.section_bytes_max,
+        TwinSection::Tags => policy.tags_bytes_max,
+        TwinSection::Desired | TwinSection::Reported => policy.section_bytes_max,
     }
 }
 
-fn check_size(section: Section, bytes: usize, max: usize) -> Result<(), Refusal> {
+fn check_size(section: TwinSection, bytes: usize, max: usize) -> Result<(), Refusal> {
     if bytes <= max {
         return Ok(());
     }
@@ -195,6 +199,6 @@ fn check_size(section: Section, bytes: usize, max: usize) -> Result<(), Refusal>
     })
 }
 
-fn invalid(section: Section, reason: String) -> Refusal {
+fn invalid(section: TwinSection, reason: String) -> Refusal {
     Refusal::SectionInvalid { section, reason }
 }

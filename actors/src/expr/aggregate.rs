@@ -1,8 +1,8 @@
 //! Functions over all that a window holds; only rules have windows.
 
-use super::names::Kind;
-use super::{Number, Value};
-use crate::sums::Sums;
+use super::names::StaticType;
+use super::{ExprNumber, ExprValue};
+use crate::sums::RunningStats;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aggregate {
@@ -10,7 +10,7 @@ pub enum Aggregate {
     Sum,
     Avg,
     /// How much of it is true.
-    Share,
+    Fraction,
     Min,
     Max,
     First,
@@ -26,13 +26,13 @@ pub enum Aggregate {
     Rate,
 }
 
-use Aggregate::{Avg, Change, Changed, Count, First, Lag, Last, Max, Min, Rate, Share, Stddev, Sum};
+use Aggregate::{Avg, Change, Changed, Count, First, Fraction, Lag, Last, Max, Min, Rate, Stddev, Sum};
 
 const ALL: [(&str, Aggregate); 13] = [
     ("count", Count),
     ("sum", Sum),
     ("avg", Avg),
-    ("share", Share),
+    ("share", Fraction),
     ("min", Min),
     ("max", Max),
     ("first", First),
@@ -45,9 +45,9 @@ const ALL: [(&str, Aggregate); 13] = [
 ];
 
 impl Aggregate {
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let found = ALL.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-        found.map(|(_, is)| *is)
+        found.map(|(_, aggregate)| *aggregate)
     }
 
     pub fn names() -> [&'static str; 13] {
@@ -55,39 +55,41 @@ impl Aggregate {
     }
 
     pub fn name(self) -> &'static str {
-        ALL.iter().find(|(_, is)| *is == self).map_or("", |(name, _)| name)
+        ALL.iter()
+            .find(|(_, aggregate)| *aggregate == self)
+            .map_or("", |(name, _)| name)
     }
 
-    pub(super) fn kind(self) -> Kind {
+    pub(super) fn kind(self) -> StaticType {
         match self {
-            Changed => Kind::Bool,
-            _ => Kind::Number,
+            Changed => StaticType::Bool,
+            _ => StaticType::Number,
         }
     }
 
     /// Whether one message says nothing of it.
-    pub fn compares(self) -> bool {
+    pub fn needs_two_values(self) -> bool {
         matches!(self, Lag | Change | Changed | Rate)
     }
 
     /// Of nothing at all there is only a count.
-    pub fn of(self, sums: Option<&Sums>) -> Value<'static> {
+    pub fn evaluate(self, sums: Option<&RunningStats>) -> ExprValue<'static> {
         let Some(sums) = sums else {
             return match self {
-                Count => Value::Number(Number::Whole(0)),
-                _ => Value::Null,
+                Count => ExprValue::Number(ExprNumber::Integer(0)),
+                _ => ExprValue::Null,
             };
         };
         let number = match self {
-            Count => return Value::Number(Number::Whole(i128::from(sums.count))),
+            Count => return ExprValue::Number(ExprNumber::Integer(i128::from(sums.count))),
             Changed => {
                 return sums
                     .previous
-                    .map_or(Value::Null, |before| Value::Bool(before != sums.last))
+                    .map_or(ExprValue::Null, |before| ExprValue::Bool(before != sums.last))
             }
             Sum => Some(sums.sum()),
             Avg => Some(sums.avg),
-            Share => Some(sums.sum() / sums.count as f64),
+            Fraction => Some(sums.sum() / sums.count as f64),
             Min => Some(sums.min),
             Max => Some(sums.max),
             First => Some(sums.first),
@@ -98,6 +100,6 @@ impl Aggregate {
             Rate => sums.rate(),
         };
         let finite = number.filter(|number| number.is_finite());
-        finite.map_or(Value::Null, |number| Value::Number(Number::Double(number)))
+        finite.map_or(ExprValue::Null, |number| ExprValue::Number(ExprNumber::Double(number)))
     }
 }

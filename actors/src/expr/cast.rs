@@ -1,6 +1,6 @@
 //! `CAST(value AS type)`. A value that cannot be converted becomes NULL.
 
-use super::{Number, Value};
+use super::{ExprNumber, ExprValue};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CastType {
@@ -11,7 +11,7 @@ pub enum CastType {
 
 impl CastType {
     /// Also accepts SQL's usual names. There is no integer type, whose rounding differs between databases.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         match name.to_ascii_lowercase().as_str() {
             "number" | "numeric" | "float" | "double" | "real" => Some(Self::Number),
             "text" | "string" | "varchar" => Some(Self::Text),
@@ -28,24 +28,24 @@ impl CastType {
         }
     }
 
-    pub fn convert(self, value: Value<'_>) -> Value<'_> {
+    pub fn convert(self, value: ExprValue<'_>) -> ExprValue<'_> {
         match (self, value) {
-            (_, Value::Null | Value::Json(_)) => Value::Null,
-            (Self::Number, Value::Number(number)) => Value::Number(number),
-            (Self::Number, Value::Bool(is)) => Value::Number(Number::Whole(i128::from(is))),
-            (Self::Number, Value::Text(text) | Value::Version(text)) => {
-                Number::read(text.trim()).map_or(Value::Null, Value::Number)
+            (_, ExprValue::Null | ExprValue::Json(_)) => ExprValue::Null,
+            (Self::Number, ExprValue::Number(number)) => ExprValue::Number(number),
+            (Self::Number, ExprValue::Bool(is)) => ExprValue::Number(ExprNumber::Integer(i128::from(is))),
+            (Self::Number, ExprValue::Text(text) | ExprValue::Version(text)) => {
+                ExprNumber::parse(text.trim()).map_or(ExprValue::Null, ExprValue::Number)
             }
-            (Self::Text, Value::Text(text) | Value::Version(text)) => Value::Text(text),
-            (Self::Text, Value::Number(number)) => Value::Text(number.in_one_form().into()),
-            (Self::Text, Value::Bool(is)) => Value::Text(is.to_string().into()),
-            (Self::Boolean, Value::Bool(is)) => Value::Bool(is),
-            (Self::Boolean, Value::Number(number)) => Value::Bool(number.double() != 0.0),
-            (Self::Boolean, Value::Text(text) | Value::Version(text)) => {
+            (Self::Text, ExprValue::Text(text) | ExprValue::Version(text)) => ExprValue::Text(text),
+            (Self::Text, ExprValue::Number(number)) => ExprValue::Text(number.canonical_text().into()),
+            (Self::Text, ExprValue::Bool(is)) => ExprValue::Text(is.to_string().into()),
+            (Self::Boolean, ExprValue::Bool(is)) => ExprValue::Bool(is),
+            (Self::Boolean, ExprValue::Number(number)) => ExprValue::Bool(number.to_f64() != 0.0),
+            (Self::Boolean, ExprValue::Text(text) | ExprValue::Version(text)) => {
                 match text.trim().to_ascii_lowercase().as_str() {
-                    "true" | "yes" | "on" | "1" => Value::Bool(true),
-                    "false" | "no" | "off" | "0" => Value::Bool(false),
-                    _ => Value::Null,
+                    "true" | "yes" | "on" | "1" => ExprValue::Bool(true),
+                    "false" | "no" | "off" | "0" => ExprValue::Bool(false),
+                    _ => ExprValue::Null,
                 }
             }
         }

@@ -2,22 +2,22 @@
 
 use serde_json::Value as Json;
 
-use super::{Expr, Name, Root, Subject, Unread, Value};
-use crate::device::{DeviceView, Section, Status, MODEL};
+use super::{Expr, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded};
+use crate::device::{DeviceView, RegistrationStatus, TwinSection, MODEL};
 
 pub struct DeviceFacts<'a> {
     view: &'a DeviceView,
-    /// In the order of [`Section::ALL`].
+    /// In the order of [`TwinSection::ALL`].
     documents: [Option<Json>; 3],
 }
 
-impl Root {
+impl NameRoot {
     /// In which document of the twin it is.
-    pub(super) fn section(self) -> Option<Section> {
+    pub(super) fn section(self) -> Option<TwinSection> {
         match self {
-            Self::Tags => Some(Section::Tags),
-            Self::Desired => Some(Section::Desired),
-            Self::Reported | Self::Model => Some(Section::Reported),
+            Self::Tags => Some(TwinSection::Tags),
+            Self::Desired => Some(TwinSection::Desired),
+            Self::Reported | Self::Model => Some(TwinSection::Reported),
             Self::Id
             | Self::Status
             | Self::Connected
@@ -30,42 +30,46 @@ impl Root {
     }
 }
 
-impl Name {
+impl FieldPath {
     /// In which document of the twin its value lies.
-    pub fn section(&self) -> Option<Section> {
+    pub fn section(&self) -> Option<TwinSection> {
         self.root.section()
     }
 }
 
-impl Subject for DeviceFacts<'_> {
-    fn value(&self, name: &Name) -> Result<Value<'_>, Unread> {
+impl ExprSubject for DeviceFacts<'_> {
+    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
         value_of(self.view, &self.documents, name)
     }
 }
 
-/// What a name says of a device; of its documents, in the order of [`Section::ALL`], those that were read.
+/// What a name says of a device; of its documents, in the order of [`TwinSection::ALL`], those that were read.
 ///
 /// # Errors
 /// It is in another one.
-pub fn value_of<'a>(view: &'a DeviceView, documents: &'a [Option<Json>; 3], name: &Name) -> Result<Value<'a>, Unread> {
+pub fn value_of<'a>(
+    view: &'a DeviceView,
+    documents: &'a [Option<Json>; 3],
+    name: &FieldPath,
+) -> Result<ExprValue<'a>, NotLoaded> {
     Ok(match name.root {
-        Root::Id => Value::of_text(Some(view.id.as_str())),
-        Root::Status => Value::of_text(Some(match view.status {
-            Status::Enabled => "enabled",
-            Status::Disabled => "disabled",
+        NameRoot::Id => ExprValue::of_text(Some(view.id.as_str())),
+        NameRoot::Status => ExprValue::of_text(Some(match view.status {
+            RegistrationStatus::Enabled => "enabled",
+            RegistrationStatus::Disabled => "disabled",
         })),
-        Root::Connected => Value::Bool(view.connection.as_ref().is_some_and(|connection| connection.connected)),
-        Root::Enrolled => Value::of_text(view.enrolled.as_ref().map(|enrolled| enrolled.group.as_str())),
-        Root::Gateway => Value::of_text(view.gateway.as_ref().map(|gateway| gateway.as_str())),
-        Root::Event | Root::Table | Root::Let => Value::Null,
-        Root::Tags | Root::Desired | Root::Reported | Root::Model => {
+        NameRoot::Connected => ExprValue::Bool(view.connection.as_ref().is_some_and(|connection| connection.connected)),
+        NameRoot::Enrolled => ExprValue::of_text(view.enrolled.as_ref().map(|enrolled| enrolled.group.as_str())),
+        NameRoot::Gateway => ExprValue::of_text(view.gateway.as_ref().map(|gateway| gateway.as_str())),
+        NameRoot::Event | NameRoot::Table | NameRoot::Let => ExprValue::Null,
+        NameRoot::Tags | NameRoot::Desired | NameRoot::Reported | NameRoot::Model => {
             let section = name.root.section().map_or(0, |section| section as usize);
-            let document = documents[section].as_ref().ok_or(Unread(name.root))?;
+            let document = documents[section].as_ref().ok_or(NotLoaded(name.root))?;
             let found = match name.root {
-                Root::Model => document.get(MODEL),
+                NameRoot::Model => document.get(MODEL),
                 _ => super::lookup(document, &name.steps),
             };
-            Value::of_json(found)
+            ExprValue::of_json(found)
         }
     })
 }
@@ -83,15 +87,15 @@ impl<'a> DeviceFacts<'a> {
     ///
     /// # Errors
     /// What `read` says.
-    pub fn ask<T: Default, E>(
+    pub fn evaluate_lazily<T: Default, E>(
         &mut self,
-        read: &mut dyn FnMut(Section) -> Result<Json, E>,
-        ask: impl Fn(&Self) -> Result<T, Unread>,
+        read: &mut dyn FnMut(TwinSection) -> Result<Json, E>,
+        evaluate: impl Fn(&Self) -> Result<T, NotLoaded>,
     ) -> Result<T, E> {
         loop {
-            let missing = match ask(self) {
-                Ok(told) => return Ok(told),
-                Err(Unread(root)) => root.section(),
+            let missing = match evaluate(self) {
+                Ok(result) => return Ok(result),
+                Err(NotLoaded(root)) => root.section(),
             };
             let Some(section) = missing else {
                 return Ok(T::default());
@@ -102,11 +106,15 @@ impl<'a> DeviceFacts<'a> {
 }
 
 impl Expr {
-    /// Whether it is true of the device, with documents read as [`DeviceFacts::ask`] does.
+    /// Whether it is true of the device, with documents read as [`DeviceFacts::evaluate_lazily`] does.
     ///
     /// # Errors
     /// What `read` says.
-    pub fn selects<E>(&self, view: &DeviceView, mut read: impl FnMut(Section) -> Result<Json, E>) -> Result<bool, E> {
-        DeviceFacts::new(view).ask(&mut read, |facts| self.matches(facts))
+    pub fn selects<E>(
+        &self,
+        view: &DeviceView,
+        mut read: impl FnMut(TwinSection) -> Result<Json, E>,
+    ) -> Result<bool, E> {
+        DeviceFacts::new(view).evaluate_lazily(&mut read, |facts| self.matches(facts))
     }
 }

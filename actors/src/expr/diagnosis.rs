@@ -2,7 +2,7 @@
 
 use serde_json::Value as Json;
 
-use super::{Expr, Name, Node, Root, Subject, Value};
+use super::{Expr, ExprNode, ExprSubject, ExprValue, FieldPath, NameRoot};
 
 /// In ascending order of importance: of several causes, the last one is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,37 +19,37 @@ pub enum NullKind {
 #[derive(Clone, Copy, Debug)]
 pub struct NullCause<'a> {
     pub kind: NullKind,
-    node: &'a Node,
+    node: &'a ExprNode,
 }
 
 impl Expr {
     /// Why the expression has no usable result for `subject`; a result that is not NULL counts as a wrong type.
     /// `None`: only an aggregate is NULL, because its window has too few values.
-    pub fn null_cause(&self, subject: &dyn Subject) -> Option<NullCause<'_>> {
+    pub fn null_cause(&self, subject: &dyn ExprSubject) -> Option<NullCause<'_>> {
         self.0.null_cause(subject)
     }
 }
 
 impl<'a> NullCause<'a> {
     /// The name that has no value, if that is the cause.
-    pub fn name(&self) -> Option<&'a Name> {
+    pub fn name(&self) -> Option<&'a FieldPath> {
         match self.node {
-            Node::Name(name) => Some(name),
+            ExprNode::Name(name) => Some(name),
             _ => None,
         }
     }
 
     /// Names types and never values, which may be confidential.
-    pub fn describe(&self, subject: &dyn Subject) -> String {
+    pub fn describe(&self, subject: &dyn ExprSubject) -> String {
         let node = self.node;
         match self.kind {
             NullKind::MissingValue | NullKind::TableLookup => format!("{node} has no value"),
             NullKind::Arithmetic => format!("{node} divides by zero or overflows"),
             NullKind::WrongType => {
-                let typed = |node: &Node| format!("{node} is {}", type_name(node.value(subject).ok()));
+                let typed = |node: &ExprNode| format!("{node} is {}", type_name(node.value(subject).ok()));
                 let mut operands = Vec::new();
                 node.each_operand(&mut |operand| {
-                    if !matches!(operand, Node::Literal(_)) {
+                    if !matches!(operand, ExprNode::Literal(_)) {
                         operands.push(typed(operand));
                     }
                 });
@@ -62,26 +62,26 @@ impl<'a> NullCause<'a> {
     }
 }
 
-fn type_name(value: Option<Value<'_>>) -> &'static str {
+fn type_name(value: Option<ExprValue<'_>>) -> &'static str {
     match value {
-        None | Some(Value::Null) => "NULL",
-        Some(Value::Bool(_)) => "a boolean",
-        Some(Value::Number(_)) => "a number",
-        Some(Value::Text(_)) => "text",
-        Some(Value::Version(_)) => "a version",
-        Some(Value::Json(Json::Array(_))) => "an array",
-        Some(Value::Json(_)) => "an object",
+        None | Some(ExprValue::Null) => "NULL",
+        Some(ExprValue::Bool(_)) => "a boolean",
+        Some(ExprValue::Number(_)) => "a number",
+        Some(ExprValue::Text(_)) => "text",
+        Some(ExprValue::Version(_)) => "a version",
+        Some(ExprValue::Json(Json::Array(_))) => "an array",
+        Some(ExprValue::Json(_)) => "an object",
     }
 }
 
-impl Node {
-    fn null_cause(&self, subject: &dyn Subject) -> Option<NullCause<'_>> {
-        let is_null = |node: &Self| matches!(node.value(subject), Ok(Value::Null) | Err(_));
-        let is_number = |node: &Self| matches!(node.value(subject), Ok(Value::Number(_)));
+impl ExprNode {
+    fn null_cause(&self, subject: &dyn ExprSubject) -> Option<NullCause<'_>> {
+        let is_null = |node: &Self| matches!(node.value(subject), Ok(ExprValue::Null) | Err(_));
+        let is_number = |node: &Self| matches!(node.value(subject), Ok(ExprValue::Number(_)));
         let kind = match self {
             _ if !is_null(self) => NullKind::WrongType,
             Self::Aggregate(..) => return None,
-            Self::Name(name) if name.root == Root::Table => NullKind::TableLookup,
+            Self::Name(name) if name.root == NameRoot::Table => NullKind::TableLookup,
             Self::Name(_) => NullKind::MissingValue,
             Self::Math(left, _, right) if is_number(left) && is_number(right) => NullKind::Arithmetic,
             _ => {
@@ -109,11 +109,11 @@ impl Node {
                 visit(left);
                 visit(right);
             }
-            Self::In(of, list) => {
-                visit(of);
+            Self::In(inner, list) => {
+                visit(inner);
                 list.iter().for_each(visit);
             }
-            Self::Like(of, _) | Self::Is(of, _) | Self::Not(of) => visit(of),
+            Self::Like(inner, _) | Self::IsPredicate(inner, _) | Self::Not(inner) => visit(inner),
             Self::All(nodes) | Self::Any(nodes) | Self::Call(_, nodes) => nodes.iter().for_each(visit),
         }
     }

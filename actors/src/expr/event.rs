@@ -2,22 +2,22 @@
 
 use serde_json::Value as Json;
 
-use super::{Expr, Name, NullKind, Root, Subject, Unread, Value};
+use super::{Expr, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded, NullKind};
 
 struct EventFacts<'a>(&'a Json);
 
-impl Subject for EventFacts<'_> {
-    fn value(&self, name: &Name) -> Result<Value<'_>, Unread> {
+impl ExprSubject for EventFacts<'_> {
+    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
         let found = match name.root {
-            Root::Event => super::lookup(self.0, &name.steps),
+            NameRoot::Event => super::lookup(self.0, &name.steps),
             _ => None,
         };
-        Ok(Value::of_json(found))
+        Ok(ExprValue::of_json(found))
     }
 }
 
 impl Expr {
-    /// Whether it, read with [`super::Words::Event`], is true of the event.
+    /// Whether it, read with [`super::ExprDialect::Event`], is true of the event.
     pub fn selects_event(&self, event: &Json) -> bool {
         self.matches(&EventFacts(event)) == Ok(true)
     }

@@ -3,27 +3,30 @@
 
 use std::collections::BTreeMap;
 
-use super::parse::{self, Bounds};
-use super::{Aggregate, BadExpr, Comparison, Expr, Literal, Name, Node, Root, Subject, Unread, Value, Words};
+use super::parse::{self, ParseLimits};
+use super::{
+    Aggregate, ComparisonOp, Expr, ExprDialect, ExprNode, ExprParseError, ExprSubject, ExprValue, FieldPath, Literal,
+    NameRoot, NotLoaded,
+};
 
 /// Numbers that are gathered in a window.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Gathered {
-    pub of: Expr,
+pub struct AggregateInput {
+    pub expr: Expr,
     /// Only whether values differ is asked, so that texts count, too.
     pub by_digest: bool,
 }
 
-impl Gathered {
+impl AggregateInput {
     /// What a message adds; `None`: nothing that is a number.
     ///
     /// # Errors
     /// It was not read yet.
-    pub fn value(&self, subject: &dyn Subject) -> Result<Option<f64>, Unread> {
-        Ok(match self.of.value(subject)? {
-            Value::Number(number) => Some(number.double()),
-            Value::Bool(is) => Some(f64::from(u8::from(is))),
-            value @ (Value::Text(_) | Value::Json(_)) if self.by_digest => {
+    pub fn value(&self, subject: &dyn ExprSubject) -> Result<Option<f64>, NotLoaded> {
+        Ok(match self.expr.value(subject)? {
+            ExprValue::Number(number) => Some(number.to_f64()),
+            ExprValue::Bool(is) => Some(f64::from(u8::from(is))),
+            value @ (ExprValue::Text(_) | ExprValue::Json(_)) if self.by_digest => {
                 // What a double holds exactly.
                 let digest = xxhash_rust::xxh3::xxh3_64(value.to_json().as_bytes()) >> 11;
                 Some(digest as f64)
@@ -38,21 +41,21 @@ impl Expr {
     ///
     /// # Errors
     /// As [`Expr::parse`].
-    pub fn formula(text: &str, words: Words) -> Result<Self, BadExpr> {
-        parse::formula(text, words, Bounds::GIVEN).map(Self)
+    pub fn formula(text: &str, words: ExprDialect) -> Result<Self, ExprParseError> {
+        parse::formula(text, words, ParseLimits::USER_INPUT).map(Self)
     }
 
     /// A member of what is told.
     pub fn member(name: &str) -> Self {
-        Self(Node::Name(Name {
-            root: Root::Event,
+        Self(ExprNode::Name(FieldPath {
+            root: NameRoot::Event,
             steps: vec![name.to_owned()],
         }))
     }
 
     /// # Errors
     /// It depends on something that was not read yet.
-    pub fn value<'a>(&'a self, subject: &'a dyn Subject) -> Result<Value<'a>, Unread> {
+    pub fn value<'a>(&'a self, subject: &'a dyn ExprSubject) -> Result<ExprValue<'a>, NotLoaded> {
         self.0.value(subject)
     }
 
@@ -60,12 +63,12 @@ impl Expr {
     ///
     /// # Errors
     /// As [`Self::value`].
-    pub fn truth(&self, subject: &dyn Subject) -> Result<Option<bool>, Unread> {
-        self.0.logic(subject)
+    pub fn truth(&self, subject: &dyn ExprSubject) -> Result<Option<bool>, NotLoaded> {
+        self.0.truth_value(subject)
     }
 
-    pub fn names(&self) -> Vec<Name> {
-        let mut names: Vec<Name> = Vec::new();
+    pub fn names(&self) -> Vec<FieldPath> {
+        let mut names: Vec<FieldPath> = Vec::new();
         self.0.each_name(&mut |name| {
             if !names.contains(name) {
                 names.push(name.clone());
@@ -90,13 +93,17 @@ impl Expr {
     ///
     /// # Errors
     /// The first name that stands for nothing.
-    pub fn define(&mut self, named: &BTreeMap<String, Self>) -> Result<(), String> {
+    pub fn substitute(&mut self, definitions: &BTreeMap<String, Self>) -> Result<(), String> {
         let mut unknown = None;
-        self.0.change(&mut |node| {
-            let Node::Name(Name { root: Root::Let, steps }) = node else {
+        self.0.transform(&mut |node| {
+            let ExprNode::Name(FieldPath {
+                root: NameRoot::Let,
+                steps,
+            }) = node
+            else {
                 return;
             };
-            match steps.first().and_then(|name| named.get(name)) {
+            match steps.first().and_then(|name| definitions.get(name)) {
                 Some(Self(known)) if steps.len() == 1 => *node = known.clone(),
                 _ => unknown = unknown.take().or_else(|| Some(steps.join("."))),
             }
@@ -105,16 +112,16 @@ impl Expr {
     }
 
     /// Gives each aggregate the place of its numbers among those that are gathered.
-    pub fn gather(&mut self, all: &mut Vec<Gathered>) {
-        self.0.change(&mut |node| {
-            if let Node::Aggregate(what, of, at) = node {
-                let wanted = Gathered {
-                    of: Self((**of).clone()),
-                    by_digest: *what == Aggregate::Changed,
+    pub fn collect_aggregate_inputs(&mut self, all: &mut Vec<AggregateInput>) {
+        self.0.transform(&mut |node| {
+            if let ExprNode::Aggregate(aggregate, operand, at) = node {
+                let input = AggregateInput {
+                    expr: Self((**operand).clone()),
+                    by_digest: *aggregate == Aggregate::Changed,
                 };
-                *at = all.iter().position(|known| *known == wanted).unwrap_or(all.len());
+                *at = all.iter().position(|known| *known == input).unwrap_or(all.len());
                 if *at == all.len() {
-                    all.push(wanted);
+                    all.push(input);
                 }
             }
         });
@@ -125,41 +132,41 @@ impl Expr {
     }
 
     /// Whether it asks for something that one message does not have.
-    pub fn compares(&self) -> bool {
-        let mut compares = false;
+    pub fn needs_two_values(&self) -> bool {
+        let mut needs_two_values = false;
         self.0.each_fact(&mut |node| {
-            compares |= matches!(node, Node::Aggregate(what, ..) if what.compares());
+            needs_two_values |= matches!(node, ExprNode::Aggregate(aggregate, ..) if aggregate.needs_two_values());
         });
-        compares
+        needs_two_values
     }
 
     /// Whether it needs the value before the last one.
     pub fn uses_previous(&self) -> bool {
         let mut uses = false;
         self.0.each_fact(&mut |node| {
-            uses |= matches!(node, Node::Aggregate(Aggregate::Lag | Aggregate::Changed, ..));
+            uses |= matches!(node, ExprNode::Aggregate(Aggregate::Lag | Aggregate::Changed, ..));
         });
         uses
     }
 
     /// What can be judged by the device alone, and the rest; each is true of everything where it is `None`.
-    pub fn apart(self) -> (Option<Self>, Option<Self>) {
+    pub fn split_device_terms(self) -> (Option<Self>, Option<Self>) {
         let terms = match self.0 {
-            Node::All(terms) => terms,
+            ExprNode::All(terms) => terms,
             other => vec![other],
         };
         let terms = terms
             .into_iter()
-            .filter(|term| !matches!(term, Node::Literal(Literal::Bool(true))));
-        let (device, rest): (Vec<Node>, Vec<Node>) = terms.partition(|term| {
-            let mut is_of_device = true;
-            term.each_name(&mut |name| is_of_device &= name.root.is_of_device());
-            is_of_device
+            .filter(|term| !matches!(term, ExprNode::Literal(Literal::Bool(true))));
+        let (device, rest): (Vec<ExprNode>, Vec<ExprNode>) = terms.partition(|term| {
+            let mut is_device_only = true;
+            term.each_name(&mut |name| is_device_only &= name.root.is_device_field());
+            is_device_only
         });
-        let join = |mut nodes: Vec<Node>| match nodes.len() {
+        let join = |mut nodes: Vec<ExprNode>| match nodes.len() {
             0 => None,
             1 => nodes.pop().map(Self),
-            _ => Some(Self(Node::All(nodes))),
+            _ => Some(Self(ExprNode::All(nodes))),
         };
         (join(device), join(rest))
     }
@@ -172,7 +179,7 @@ impl Expr {
     }
 }
 
-impl Node {
+impl ExprNode {
     fn implies(&self, other: &Self) -> bool {
         match (self, other) {
             _ if self == other => true,
@@ -186,7 +193,7 @@ impl Node {
             (Self::In(value, items), Self::In(other, others)) => {
                 value == other && items.iter().all(|item| others.contains(item))
             }
-            (Self::Compare(value, Comparison::Equal, item), Self::In(other, others)) => {
+            (Self::Compare(value, ComparisonOp::Equal, item), Self::In(other, others)) => {
                 value == other && others.contains(item)
             }
             _ => false,
@@ -194,30 +201,33 @@ impl Node {
     }
 
     /// Innermost first; what is put in is not looked at again.
-    fn change(&mut self, change: &mut dyn FnMut(&mut Self)) {
+    fn transform(&mut self, visit: &mut dyn FnMut(&mut Self)) {
         match self {
             Self::Literal(_) | Self::Name(_) => {}
             Self::Compare(left, _, right) | Self::Math(left, _, right) => {
-                left.change(change);
-                right.change(change);
+                left.transform(visit);
+                right.transform(visit);
             }
-            Self::In(of, list) => {
-                of.change(change);
-                list.iter_mut().for_each(|node| node.change(change));
+            Self::In(operand, list) => {
+                operand.transform(visit);
+                list.iter_mut().for_each(|node| node.transform(visit));
             }
-            Self::Like(of, _) | Self::Is(of, _) | Self::Not(of) | Self::Aggregate(_, of, _) => of.change(change),
+            Self::Like(operand, _)
+            | Self::IsPredicate(operand, _)
+            | Self::Not(operand)
+            | Self::Aggregate(_, operand, _) => operand.transform(visit),
             Self::All(nodes) | Self::Any(nodes) | Self::Call(_, nodes) => {
-                nodes.iter_mut().for_each(|node| node.change(change));
+                nodes.iter_mut().for_each(|node| node.transform(visit));
             }
         }
-        change(self);
+        visit(self);
     }
 
-    fn each_fact(&self, tell: &mut dyn FnMut(&Self)) {
+    fn each_fact(&self, visit: &mut dyn FnMut(&Self)) {
         self.walk(&mut |node| {
             let is_fact = matches!(node, Self::Name(_) | Self::Aggregate(..));
             if is_fact {
-                tell(node);
+                visit(node);
             }
             !is_fact
         });

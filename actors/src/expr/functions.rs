@@ -3,9 +3,9 @@
 use serde_json::Value as Json;
 
 use super::cast::CastType;
-use super::names::{near, shown, Kind};
-use super::version::Version;
-use super::{Aggregate, Literal, Node, Number, Subject, Unread, Value, Words};
+use super::names::{closest_match, excerpt, StaticType};
+use super::version::ReleaseVersion;
+use super::{Aggregate, ExprDialect, ExprNode, ExprNumber, ExprSubject, ExprValue, Literal, NotLoaded};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Function {
@@ -61,39 +61,39 @@ const AZURE: [(&str, Function); 3] = [
 impl Function {
     /// # Errors
     /// Says which one may be meant.
-    pub fn named(name: &str, words: Words) -> Result<Self, String> {
+    pub fn from_name(name: &str, dialect: ExprDialect) -> Result<Self, String> {
         let lower = name.to_ascii_lowercase();
         let found = |list: &[(&str, Self)]| list.iter().find(|(known, _)| *known == lower).map(|(_, is)| *is);
         let azure = found(&AZURE);
-        if let Some(function) = found(&ALL).or(azure.filter(|_| words == Words::Azure)) {
+        if let Some(function) = found(&ALL).or(azure.filter(|_| dialect == ExprDialect::Azure)) {
             return Ok(function);
         }
         let mut known = ALL.map(|(name, _)| name).to_vec();
         known.push("cast");
-        if words == Words::Rule {
+        if dialect == ExprDialect::Rule {
             known.extend(Aggregate::names());
         }
-        let meant = azure.map(Self::name).or_else(|| near(&lower, &known));
-        let hint = meant.map_or_else(
+        let suggestion = azure.map(Self::name).or_else(|| closest_match(&lower, &known));
+        let hint = suggestion.map_or_else(
             || format!("there are {}", known.join(", ")),
-            |meant| format!("did you mean `{meant}`?"),
+            |suggestion| format!("did you mean `{suggestion}`?"),
         );
-        Err(format!("`{}` is no function that is known; {hint}", shown(name)))
+        Err(format!("`{}` is no function that is known; {hint}", excerpt(name)))
     }
 
     pub fn name(self) -> &'static str {
         ALL.iter().find(|(_, is)| *is == self).map_or("", |(name, _)| name)
     }
 
-    pub fn kind(self) -> Kind {
+    pub fn kind(self) -> StaticType {
         match self {
-            Lower | Upper | Cast(CastType::Text) => Kind::Text,
-            Length | Abs | Cast(CastType::Number) => Kind::Number,
-            Cast(CastType::Boolean) => Kind::Bool,
-            Coalesce => Kind::Unknown,
-            ToVersion => Kind::Version,
+            Lower | Upper | Cast(CastType::Text) => StaticType::Text,
+            Length | Abs | Cast(CastType::Number) => StaticType::Number,
+            Cast(CastType::Boolean) => StaticType::Bool,
+            Coalesce => StaticType::Unknown,
+            ToVersion => StaticType::Version,
             StartsWith | EndsWith | Contains | IsDefined | IsText | IsNumber | IsBool | IsObject | IsArray => {
-                Kind::Bool
+                StaticType::Bool
             }
         }
     }
@@ -107,7 +107,7 @@ impl Function {
     }
 
     /// How many it takes, as a range.
-    pub fn takes(self) -> (usize, usize) {
+    pub fn arity(self) -> (usize, usize) {
         match self {
             StartsWith | EndsWith | Contains => (2, 2),
             Coalesce => (2, usize::MAX),
@@ -117,82 +117,93 @@ impl Function {
 
     /// # Errors
     /// Says why what is given can only come to NULL.
-    pub fn check(self, given: &[Node]) -> Result<(), String> {
-        match (self, given) {
-            (ToVersion, [Node::Literal(Literal::Text(text))]) if Version::read(text).is_none() => Err(format!(
-                "'{}' is no version; one is written as 2.4.1 or 2.5-rc.1",
-                shown(text)
-            )),
-            (ToVersion, [Node::Literal(Literal::Number(number))]) => {
+    pub fn check(self, arguments: &[ExprNode]) -> Result<(), String> {
+        match (self, arguments) {
+            (ToVersion, [ExprNode::Literal(Literal::Text(text))]) if ReleaseVersion::parse(text).is_none() => Err(
+                format!("'{}' is no version; one is written as 2.4.1 or 2.5-rc.1", excerpt(text)),
+            ),
+            (ToVersion, [ExprNode::Literal(Literal::Number(number))]) => {
                 Err(format!("a version is given as text: version('{number}')"))
             }
-            (Abs, [Node::Literal(Literal::Text(_) | Literal::Bool(_))]) => Err("abs takes a number".to_owned()),
+            (Abs, [ExprNode::Literal(Literal::Text(_) | Literal::Bool(_))]) => Err("abs takes a number".to_owned()),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn call<'a>(self, given: &'a [Node], subject: &'a dyn Subject) -> Result<Value<'a>, Unread> {
+    pub(super) fn call<'a>(
+        self,
+        arguments: &'a [ExprNode],
+        subject: &'a dyn ExprSubject,
+    ) -> Result<ExprValue<'a>, NotLoaded> {
         if self == Coalesce {
-            for node in given {
+            for node in arguments {
                 match node.value(subject)? {
-                    Value::Null => {}
+                    ExprValue::Null => {}
                     value => return Ok(value),
                 }
             }
-            return Ok(Value::Null);
+            return Ok(ExprValue::Null);
         }
-        let value = |at: usize| given.get(at).map_or(Ok(Value::Null), |node| node.value(subject));
+        let value = |at: usize| {
+            arguments
+                .get(at)
+                .map_or(Ok(ExprValue::Null), |node| node.value(subject))
+        };
         let first = value(0)?;
         let is = match self {
             Lower | Upper | ToVersion => {
-                let Value::Text(text) = first else {
-                    return Ok(Value::Null);
+                let ExprValue::Text(text) = first else {
+                    return Ok(ExprValue::Null);
                 };
                 return Ok(match self {
-                    Lower => Value::Text(text.to_lowercase().into()),
-                    Upper => Value::Text(text.to_uppercase().into()),
-                    _ if Version::read(&text).is_some() => Value::Version(text),
-                    _ => Value::Null,
+                    Lower => ExprValue::Text(text.to_lowercase().into()),
+                    Upper => ExprValue::Text(text.to_uppercase().into()),
+                    _ if ReleaseVersion::parse(&text).is_some() => ExprValue::Version(text),
+                    _ => ExprValue::Null,
                 });
             }
             Cast(to) => return Ok(to.convert(first)),
             Abs => {
                 return Ok(match first {
-                    Value::Number(Number::Whole(whole)) => Value::Number(Number::Whole(whole.abs())),
-                    Value::Number(Number::Double(double)) => Value::Number(Number::Double(double.abs())),
-                    _ => Value::Null,
+                    ExprValue::Number(ExprNumber::Integer(integer)) => {
+                        ExprValue::Number(ExprNumber::Integer(integer.abs()))
+                    }
+                    ExprValue::Number(ExprNumber::Double(double)) => {
+                        ExprValue::Number(ExprNumber::Double(double.abs()))
+                    }
+                    _ => ExprValue::Null,
                 });
             }
             Length => {
                 let length = match &first {
-                    Value::Text(text) => text.chars().count(),
-                    Value::Json(Json::Array(items)) => items.len(),
-                    _ => return Ok(Value::Null),
+                    ExprValue::Text(text) => text.chars().count(),
+                    ExprValue::Json(Json::Array(items)) => items.len(),
+                    _ => return Ok(ExprValue::Null),
                 };
-                return Ok(Value::Number(Number::Whole(length as i128)));
+                return Ok(ExprValue::Number(ExprNumber::Integer(length as i128)));
             }
-            StartsWith => both(&first, &value(1)?, |text, part| text.starts_with(part)),
-            EndsWith => both(&first, &value(1)?, |text, part| text.ends_with(part)),
+            StartsWith => test_texts(&first, &value(1)?, |text, part| text.starts_with(part)),
+            EndsWith => test_texts(&first, &value(1)?, |text, part| text.ends_with(part)),
             Contains => match (&first, value(1)?) {
-                (_, Value::Null) => None,
-                (Value::Json(Json::Array(items)), wanted) => {
-                    let mut items = items.iter().map(|item| Value::of_json(Some(item)));
-                    Some(items.any(|item| item.compare(&wanted).is_some_and(std::cmp::Ordering::is_eq)))
+                (_, ExprValue::Null) => None,
+                (ExprValue::Json(Json::Array(items)), needle) => {
+                    let mut items = items.iter().map(|item| ExprValue::of_json(Some(item)));
+                    Some(items.any(|item| item.compare(&needle).is_some_and(std::cmp::Ordering::is_eq)))
                 }
-                (text, part) => both(text, &part, |text, part| text.contains(part)),
+                (text, part) => test_texts(text, &part, |text, part| text.contains(part)),
             },
-            IsDefined => Some(!matches!(first, Value::Null)),
-            IsText => Some(matches!(first, Value::Text(_))),
-            IsNumber => Some(matches!(first, Value::Number(_))),
-            IsBool => Some(matches!(first, Value::Bool(_))),
-            IsObject => Some(matches!(first, Value::Json(Json::Object(_)))),
-            IsArray => Some(matches!(first, Value::Json(Json::Array(_)))),
+            IsDefined => Some(!matches!(first, ExprValue::Null)),
+            IsText => Some(matches!(first, ExprValue::Text(_))),
+            IsNumber => Some(matches!(first, ExprValue::Number(_))),
+            IsBool => Some(matches!(first, ExprValue::Bool(_))),
+            IsObject => Some(matches!(first, ExprValue::Json(Json::Object(_)))),
+            IsArray => Some(matches!(first, ExprValue::Json(Json::Array(_)))),
             Coalesce => None,
         };
-        Ok(is.map_or(Value::Null, Value::Bool))
+        Ok(is.map_or(ExprValue::Null, ExprValue::Bool))
     }
 }
 
-fn both(text: &Value<'_>, part: &Value<'_>, ask: impl FnOnce(&str, &str) -> bool) -> Option<bool> {
-    Some(ask(text.text()?, part.text()?))
+fn test_texts(text: &ExprValue<'_>, part: &ExprValue<'_>, predicate: impl FnOnce(&str, &str) -> bool) -> Option<bool> {
+    Some(predicate(text.text()?, part.text()?))
 }

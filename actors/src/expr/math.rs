@@ -1,44 +1,44 @@
 //! Arithmetic, which only rules have.
 
-use super::{Number, Value};
+use super::{ExprNumber, ExprValue};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Math {
+pub enum ArithmeticOp {
     Plus,
     Minus,
     Times,
-    Over,
+    Divide,
 }
 
-impl Math {
-    pub fn sign(self) -> &'static str {
+impl ArithmeticOp {
+    pub fn symbol(self) -> &'static str {
         match self {
             Self::Plus => "+",
             Self::Minus => "-",
             Self::Times => "*",
-            Self::Over => "/",
+            Self::Divide => "/",
         }
     }
 
-    pub fn is_sum(self) -> bool {
+    pub fn is_additive(self) -> bool {
         matches!(self, Self::Plus | Self::Minus)
     }
 
     /// NULL where one is no number, and where the result is none.
-    pub fn of(self, left: &Value<'_>, right: &Value<'_>) -> Value<'static> {
-        let (Value::Number(left), Value::Number(right)) = (left, right) else {
-            return Value::Null;
+    pub fn apply(self, left: &ExprValue<'_>, right: &ExprValue<'_>) -> ExprValue<'static> {
+        let (ExprValue::Number(left), ExprValue::Number(right)) = (left, right) else {
+            return ExprValue::Null;
         };
-        let (left, right) = (left.double(), right.double());
+        let (left, right) = (left.to_f64(), right.to_f64());
         let result = match self {
             Self::Plus => left + right,
             Self::Minus => left - right,
             Self::Times => left * right,
-            Self::Over => left / right,
+            Self::Divide => left / right,
         };
         match result.is_finite() {
-            true => Value::Number(Number::Double(result)),
-            false => Value::Null,
+            true => ExprValue::Number(ExprNumber::Double(result)),
+            false => ExprValue::Null,
         }
     }
 }

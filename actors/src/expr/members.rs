@@ -5,16 +5,16 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value as Json};
 
-use super::{Expr, Name, Node, Root};
-use crate::device::{Section, MODEL};
+use super::{Expr, ExprNode, FieldPath, NameRoot};
+use crate::device::{TwinSection, MODEL};
 
 /// Members of the documents of a twin, by section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Members([Vec<String>; 3]);
+pub struct TwinProjection([Vec<String>; 3]);
 
-impl Members {
+impl TwinProjection {
     /// Those that a condition and names look at.
-    pub fn of(condition: Option<&Expr>, names: &[Name]) -> Self {
+    pub fn from_names(condition: Option<&Expr>, names: &[FieldPath]) -> Self {
         let mut members = Self::default();
         names.iter().for_each(|name| members.add(name));
         if let Some(Expr(node)) = condition {
@@ -23,10 +23,10 @@ impl Members {
         members
     }
 
-    fn add(&mut self, name: &Name) {
+    fn add(&mut self, name: &FieldPath) {
         let Some(section) = name.root.section() else { return };
         let member = match name.root {
-            Root::Model => Some(MODEL),
+            NameRoot::Model => Some(MODEL),
             _ => name.steps.first().map(String::as_str),
         };
         let members = &mut self.0[section as usize];
@@ -38,7 +38,7 @@ impl Members {
     }
 
     /// Whether the section is looked at.
-    pub fn has(&self, section: Section) -> bool {
+    pub fn has(&self, section: TwinSection) -> bool {
         !self.0[section as usize].is_empty()
     }
 
@@ -46,33 +46,35 @@ impl Members {
     ///
     /// # Errors
     /// It is no JSON object.
-    pub fn read(&self, section: Section, json: &[u8]) -> Result<Json, serde_json::Error> {
-        picked(&self.0[section as usize], json)
+    pub fn read(&self, section: TwinSection, json: &[u8]) -> Result<Json, serde_json::Error> {
+        parse_members(&self.0[section as usize], json)
     }
 }
 
 /// So many members of a message's body are kept without allocating.
-const FEW: usize = 4;
+const INLINE_MEMBERS: usize = 4;
 
 /// What was read of a message's body.
 #[derive(Debug)]
-pub enum Body {
+pub enum ParsedBody {
     /// Values of the wanted members, in their order.
-    Few([Json; FEW]),
+    Inline([Json; INLINE_MEMBERS]),
     Document(Json),
 }
 
-impl Body {
+impl ParsedBody {
     /// Of an object only these members, unless all are wanted. What is no JSON is NULL.
     pub fn read(members: Option<&[String]>, json: &[u8]) -> Self {
         let is_object = json.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
         match members.filter(|_| is_object) {
             None => Self::Document(serde_json::from_slice(json).unwrap_or_default()),
-            Some(members) if members.len() > FEW => Self::Document(picked(members, json).unwrap_or_default()),
+            Some(members) if members.len() > INLINE_MEMBERS => {
+                Self::Document(parse_members(members, json).unwrap_or_default())
+            }
             Some(members) => {
-                let mut values = [const { Json::Null }; FEW];
-                match each(members, json, |at, value| values[at] = value) {
-                    Ok(()) => Self::Few(values),
+                let mut values = [const { Json::Null }; INLINE_MEMBERS];
+                match for_each_member(members, json, |at, value| values[at] = value) {
+                    Ok(()) => Self::Inline(values),
                     Err(_) => Self::Document(Json::Null),
                 }
             }
@@ -83,7 +85,7 @@ impl Body {
     pub fn get(&self, members: Option<&[String]>, steps: &[String]) -> Option<&Json> {
         let (json, steps) = match self {
             Self::Document(json) => (json, steps),
-            Self::Few(values) => {
+            Self::Inline(values) => {
                 let (first, rest) = steps.split_first()?;
                 (&values[members?.iter().position(|known| known == first)?], rest)
             }
@@ -92,24 +94,28 @@ impl Body {
     }
 }
 
-fn picked(members: &[String], json: &[u8]) -> Result<Json, serde_json::Error> {
-    let mut picked = Map::new();
-    each(members, json, |at, value| {
-        drop(picked.insert(members[at].clone(), value))
+fn parse_members(members: &[String], json: &[u8]) -> Result<Json, serde_json::Error> {
+    let mut object = Map::new();
+    for_each_member(members, json, |at, value| {
+        drop(object.insert(members[at].clone(), value))
     })?;
-    Ok(Json::Object(picked))
+    Ok(Json::Object(object))
 }
 
 /// Hands over the value of each wanted member of an object, with its place among them.
-fn each(members: &[String], json: &[u8], keep: impl FnMut(usize, Json)) -> Result<(), serde_json::Error> {
+fn for_each_member(
+    members: &[String],
+    json: &[u8],
+    on_value: impl FnMut(usize, Json),
+) -> Result<(), serde_json::Error> {
     let mut reader = serde_json::Deserializer::from_slice(json);
-    reader.deserialize_map(Picked(members, keep))?;
+    reader.deserialize_map(MemberVisitor(members, on_value))?;
     reader.end()
 }
 
-struct Picked<'a, F>(&'a [String], F);
+struct MemberVisitor<'a, F>(&'a [String], F);
 
-impl<'de, F: FnMut(usize, Json)> Visitor<'de> for Picked<'_, F> {
+impl<'de, F: FnMut(usize, Json)> Visitor<'de> for MemberVisitor<'_, F> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -117,7 +123,7 @@ impl<'de, F: FnMut(usize, Json)> Visitor<'de> for Picked<'_, F> {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut members: A) -> Result<(), A::Error> {
-        while let Some(at) = members.next_key_seed(Known(self.0))? {
+        while let Some(at) = members.next_key_seed(MemberIndexSeed(self.0))? {
             match at {
                 Some(at) => (self.1)(at, members.next_value()?),
                 None => {
@@ -130,9 +136,9 @@ impl<'de, F: FnMut(usize, Json)> Visitor<'de> for Picked<'_, F> {
 }
 
 /// The place of a name among those that are wanted.
-struct Known<'a>(&'a [String]);
+struct MemberIndexSeed<'a>(&'a [String]);
 
-impl<'de> DeserializeSeed<'de> for Known<'_> {
+impl<'de> DeserializeSeed<'de> for MemberIndexSeed<'_> {
     type Value = Option<usize>;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Option<usize>, D::Error> {
@@ -140,7 +146,7 @@ impl<'de> DeserializeSeed<'de> for Known<'_> {
     }
 }
 
-impl Visitor<'_> for Known<'_> {
+impl Visitor<'_> for MemberIndexSeed<'_> {
     type Value = Option<usize>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -152,33 +158,38 @@ impl Visitor<'_> for Known<'_> {
     }
 }
 
-impl Node {
-    pub(super) fn each_name(&self, tell: &mut dyn FnMut(&Name)) {
+impl ExprNode {
+    pub(super) fn each_name(&self, on_name: &mut dyn FnMut(&FieldPath)) {
         self.walk(&mut |node| {
             if let Self::Name(name) = node {
-                tell(name);
+                on_name(name);
             }
             true
         });
     }
 
     /// Outermost first; `look` says whether to look inside.
-    pub(super) fn walk(&self, look: &mut dyn FnMut(&Self) -> bool) {
-        if !look(self) {
+    pub(super) fn walk(&self, visit: &mut dyn FnMut(&Self) -> bool) {
+        if !visit(self) {
             return;
         }
         match self {
             Self::Literal(_) | Self::Name(_) => {}
             Self::Compare(left, _, right) | Self::Math(left, _, right) => {
-                left.walk(look);
-                right.walk(look);
+                left.walk(visit);
+                right.walk(visit);
             }
-            Self::In(of, list) => {
-                of.walk(look);
-                list.iter().for_each(|node| node.walk(look));
+            Self::In(operand, list) => {
+                operand.walk(visit);
+                list.iter().for_each(|node| node.walk(visit));
             }
-            Self::Like(of, _) | Self::Is(of, _) | Self::Not(of) | Self::Aggregate(_, of, _) => of.walk(look),
-            Self::All(nodes) | Self::Any(nodes) | Self::Call(_, nodes) => nodes.iter().for_each(|node| node.walk(look)),
+            Self::Like(operand, _)
+            | Self::IsPredicate(operand, _)
+            | Self::Not(operand)
+            | Self::Aggregate(_, operand, _) => operand.walk(visit),
+            Self::All(nodes) | Self::Any(nodes) | Self::Call(_, nodes) => {
+                nodes.iter().for_each(|node| node.walk(visit))
+            }
         }
     }
 }

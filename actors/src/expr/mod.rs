@@ -1,15 +1,15 @@
 //! One expression language for whatever is asked of devices: SQL's words over what a device is.
 //!
-//! Pure: reads no disk and no clock. What an expression may name is its [`Words`]; where the values come from is a
-//! [`Subject`]. Cost is bounded by construction: no loops, no functions of users, and [`Expr::weight`] says how much of
+//! Pure: reads no disk and no clock. What an expression may name is its [`ExprDialect`]; where the values come from is a
+//! [`ExprSubject`]. Cost is bounded by construction: no loops, no functions of users, and [`Expr::weight`] says how much of
 //! a value an evaluation reads. For people: `docs/reference/expressions.md`.
 
 mod aggregate;
 mod cast;
-mod clue;
 mod device;
 mod diagnosis;
 mod event;
+mod fingerprint;
 mod formula;
 mod functions;
 mod math;
@@ -19,7 +19,7 @@ mod number;
 mod parse;
 mod path;
 mod pattern;
-mod prints;
+mod prefilter;
 mod terms;
 mod text;
 mod token;
@@ -30,21 +30,21 @@ mod version;
 mod tests;
 
 pub use aggregate::Aggregate;
-pub use clue::Clue;
 pub use device::{value_of, DeviceFacts};
 pub use diagnosis::{NullCause, NullKind};
-pub use formula::Gathered;
-pub use members::{Body, Members};
-pub use names::{Name, Root, Words};
-pub use number::Number;
+pub use fingerprint::Fingerprint;
+pub use formula::AggregateInput;
+pub use members::{ParsedBody, TwinProjection};
+pub use names::{ExprDialect, FieldPath, NameRoot};
+pub use number::ExprNumber;
 pub use path::lookup;
-pub use prints::Print;
-pub use terms::Terms;
-pub use value::Value;
+pub use prefilter::Prefilter;
+pub use terms::DeviceFilters;
+pub use value::ExprValue;
 
 use crate::level::Level;
 use functions::Function;
-use math::Math;
+use math::ArithmeticOp;
 use pattern::Pattern;
 
 /// Longest text, in bytes.
@@ -61,54 +61,54 @@ pub const UPGRADE_NEEDED: &str =
 
 /// A condition that is true, false or NULL of a subject. Its text (`Display`) is read as the same condition.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Expr(Node);
+pub struct Expr(ExprNode);
 
 /// Why a text is no expression. `position` counts characters from 1.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("at position {position}: {reason}")]
-pub struct BadExpr {
+pub struct ExprParseError {
     pub position: usize,
     pub reason: String,
 }
 
 /// What an expression is made of; everything else that SQL knows is refused by the parser.
 #[derive(Clone, Debug, PartialEq)]
-enum Node {
+enum ExprNode {
     Literal(Literal),
-    Name(Name),
-    Compare(Box<Node>, Comparison, Box<Node>),
-    In(Box<Node>, Vec<Node>),
-    Like(Box<Node>, Pattern),
-    Is(Box<Node>, Is),
-    Not(Box<Node>),
-    All(Vec<Node>),
-    Any(Vec<Node>),
-    Call(Function, Vec<Node>),
+    Name(FieldPath),
+    Compare(Box<ExprNode>, ComparisonOp, Box<ExprNode>),
+    In(Box<ExprNode>, Vec<ExprNode>),
+    Like(Box<ExprNode>, Pattern),
+    IsPredicate(Box<ExprNode>, IsPredicate),
+    Not(Box<ExprNode>),
+    All(Vec<ExprNode>),
+    Any(Vec<ExprNode>),
+    Call(Function, Vec<ExprNode>),
     /// In rules.
-    Math(Box<Node>, Math, Box<Node>),
+    Math(Box<ExprNode>, ArithmeticOp, Box<ExprNode>),
     /// … where the last is the place of its numbers; see [`Expr::gather`].
-    Aggregate(Aggregate, Box<Node>, usize),
+    Aggregate(Aggregate, Box<ExprNode>, usize),
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum Literal {
     Bool(bool),
-    Number(Number),
+    Number(ExprNumber),
     Text(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Comparison {
+enum ComparisonOp {
     Equal,
-    Unequal,
+    NotEqual,
     Less,
     LessOrEqual,
-    More,
-    MoreOrEqual,
+    Greater,
+    GreaterOrEqual,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Is {
+enum IsPredicate {
     Null,
     True,
     False,
@@ -116,34 +116,34 @@ enum Is {
 
 /// Of this the subject has nothing at hand yet: read it, and evaluate again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unread(pub Root);
+pub struct NotLoaded(pub NameRoot);
 
 /// What an expression is asked of.
-pub trait Subject {
+pub trait ExprSubject {
     /// # Errors
     /// The value is there to be read, and was not.
-    fn value(&self, name: &Name) -> Result<Value<'_>, Unread>;
+    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded>;
 
     /// Of the numbers that were gathered at this place.
-    fn aggregate(&self, _what: Aggregate, _at: usize) -> Value<'_> {
-        Value::Null
+    fn aggregate(&self, _function: Aggregate, _at: usize) -> ExprValue<'_> {
+        ExprValue::Null
     }
 }
 
-impl Name {
+impl FieldPath {
     /// Names with commas between them, as `id, tags.site`. Documents of a twin may be named as a whole: `tags`.
     ///
     /// # Errors
     /// As [`Expr::parse`].
-    pub fn parse_list(text: &str, words: Words) -> Result<Vec<Self>, BadExpr> {
-        parse::names(text, words)
+    pub fn parse_list(text: &str, dialect: ExprDialect) -> Result<Vec<Self>, ExprParseError> {
+        parse::names(text, dialect)
     }
 
     /// What it is called by when devices are counted: its value as JSON, where equal ones are written alike.
     ///
     /// # Errors
     /// It was not read yet.
-    pub fn label(&self, subject: &dyn Subject) -> Result<String, Unread> {
+    pub fn label(&self, subject: &dyn ExprSubject) -> Result<String, NotLoaded> {
         subject.value(self).map(|value| value.to_json())
     }
 
@@ -156,24 +156,24 @@ impl Name {
 impl Expr {
     /// # Errors
     /// Names the first place that is not understood, what was found there and what was expected.
-    pub fn parse(text: &str, words: Words) -> Result<Self, BadExpr> {
-        parse::parse(text, words, parse::Bounds::GIVEN).map(Self)
+    pub fn parse(text: &str, dialect: ExprDialect) -> Result<Self, ExprParseError> {
+        parse::parse(text, dialect, parse::ParseLimits::USER_INPUT).map(Self)
     }
 
     /// Reads what another node wrote with `Display`, which may be a little longer than what a person gave.
     ///
     /// # Errors
     /// The other node knows more than this one.
-    pub fn received(text: &str, words: Words) -> Result<Self, BadExpr> {
-        parse::parse(text, words, parse::Bounds::RECEIVED).map(Self)
+    pub fn parse_from_peer(text: &str, dialect: ExprDialect) -> Result<Self, ExprParseError> {
+        parse::parse(text, dialect, parse::ParseLimits::RECEIVED).map(Self)
     }
 
     /// Whether it is true; neither false nor NULL is.
     ///
     /// # Errors
     /// It depends on something that was not read yet.
-    pub fn matches(&self, subject: &dyn Subject) -> Result<bool, Unread> {
-        Ok(self.0.logic(subject)? == Some(true))
+    pub fn matches(&self, subject: &dyn ExprSubject) -> Result<bool, NotLoaded> {
+        Ok(self.0.truth_value(subject)? == Some(true))
     }
 
     /// How often an evaluation may read through what it is given, at most.
@@ -186,8 +186,8 @@ impl Expr {
         let mut level = Level::FIRST;
         self.0.walk(&mut |node| {
             let is_new = match node {
-                Node::Call(function, _) => matches!(function, Function::Abs | Function::Cast(_)),
-                Node::Name(name) => name.steps.iter().any(|step| path::is_subscript(step)),
+                ExprNode::Call(function, _) => matches!(function, Function::Abs | Function::Cast(_)),
+                ExprNode::Name(name) => name.steps.iter().any(|step| path::is_subscript(step)),
                 _ => false,
             };
             if is_new {
@@ -204,90 +204,90 @@ impl Expr {
         let mut terms = Vec::new();
         for node in [self.0, other.0] {
             match node {
-                Node::All(inner) => terms.extend(inner),
+                ExprNode::All(inner) => terms.extend(inner),
                 other => terms.push(other),
             }
         }
-        Self(Node::All(terms))
+        Self(ExprNode::All(terms))
     }
 
     /// The conditions that must all be true.
-    fn conjuncts(&self) -> &[Node] {
+    fn conjuncts(&self) -> &[ExprNode] {
         match &self.0 {
-            Node::All(terms) => terms,
+            ExprNode::All(terms) => terms,
             other => std::slice::from_ref(other),
         }
     }
 }
 
-impl Node {
+impl ExprNode {
     fn weight(&self) -> usize {
         match self {
             Self::Literal(_) | Self::Name(_) => 1,
             Self::Compare(left, _, right) => left.weight() + right.weight(),
-            Self::In(of, list) => of.weight() + list.iter().map(Self::weight).sum::<usize>(),
-            Self::Like(of, pattern) => of.weight() + pattern.weight(),
-            Self::Is(of, _) | Self::Not(of) => of.weight(),
+            Self::In(operand, list) => operand.weight() + list.iter().map(Self::weight).sum::<usize>(),
+            Self::Like(operand, pattern) => operand.weight() + pattern.weight(),
+            Self::IsPredicate(operand, _) | Self::Not(operand) => operand.weight(),
             Self::All(nodes) | Self::Any(nodes) => nodes.iter().map(Self::weight).sum(),
-            Self::Call(_, given) => 1 + given.iter().map(Self::weight).sum::<usize>(),
+            Self::Call(_, arguments) => 1 + arguments.iter().map(Self::weight).sum::<usize>(),
             Self::Math(left, _, right) => left.weight() + right.weight(),
-            Self::Aggregate(_, of, _) => 1 + of.weight(),
+            Self::Aggregate(_, operand, _) => 1 + operand.weight(),
         }
     }
 
     /// True, false or, as `None`, NULL; what is neither true nor false is NULL here.
-    fn logic(&self, subject: &dyn Subject) -> Result<Option<bool>, Unread> {
+    fn truth_value(&self, subject: &dyn ExprSubject) -> Result<Option<bool>, NotLoaded> {
         Ok(match self.value(subject)? {
-            Value::Bool(is) => Some(is),
+            ExprValue::Bool(is) => Some(is),
             _ => None,
         })
     }
 
-    fn value<'a>(&'a self, subject: &'a dyn Subject) -> Result<Value<'a>, Unread> {
-        let logic = match self {
+    fn value<'a>(&'a self, subject: &'a dyn ExprSubject) -> Result<ExprValue<'a>, NotLoaded> {
+        let truth = match self {
             Self::Literal(literal) => return Ok(literal.value()),
             Self::Name(name) => return subject.value(name),
-            Self::Call(function, given) => return function.call(given, subject),
-            Self::Math(left, math, right) => return Ok(math.of(&left.value(subject)?, &right.value(subject)?)),
-            Self::Aggregate(what, _, at) => return Ok(subject.aggregate(*what, *at)),
+            Self::Call(function, arguments) => return function.call(arguments, subject),
+            Self::Math(left, math, right) => return Ok(math.apply(&left.value(subject)?, &right.value(subject)?)),
+            Self::Aggregate(aggregate, _, at) => return Ok(subject.aggregate(*aggregate, *at)),
             Self::Compare(left, comparison, right) => {
                 let order = left.value(subject)?.compare(&right.value(subject)?);
-                order.and_then(|order| comparison.holds(order))
+                order.and_then(|order| comparison.evaluate(order))
             }
-            Self::In(of, list) => {
-                let of = of.value(subject)?;
+            Self::In(operand, list) => {
+                let operand = operand.value(subject)?;
                 join(list, true, |item| {
-                    let order = of.compare(&item.value(subject)?);
-                    Ok(order.and_then(|order| Comparison::Equal.holds(order)))
+                    let order = operand.compare(&item.value(subject)?);
+                    Ok(order.and_then(|order| ComparisonOp::Equal.evaluate(order)))
                 })?
             }
-            Self::Like(of, pattern) => of.value(subject)?.text().map(|text| pattern.matches(text)),
-            Self::Is(of, Is::Null) => Some(matches!(of.value(subject)?, Value::Null)),
-            Self::Is(of, is) => Some(of.logic(subject)? == Some(*is == Is::True)),
-            Self::Not(of) => of.logic(subject)?.map(|is| !is),
-            Self::All(nodes) => join(nodes, false, |node| node.logic(subject))?,
-            Self::Any(nodes) => join(nodes, true, |node| node.logic(subject))?,
+            Self::Like(operand, pattern) => operand.value(subject)?.text().map(|text| pattern.matches(text)),
+            Self::IsPredicate(operand, IsPredicate::Null) => Some(matches!(operand.value(subject)?, ExprValue::Null)),
+            Self::IsPredicate(operand, is) => Some(operand.truth_value(subject)? == Some(*is == IsPredicate::True)),
+            Self::Not(operand) => operand.truth_value(subject)?.map(|is| !is),
+            Self::All(nodes) => join(nodes, false, |node| node.truth_value(subject))?,
+            Self::Any(nodes) => join(nodes, true, |node| node.truth_value(subject))?,
         };
-        Ok(logic.map_or(Value::Null, Value::Bool))
+        Ok(truth.map_or(ExprValue::Null, ExprValue::Bool))
     }
 }
 
 /// AND and OR of SQL: one that is `decisive` decides whatever the others are, unread ones included; otherwise one
 /// that is NULL makes all of it NULL.
 fn join<T>(
-    of: &[T],
+    operands: &[T],
     decisive: bool,
-    mut ask: impl FnMut(&T) -> Result<Option<bool>, Unread>,
-) -> Result<Option<bool>, Unread> {
-    let (mut unread, mut all_known) = (None, true);
-    for one in of {
-        match ask(one) {
+    mut evaluate: impl FnMut(&T) -> Result<Option<bool>, NotLoaded>,
+) -> Result<Option<bool>, NotLoaded> {
+    let (mut not_loaded, mut all_known) = (None, true);
+    for item in operands {
+        match evaluate(item) {
             Ok(Some(is)) if is == decisive => return Ok(Some(decisive)),
             Ok(is) => all_known &= is.is_some(),
-            Err(missing) => unread = unread.or(Some(missing)),
+            Err(missing) => not_loaded = not_loaded.or(Some(missing)),
         }
     }
-    match unread {
+    match not_loaded {
         Some(missing) => Err(missing),
         None => Ok(all_known.then_some(!decisive)),
     }

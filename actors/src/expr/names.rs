@@ -1,10 +1,10 @@
 //! What expressions may name, in our words and in those of Azure's IoT Hub.
 
-use super::{Literal, Node};
+use super::{ExprNode, Literal};
 
 /// Where a value comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Root {
+pub enum NameRoot {
     Id,
     Status,
     Connected,
@@ -27,14 +27,14 @@ pub enum Root {
 
 /// A value of the subject; `steps` lead into a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Name {
-    pub root: Root,
+pub struct FieldPath {
+    pub root: NameRoot,
     pub steps: Vec<String>,
 }
 
 /// Whose names, functions and quotation marks a text is read with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Words {
+pub enum ExprDialect {
     /// Ours, of devices.
     Device,
     /// Of Azure's IoT Hub, of devices.
@@ -47,7 +47,7 @@ pub enum Words {
 
 /// What is known of a value before there is a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum StaticType {
     Unknown,
     Bool,
     Number,
@@ -55,8 +55,8 @@ pub enum Kind {
     Version,
 }
 
-impl Kind {
-    pub fn told(self) -> &'static str {
+impl StaticType {
+    pub fn description(self) -> &'static str {
         match self {
             Self::Unknown => "a value",
             Self::Bool => "true or false",
@@ -67,7 +67,7 @@ impl Kind {
     }
 }
 
-impl Root {
+impl NameRoot {
     const ALL: [Self; 9] = [
         Self::Id,
         Self::Status,
@@ -97,15 +97,15 @@ impl Root {
         }
     }
 
-    pub fn kind(self) -> Kind {
+    pub fn kind(self) -> StaticType {
         match self {
-            Self::Id | Self::Status | Self::Enrolled | Self::Gateway | Self::Model => Kind::Text,
-            Self::Connected => Kind::Bool,
-            Self::Tags | Self::Desired | Self::Reported | Self::Event | Self::Table | Self::Let => Kind::Unknown,
+            Self::Id | Self::Status | Self::Enrolled | Self::Gateway | Self::Model => StaticType::Text,
+            Self::Connected => StaticType::Bool,
+            Self::Tags | Self::Desired | Self::Reported | Self::Event | Self::Table | Self::Let => StaticType::Unknown,
         }
     }
 
-    pub(super) fn is_of_device(self) -> bool {
+    pub(super) fn is_device_field(self) -> bool {
         !matches!(self, Self::Event | Self::Table | Self::Let)
     }
 
@@ -114,15 +114,15 @@ impl Root {
     }
 
     /// The steps must fit what it is.
-    fn name(self, steps: &[String]) -> Result<Node, String> {
+    fn name(self, steps: &[String]) -> Result<ExprNode, String> {
         let text = self.text();
         match (self.is_document(), steps) {
             (true, []) => Err(format!("{text} holds many values: name one, as {text}.site")),
-            (false, [step, ..]) => Err(format!("{text} has no parts, and so no `{}`", shown(step))),
+            (false, [step, ..]) => Err(format!("{text} has no parts, and so no `{}`", excerpt(step))),
             (true, [step, ..]) if step.starts_with('$') => {
-                Err(format!("`{}` is not part of what expressions know", shown(step)))
+                Err(format!("`{}` is not part of what expressions know", excerpt(step)))
             }
-            _ => Ok(Node::Name(Name {
+            _ => Ok(ExprNode::Name(FieldPath {
                 root: self,
                 steps: steps.to_vec(),
             })),
@@ -130,54 +130,54 @@ impl Root {
     }
 }
 
-impl Words {
+impl ExprDialect {
     /// What a list may name: a value, or a whole document.
     ///
     /// # Errors
     /// As [`Self::name`].
-    pub(super) fn listed(self, steps: &[String]) -> Result<Name, String> {
+    pub(super) fn list_item(self, steps: &[String]) -> Result<FieldPath, String> {
         let document = match (self, steps) {
-            (Self::Device, [one]) => Root::ALL.into_iter().find(|root| root.text() == one),
+            (Self::Device, [one]) => NameRoot::ALL.into_iter().find(|root| root.text() == one),
             _ => None,
         };
         if let Some(root) = document {
-            return Ok(Name {
+            return Ok(FieldPath {
                 root,
                 steps: Vec::new(),
             });
         }
         match self.name(steps)? {
-            Node::Name(name) => Ok(name),
-            _ => Err(format!("`{}` is the same for all devices", shown(&steps.join(".")))),
+            ExprNode::Name(name) => Ok(name),
+            _ => Err(format!("`{}` is the same for all devices", excerpt(&steps.join(".")))),
         }
     }
 
     /// # Errors
     /// Says what is wrong with the name, and which one may be meant.
-    pub(super) fn name(self, steps: &[String]) -> Result<Node, String> {
+    pub(super) fn name(self, steps: &[String]) -> Result<ExprNode, String> {
         match self {
-            Self::Device => of_device(steps),
-            Self::Azure => of_azure(steps),
-            Self::Event => of_event(steps),
-            Self::Rule => of_rule(steps),
+            Self::Device => resolve_device_name(steps),
+            Self::Azure => resolve_azure_name(steps),
+            Self::Event => resolve_event_name(steps),
+            Self::Rule => resolve_rule_name(steps),
         }
     }
 
     /// A text that stands beside a name may be this service's word for what the name is here.
-    pub(super) fn literal(self, beside: &Node, text: &str) -> Result<Option<Node>, String> {
-        let Node::Name(Name { root, .. }) = beside else {
+    pub(super) fn literal(self, other_operand: &ExprNode, text: &str) -> Result<Option<ExprNode>, String> {
+        let ExprNode::Name(FieldPath { root, .. }) = other_operand else {
             return Ok(None);
         };
         match (root, self) {
-            (Root::Status, _) if !["enabled", "disabled"].contains(&text) => {
-                Err(format!("status is 'enabled' or 'disabled', never '{}'", shown(text)))
+            (NameRoot::Status, _) if !["enabled", "disabled"].contains(&text) => {
+                Err(format!("status is 'enabled' or 'disabled', never '{}'", excerpt(text)))
             }
-            (Root::Connected, Self::Azure) => match text.to_ascii_lowercase().as_str() {
-                "connected" => Ok(Some(Node::Literal(Literal::Bool(true)))),
-                "disconnected" => Ok(Some(Node::Literal(Literal::Bool(false)))),
+            (NameRoot::Connected, Self::Azure) => match text.to_ascii_lowercase().as_str() {
+                "connected" => Ok(Some(ExprNode::Literal(Literal::Bool(true)))),
+                "disconnected" => Ok(Some(ExprNode::Literal(Literal::Bool(false)))),
                 _ => Err(format!(
                     "connectionState is 'Connected' or 'Disconnected', never '{}'",
-                    shown(text)
+                    excerpt(text)
                 )),
             },
             _ => Ok(None),
@@ -185,26 +185,29 @@ impl Words {
     }
 }
 
-fn of_device(steps: &[String]) -> Result<Node, String> {
+fn resolve_device_name(steps: &[String]) -> Result<ExprNode, String> {
     let first = steps.first().map_or("", String::as_str);
-    if let Some(root) = Root::ALL.into_iter().find(|root| root.text() == first) {
+    if let Some(root) = NameRoot::ALL.into_iter().find(|root| root.text() == first) {
         return root.name(&steps[1..]);
     }
-    let known = Root::ALL.map(Root::text);
-    let meant = match (of_azure(steps), first) {
-        (Ok(Node::Name(name)), _) => Some(name.to_string()),
-        (_, "enrollment" | "group") => Some(Root::Enrolled.text().into()),
-        _ => near(first, &known).map(str::to_owned),
+    let known = NameRoot::ALL.map(NameRoot::text);
+    let suggestion = match (resolve_azure_name(steps), first) {
+        (Ok(ExprNode::Name(name)), _) => Some(name.to_string()),
+        (_, "enrollment" | "group") => Some(NameRoot::Enrolled.text().into()),
+        _ => closest_match(first, &known).map(str::to_owned),
     };
-    let hint = match meant {
-        Some(meant) => format!("did you mean `{meant}`?"),
+    let hint = match suggestion {
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
         None => format!("there are {} and their parts, as tags.site", known.join(", ")),
     };
-    Err(format!("`{}` is no name of a device; {hint}", shown(&steps.join("."))))
+    Err(format!(
+        "`{}` is no name of a device; {hint}",
+        excerpt(&steps.join("."))
+    ))
 }
 
 /// Members of live events; what they hold depends on the kind.
-const MEMBERS: [&str; 23] = [
+const EVENT_FIELDS: [&str; 23] = [
     "device",
     "kind",
     "time",
@@ -233,47 +236,47 @@ const MEMBERS: [&str; 23] = [
 const TABLE: &str = "ref";
 
 /// One word that is nothing else may have been given a meaning by the rule.
-fn of_rule(steps: &[String]) -> Result<Node, String> {
+fn resolve_rule_name(steps: &[String]) -> Result<ExprNode, String> {
     let root = match steps {
-        [table, _, _] if table == TABLE => return Ok(named(Root::Table, &steps[1..])),
+        [table, _, _] if table == TABLE => return Ok(name_node(NameRoot::Table, &steps[1..])),
         [table, ..] if table == TABLE => return Err("a column of a table is named as ref.TABLE.COLUMN".to_owned()),
-        [first, ..] => Root::ALL.into_iter().find(|root| root.text() == first),
+        [first, ..] => NameRoot::ALL.into_iter().find(|root| root.text() == first),
         [] => None,
     };
     match (root, steps) {
         (Some(root), _) => root.name(&steps[1..]),
-        (None, [one]) if !MEMBERS.contains(&one.as_str()) => Ok(named(Root::Let, steps)),
-        (None, _) => of_event(steps),
+        (None, [one]) if !EVENT_FIELDS.contains(&one.as_str()) => Ok(name_node(NameRoot::Let, steps)),
+        (None, _) => resolve_event_name(steps),
     }
 }
 
-fn named(root: Root, steps: &[String]) -> Node {
-    Node::Name(Name {
+fn name_node(root: NameRoot, steps: &[String]) -> ExprNode {
+    ExprNode::Name(FieldPath {
         root,
         steps: steps.to_vec(),
     })
 }
 
-fn of_event(steps: &[String]) -> Result<Node, String> {
+fn resolve_event_name(steps: &[String]) -> Result<ExprNode, String> {
     let first = steps.first().map_or("", String::as_str);
-    if MEMBERS.contains(&first) {
-        return Ok(Node::Name(Name {
-            root: Root::Event,
+    if EVENT_FIELDS.contains(&first) {
+        return Ok(ExprNode::Name(FieldPath {
+            root: NameRoot::Event,
             steps: steps.to_vec(),
         }));
     }
-    let hint = match near(first, &MEMBERS) {
-        Some(meant) => format!("did you mean `{meant}`?"),
-        None => format!("there are {}", MEMBERS.join(", ")),
+    let hint = match closest_match(first, &EVENT_FIELDS) {
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
+        None => format!("there are {}", EVENT_FIELDS.join(", ")),
     };
     Err(format!(
         "`{}` is no member of an event; {hint}",
-        shown(&steps.join("."))
+        excerpt(&steps.join("."))
     ))
 }
 
 /// Its own names are read in any case, as that service does.
-fn of_azure(steps: &[String]) -> Result<Node, String> {
+fn resolve_azure_name(steps: &[String]) -> Result<ExprNode, String> {
     let steps = match steps {
         [first, rest @ ..] if !rest.is_empty() && first.eq_ignore_ascii_case("devices") => rest,
         all => all,
@@ -281,25 +284,25 @@ fn of_azure(steps: &[String]) -> Result<Node, String> {
     let lower: Vec<String> = steps.iter().take(2).map(|step| step.to_ascii_lowercase()).collect();
     let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
     match lower.as_slice() {
-        ["deviceid", ..] => Root::Id.name(&steps[1..]),
-        ["status", ..] => Root::Status.name(&steps[1..]),
-        ["connectionstate", ..] => Root::Connected.name(&steps[1..]),
-        ["modelid", ..] => Root::Model.name(&steps[1..]),
-        ["tags", ..] => Root::Tags.name(&steps[1..]),
-        ["properties", "desired"] => Root::Desired.name(&steps[2..]),
-        ["properties", "reported"] => Root::Reported.name(&steps[2..]),
+        ["deviceid", ..] => NameRoot::Id.name(&steps[1..]),
+        ["status", ..] => NameRoot::Status.name(&steps[1..]),
+        ["connectionstate", ..] => NameRoot::Connected.name(&steps[1..]),
+        ["modelid", ..] => NameRoot::Model.name(&steps[1..]),
+        ["tags", ..] => NameRoot::Tags.name(&steps[1..]),
+        ["properties", "desired"] => NameRoot::Desired.name(&steps[2..]),
+        ["properties", "reported"] => NameRoot::Reported.name(&steps[2..]),
         // No device here is one.
-        ["capabilities", "iotedge"] if steps.len() == 2 => Ok(Node::Literal(Literal::Bool(false))),
+        ["capabilities", "iotedge"] if steps.len() == 2 => Ok(ExprNode::Literal(Literal::Bool(false))),
         _ => Err(format!(
             "`{}` is not supported in conditions; there are deviceId, status, connectionState, modelId, \
              capabilities.iotEdge, tags.*, properties.desired.* and properties.reported.*",
-            shown(&steps.join("."))
+            excerpt(&steps.join("."))
         )),
     }
 }
 
 /// The beginning of what somebody gave, for a message.
-pub fn shown(text: &str) -> String {
+pub fn excerpt(text: &str) -> String {
     match text.char_indices().nth(40) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
@@ -307,23 +310,23 @@ pub fn shown(text: &str) -> String {
 }
 
 /// The known name that was most likely mistyped.
-pub fn near<'a>(given: &str, known: &[&'a str]) -> Option<&'a str> {
-    let given: Vec<char> = given.to_lowercase().chars().take(40).collect();
-    let near = known.iter().map(|name| (distance(&given, name), *name)).min()?;
-    let (wrong, name) = near;
-    (wrong <= 2 && wrong < name.len().min(given.len())).then_some(name)
+pub fn closest_match<'a>(input: &str, known: &[&'a str]) -> Option<&'a str> {
+    let input: Vec<char> = input.to_lowercase().chars().take(40).collect();
+    let best = known.iter().map(|name| (distance(&input, name), *name)).min()?;
+    let (edits, name) = best;
+    (edits <= 2 && edits < name.len().min(input.len())).then_some(name)
 }
 
 /// Letters to change, add or leave out.
-fn distance(given: &[char], name: &str) -> usize {
-    let mut row: Vec<usize> = (0..=given.len()).collect();
+fn distance(input: &[char], name: &str) -> usize {
+    let mut row: Vec<usize> = (0..=input.len()).collect();
     for (at, letter) in name.chars().enumerate() {
         let mut before = std::mem::replace(&mut row[0], at + 1);
-        for (place, other) in given.iter().enumerate() {
+        for (column, other) in input.iter().enumerate() {
             let changed = before + usize::from(letter != *other);
-            before = row[place + 1];
-            row[place + 1] = changed.min(row[place] + 1).min(before + 1);
+            before = row[column + 1];
+            row[column + 1] = changed.min(row[column] + 1).min(before + 1);
         }
     }
-    row[given.len()]
+    row[input.len()]
 }

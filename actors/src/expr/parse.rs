@@ -4,24 +4,24 @@
 
 use super::cast::CastType;
 use super::functions::Function;
-use super::math::Math;
-use super::names::Kind;
+use super::math::ArithmeticOp;
+use super::names::StaticType;
 use super::path;
-use super::token::{fail, tokens, Token};
+use super::token::{fail, tokens, ExprToken};
 use super::{
-    Aggregate, BadExpr, Comparison, Is, Literal, Name, Node, Number, Pattern, Words, DEPTH_MAX, NODES_MAX,
-    TEXT_BYTES_MAX,
+    Aggregate, ComparisonOp, ExprDialect, ExprNode, ExprNumber, ExprParseError, FieldPath, IsPredicate, Literal,
+    Pattern, DEPTH_MAX, NODES_MAX, TEXT_BYTES_MAX,
 };
 
 #[derive(Clone, Copy)]
-pub struct Bounds {
+pub struct ParseLimits {
     text_bytes: usize,
     depth: usize,
     nodes: usize,
 }
 
-impl Bounds {
-    pub const GIVEN: Self = Self {
+impl ParseLimits {
+    pub const USER_INPUT: Self = Self {
         text_bytes: TEXT_BYTES_MAX,
         depth: DEPTH_MAX,
         nodes: NODES_MAX,
@@ -36,82 +36,84 @@ impl Bounds {
 
 struct Parser<'a> {
     text: &'a str,
-    words: Words,
-    bounds: Bounds,
-    tokens: Vec<(usize, Token)>,
+    words: ExprDialect,
+    bounds: ParseLimits,
+    tokens: Vec<(usize, ExprToken)>,
     next: usize,
     depth: usize,
     nodes: usize,
 }
 
 /// A part with what is known of its value, and where it begins.
-struct Part {
-    node: Node,
-    kind: Kind,
+struct TypedNode {
+    node: ExprNode,
+    kind: StaticType,
     at: usize,
 }
 
-type Parsed<T> = Result<T, BadExpr>;
+type ParseResult<T> = Result<T, ExprParseError>;
 
-pub fn parse(text: &str, words: Words, bounds: Bounds) -> Parsed<Node> {
-    let mut parser = Parser::new(text, words, bounds)?;
-    let whole = parser.any()?;
-    let condition = parser.condition(whole)?;
+pub fn parse(text: &str, dialect: ExprDialect, limits: ParseLimits) -> ParseResult<ExprNode> {
+    let mut parser = Parser::new(text, dialect, limits)?;
+    let root = parser.any()?;
+    let condition = parser.condition(root)?;
     match parser.peek() {
-        Token::End => Ok(condition),
+        ExprToken::End => Ok(condition),
         _ => Err(parser.expected("AND, OR or the end")),
     }
 }
 
 /// Any value.
-pub fn formula(text: &str, words: Words, bounds: Bounds) -> Parsed<Node> {
-    let mut parser = Parser::new(text, words, bounds)?;
-    let whole = parser.any()?;
+pub fn formula(text: &str, dialect: ExprDialect, limits: ParseLimits) -> ParseResult<ExprNode> {
+    let mut parser = Parser::new(text, dialect, limits)?;
+    let root = parser.any()?;
     match parser.peek() {
-        Token::End => Ok(whole.node),
+        ExprToken::End => Ok(root.node),
         _ => Err(parser.expected("the end")),
     }
 }
 
 /// Names with commas between them.
-pub fn names(text: &str, words: Words) -> Parsed<Vec<Name>> {
-    let mut parser = Parser::new(text, words, Bounds::GIVEN)?;
+pub fn names(text: &str, dialect: ExprDialect) -> ParseResult<Vec<FieldPath>> {
+    let mut parser = Parser::new(text, dialect, ParseLimits::USER_INPUT)?;
     let mut names = Vec::new();
     loop {
         let at = parser.at();
         let steps = parser.steps()?;
-        if matches!(words, Words::Device | Words::Azure) && steps.iter().any(|step| path::is_subscript(step)) {
+        if matches!(dialect, ExprDialect::Device | ExprDialect::Azure)
+            && steps.iter().any(|step| path::is_subscript(step))
+        {
             return Err(parser.fail(at, "an array index is not allowed here; name the whole array"));
         }
-        names.push(words.listed(&steps).map_err(|reason| parser.fail(at, reason))?);
+        names.push(dialect.list_item(&steps).map_err(|reason| parser.fail(at, reason))?);
         if !parser.sign(",") {
             break;
         }
     }
     match parser.peek() {
-        Token::End => Ok(names),
+        ExprToken::End => Ok(names),
         _ => Err(parser.expected("`,` or the end")),
     }
 }
 
 impl<'a> Parser<'a> {
-    fn new(text: &'a str, words: Words, bounds: Bounds) -> Parsed<Self> {
-        if text.len() > bounds.text_bytes {
-            let reason = format!("it has {} bytes, at most {} are allowed", text.len(), bounds.text_bytes);
+    fn new(text: &'a str, dialect: ExprDialect, limits: ParseLimits) -> ParseResult<Self> {
+        if text.len() > limits.text_bytes {
+            let reason = format!("it has {} bytes, at most {} are allowed", text.len(), limits.text_bytes);
             return Err(fail(text, 0, reason));
         }
         Ok(Self {
             text,
-            words,
-            bounds,
-            tokens: tokens(text, words)?,
+            words: dialect,
+            bounds: limits,
+            tokens: tokens(text, dialect)?,
             next: 0,
             depth: 0,
             nodes: 0,
         })
     }
 
-    fn peek(&self) -> &Token {
+    fn peek(&self) -> &ExprToken {
         &self.tokens[self.next].1
     }
 
@@ -120,55 +122,55 @@ impl<'a> Parser<'a> {
     }
 
     /// The last token stays.
-    fn take(&mut self) -> Token {
+    fn take(&mut self) -> ExprToken {
         let token = self.peek().clone();
         self.next = (self.next + 1).min(self.tokens.len() - 1);
         token
     }
 
     fn word(&mut self, word: &str) -> bool {
-        let is = matches!(self.peek(), Token::Word(given) if given.eq_ignore_ascii_case(word));
-        if is {
+        let matched = matches!(self.peek(), ExprToken::Word(token) if token.eq_ignore_ascii_case(word));
+        if matched {
             self.take();
         }
-        is
+        matched
     }
 
     fn sign(&mut self, sign: &str) -> bool {
-        let is = matches!(self.peek(), Token::Sign(given) if *given == sign);
-        if is {
+        let matched = matches!(self.peek(), ExprToken::Symbol(token) if *token == sign);
+        if matched {
             self.take();
         }
-        is
+        matched
     }
 
-    fn fail(&self, at: usize, reason: impl Into<String>) -> BadExpr {
+    fn fail(&self, at: usize, reason: impl Into<String>) -> ExprParseError {
         fail(self.text, at, reason)
     }
 
-    fn expected(&self, what: &str) -> BadExpr {
+    fn expected(&self, what: &str) -> ExprParseError {
         let hint = match self.peek() {
-            Token::Sign("-") => "; a name that holds `-` is written in quotation marks, as tags.\"floor-2\"",
-            Token::Sign("==") => "; equal is written =",
-            Token::Sign("&&") => "; write AND",
-            Token::Sign("||") => "; write OR",
-            Token::Sign("+" | "*" | "/" | "%") => "; there is no arithmetic",
+            ExprToken::Symbol("-") => "; a name that holds `-` is written in quotation marks, as tags.\"floor-2\"",
+            ExprToken::Symbol("==") => "; equal is written =",
+            ExprToken::Symbol("&&") => "; write AND",
+            ExprToken::Symbol("||") => "; write OR",
+            ExprToken::Symbol("+" | "*" | "/" | "%") => "; there is no arithmetic",
             _ => "",
         };
         self.fail(
             self.at(),
-            format!("expected {what}, found {}{hint}", self.peek().told()),
+            format!("expected {what}, found {}{hint}", self.peek().describe()),
         )
     }
 
-    fn expect(&mut self, sign: &str) -> Parsed<()> {
+    fn expect(&mut self, sign: &str) -> ParseResult<()> {
         match self.sign(sign) {
             true => Ok(()),
             false => Err(self.expected(&format!("`{sign}`"))),
         }
     }
 
-    fn part(&mut self, at: usize, kind: Kind, node: Node) -> Parsed<Part> {
+    fn part(&mut self, at: usize, kind: StaticType, node: ExprNode) -> ParseResult<TypedNode> {
         self.nodes += 1;
         if self.nodes > self.bounds.nodes {
             let reason = format!(
@@ -177,10 +179,10 @@ impl<'a> Parser<'a> {
             );
             return Err(self.fail(at, reason));
         }
-        Ok(Part { node, kind, at })
+        Ok(TypedNode { node, kind, at })
     }
 
-    fn deeper<T>(&mut self, inner: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
+    fn nested<T>(&mut self, inner: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
         if self.depth == self.bounds.depth {
             let reason = format!(
                 "more than {} levels within one another are not allowed",
@@ -195,118 +197,123 @@ impl<'a> Parser<'a> {
     }
 
     /// What can be true or false, because it is used as such.
-    fn condition(&self, part: Part) -> Parsed<Node> {
+    fn condition(&self, part: TypedNode) -> ParseResult<ExprNode> {
         match part.kind {
-            Kind::Bool | Kind::Unknown => Ok(part.node),
+            StaticType::Bool | StaticType::Unknown => Ok(part.node),
             kind => {
                 let reason = format!(
                     "expected a condition, found `{}`, which is {}; compare it with something",
-                    super::names::shown(&part.node.to_string()),
-                    kind.told()
+                    super::names::excerpt(&part.node.to_string()),
+                    kind.description()
                 );
                 Err(self.fail(part.at, reason))
             }
         }
     }
 
-    fn any(&mut self) -> Parsed<Part> {
-        self.joined("or", Self::all, Node::Any)
+    fn any(&mut self) -> ParseResult<TypedNode> {
+        self.logical_chain("or", Self::all, ExprNode::Any)
     }
 
-    fn all(&mut self) -> Parsed<Part> {
-        self.joined("and", Self::not, Node::All)
+    fn all(&mut self) -> ParseResult<TypedNode> {
+        self.logical_chain("and", Self::not, ExprNode::All)
     }
 
-    fn joined(&mut self, by: &str, one: fn(&mut Self) -> Parsed<Part>, join: fn(Vec<Node>) -> Node) -> Parsed<Part> {
-        let first = one(self)?;
-        if !self.word(by) {
+    fn logical_chain(
+        &mut self,
+        keyword: &str,
+        parse_operand: fn(&mut Self) -> ParseResult<TypedNode>,
+        join: fn(Vec<ExprNode>) -> ExprNode,
+    ) -> ParseResult<TypedNode> {
+        let first = parse_operand(self)?;
+        if !self.word(keyword) {
             return Ok(first);
         }
         let at = first.at;
         let mut nodes = vec![self.condition(first)?];
         loop {
-            let next = one(self)?;
+            let next = parse_operand(self)?;
             nodes.push(self.condition(next)?);
-            if !self.word(by) {
-                return self.part(at, Kind::Bool, join(nodes));
+            if !self.word(keyword) {
+                return self.part(at, StaticType::Bool, join(nodes));
             }
         }
     }
 
-    fn not(&mut self) -> Parsed<Part> {
+    fn not(&mut self) -> ParseResult<TypedNode> {
         let at = self.at();
         if !self.word("not") {
             return self.comparison();
         }
-        let of = self.deeper(Self::not)?;
+        let of = self.nested(Self::not)?;
         let of = self.condition(of)?;
-        self.part(at, Kind::Bool, Node::Not(Box::new(of)))
+        self.part(at, StaticType::Bool, ExprNode::Not(Box::new(of)))
     }
 
-    fn comparison(&mut self) -> Parsed<Part> {
-        let left = self.amount()?;
+    fn comparison(&mut self) -> ParseResult<TypedNode> {
+        let left = self.arithmetic()?;
         let (start, at) = (left.at, self.at());
         let comparison = match self.peek() {
-            Token::Sign("=") => Comparison::Equal,
-            Token::Sign("<>" | "!=") => Comparison::Unequal,
-            Token::Sign("<") => Comparison::Less,
-            Token::Sign("<=") => Comparison::LessOrEqual,
-            Token::Sign(">") => Comparison::More,
-            Token::Sign(">=") => Comparison::MoreOrEqual,
-            Token::Word(_) => return self.worded(left),
+            ExprToken::Symbol("=") => ComparisonOp::Equal,
+            ExprToken::Symbol("<>" | "!=") => ComparisonOp::NotEqual,
+            ExprToken::Symbol("<") => ComparisonOp::Less,
+            ExprToken::Symbol("<=") => ComparisonOp::LessOrEqual,
+            ExprToken::Symbol(">") => ComparisonOp::Greater,
+            ExprToken::Symbol(">=") => ComparisonOp::GreaterOrEqual,
+            ExprToken::Word(_) => return self.keyword_predicate(left),
             _ => return Ok(left),
         };
         self.take();
-        let right = self.amount()?;
-        let (of, with) = self.comparable(left, right, at)?;
+        let right = self.arithmetic()?;
+        let (of, with) = self.check_comparable(left, right, at)?;
         self.part(
             start,
-            Kind::Bool,
-            Node::Compare(Box::new(of), comparison, Box::new(with)),
+            StaticType::Bool,
+            ExprNode::Compare(Box::new(of), comparison, Box::new(with)),
         )
     }
 
     /// IS, IN, LIKE or BETWEEN, if one of them follows.
-    fn worded(&mut self, left: Part) -> Parsed<Part> {
+    fn keyword_predicate(&mut self, left: TypedNode) -> ParseResult<TypedNode> {
         let (start, at) = (left.at, self.at());
         if self.word("is") {
             let not = self.word("not");
             let is = match () {
-                () if self.word("null") => Is::Null,
-                () if self.word("true") => Is::True,
-                () if self.word("false") => Is::False,
+                () if self.word("null") => IsPredicate::Null,
+                () if self.word("true") => IsPredicate::True,
+                () if self.word("false") => IsPredicate::False,
                 () => return Err(self.expected("NULL, TRUE or FALSE")),
             };
-            let node = Node::Is(Box::new(left.node), is);
+            let node = ExprNode::IsPredicate(Box::new(left.node), is);
             return self.negated(not, start, node);
         }
         let not = self.word("not");
         let node = if self.word("in") {
-            self.among(left, at)?
-        } else if self.words == Words::Azure && !not && self.word("nin") {
-            let node = self.among(left, at)?;
+            self.in_list(left, at)?
+        } else if self.words == ExprDialect::Azure && !not && self.word("nin") {
+            let node = self.in_list(left, at)?;
             return self.negated(true, start, node);
         } else if self.word("like") {
-            let Token::Text(pattern) = self.peek().clone() else {
+            let ExprToken::Text(pattern) = self.peek().clone() else {
                 return Err(self.expected("a pattern such as 'pump-%'"));
             };
-            if !matches!(left.kind, Kind::Text | Kind::Unknown) {
-                return Err(self.fail(at, format!("LIKE is for text, and this is {}", left.kind.told())));
+            if !matches!(left.kind, StaticType::Text | StaticType::Unknown) {
+                return Err(self.fail(at, format!("LIKE is for text, and this is {}", left.kind.description())));
             }
             self.take();
-            Node::Like(Box::new(left.node), Pattern::read(&pattern))
+            ExprNode::Like(Box::new(left.node), Pattern::parse(&pattern))
         } else if self.word("between") {
-            let low = self.amount()?;
+            let low = self.arithmetic()?;
             if !self.word("and") {
                 return Err(self.expected("AND and the highest value"));
             }
-            let high = self.amount()?;
-            let again = self.part(start, left.kind, left.node.clone())?;
-            let (from, low) = self.comparable(left, low, at)?;
-            let (to, high) = self.comparable(again, high, at)?;
-            Node::All(vec![
-                Node::Compare(Box::new(from), Comparison::MoreOrEqual, Box::new(low)),
-                Node::Compare(Box::new(to), Comparison::LessOrEqual, Box::new(high)),
+            let high = self.arithmetic()?;
+            let left_copy = self.part(start, left.kind, left.node.clone())?;
+            let (from, low) = self.check_comparable(left, low, at)?;
+            let (to, high) = self.check_comparable(left_copy, high, at)?;
+            ExprNode::All(vec![
+                ExprNode::Compare(Box::new(from), ComparisonOp::GreaterOrEqual, Box::new(low)),
+                ExprNode::Compare(Box::new(to), ComparisonOp::LessOrEqual, Box::new(high)),
             ])
         } else if not {
             return Err(self.expected("IN, LIKE or BETWEEN"));
@@ -316,27 +323,27 @@ impl<'a> Parser<'a> {
         self.negated(not, start, node)
     }
 
-    fn negated(&mut self, not: bool, at: usize, node: Node) -> Parsed<Part> {
-        let part = self.part(at, Kind::Bool, node)?;
+    fn negated(&mut self, not: bool, at: usize, node: ExprNode) -> ParseResult<TypedNode> {
+        let part = self.part(at, StaticType::Bool, node)?;
         match not {
-            true => self.part(at, Kind::Bool, Node::Not(Box::new(part.node))),
+            true => self.part(at, StaticType::Bool, ExprNode::Not(Box::new(part.node))),
             false => Ok(part),
         }
     }
 
-    fn among(&mut self, mut left: Part, at: usize) -> Parsed<Node> {
+    fn in_list(&mut self, mut left: TypedNode, at: usize) -> ParseResult<ExprNode> {
         let close = match (self.words, self.peek()) {
-            (Words::Azure, Token::Sign("[")) => "]",
-            (_, Token::Sign("(")) => ")",
+            (ExprDialect::Azure, ExprToken::Symbol("[")) => "]",
+            (_, ExprToken::Symbol("(")) => ")",
             _ => return Err(self.expected("a list such as ('a', 'b')")),
         };
         self.take();
         let mut list = Vec::new();
         loop {
             let item = self.operand()?;
-            let (of, item) = self.comparable(left, item, at)?;
+            let (of, item) = self.check_comparable(left, item, at)?;
             list.push(item);
-            left = Part {
+            left = TypedNode {
                 kind: kind_of(&of),
                 node: of,
                 at,
@@ -346,34 +353,38 @@ impl<'a> Parser<'a> {
             }
         }
         match self.sign(close) {
-            true => Ok(Node::In(Box::new(left.node), list)),
+            true => Ok(ExprNode::In(Box::new(left.node), list)),
             false => Err(self.expected(&format!("`,` or `{close}`"))),
         }
     }
 
     /// Refuses what can never be true, because that is a mistake; `at` is where they are compared.
-    fn comparable(&self, left: Part, right: Part, at: usize) -> Parsed<(Node, Node)> {
-        let left = self.translated(&right.node, left)?;
-        let right = self.translated(&left.node, right)?;
+    fn check_comparable(&self, left: TypedNode, right: TypedNode, at: usize) -> ParseResult<(ExprNode, ExprNode)> {
+        let left = self.translate_literal(&right.node, left)?;
+        let right = self.translate_literal(&left.node, right)?;
         match (left.kind, right.kind) {
-            (Kind::Unknown, _) | (_, Kind::Unknown) => {}
-            (Kind::Version, Kind::Text) | (Kind::Text, Kind::Version) => {}
+            (StaticType::Unknown, _) | (_, StaticType::Unknown) => {}
+            (StaticType::Version, StaticType::Text) | (StaticType::Text, StaticType::Version) => {}
             (a, b) if a == b => {}
             (a, b) => {
-                let reason = format!("{} is compared with {} here, which is never true", a.told(), b.told());
+                let reason = format!(
+                    "{} is compared with {} here, which is never true",
+                    a.description(),
+                    b.description()
+                );
                 return Err(self.fail(at, reason));
             }
         }
         Ok((left.node, right.node))
     }
 
-    fn translated(&self, beside: &Node, part: Part) -> Parsed<Part> {
-        let Node::Literal(Literal::Text(text)) = &part.node else {
+    fn translate_literal(&self, other: &ExprNode, part: TypedNode) -> ParseResult<TypedNode> {
+        let ExprNode::Literal(Literal::Text(text)) = &part.node else {
             return Ok(part);
         };
-        match self.words.literal(beside, text) {
+        match self.words.literal(other, text) {
             Ok(None) => Ok(part),
-            Ok(Some(node)) => Ok(Part {
+            Ok(Some(node)) => Ok(TypedNode {
                 kind: kind_of(&node),
                 node,
                 ..part
@@ -383,156 +394,168 @@ impl<'a> Parser<'a> {
     }
 
     /// What can be compared. Only rules reckon.
-    fn amount(&mut self) -> Parsed<Part> {
+    fn arithmetic(&mut self) -> ParseResult<TypedNode> {
         match self.words {
-            Words::Rule => self.reckoned(&[Math::Plus, Math::Minus], |parser| {
-                parser.reckoned(&[Math::Times, Math::Over], Self::operand)
+            ExprDialect::Rule => self.binary_chain(&[ArithmeticOp::Plus, ArithmeticOp::Minus], |parser| {
+                parser.binary_chain(&[ArithmeticOp::Times, ArithmeticOp::Divide], Self::operand)
             }),
             _ => self.operand(),
         }
     }
 
-    fn reckoned(&mut self, known: &[Math], one: fn(&mut Self) -> Parsed<Part>) -> Parsed<Part> {
-        let mut left = one(self)?;
+    fn binary_chain(
+        &mut self,
+        operators: &[ArithmeticOp],
+        parse_operand: fn(&mut Self) -> ParseResult<TypedNode>,
+    ) -> ParseResult<TypedNode> {
+        let mut left = parse_operand(self)?;
         loop {
             let math = match self.peek() {
-                Token::Sign(sign) => known.iter().find(|math| math.sign() == *sign).copied(),
+                ExprToken::Symbol(sign) => operators.iter().find(|math| math.symbol() == *sign).copied(),
                 _ => None,
             };
             let (Some(math), at) = (math, self.at()) else {
                 return Ok(left);
             };
-            if math == Math::Minus && !self.text[..at].ends_with(|c: char| c.is_whitespace() || c == ')') {
+            if math == ArithmeticOp::Minus && !self.text[..at].ends_with(|c: char| c.is_whitespace() || c == ')') {
                 let reason = "a minus stands between spaces; a name that holds `-` is written in quotation marks, as \
                               tags.\"floor-2\"";
                 return Err(self.fail(at, reason));
             }
             self.take();
-            let right = one(self)?;
+            let right = parse_operand(self)?;
             for part in [&left, &right] {
-                if !matches!(part.kind, Kind::Number | Kind::Unknown) {
-                    let reason = format!("`{}` is for numbers, and this is {}", math.sign(), part.kind.told());
+                if !matches!(part.kind, StaticType::Number | StaticType::Unknown) {
+                    let reason = format!(
+                        "`{}` is for numbers, and this is {}",
+                        math.symbol(),
+                        part.kind.description()
+                    );
                     return Err(self.fail(part.at, reason));
                 }
             }
-            let node = Node::Math(Box::new(left.node), math, Box::new(right.node));
-            left = self.part(left.at, Kind::Number, node)?;
+            let node = ExprNode::Math(Box::new(left.node), math, Box::new(right.node));
+            left = self.part(left.at, StaticType::Number, node)?;
         }
     }
 
-    fn operand(&mut self) -> Parsed<Part> {
+    fn operand(&mut self) -> ParseResult<TypedNode> {
         let at = self.at();
         let literal = match self.peek().clone() {
-            Token::Sign("(") => {
+            ExprToken::Symbol("(") => {
                 self.take();
-                let inner = self.deeper(Self::any)?;
+                let inner = self.nested(Self::any)?;
                 self.expect(")")?;
-                return Ok(Part { at, ..inner });
+                return Ok(TypedNode { at, ..inner });
             }
-            Token::Sign("-") => match self.tokens.get(self.next + 1) {
-                Some((_, Token::Number(number))) => {
+            ExprToken::Symbol("-") => match self.tokens.get(self.next + 1) {
+                Some((_, ExprToken::Number(number))) => {
                     let number = number.negated();
                     self.take();
                     Literal::Number(number)
                 }
                 _ => return Err(self.expected("a name, a value or a function")),
             },
-            Token::Number(number) => Literal::Number(number),
-            Token::Text(text) => Literal::Text(text),
-            Token::Word(word) if word.eq_ignore_ascii_case("true") => Literal::Bool(true),
-            Token::Word(word) if word.eq_ignore_ascii_case("false") => Literal::Bool(false),
-            Token::Word(word) if word.eq_ignore_ascii_case("null") => {
+            ExprToken::Number(number) => Literal::Number(number),
+            ExprToken::Text(text) => Literal::Text(text),
+            ExprToken::Word(word) if word.eq_ignore_ascii_case("true") => Literal::Bool(true),
+            ExprToken::Word(word) if word.eq_ignore_ascii_case("false") => Literal::Bool(false),
+            ExprToken::Word(word) if word.eq_ignore_ascii_case("null") => {
                 let reason = "nothing is equal to NULL, not even NULL: write IS NULL or IS NOT NULL";
                 return Err(self.fail(at, reason));
             }
-            Token::Word(word) if is_keyword(&word) => return Err(self.expected("a name, a value or a function")),
-            Token::Word(_) if matches!(self.tokens.get(self.next + 1), Some((_, Token::Sign("(")))) => {
+            ExprToken::Word(word) if is_keyword(&word) => return Err(self.expected("a name, a value or a function")),
+            ExprToken::Word(_) if matches!(self.tokens.get(self.next + 1), Some((_, ExprToken::Symbol("(")))) => {
                 return self.function();
             }
-            Token::Word(_) | Token::Quoted(_) => return self.name(),
+            ExprToken::Word(_) | ExprToken::Quoted(_) => return self.name(),
             _ => return Err(self.expected("a name, a value or a function")),
         };
         self.take();
-        let node = Node::Literal(literal);
+        let node = ExprNode::Literal(literal);
         self.part(at, kind_of(&node), node)
     }
 
-    fn function(&mut self) -> Parsed<Part> {
+    fn function(&mut self) -> ParseResult<TypedNode> {
         let at = self.at();
-        let Token::Word(name) = self.take() else {
+        let ExprToken::Word(name) = self.take() else {
             return Err(self.expected("a function"));
         };
-        if let Some(what) = Aggregate::named(&name).filter(|_| self.words == Words::Rule) {
-            return self.aggregate(at, what);
+        if let Some(aggregate) = Aggregate::from_name(&name).filter(|_| self.words == ExprDialect::Rule) {
+            return self.aggregate(at, aggregate);
         }
         if name.eq_ignore_ascii_case("cast") {
             return self.cast(at);
         }
-        let function = Function::named(&name, self.words).map_err(|reason| self.fail(at, reason))?;
+        let function = Function::from_name(&name, self.words).map_err(|reason| self.fail(at, reason))?;
         self.expect("(")?;
-        let mut given = Vec::new();
+        let mut args = Vec::new();
         while !self.sign(")") {
-            if !given.is_empty() && !self.sign(",") {
+            if !args.is_empty() && !self.sign(",") {
                 return Err(self.expected("`,` or `)`"));
             }
-            given.push(self.deeper(Self::any)?.node);
+            args.push(self.nested(Self::any)?.node);
         }
-        let (least, most) = function.takes();
-        if !(least..=most).contains(&given.len()) {
-            let more = if most > least { " or more" } else { "" };
-            let reason = format!("{} takes {least}{more}, and is given {}", function.name(), given.len());
+        let (min, max) = function.arity();
+        if !(min..=max).contains(&args.len()) {
+            let more = if max > min { " or more" } else { "" };
+            let reason = format!("{} takes {min}{more}, and is given {}", function.name(), args.len());
             return Err(self.fail(at, reason));
         }
-        function.check(&given).map_err(|reason| self.fail(at, reason))?;
-        self.part(at, function.kind(), Node::Call(function, given))
+        function.check(&args).map_err(|reason| self.fail(at, reason))?;
+        self.part(at, function.kind(), ExprNode::Call(function, args))
     }
 
     /// `CAST(body.t AS number)`
-    fn cast(&mut self, at: usize) -> Parsed<Part> {
+    fn cast(&mut self, at: usize) -> ParseResult<TypedNode> {
         self.expect("(")?;
-        let of = self.deeper(Self::any)?.node;
+        let argument = self.nested(Self::any)?.node;
         if !self.word("as") {
             return Err(self.expected("AS and a type, as in CAST(x AS number)"));
         }
         let to = match self.peek() {
-            Token::Word(name) => CastType::named(name),
+            ExprToken::Word(name) => CastType::from_name(name),
             _ => None,
         };
         let function = Function::Cast(to.ok_or_else(|| self.expected("number, text or boolean"))?);
         self.take();
         self.expect(")")?;
-        self.part(at, function.kind(), Node::Call(function, vec![of]))
+        self.part(at, function.kind(), ExprNode::Call(function, vec![argument]))
     }
 
-    fn aggregate(&mut self, at: usize, what: Aggregate) -> Parsed<Part> {
+    fn aggregate(&mut self, at: usize, aggregate: Aggregate) -> ParseResult<TypedNode> {
         self.expect("(")?;
-        let of = match what {
-            Aggregate::Count if self.sign(")") => Node::Literal(Literal::Bool(true)),
+        let argument = match aggregate {
+            Aggregate::Count if self.sign(")") => ExprNode::Literal(Literal::Bool(true)),
             _ => {
-                let of = self.deeper(Self::any)?.node;
+                let argument = self.nested(Self::any)?.node;
                 self.expect(")")?;
-                of
+                argument
             }
         };
-        if of.has_aggregates() {
-            let reason = format!("{} cannot be of what another function has gathered", what.name());
+        if argument.has_aggregates() {
+            let reason = format!("{} cannot be of what another function has gathered", aggregate.name());
             return Err(self.fail(at, reason));
         }
-        self.part(at, what.kind(), Node::Aggregate(what, Box::new(of), 0))
+        self.part(
+            at,
+            aggregate.kind(),
+            ExprNode::Aggregate(aggregate, Box::new(argument), 0),
+        )
     }
 
     /// `tags.site`, `tags."floor-2"`, `tags['floor-2']`, `body[0].v`
-    fn name(&mut self) -> Parsed<Part> {
+    fn name(&mut self) -> ParseResult<TypedNode> {
         let at = self.at();
         let steps = self.steps()?;
         let node = self.words.name(&steps).map_err(|reason| self.fail(at, reason))?;
         self.part(at, kind_of(&node), node)
     }
 
-    fn steps(&mut self) -> Parsed<Vec<String>> {
+    fn steps(&mut self) -> ParseResult<Vec<String>> {
         let mut steps = Vec::new();
         loop {
-            let (Token::Word(step) | Token::Quoted(step)) = self.peek().clone() else {
+            let (ExprToken::Word(step) | ExprToken::Quoted(step)) = self.peek().clone() else {
                 return Err(self.expected("the next part of the name"));
             };
             self.take();
@@ -540,8 +563,10 @@ impl<'a> Parser<'a> {
             while self.sign("[") {
                 let sign: i128 = if self.sign("-") { -1 } else { 1 };
                 let step = match self.peek() {
-                    Token::Text(step) if sign > 0 => Some(step.clone()),
-                    Token::Number(Number::Whole(index)) => i32::try_from(sign * index).ok().map(path::subscript),
+                    ExprToken::Text(step) if sign > 0 => Some(step.clone()),
+                    ExprToken::Number(ExprNumber::Integer(index)) => {
+                        i32::try_from(sign * index).ok().map(path::subscript)
+                    }
                     _ => None,
                 };
                 let step =
@@ -557,16 +582,16 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn kind_of(node: &Node) -> Kind {
+fn kind_of(node: &ExprNode) -> StaticType {
     match node {
-        Node::Literal(Literal::Bool(_)) => Kind::Bool,
-        Node::Literal(Literal::Number(_)) => Kind::Number,
-        Node::Literal(Literal::Text(_)) => Kind::Text,
-        Node::Name(name) => name.root.kind(),
-        Node::Call(function, _) => function.kind(),
-        Node::Math(..) => Kind::Number,
-        Node::Aggregate(what, ..) => what.kind(),
-        _ => Kind::Bool,
+        ExprNode::Literal(Literal::Bool(_)) => StaticType::Bool,
+        ExprNode::Literal(Literal::Number(_)) => StaticType::Number,
+        ExprNode::Literal(Literal::Text(_)) => StaticType::Text,
+        ExprNode::Name(name) => name.root.kind(),
+        ExprNode::Call(function, _) => function.kind(),
+        ExprNode::Math(..) => StaticType::Number,
+        ExprNode::Aggregate(what, ..) => what.kind(),
+        _ => StaticType::Bool,
     }
 }
 

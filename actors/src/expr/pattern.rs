@@ -3,26 +3,26 @@
 use std::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pattern(Vec<Part>);
+pub struct Pattern(Vec<PatternElement>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
-    Itself(char),
-    AnyOne,
+enum PatternElement {
+    Literal(char),
+    AnyChar,
     AnyText,
 }
 
 impl Pattern {
-    pub fn read(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let mut parts = Vec::new();
         let mut chars = text.chars();
         while let Some(next) = chars.next() {
             parts.push(match next {
-                '%' if parts.last() == Some(&Part::AnyText) => continue,
-                '%' => Part::AnyText,
-                '_' => Part::AnyOne,
-                '\\' => Part::Itself(chars.next().unwrap_or('\\')),
-                other => Part::Itself(other),
+                '%' if parts.last() == Some(&PatternElement::AnyText) => continue,
+                '%' => PatternElement::AnyText,
+                '_' => PatternElement::AnyChar,
+                '\\' => PatternElement::Literal(chars.next().unwrap_or('\\')),
+                other => PatternElement::Literal(other),
             });
         }
         Self(parts)
@@ -34,9 +34,9 @@ impl Pattern {
     }
 
     /// What every text that matches begins with.
-    pub fn beginning(&self) -> String {
+    pub fn literal_prefix(&self) -> String {
         let fixed = self.0.iter().map_while(|part| match part {
-            Part::Itself(c) => Some(*c),
+            PatternElement::Literal(c) => Some(*c),
             _ => None,
         });
         fixed.collect()
@@ -45,20 +45,22 @@ impl Pattern {
     pub fn matches(&self, text: &str) -> bool {
         let (mut part, mut rest) = (0, text.chars());
         // Where to go on when what follows the last `%` does not fit: one character further on.
-        let mut again = None;
+        let mut backtrack = None;
         loop {
             let before = rest.clone();
             match (self.0.get(part), rest.next()) {
-                (Some(Part::AnyText), _) => {
+                (Some(PatternElement::AnyText), _) => {
                     rest = before;
                     part += 1;
-                    again = Some((part, rest.clone()));
+                    backtrack = Some((part, rest.clone()));
                 }
                 (None, None) => return true,
-                (Some(Part::AnyOne), Some(_)) => part += 1,
-                (Some(Part::Itself(wanted)), Some(found)) if *wanted == found => part += 1,
+                (Some(PatternElement::AnyChar), Some(_)) => part += 1,
+                (Some(PatternElement::Literal(expected)), Some(found)) if *expected == found => part += 1,
                 _ => {
-                    let Some((after, from)) = &mut again else { return false };
+                    let Some((after, from)) = &mut backtrack else {
+                        return false;
+                    };
                     if from.next().is_none() {
                         return false;
                     }
@@ -73,11 +75,11 @@ impl Pattern {
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|part| match part {
-            Part::AnyText => f.write_str("%"),
-            Part::AnyOne => f.write_str("_"),
-            Part::Itself('\'') => f.write_str("''"),
-            Part::Itself(c @ ('%' | '_' | '\\')) => write!(f, "\\{c}"),
-            Part::Itself(c) => write!(f, "{c}"),
+            PatternElement::AnyText => f.write_str("%"),
+            PatternElement::AnyChar => f.write_str("_"),
+            PatternElement::Literal('\'') => f.write_str("''"),
+            PatternElement::Literal(c @ ('%' | '_' | '\\')) => write!(f, "\\{c}"),
+            PatternElement::Literal(c) => write!(f, "{c}"),
         })
     }
 }

@@ -4,22 +4,22 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::device::{Connection, CredentialsKind, DeviceView, Enrolled, Section, Status};
-use crate::id::{DeviceId, Gateway};
+use crate::device::{ConnectionView, CredentialsKind, DeviceView, EnrollmentRecord, RegistrationStatus, TwinSection};
+use crate::id::{DeviceId, GatewayId};
 use crate::time::Timestamp;
 
 fn pump() -> DeviceView {
     DeviceView {
         id: DeviceId::parse("pump-7").unwrap(),
-        status: Status::Enabled,
+        status: RegistrationStatus::Enabled,
         etag: 1,
         version: 1,
         created_at: Timestamp(0),
         updated_at: Timestamp(0),
         automatic: false,
-        connection: Some(Connection {
+        connection: Some(ConnectionView {
             connected: true,
-            gateway: Gateway { node: 1, boot: 1 },
+            gateway: GatewayId { node: 1, boot: 1 },
             generation: 1,
             since: Timestamp(0),
             protocol: 5,
@@ -34,7 +34,7 @@ fn pump() -> DeviceView {
         twin_version: 0,
         gateway: None,
         credentials: CredentialsKind::None,
-        enrolled: Some(Enrolled {
+        enrolled: Some(EnrollmentRecord {
             group: "meters".into(),
             first_at: Timestamp(0),
             last_at: Timestamp(0),
@@ -44,20 +44,20 @@ fn pump() -> DeviceView {
     }
 }
 
-fn document(section: Section) -> serde_json::Value {
+fn document(section: TwinSection) -> serde_json::Value {
     match section {
-        Section::Tags => json!({
+        TwinSection::Tags => json!({
             "site": "north", "floor": 3, "floor-2": "x", "Größe": "groß", "in": 1, "quote": "it's \"so\"", "50%": "a%b_c",
             "roles": ["pump", "spare", 4], "place": {"room": {"name": "Halle 7"}}, "spare": false, "4": "four",
         }),
-        Section::Desired => {
+        TwinSection::Desired => {
             json!({"interval": 2.5, "big": 9_007_199_254_740_993_u64, "huge": u64::MAX, "low": i64::MIN})
         }
-        Section::Reported => json!({"fw": "2.10.0", "rc": "v2.10-rc.2", "level": 0.1, "$model": "dtmi:x:pump;1"}),
+        TwinSection::Reported => json!({"fw": "2.10.0", "rc": "v2.10-rc.2", "level": 0.1, "$model": "dtmi:x:pump;1"}),
     }
 }
 
-fn ask(expr: &Expr) -> (Option<bool>, usize) {
+fn evaluate(expr: &Expr) -> (Option<bool>, usize) {
     let view = pump();
     let mut read = 0;
     let mut selects = |expr: &Expr| {
@@ -67,34 +67,34 @@ fn ask(expr: &Expr) -> (Option<bool>, usize) {
         });
         found.unwrap()
     };
-    let negated = Expr(Node::Not(Box::new(expr.0.clone())));
+    let negated = Expr(ExprNode::Not(Box::new(expr.0.clone())));
     let value = match (selects(expr), selects(&negated)) {
         (true, false) => Some(true),
         (false, true) => Some(false),
         (false, false) => None,
         both => panic!("{expr} is {both:?}"),
     };
-    shortcuts_lead_to_the_same(expr, value == TRUE);
+    assert_optimizations_agree(expr, value == TRUE);
     (value, read / 2)
 }
 
 /// Whoever searches looks for a clue first, and reads only the members that are named.
-fn shortcuts_lead_to_the_same(expr: &Expr, is_true: bool) {
-    let documents = Section::ALL.map(|section| document(section).to_string());
+fn assert_optimizations_agree(expr: &Expr, is_true: bool) {
+    let documents = TwinSection::ALL.map(|section| document(section).to_string());
     let texts = documents.each_ref().map(|text| Some(text.as_str()));
-    let fits = expr.clue().is_none_or(|clue| clue.fits(&texts));
-    assert!(fits || !is_true, "{expr}: {:?}", expr.clue());
-    let mut prints = Print::of_view(&pump()).to_vec();
-    for (section, text) in Section::ALL.into_iter().zip(&documents) {
-        Print::of_document(section, text, &mut prints).unwrap();
+    let fits = expr.prefilter().is_none_or(|clue| clue.may_match(&texts));
+    assert!(fits || !is_true, "{expr}: {:?}", expr.prefilter());
+    let mut prints = Fingerprint::of_view(&pump()).to_vec();
+    for (section, text) in TwinSection::ALL.into_iter().zip(&documents) {
+        Fingerprint::of_document(section, text, &mut prints).unwrap();
     }
-    let may_fit = |clue: &Clue| clue.may_fit(&|print| prints.contains(&print));
+    let may_fit = |clue: &Prefilter| clue.may_match_fingerprints(&|print| prints.contains(&print));
     assert!(
-        expr.clue().is_none_or(|clue| may_fit(&clue)) || !is_true,
+        expr.prefilter().is_none_or(|clue| may_fit(&clue)) || !is_true,
         "{expr}: {:?}",
-        expr.clue()
+        expr.prefilter()
     );
-    let members = Members::of(Some(expr), &[]);
+    let members = TwinProjection::from_names(Some(expr), &[]);
     let picked = |section| {
         assert!(members.has(section), "{expr}");
         members.read(section, documents[section as usize].as_bytes())
@@ -103,12 +103,12 @@ fn shortcuts_lead_to_the_same(expr: &Expr, is_true: bool) {
 }
 
 /// `None` is NULL. The text that an expression writes of itself is read as the same one.
-fn check(words: Words, table: &[(&str, Option<bool>)]) {
+fn check(dialect: ExprDialect, table: &[(&str, Option<bool>)]) {
     for (text, expected) in table {
-        let expr = Expr::parse(text, words).unwrap_or_else(|error| panic!("{text}: {error}"));
-        assert_eq!(ask(&expr).0, *expected, "{text}");
-        let again = Expr::received(&expr.to_string(), Words::Device);
-        assert_eq!(again.as_ref(), Ok(&expr), "{text} is written as {expr}");
+        let expr = Expr::parse(text, dialect).unwrap_or_else(|error| panic!("{text}: {error}"));
+        assert_eq!(evaluate(&expr).0, *expected, "{text}");
+        let reparsed = Expr::parse_from_peer(&expr.to_string(), ExprDialect::Device);
+        assert_eq!(reparsed.as_ref(), Ok(&expr), "{text} is written as {expr}");
     }
 }
 
@@ -116,9 +116,9 @@ const TRUE: Option<bool> = Some(true);
 const FALSE: Option<bool> = Some(false);
 
 #[test]
-fn expressions_come_to_what_sql_says() {
+fn evaluation_follows_sql_semantics() {
     check(
-        Words::Device,
+        ExprDialect::Device,
         &[
             ("id = 'pump-7'", TRUE),
             ("'pump-7' = id", TRUE),
@@ -221,7 +221,7 @@ fn expressions_come_to_what_sql_says() {
 #[test]
 fn casts_abs_and_array_indexes_are_evaluated() {
     check(
-        Words::Device,
+        ExprDialect::Device,
         &[
             ("tags.roles[0] = 'pump' AND tags.roles[-1] = 4", TRUE),
             ("tags.roles.1 = 'spare' AND tags.4 = 'four'", TRUE),
@@ -248,7 +248,7 @@ fn casts_abs_and_array_indexes_are_evaluated() {
         ("tags.a[1.5] = 1", "an array index"),
         ("tags.a[99999999999] = 1", "an array index"),
     ] {
-        let error = Expr::parse(text, Words::Device).expect_err(text);
+        let error = Expr::parse(text, ExprDialect::Device).expect_err(text);
         assert!(error.reason.contains(part), "{text}: {error}");
     }
 }
@@ -261,14 +261,18 @@ fn only_syntax_that_older_nodes_cannot_parse_needs_level_two() {
         ("connected OR abs(tags.a) > 1", 2),
         ("lower(CAST(tags.a AS text)) = 'x'", 2),
     ] {
-        assert_eq!(Expr::parse(text, Words::Device).unwrap().level().0, level, "{text}");
+        assert_eq!(
+            Expr::parse(text, ExprDialect::Device).unwrap().level().0,
+            level,
+            "{text}"
+        );
     }
 }
 
 #[test]
-fn azures_words_mean_the_same() {
+fn azure_dialect_is_equivalent() {
     check(
-        Words::Azure,
+        ExprDialect::Azure,
         &[
             ("deviceId = 'pump-7' AND status = \"enabled\"", TRUE),
             ("STARTSWITH(devices.deviceId, 'pump')", TRUE),
@@ -285,7 +289,7 @@ fn azures_words_mean_the_same() {
 }
 
 #[test]
-fn events_are_asked_by_their_members() {
+fn event_filters_read_event_members() {
     let event = json!({"kind": "telemetry", "device": "pump-7", "stream": "", "body": {"t": 31.5, "in": {"a": 1}}});
     for (text, expected) in [
         ("kind = 'telemetry' and body.t > 30", true),
@@ -293,16 +297,16 @@ fn events_are_asked_by_their_members() {
         ("body.t > 40 or section = 'tags'", false),
         ("is_defined(body.x)", false),
     ] {
-        let expr = Expr::parse(text, Words::Event).unwrap();
+        let expr = Expr::parse(text, ExprDialect::Event).unwrap();
         assert_eq!(expr.selects_event(&event), expected, "{text}");
-        assert_eq!(Expr::parse(&expr.to_string(), Words::Event), Ok(expr));
+        assert_eq!(Expr::parse(&expr.to_string(), ExprDialect::Event), Ok(expr));
     }
-    let error = Expr::parse("bdoy.t > 1", Words::Event).unwrap_err();
+    let error = Expr::parse("bdoy.t > 1", ExprDialect::Event).unwrap_err();
     assert!(error.reason.contains("did you mean `body`?"), "{error}");
 }
 
 #[test]
-fn mistakes_are_named_with_their_place() {
+fn parse_errors_report_reason_and_position() {
     let deep = format!("{}true{}", "(".repeat(33), ")".repeat(33));
     let wide = vec!["true"; 256].join(" or ");
     let long = "x".repeat(2049);
@@ -342,7 +346,7 @@ fn mistakes_are_named_with_their_place() {
         (&wide, 1, "256"),
         (&long, 1, "2049 bytes"),
     ] {
-        let error = Expr::parse(text, Words::Device).expect_err(text);
+        let error = Expr::parse(text, ExprDialect::Device).expect_err(text);
         assert!(
             error.position == position && error.reason.contains(part),
             "{text}: {error}"
@@ -353,13 +357,13 @@ fn mistakes_are_named_with_their_place() {
         ("properties.reported.$version > 1", "$version"),
         ("connectionState = 'on'", "'Connected' or 'Disconnected'"),
     ] {
-        let error = Expr::parse(text, Words::Azure).expect_err(text);
+        let error = Expr::parse(text, ExprDialect::Azure).expect_err(text);
         assert!(error.reason.contains(part), "{text}: {error}");
     }
 }
 
 #[test]
-fn documents_are_read_only_when_they_decide() {
+fn documents_are_read_only_when_needed() {
     for (text, read) in [
         ("connected", 0),
         ("tags.site = 'north' and not connected", 0),
@@ -367,16 +371,20 @@ fn documents_are_read_only_when_they_decide() {
         ("tags.site = 'north'", 1),
         ("tags.site = 'north' and reported.fw = '1' and tags.floor = 3", 2),
     ] {
-        assert_eq!(ask(&Expr::parse(text, Words::Device).unwrap()).1, read, "{text}");
+        assert_eq!(
+            evaluate(&Expr::parse(text, ExprDialect::Device).unwrap()).1,
+            read,
+            "{text}"
+        );
     }
 }
 
 /// Each rules out a device with these tags, or does not.
 #[test]
-fn a_clue_rules_out_most_devices() {
+fn prefilter_excludes_most_devices() {
     let plain = r#"{"floor":3,"site":"north"}"#;
-    let odd = r#"{"site":"nor\u0074h"}"#;
-    for (text, fits, fits_odd) in [
+    let escaped = r#"{"site":"nor\u0074h"}"#;
+    for (text, fits, fits_escaped) in [
         ("tags.site = 'north'", true, true),
         ("'south' = tags.site", false, true),
         ("tags.site in ('south', 'north')", true, true),
@@ -397,17 +405,24 @@ fn a_clue_rules_out_most_devices() {
         ("desired.interval = 3", false, false),
         ("id = 'south'", true, true),
     ] {
-        let clue = Expr::parse(text, Words::Device).unwrap().clue();
-        let may_be = |tags| clue.as_ref().is_none_or(|clue| clue.fits(&[Some(tags), None, None]));
-        assert_eq!((may_be(plain), may_be(odd)), (fits, fits_odd), "{text}");
+        let clue = Expr::parse(text, ExprDialect::Device).unwrap().prefilter();
+        let may_be = |tags| {
+            clue.as_ref()
+                .is_none_or(|clue| clue.may_match(&[Some(tags), None, None]))
+        };
+        assert_eq!((may_be(plain), may_be(escaped)), (fits, fits_escaped), "{text}");
     }
 }
 
 #[test]
-fn names_are_listed_and_equal_values_told_alike() {
-    let names = Name::parse_list(r#"id, tags, tags."floor-2",reported.battery.level"#, Words::Device).unwrap();
-    let told: Vec<String> = names.iter().map(ToString::to_string).collect();
-    assert_eq!(told, ["id", "tags", r#"tags."floor-2""#, "reported.battery.level"]);
+fn name_lists_parse_and_equal_values_share_a_label() {
+    let names = FieldPath::parse_list(
+        r#"id, tags, tags."floor-2",reported.battery.level"#,
+        ExprDialect::Device,
+    )
+    .unwrap();
+    let formatted: Vec<String> = names.iter().map(ToString::to_string).collect();
+    assert_eq!(formatted, ["id", "tags", r#"tags."floor-2""#, "reported.battery.level"]);
     assert_eq!(names.iter().filter(|name| name.is_document()).count(), 1);
     for (text, position) in [
         ("", 1),
@@ -417,7 +432,7 @@ fn names_are_listed_and_equal_values_told_alike() {
         ("id.x", 1),
         ("'id'", 1),
     ] {
-        let error = Name::parse_list(text, Words::Device).unwrap_err();
+        let error = FieldPath::parse_list(text, ExprDialect::Device).unwrap_err();
         assert_eq!(error.position, position, "{text}: {error}");
     }
     let view = pump();
@@ -436,9 +451,9 @@ fn names_are_listed_and_equal_values_told_alike() {
         ("connected", "true"),
         ("status", r#""enabled""#),
     ] {
-        let names = Name::parse_list(name, Words::Device).unwrap();
+        let names = FieldPath::parse_list(name, ExprDialect::Device).unwrap();
         assert_eq!(
-            facts.ask(&mut read, |facts| names[0].label(facts)).unwrap(),
+            facts.evaluate_lazily(&mut read, |facts| names[0].label(facts)).unwrap(),
             label,
             "{name}"
         );
@@ -446,18 +461,18 @@ fn names_are_listed_and_equal_values_told_alike() {
 }
 
 #[test]
-fn the_simplest_conditions_are_found_again() {
-    let terms = Terms {
+fn simple_filters_are_extracted() {
+    let terms = DeviceFilters {
         id_prefix: Some("it's".into()),
-        status: Some(Status::Disabled),
+        status: Some(RegistrationStatus::Disabled),
         connected: Some(false),
         gateway: Some(DeviceId::parse("hub=1").unwrap()),
         enrolled: Some("meters".into()),
     };
     let expr = terms.expr().unwrap();
     assert_eq!(expr.terms(), Some(terms));
-    assert_eq!(Expr::parse(&expr.to_string(), Words::Device), Ok(expr));
-    assert_eq!(Terms::default().expr(), None);
+    assert_eq!(Expr::parse(&expr.to_string(), ExprDialect::Device), Ok(expr));
+    assert_eq!(DeviceFilters::default().expr(), None);
     for (text, prefix, is_simple) in [
         ("id like 'pump-%'", "pump-", false),
         ("starts_with(id, 'p') and tags.a = 1 and id = 'pump-1'", "pump-1", false),
@@ -467,7 +482,7 @@ fn the_simplest_conditions_are_found_again() {
         ("status = 'enabled' and connected = false", "", true),
         ("connected and not connected", "", false),
     ] {
-        let expr = Expr::parse(text, Words::Device).unwrap();
+        let expr = Expr::parse(text, ExprDialect::Device).unwrap();
         assert_eq!(
             (expr.id_prefix().as_str(), expr.terms().is_some()),
             (prefix, is_simple),
@@ -477,7 +492,7 @@ fn the_simplest_conditions_are_found_again() {
 }
 
 /// Pieces that make expressions which are often right, and always odd.
-const PIECES: [&str; 46] = [
+const FRAGMENTS: [&str; 46] = [
     "id",
     "status",
     "connected",
@@ -530,41 +545,45 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_text_harms(
-        pieces in proptest::collection::vec(0..PIECES.len(), 0..60),
+    fn arbitrary_tokens_stay_within_limits(
+        pieces in proptest::collection::vec(0..FRAGMENTS.len(), 0..60),
         between in "[ \n]{0,1}",
         is_azure: bool,
     ) {
-        let text = pieces.iter().map(|at| PIECES[*at]).collect::<Vec<_>>().join(&between);
-        stays_within_bounds(&text, if is_azure { Words::Azure } else { Words::Device });
+        let text = pieces.iter().map(|at| FRAGMENTS[*at]).collect::<Vec<_>>().join(&between);
+        assert_within_limits(&text, if is_azure { ExprDialect::Azure } else { ExprDialect::Device });
     }
 
     #[test]
-    fn no_characters_harm(text in "\\PC{0,80}") {
-        stays_within_bounds(&text, Words::Device);
+    fn arbitrary_characters_stay_within_limits(text in "\\PC{0,80}") {
+        assert_within_limits(&text, ExprDialect::Device);
     }
 
     #[test]
-    fn patterns_match_as_if_every_way_was_tried(pattern in "[ab%_]{0,7}", text in "[ab]{0,7}") {
-        fn slowly(pattern: &[u8], text: &[u8]) -> bool {
+    fn patterns_agree_with_exhaustive_matching(pattern in "[ab%_]{0,7}", text in "[ab]{0,7}") {
+        fn matches_exhaustively(pattern: &[u8], text: &[u8]) -> bool {
             match (pattern, text) {
                 ([], text) => text.is_empty(),
-                ([b'%', rest @ ..], text) => (0..=text.len()).any(|from| slowly(rest, &text[from..])),
-                ([one, rest @ ..], [first, text @ ..]) => (*one == b'_' || one == first) && slowly(rest, text),
+                ([b'%', rest @ ..], text) => (0..=text.len()).any(|from| matches_exhaustively(rest, &text[from..])),
+                ([one, rest @ ..], [first, text @ ..]) => (*one == b'_' || one == first) && matches_exhaustively(rest, text),
                 _ => false,
             }
         }
-        prop_assert_eq!(Pattern::read(&pattern).matches(&text), slowly(pattern.as_bytes(), text.as_bytes()));
+        prop_assert_eq!(Pattern::parse(&pattern).matches(&text), matches_exhaustively(pattern.as_bytes(), text.as_bytes()));
     }
 }
 
-fn stays_within_bounds(text: &str, words: Words) {
-    match Expr::parse(text, words) {
+fn assert_within_limits(text: &str, dialect: ExprDialect) {
+    match Expr::parse(text, dialect) {
         Ok(expr) => {
-            let (_, read) = ask(&expr);
+            let (_, read) = evaluate(&expr);
             assert!(read <= 3, "{text}");
             assert!(expr.weight() <= NODES_MAX + 2 * text.len(), "{text}");
-            assert_eq!(Expr::received(&expr.to_string(), Words::Device), Ok(expr), "{text}");
+            assert_eq!(
+                Expr::parse_from_peer(&expr.to_string(), ExprDialect::Device),
+                Ok(expr),
+                "{text}"
+            );
         }
         Err(error) => assert!(
             (1..=text.chars().count() + 1).contains(&error.position),

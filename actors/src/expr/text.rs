@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter, Write as _};
 use super::functions::Function;
 use super::parse::is_keyword;
 use super::path::is_subscript;
-use super::{Comparison, Expr, Is, Literal, Name, Node, Root};
+use super::{ComparisonOp, Expr, ExprNode, FieldPath, IsPredicate, Literal, NameRoot};
 
 impl Display for Expr {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -22,38 +22,38 @@ const SUM: u8 = 4;
 const PRODUCT: u8 = 5;
 const OPERAND: u8 = 6;
 
-impl Node {
-    fn tightness(&self) -> u8 {
+impl ExprNode {
+    fn precedence(&self) -> u8 {
         match self {
             Self::Any(_) => ANY,
             Self::All(_) => ALL,
             Self::Not(_) => NOT,
-            Self::Compare(..) | Self::In(..) | Self::Like(..) | Self::Is(..) => COMPARISON,
-            Self::Math(_, math, _) if math.is_sum() => SUM,
+            Self::Compare(..) | Self::In(..) | Self::Like(..) | Self::IsPredicate(..) => COMPARISON,
+            Self::Math(_, math, _) if math.is_additive() => SUM,
             Self::Math(..) => PRODUCT,
             Self::Literal(_) | Self::Name(_) | Self::Call(..) | Self::Aggregate(..) => OPERAND,
         }
     }
 
-    fn write(&self, f: &mut Formatter<'_>, needed: u8) -> fmt::Result {
-        match self.tightness() < needed {
+    fn write(&self, f: &mut Formatter<'_>, min_precedence: u8) -> fmt::Result {
+        match self.precedence() < min_precedence {
             true => write!(f, "({self})"),
             false => self.fmt(f),
         }
     }
 }
 
-fn list(f: &mut Formatter<'_>, nodes: &[Node], between: &str, needed: u8) -> fmt::Result {
+fn list(f: &mut Formatter<'_>, nodes: &[ExprNode], separator: &str, min_precedence: u8) -> fmt::Result {
     for (at, node) in nodes.iter().enumerate() {
         if at > 0 {
-            f.write_str(between)?;
+            f.write_str(separator)?;
         }
-        node.write(f, needed)?;
+        node.write(f, min_precedence)?;
     }
     Ok(())
 }
 
-impl Display for Node {
+impl Display for ExprNode {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::Literal(Literal::Bool(is)) => write!(f, "{is}"),
@@ -63,24 +63,24 @@ impl Display for Node {
             Self::Compare(left, comparison, right) => {
                 left.write(f, SUM)?;
                 f.write_str(match comparison {
-                    Comparison::Equal => " = ",
-                    Comparison::Unequal => " <> ",
-                    Comparison::Less => " < ",
-                    Comparison::LessOrEqual => " <= ",
-                    Comparison::More => " > ",
-                    Comparison::MoreOrEqual => " >= ",
+                    ComparisonOp::Equal => " = ",
+                    ComparisonOp::NotEqual => " <> ",
+                    ComparisonOp::Less => " < ",
+                    ComparisonOp::LessOrEqual => " <= ",
+                    ComparisonOp::Greater => " > ",
+                    ComparisonOp::GreaterOrEqual => " >= ",
                 })?;
                 right.write(f, SUM)
             }
             Self::Math(left, math, right) => {
-                let own = self.tightness();
+                let own = self.precedence();
                 left.write(f, own)?;
-                write!(f, " {} ", math.sign())?;
+                write!(f, " {} ", math.symbol())?;
                 right.write(f, own + 1)
             }
-            Self::Aggregate(what, of, _) => match &**of {
-                Self::Literal(Literal::Bool(true)) => write!(f, "{}()", what.name()),
-                of => write!(f, "{}({of})", what.name()),
+            Self::Aggregate(aggregate, of, _) => match &**of {
+                Self::Literal(Literal::Bool(true)) => write!(f, "{}()", aggregate.name()),
+                of => write!(f, "{}({of})", aggregate.name()),
             },
             Self::In(of, items) => {
                 of.write(f, OPERAND)?;
@@ -92,12 +92,12 @@ impl Display for Node {
                 of.write(f, OPERAND)?;
                 write!(f, " LIKE '{pattern}'")
             }
-            Self::Is(of, is) => {
+            Self::IsPredicate(of, is) => {
                 of.write(f, OPERAND)?;
                 f.write_str(match is {
-                    Is::Null => " IS NULL",
-                    Is::True => " IS TRUE",
-                    Is::False => " IS FALSE",
+                    IsPredicate::Null => " IS NULL",
+                    IsPredicate::True => " IS TRUE",
+                    IsPredicate::False => " IS FALSE",
                 })
             }
             Self::Not(of) => {
@@ -106,25 +106,25 @@ impl Display for Node {
             }
             Self::All(nodes) => list(f, nodes, " AND ", NOT),
             Self::Any(nodes) => list(f, nodes, " OR ", ALL),
-            Self::Call(Function::Cast(to), given) => {
+            Self::Call(Function::Cast(to), args) => {
                 f.write_str("CAST(")?;
-                list(f, given, ", ", ANY)?;
+                list(f, args, ", ", ANY)?;
                 write!(f, " AS {})", to.name())
             }
-            Self::Call(function, given) => {
+            Self::Call(function, args) => {
                 write!(f, "{}(", function.name())?;
-                list(f, given, ", ", ANY)?;
+                list(f, args, ", ", ANY)?;
                 f.write_char(')')
             }
         }
     }
 }
 
-impl Display for Name {
+impl Display for FieldPath {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         // Events have no name of their own: the first step is one.
         let steps = match (self.root, self.steps.as_slice()) {
-            (Root::Event | Root::Let, [first, rest @ ..]) => {
+            (NameRoot::Event | NameRoot::Let, [first, rest @ ..]) => {
                 f.write_str(first)?;
                 rest
             }

@@ -1,49 +1,49 @@
 //! Words, texts, numbers and signs, each with the byte where it begins.
 
-use super::names::shown;
-use super::{BadExpr, Number, Words};
+use super::names::excerpt;
+use super::{ExprDialect, ExprNumber, ExprParseError};
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Token {
+pub enum ExprToken {
     /// A keyword, a function or a step of a name, as it was written.
     Word(String),
     /// A step of a name in quotation marks.
     Quoted(String),
     Text(String),
-    Number(Number),
-    Sign(&'static str),
+    Number(ExprNumber),
+    Symbol(&'static str),
     End,
 }
 
-impl Token {
+impl ExprToken {
     /// For "found …".
-    pub fn told(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
-            Self::Word(word) => format!("`{}`", shown(word)),
-            Self::Quoted(name) => format!("`\"{}\"`", shown(name)),
-            Self::Text(text) => format!("'{}'", shown(text)),
+            Self::Word(word) => format!("`{}`", excerpt(word)),
+            Self::Quoted(name) => format!("`\"{}\"`", excerpt(name)),
+            Self::Text(text) => format!("'{}'", excerpt(text)),
             Self::Number(number) => format!("`{number}`"),
-            Self::Sign(sign) => format!("`{sign}`"),
+            Self::Symbol(sign) => format!("`{sign}`"),
             Self::End => "the end".into(),
         }
     }
 }
 
 /// Longer ones first.
-const SIGNS: [&str; 21] = [
+const SYMBOLS: [&str; 21] = [
     "<>", "!=", "<=", ">=", "==", "||", "&&", "=", "<", ">", "(", ")", "[", "]", ",", ".", "-", "+", "*", "/", "%",
 ];
 
-pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> BadExpr {
-    BadExpr {
+pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> ExprParseError {
+    ExprParseError {
         position: text[..at].chars().count() + 1,
         reason: reason.into(),
     }
 }
 
-/// The last one is [`Token::End`].
-pub fn tokens(text: &str, words: Words) -> Result<Vec<(usize, Token)>, BadExpr> {
-    let mut found: Vec<(usize, Token)> = Vec::new();
+/// The last one is [`ExprToken::End`].
+pub fn tokens(text: &str, dialect: ExprDialect) -> Result<Vec<(usize, ExprToken)>, ExprParseError> {
+    let mut output: Vec<(usize, ExprToken)> = Vec::new();
     let mut at = 0;
     while let Some(next) = text[at..].chars().next() {
         if next.is_whitespace() {
@@ -52,41 +52,41 @@ pub fn tokens(text: &str, words: Words) -> Result<Vec<(usize, Token)>, BadExpr> 
         }
         let rest = &text[at..];
         // What follows the dot of a name may begin with a digit; elsewhere `.5` is a number.
-        let (in_name, after_name) = match found.as_slice() {
-            [.., (_, Token::Sign("."))] => (true, false),
-            [.., (_, Token::Word(_) | Token::Quoted(_) | Token::Sign("]"))] => (false, true),
+        let (in_name, after_name) = match output.as_slice() {
+            [.., (_, ExprToken::Symbol("."))] => (true, false),
+            [.., (_, ExprToken::Word(_) | ExprToken::Quoted(_) | ExprToken::Symbol("]"))] => (false, true),
             _ => (false, false),
         };
         let is_number =
             next.is_ascii_digit() || next == '.' && !after_name && rest[1..].starts_with(|c: char| c.is_ascii_digit());
         let (token, length) = match next {
-            '\'' => quoted(text, at, '\'').map(|(inner, length)| (Token::Text(inner), length))?,
-            '"' => quoted(text, at, '"').map(|(inner, length)| match words {
-                Words::Azure => (Token::Text(inner), length),
-                Words::Device | Words::Event | Words::Rule => (Token::Quoted(inner), length),
+            '\'' => quoted(text, at, '\'').map(|(inner, length)| (ExprToken::Text(inner), length))?,
+            '"' => quoted(text, at, '"').map(|(inner, length)| match dialect {
+                ExprDialect::Azure => (ExprToken::Text(inner), length),
+                ExprDialect::Device | ExprDialect::Event | ExprDialect::Rule => (ExprToken::Quoted(inner), length),
             })?,
             _ if is_number && !in_name => number(text, at)?,
-            _ if is_of_word(next) => {
-                let length = rest.find(|c| !is_of_word(c)).unwrap_or(rest.len());
-                (Token::Word(rest[..length].to_owned()), length)
+            _ if is_word_char(next) => {
+                let length = rest.find(|c| !is_word_char(c)).unwrap_or(rest.len());
+                (ExprToken::Word(rest[..length].to_owned()), length)
             }
-            _ => match SIGNS.iter().find(|sign| rest.starts_with(**sign)) {
-                Some(sign) => (Token::Sign(sign), sign.len()),
-                None => return Err(fail(text, at, unknown(next))),
+            _ => match SYMBOLS.iter().find(|sign| rest.starts_with(**sign)) {
+                Some(sign) => (ExprToken::Symbol(sign), sign.len()),
+                None => return Err(fail(text, at, unexpected_char_reason(next))),
             },
         };
-        found.push((at, token));
+        output.push((at, token));
         at += length;
     }
-    found.push((text.len(), Token::End));
-    Ok(found)
+    output.push((text.len(), ExprToken::End));
+    Ok(output)
 }
 
-fn is_of_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || c == '_' || c == '$'
 }
 
-fn unknown(c: char) -> String {
+fn unexpected_char_reason(c: char) -> String {
     match c {
         '‘' | '’' | '“' | '”' | '´' | '`' | '„' => {
             format!("`{c}` is no quotation mark here: text stands between ' and '")
@@ -97,45 +97,45 @@ fn unknown(c: char) -> String {
 }
 
 /// The text between the marks, where a doubled one stands for itself, and the bytes of it all.
-fn quoted(text: &str, at: usize, mark: char) -> Result<(String, usize), BadExpr> {
+fn quoted(text: &str, at: usize, quote: char) -> Result<(String, usize), ExprParseError> {
     let mut inner = String::new();
     let mut chars = text[at + 1..].char_indices().peekable();
-    while let Some((place, c)) = chars.next() {
-        if c != mark {
+    while let Some((offset, c)) = chars.next() {
+        if c != quote {
             inner.push(c);
-        } else if chars.next_if(|(_, next)| *next == mark).is_some() {
-            inner.push(mark);
+        } else if chars.next_if(|(_, next)| *next == quote).is_some() {
+            inner.push(quote);
         } else {
-            return Ok((inner, place + 2));
+            return Ok((inner, offset + 2));
         }
     }
     Err(fail(
         text,
         at,
-        format!("the text that begins here has no end: expected {mark}"),
+        format!("the text that begins here has no end: expected {quote}"),
     ))
 }
 
-fn number(text: &str, at: usize) -> Result<(Token, usize), BadExpr> {
+fn number(text: &str, at: usize) -> Result<(ExprToken, usize), ExprParseError> {
     let rest = &text[at..];
     let mut length = 0;
-    let mut before = ' ';
+    let mut previous = ' ';
     for c in rest.chars() {
-        let is_sign = matches!(c, '+' | '-') && matches!(before, 'e' | 'E');
-        if !(is_of_word(c) || c == '.' || is_sign) {
+        let is_sign = matches!(c, '+' | '-') && matches!(previous, 'e' | 'E');
+        if !(is_word_char(c) || c == '.' || is_sign) {
             break;
         }
         length += c.len_utf8();
-        before = c;
+        previous = c;
     }
     let written = &rest[..length];
     let is_plain = written
         .bytes()
         .all(|byte| byte.is_ascii_digit() || b".eE+-".contains(&byte));
-    match Number::read(written).filter(|_| is_plain) {
-        Some(number) => Ok((Token::Number(number), length)),
+    match ExprNumber::parse(written).filter(|_| is_plain) {
+        Some(number) => Ok((ExprToken::Number(number), length)),
         None => {
-            let reason = format!("`{}` is no number; text stands between ' and '", shown(written));
+            let reason = format!("`{}` is no number; text stands between ' and '", excerpt(written));
             Err(fail(text, at, reason))
         }
     }

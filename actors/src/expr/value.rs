@@ -5,15 +5,15 @@ use std::cmp::Ordering;
 
 use serde_json::Value as Json;
 
-use super::version::Version;
-use super::{Comparison, Literal, Number};
+use super::version::ReleaseVersion;
+use super::{ComparisonOp, ExprNumber, Literal};
 
 #[derive(Clone, Debug)]
-pub enum Value<'a> {
+pub enum ExprValue<'a> {
     /// Nothing is there, or nothing can be said.
     Null,
     Bool(bool),
-    Number(Number),
+    Number(ExprNumber),
     Text(Cow<'a, str>),
     /// A text that compares as a version.
     Version(Cow<'a, str>),
@@ -21,7 +21,7 @@ pub enum Value<'a> {
     Json(&'a Json),
 }
 
-impl<'a> Value<'a> {
+impl<'a> ExprValue<'a> {
     pub fn of_text(text: Option<&'a str>) -> Self {
         text.map_or(Self::Null, |text| Self::Text(text.into()))
     }
@@ -48,20 +48,20 @@ impl<'a> Value<'a> {
         match self {
             Self::Null => "null".to_owned(),
             Self::Bool(is) => is.to_string(),
-            Self::Number(number) => number.in_one_form(),
+            Self::Number(number) => number.canonical_text(),
             Self::Text(text) | Self::Version(text) => Json::from(&**text).to_string(),
             Self::Json(json) => json.to_string(),
         }
     }
 
     /// `None`: they are of different types, or one is NULL. A text beside a version is read as one.
-    pub(super) fn compare(&self, other: &Value<'_>) -> Option<Ordering> {
+    pub(super) fn compare(&self, other: &ExprValue<'_>) -> Option<Ordering> {
         match (self, other) {
-            (Self::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
-            (Self::Number(a), Value::Number(b)) => Some(a.compare(*b)),
-            (Self::Text(a), Value::Text(b)) => Some(a.cmp(b)),
-            (Self::Version(a), Value::Version(b) | Value::Text(b)) | (Self::Text(a), Value::Version(b)) => {
-                Some(Version::read(a)?.compare(Version::read(b)?))
+            (Self::Bool(a), ExprValue::Bool(b)) => Some(a.cmp(b)),
+            (Self::Number(a), ExprValue::Number(b)) => Some(a.compare(*b)),
+            (Self::Text(a), ExprValue::Text(b)) => Some(a.cmp(b)),
+            (Self::Version(a), ExprValue::Version(b) | ExprValue::Text(b)) | (Self::Text(a), ExprValue::Version(b)) => {
+                Some(ReleaseVersion::parse(a)?.compare(ReleaseVersion::parse(b)?))
             }
             _ => None,
         }
@@ -69,24 +69,24 @@ impl<'a> Value<'a> {
 }
 
 impl Literal {
-    pub(super) fn value(&self) -> Value<'_> {
+    pub(super) fn value(&self) -> ExprValue<'_> {
         match self {
-            Self::Bool(is) => Value::Bool(*is),
-            Self::Number(number) => Value::Number(*number),
-            Self::Text(text) => Value::Text(text.into()),
+            Self::Bool(is) => ExprValue::Bool(*is),
+            Self::Number(number) => ExprValue::Number(*number),
+            Self::Text(text) => ExprValue::Text(text.into()),
         }
     }
 }
 
-impl Comparison {
-    pub(super) fn holds(self, order: Ordering) -> Option<bool> {
+impl ComparisonOp {
+    pub(super) fn evaluate(self, order: Ordering) -> Option<bool> {
         Some(match self {
             Self::Equal => order.is_eq(),
-            Self::Unequal => order.is_ne(),
+            Self::NotEqual => order.is_ne(),
             Self::Less => order.is_lt(),
             Self::LessOrEqual => order.is_le(),
-            Self::More => order.is_gt(),
-            Self::MoreOrEqual => order.is_ge(),
+            Self::Greater => order.is_gt(),
+            Self::GreaterOrEqual => order.is_ge(),
         })
     }
 }

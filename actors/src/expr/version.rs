@@ -4,40 +4,40 @@ use std::cmp::Ordering;
 
 /// A text that names one: numbers between dots, perhaps with a `v` before, `-…` and `+…` behind.
 #[derive(Clone, Copy, Debug)]
-pub struct Version<'a> {
+pub struct ReleaseVersion<'a> {
     numbers: &'a str,
-    candidate: Option<&'a str>,
+    prerelease: Option<&'a str>,
 }
 
-impl<'a> Version<'a> {
-    pub fn read(text: &'a str) -> Option<Self> {
+impl<'a> ReleaseVersion<'a> {
+    pub fn parse(text: &'a str) -> Option<Self> {
         let text = text.trim();
         let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
         let text = text.split_once('+').map_or(text, |(version, _build)| version);
-        let (numbers, candidate) = match text.split_once('-') {
-            Some((numbers, candidate)) => (numbers, Some(candidate)),
+        let (numbers, prerelease) = match text.split_once('-') {
+            Some((numbers, prerelease)) => (numbers, Some(prerelease)),
             None => (text, None),
         };
         let are_numbers = numbers.split('.').all(is_number);
-        are_numbers.then_some(Self { numbers, candidate })
+        are_numbers.then_some(Self { numbers, prerelease })
     }
 
     pub fn compare(self, other: Self) -> Ordering {
-        let (mut mine, mut theirs) = (self.numbers.split('.'), other.numbers.split('.'));
+        let (mut left, mut right) = (self.numbers.split('.'), other.numbers.split('.'));
         loop {
-            let order = match (mine.next(), theirs.next()) {
+            let order = match (left.next(), right.next()) {
                 (None, None) => break,
-                (mine, theirs) => by_number(mine.unwrap_or("0"), theirs.unwrap_or("0")),
+                (left, right) => compare_numbers(left.unwrap_or("0"), right.unwrap_or("0")),
             };
             if order.is_ne() {
                 return order;
             }
         }
-        match (self.candidate, other.candidate) {
+        match (self.prerelease, other.prerelease) {
             (None, None) => Ordering::Equal,
             (None, Some(_)) => Ordering::Greater,
             (Some(_), None) => Ordering::Less,
-            (Some(mine), Some(theirs)) => by_part(mine, theirs),
+            (Some(left), Some(right)) => compare_prereleases(left, right),
         }
     }
 }
@@ -47,21 +47,21 @@ fn is_number(text: &str) -> bool {
 }
 
 /// Of any length.
-fn by_number(a: &str, b: &str) -> Ordering {
+fn compare_numbers(a: &str, b: &str) -> Ordering {
     let (a, b) = (a.trim_start_matches('0'), b.trim_start_matches('0'));
     a.len().cmp(&b.len()).then(a.cmp(b))
 }
 
 /// As semantic versions have it: numbers by their value and before words, the shorter one first.
-fn by_part(a: &str, b: &str) -> Ordering {
-    let (mut mine, mut theirs) = (a.split('.'), b.split('.'));
+fn compare_prereleases(a: &str, b: &str) -> Ordering {
+    let (mut left, mut right) = (a.split('.'), b.split('.'));
     loop {
-        let order = match (mine.next(), theirs.next()) {
+        let order = match (left.next(), right.next()) {
             (None, None) => return Ordering::Equal,
             (None, Some(_)) => Ordering::Less,
             (Some(_), None) => Ordering::Greater,
             (Some(a), Some(b)) => match (is_number(a), is_number(b)) {
-                (true, true) => by_number(a, b),
+                (true, true) => compare_numbers(a, b),
                 (false, false) => a.cmp(b),
                 (is_number, _) => match is_number {
                     true => Ordering::Less,

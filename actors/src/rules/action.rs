@@ -3,12 +3,12 @@
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::given::{between, DAY_MS};
+use super::definition::{parse_duration_in_range, DAY_MS};
 use crate::audit::digest;
-use crate::device::jobs::{Window, Zone};
+use crate::device::jobs::{MaintenanceWindow, WindowTimeZone};
 use crate::device::{
-    check_message, check_section_write, Command, Message, Origin, Policy, Precondition, Section, SectionWrite, Status,
-    WriteMode,
+    check_message, check_section_write, CloudToDeviceMessage, Command, Policy, Precondition, RegistrationStatus,
+    SectionWrite, TwinSection, WriteMode, WriteOrigin,
 };
 use crate::wire::topic::is_method_name;
 
@@ -21,25 +21,25 @@ const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 const MAIL_WAIT_MS: u64 = 30_000;
 /// … and devices for a job.
 const JOB_WAIT_MS: u64 = 5_000;
-/// Begins [`super::Owed::to`] of a job. Digits of what the job says follow, so that it outlasts other changes of its rule.
-pub(super) const JOB: &str = "job/";
-const JOB_DIGITS: usize = 16;
+/// Begins [`super::PendingNotification::address`] of a job. Digits of what the job says follow, so that it outlasts other changes of its rule.
+pub(super) const JOB_PREFIX: &str = "job/";
+const JOB_DIGEST_DIGITS: usize = 16;
 
 #[derive(Clone, Debug)]
-pub enum Action {
+pub enum RuleAction {
     /// Outside of the device: once it is written down that it is owed.
-    Notice(Box<Notice>),
+    Notify(Box<NotificationAction>),
     /// In the commit that raises the alarm. Without an id, which a message gets from its alarm.
-    Do(Box<Command>),
+    Execute(Box<Command>),
 }
 
 #[derive(Clone, Debug)]
-pub struct Notice {
-    pub way: Way,
+pub struct NotificationAction {
+    pub target: NotificationTarget,
     /// What comes within this time goes out together.
     pub wait_ms: u64,
     /// Nobody is told while it is open.
-    pub quiet: Option<Window>,
+    pub quiet: Option<MaintenanceWindow>,
     pub subject: Option<String>,
     pub text: Option<String>,
     /// A template for the JSON body of a webhook.
@@ -48,7 +48,7 @@ pub struct Notice {
 
 /// Where a notice goes.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Way {
+pub enum NotificationTarget {
     /// To a destination of the nodes' configuration: its kind and its name.
     Webhook(String),
     Email(String),
@@ -64,14 +64,16 @@ pub enum Way {
     Job(String),
 }
 
-impl Way {
-    /// The kind of a destination and its name, as [`super::Owed::to`] has them.
-    pub fn to(&self) -> String {
+impl NotificationTarget {
+    /// The kind of a destination and its name, as [`super::PendingNotification::address`] has them.
+    pub fn address(&self) -> String {
         if let Self::Job(text) = self {
-            return format!("{JOB}{}", &digest(text.as_bytes())[..JOB_DIGITS]);
+            return format!("{JOB_PREFIX}{}", &digest(text.as_bytes())[..JOB_DIGEST_DIGITS]);
         }
-        let known = self.destination();
-        known.map(|(kind, name)| format!("{kind}/{name}")).unwrap_or_default()
+        let destination = self.destination();
+        destination
+            .map(|(kind, name)| format!("{kind}/{name}"))
+            .unwrap_or_default()
     }
 
     /// The kind of destination and its name.
@@ -89,18 +91,18 @@ impl Way {
 /// As people write it.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Given {
+pub(super) struct ActionSpec {
     webhook: Option<String>,
     email: Option<String>,
     mqtt: Option<String>,
     kafka: Option<String>,
-    twin: Option<TwinGiven>,
-    message: Option<MessageGiven>,
-    method: Option<MethodGiven>,
+    twin: Option<TwinActionSpec>,
+    message: Option<MessageActionSpec>,
+    method: Option<MethodActionSpec>,
     job: Option<Map<String, Json>>,
     disable: Option<bool>,
     wait: Option<String>,
-    quiet: Option<QuietGiven>,
+    quiet: Option<QuietHoursSpec>,
     subject: Option<String>,
     text: Option<String>,
     body: Option<String>,
@@ -108,14 +110,14 @@ pub(super) struct Given {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TwinGiven {
+struct TwinActionSpec {
     tags: Option<Json>,
     desired: Option<Json>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct MessageGiven {
+struct MessageActionSpec {
     body: Json,
     content_type: Option<String>,
     #[serde(default)]
@@ -125,7 +127,7 @@ struct MessageGiven {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct MethodGiven {
+struct MethodActionSpec {
     name: String,
     #[serde(default)]
     payload: Json,
@@ -135,53 +137,56 @@ struct MethodGiven {
 /// As the windows of jobs.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct QuietGiven {
+struct QuietHoursSpec {
     cron: String,
     #[serde(rename = "for")]
     lasts: String,
     zone: Option<String>,
 }
 
-const KNOWN: &str = "webhook, email, mqtt, kafka, twin, message, method, job or disable";
-const ONLY_FOR_TOLD: &str = "wait, quiet, subject, text and body apply only to destinations; a job may wait";
+const ACTION_KINDS: &str = "webhook, email, mqtt, kafka, twin, message, method, job or disable";
+const DESTINATION_ONLY_ERROR: &str = "wait, quiet, subject, text and body apply only to destinations; a job may wait";
 
-impl Given {
+impl ActionSpec {
     /// Whether it needs no device of its own, which a group has not.
-    pub fn suits_groups(&self) -> bool {
+    pub fn supports_groups(&self) -> bool {
         let destinations = [&self.webhook, &self.email, &self.mqtt, &self.kafka];
         self.job.is_some() || destinations.into_iter().any(Option::is_some)
     }
 
     /// # Errors
     /// Says what is wrong.
-    pub fn read(self) -> Result<Action, String> {
-        let notices = [
-            self.webhook.map(Way::Webhook),
-            self.email.map(Way::Email),
-            self.mqtt.map(Way::Mqtt),
-            self.kafka.map(Way::Kafka),
+    pub fn compile(self) -> Result<RuleAction, String> {
+        let notifications = [
+            self.webhook.map(NotificationTarget::Webhook),
+            self.email.map(NotificationTarget::Email),
+            self.mqtt.map(NotificationTarget::Mqtt),
+            self.kafka.map(NotificationTarget::Kafka),
             self.method.map(method).transpose()?,
-            self.job.map(|job| Way::Job(Json::Object(job).to_string())),
+            self.job
+                .map(|job| NotificationTarget::Job(Json::Object(job).to_string())),
         ];
-        let deeds = [
+        let commands = [
             self.twin.map(twin).transpose()?,
             self.message.map(message).transpose()?,
             self.disable.map(disable).transpose()?,
         ];
-        let mut ways = notices.into_iter().flatten();
-        let mut deeds = deeds.into_iter().flatten();
-        let is_for_people =
+        let mut targets = notifications.into_iter().flatten();
+        let mut commands = commands.into_iter().flatten();
+        let has_destination_options =
             self.quiet.is_some() || self.subject.is_some() || self.text.is_some() || self.body.is_some();
-        let has_more = is_for_people || self.wait.is_some();
-        match (ways.next(), deeds.next(), ways.next(), deeds.next()) {
-            (None, Some(_), None, None) if has_more => Err(ONLY_FOR_TOLD.to_owned()),
-            (None, Some(deed), None, None) => Ok(Action::Do(Box::new(deed))),
-            (Some(way), None, None, None) => {
-                let wait_ms = match way {
-                    Way::Method { .. } if has_more => return Err(ONLY_FOR_TOLD.to_owned()),
-                    Way::Job(_) if is_for_people => return Err(ONLY_FOR_TOLD.to_owned()),
-                    Way::Job(_) => JOB_WAIT_MS,
-                    Way::Email(_) => MAIL_WAIT_MS,
+        let has_options = has_destination_options || self.wait.is_some();
+        match (targets.next(), commands.next(), targets.next(), commands.next()) {
+            (None, Some(_), None, None) if has_options => Err(DESTINATION_ONLY_ERROR.to_owned()),
+            (None, Some(command), None, None) => Ok(RuleAction::Execute(Box::new(command))),
+            (Some(target), None, None, None) => {
+                let wait_ms = match target {
+                    NotificationTarget::Method { .. } if has_options => return Err(DESTINATION_ONLY_ERROR.to_owned()),
+                    NotificationTarget::Job(_) if has_destination_options => {
+                        return Err(DESTINATION_ONLY_ERROR.to_owned())
+                    }
+                    NotificationTarget::Job(_) => JOB_WAIT_MS,
+                    NotificationTarget::Email(_) => MAIL_WAIT_MS,
                     _ => 0,
                 };
                 for (name, text, max) in [
@@ -194,25 +199,28 @@ impl Given {
                     }
                 }
                 let has_text = self.subject.is_some() || self.text.is_some();
-                if has_text && !matches!(way, Way::Email(_) | Way::Webhook(_)) {
+                if has_text && !matches!(target, NotificationTarget::Email(_) | NotificationTarget::Webhook(_)) {
                     return Err(
                         "subject and text are for email and webhooks with a format; others get JSON".to_owned(),
                     );
                 }
-                if self.body.is_some() && (has_text || !matches!(way, Way::Webhook(_))) {
+                if self.body.is_some() && (has_text || !matches!(target, NotificationTarget::Webhook(_))) {
                     return Err("body applies only to a webhook, and replaces subject and text".to_owned());
                 }
-                let wait = self.wait.map(|text| between("wait", &text, 0, DAY_MS)).transpose()?;
-                Ok(Action::Notice(Box::new(Notice {
+                let wait = self
+                    .wait
+                    .map(|text| parse_duration_in_range("wait", &text, 0, DAY_MS))
+                    .transpose()?;
+                Ok(RuleAction::Notify(Box::new(NotificationAction {
                     wait_ms: wait.unwrap_or(wait_ms),
                     quiet: self.quiet.map(quiet).transpose()?,
                     subject: self.subject,
                     text: self.text,
                     body: self.body,
-                    way,
+                    target,
                 })))
             }
-            _ => Err(format!("each part says exactly one thing: {KNOWN}")),
+            _ => Err(format!("each part says exactly one thing: {ACTION_KINDS}")),
         }
     }
 }
@@ -221,26 +229,26 @@ impl Given {
 ///
 /// # Errors
 /// It is out of range, or `then` names no destination.
-pub(super) fn reminder_interval(text: Option<&str>, then: &[Action]) -> Result<Option<u64>, String> {
+pub(super) fn reminder_interval(text: Option<&str>, then: &[RuleAction]) -> Result<Option<u64>, String> {
     let Some(text) = text else { return Ok(None) };
-    let notifies = |action: &Action| matches!(action, Action::Notice(notice) if notice.way.destination().is_some());
+    let notifies = |action: &RuleAction| matches!(action, RuleAction::Notify(notification) if notification.target.destination().is_some());
     if !then.iter().any(notifies) {
         return Err("remind needs a destination in then: webhook, email, mqtt or kafka".to_owned());
     }
-    between("remind", text, 10_000, 30 * DAY_MS).map(Some)
+    parse_duration_in_range("remind", text, 10_000, 30 * DAY_MS).map(Some)
 }
 
-fn quiet(given: QuietGiven) -> Result<Window, String> {
-    let lasts = between("quiet.for", &given.lasts, 60_000, 7 * DAY_MS)?;
-    let zone = Zone::read(given.zone.as_deref().unwrap_or("UTC").trim())?;
-    if matches!(zone, Zone::InTwin(..)) {
+fn quiet(spec: QuietHoursSpec) -> Result<MaintenanceWindow, String> {
+    let lasts = parse_duration_in_range("quiet.for", &spec.lasts, 60_000, 7 * DAY_MS)?;
+    let zone = WindowTimeZone::parse(spec.zone.as_deref().unwrap_or("UTC").trim())?;
+    if matches!(zone, WindowTimeZone::InTwin(..)) {
         return Err("quiet.zone is the zone of those who are told, as Europe/Berlin".to_owned());
     }
-    Window::read(given.cron.trim(), u32::try_from(lasts / 1000).unwrap_or(u32::MAX), zone)
+    MaintenanceWindow::parse(spec.cron.trim(), u32::try_from(lasts / 1000).unwrap_or(u32::MAX), zone)
 }
 
-fn twin(given: TwinGiven) -> Result<Command, String> {
-    let write = |section: Section, value: Option<Json>| {
+fn twin(spec: TwinActionSpec) -> Result<Command, String> {
+    let write = |section: TwinSection, value: Option<Json>| {
         let write = SectionWrite {
             section,
             mode: WriteMode::Merge,
@@ -249,32 +257,37 @@ fn twin(given: TwinGiven) -> Result<Command, String> {
         let checked = check_section_write(&write, &Policy::default());
         Some(checked.map(|()| write).map_err(|refusal| refusal.to_string()))
     };
-    let writes = [write(Section::Tags, given.tags), write(Section::Desired, given.desired)];
+    let writes = [
+        write(TwinSection::Tags, spec.tags),
+        write(TwinSection::Desired, spec.desired),
+    ];
     let writes = writes.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
     match writes.is_empty() {
         true => Err("twin names tags, desired or both".to_owned()),
         false => Ok(Command::UpdateTwin {
-            origin: Origin::Operator,
+            origin: WriteOrigin::Operator,
             writes,
             condition: None,
         }),
     }
 }
 
-fn message(given: MessageGiven) -> Result<Command, String> {
-    let (body, content_type) = match given.body {
-        Json::String(text) => (text.into_bytes(), given.content_type),
+fn message(spec: MessageActionSpec) -> Result<Command, String> {
+    let (body, content_type) = match spec.body {
+        Json::String(text) => (text.into_bytes(), spec.content_type),
         json => (
             json.to_string().into_bytes(),
-            given.content_type.or_else(|| Some("application/json".to_owned())),
+            spec.content_type.or_else(|| Some("application/json".to_owned())),
         ),
     };
-    let ttl = given.ttl.map(|text| between("message.ttl", &text, 1000, 2 * DAY_MS));
+    let ttl = spec
+        .ttl
+        .map(|text| parse_duration_in_range("message.ttl", &text, 1000, 2 * DAY_MS));
     let ttl_secs = ttl.transpose()?.map(|ms| u32::try_from(ms / 1000).unwrap_or(u32::MAX));
-    let mut message = Message {
+    let mut message = CloudToDeviceMessage {
         id: "alarm".to_owned(),
         content_type,
-        properties: given.properties.into_iter().collect(),
+        properties: spec.properties.into_iter().collect(),
         body,
     };
     check_message(&message, ttl_secs, &Policy::default()).map_err(|refusal| refusal.to_string())?;
@@ -285,10 +298,10 @@ fn message(given: MessageGiven) -> Result<Command, String> {
     })
 }
 
-fn disable(given: bool) -> Result<Command, String> {
-    match given {
+fn disable(spec: bool) -> Result<Command, String> {
+    match spec {
         true => Ok(Command::PatchDevice {
-            status: Some(Status::Disabled),
+            status: Some(RegistrationStatus::Disabled),
             condition: Precondition::None,
             gateway: None,
             credentials: None,
@@ -297,18 +310,18 @@ fn disable(given: bool) -> Result<Command, String> {
     }
 }
 
-fn method(given: MethodGiven) -> Result<Way, String> {
-    if !is_method_name(&given.name) {
+fn method(spec: MethodActionSpec) -> Result<NotificationTarget, String> {
+    if !is_method_name(&spec.name) {
         return Err("method.name has 1 to 128 of the characters of device ids and is not `res`".to_owned());
     }
-    let payload = given.payload.to_string();
+    let payload = spec.payload.to_string();
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(format!("method.payload has more than {PAYLOAD_BYTES_MAX} bytes"));
     }
-    let timeout = given.timeout.as_deref().unwrap_or("30s");
-    Ok(Way::Method {
-        name: given.name,
+    let timeout = spec.timeout.as_deref().unwrap_or("30s");
+    Ok(NotificationTarget::Method {
+        name: spec.name,
         payload,
-        timeout_ms: between("method.timeout", timeout, 1000, 300_000)?,
+        timeout_ms: parse_duration_in_range("method.timeout", timeout, 1000, 300_000)?,
     })
 }

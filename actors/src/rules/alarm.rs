@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Owed;
+use super::PendingNotification;
 use crate::time::Timestamp;
 
 /// Steps that an alarm remembers; the oldest but the first give way.
@@ -29,7 +29,7 @@ impl Severity {
         }
     }
 
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|severity| severity.name() == name)
     }
 }
@@ -68,14 +68,14 @@ impl AlarmState {
         }
     }
 
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.name() == name)
     }
 }
 
 /// What has happened to an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum AlarmTransition {
     /// The condition has become true, and has to stay so.
     Began,
     /// It did not.
@@ -99,7 +99,7 @@ pub enum Change {
     Reminded,
 }
 
-impl Change {
+impl AlarmTransition {
     pub fn name(self) -> &'static str {
         match self {
             Self::Began => "began",
@@ -119,9 +119,9 @@ impl Change {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct AlarmHistoryEntry {
     pub at: Timestamp,
-    pub change: Change,
+    pub change: AlarmTransition,
     /// Who did it; empty: the rule.
     pub by: String,
     pub note: String,
@@ -130,18 +130,18 @@ pub struct Step {
 /// Begins the note of a step that changed the severity.
 const SEVERITY_NOTE: &str = "severity changed from ";
 
-impl Step {
+impl AlarmHistoryEntry {
     pub(super) fn severity_note(from: Severity, to: Severity) -> String {
         format!("{SEVERITY_NOTE}{} to {}", from.name(), to.name())
     }
 
     /// The alarm's severity before this step, if an edit of the rule changed it.
-    pub fn former_severity(&self) -> Option<Severity> {
+    pub fn previous_severity(&self) -> Option<Severity> {
         let names = self
             .note
             .strip_prefix(SEVERITY_NOTE)
-            .filter(|_| self.change == Change::Edited)?;
-        Severity::named(names.split(' ').next()?)
+            .filter(|_| self.change == AlarmTransition::Edited)?;
+        Severity::from_name(names.split(' ').next()?)
     }
 }
 
@@ -164,11 +164,11 @@ pub struct Alarm {
     pub snoozed_until: Option<Timestamp>,
     /// What the rule saw, as a JSON object.
     pub values: String,
-    pub steps: Vec<Step>,
+    pub steps: Vec<AlarmHistoryEntry>,
     /// The group that it is of, where it is not of a device.
     pub group: Option<String>,
     /// Who heard that it was raised, and is to hear of its end.
-    pub told: Vec<Box<str>>,
+    pub notified: Vec<Box<str>>,
 }
 
 impl Alarm {
@@ -192,7 +192,12 @@ impl Alarm {
         if self.shadow || self.state() != AlarmState::Active {
             return None;
         }
-        let notifies = |step: &&Step| matches!(step.change, Change::Raised | Change::Woke | Change::Reminded);
+        let notifies = |step: &&AlarmHistoryEntry| {
+            matches!(
+                step.change,
+                AlarmTransition::Raised | AlarmTransition::Woke | AlarmTransition::Reminded
+            )
+        };
         self.steps
             .iter()
             .rfind(notifies)
@@ -202,10 +207,10 @@ impl Alarm {
 
     /// Notes what has happened.
     #[must_use]
-    pub(super) fn after(mut self, step: Step) -> Self {
+    pub(super) fn with_entry(mut self, step: AlarmHistoryEntry) -> Self {
         // Only the last reminder is kept, so reminders do not evict the history.
-        if step.change == Change::Reminded {
-            self.steps.retain(|known| known.change != Change::Reminded);
+        if step.change == AlarmTransition::Reminded {
+            self.steps.retain(|entry| entry.change != AlarmTransition::Reminded);
         }
         if self.steps.len() >= STEPS_MAX {
             self.steps.remove(1);
@@ -221,11 +226,11 @@ pub struct AlarmChanged {
     pub rule: Box<str>,
     /// Of the rule's definition.
     pub revision: u64,
-    pub change: Change,
+    pub change: AlarmTransition,
     /// As it is now.
     pub alarm: Alarm,
     /// Who has to be told.
-    pub owed: Vec<Owed>,
+    pub notifications: Vec<PendingNotification>,
     /// It has ended, and is told all the same.
-    pub is_kept: bool,
+    pub is_retained: bool,
 }

@@ -6,14 +6,14 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use super::book::Tables;
-use super::scene::{Of, Scene};
-use super::verdict::{said, values};
-use super::{Pane, Rule, Tracks};
+use super::context::{EvalContext, EvalSubject};
+use super::rule_set::Tables;
+use super::verdict::{evaluate_conditions, values};
+use super::{DeviceRuleState, Pane, Rule};
 use crate::audit::digest;
-use crate::expr::{Expr, Words};
+use crate::expr::{Expr, ExprDialect};
 use crate::id::DeviceId;
-use crate::sums::Sums;
+use crate::sums::RunningStats;
 use crate::time::Timestamp;
 
 /// Begins the ids of actors that stand for groups; no device may be made with such a one.
@@ -41,7 +41,7 @@ pub struct GroupWindow {
     pub from: Timestamp,
     pub to: Timestamp,
     is_silence: bool,
-    gathered: u32,
+    aggregate_count: u32,
 }
 
 /// The actor of a rule's group.
@@ -55,33 +55,33 @@ pub fn is_group(id: &DeviceId) -> bool {
 }
 
 /// The devices of one of a rule's groups, as a condition.
-pub fn devices_of(rule: &Rule, group: &str) -> Option<String> {
+pub fn group_filter(rule: &Rule, group: &str) -> Option<String> {
     let per = rule.per.as_ref()?;
     let mut condition = format!("{per} = '{}'", group.replace('\'', "''"));
     // The text 7 and the number are one group.
     let is_plain = matches!(serde_json::from_str(group), Ok(Json::Number(_) | Json::Bool(_)));
     if is_plain && per.root.is_document() {
         condition = format!("({condition} OR {per} = {group})");
-    } else if is_plain && Expr::parse(&condition, Words::Device).is_err() {
+    } else if is_plain && Expr::parse(&condition, ExprDialect::Device).is_err() {
         condition = format!("{per} = {group}");
     }
-    Some(match &rule.of {
+    Some(match &rule.device_filter {
         Some(of) => format!("{condition} AND ({of})"),
         None => condition,
     })
 }
 
 /// When the next of a rule's windows is judged.
-pub(super) fn judged_after(rule: &Rule, at: Timestamp) -> Timestamp {
-    let (_, hop_ms, pause_ms) = rule.group_times();
-    GroupWindow::latest(rule, at).to.plus_millis(hop_ms + pause_ms)
+pub(super) fn next_evaluation_after(rule: &Rule, at: Timestamp) -> Timestamp {
+    let (_, hop_ms, delay_ms) = rule.group_times();
+    GroupWindow::latest(rule, at).to.plus_millis(hop_ms + delay_ms)
 }
 
 impl GroupWindow {
     /// The last one that can be judged.
     pub fn latest(rule: &Rule, now: Timestamp) -> Self {
-        let (size_ms, hop_ms, pause_ms) = rule.group_times();
-        let to = Timestamp(now.minus_millis(pause_ms).0 / hop_ms * hop_ms);
+        let (size_ms, hop_ms, delay_ms) = rule.group_times();
+        let to = Timestamp(now.minus_millis(delay_ms).0 / hop_ms * hop_ms);
         let from = to.minus_millis(size_ms);
         Self {
             rule: rule.name.clone(),
@@ -89,23 +89,23 @@ impl GroupWindow {
             from,
             to,
             is_silence: rule.silent_ms.is_some(),
-            gathered: u32::try_from(rule.gathered.len()).unwrap_or(u32::MAX),
+            aggregate_count: u32::try_from(rule.aggregates.len()).unwrap_or(u32::MAX),
         }
     }
 
     /// The one after the window that ends at `end`.
     pub fn after(rule: &Rule, end: Timestamp) -> Self {
-        let (_, hop_ms, pause_ms) = rule.group_times();
-        Self::latest(rule, end.plus_millis(hop_ms + pause_ms))
+        let (_, hop_ms, delay_ms) = rule.group_times();
+        Self::latest(rule, end.plus_millis(hop_ms + delay_ms))
     }
 
     /// A device's group, and what it adds there, in the order of what the rule gathers; nothing: it was not heard.
-    pub fn part<'a>(&self, tracks: &'a Tracks) -> Option<(&'a str, Vec<Option<Sums>>)> {
-        let track = tracks.of(&self.rule)?;
+    pub fn partial_aggregates<'a>(&self, tracks: &'a DeviceRuleState) -> Option<(&'a str, Vec<Option<RunningStats>>)> {
+        let track = tracks.get(&self.rule)?;
         let group = track.group.as_deref()?;
         if self.is_silence {
-            let one = Sums::of(self.to, f64::from(u8::from(track.head.until.is_some())));
-            return Some((group, vec![Some(one); self.gathered as usize]));
+            let one = RunningStats::of(self.to, f64::from(u8::from(track.head.until.is_some())));
+            return Some((group, vec![Some(one); self.aggregate_count as usize]));
         }
         // With `late`, windows from before the device's first reading are evaluated after that reading.
         if self.to <= track.head.began_at && track.head.revision == self.revision {
@@ -120,13 +120,13 @@ impl GroupWindow {
 }
 
 /// What two parts of a group say together.
-pub fn merged(mut all: Vec<Option<Sums>>, other: &[Option<Sums>]) -> Vec<Option<Sums>> {
+pub fn merged(mut all: Vec<Option<RunningStats>>, other: &[Option<RunningStats>]) -> Vec<Option<RunningStats>> {
     if all.is_empty() {
         return other.to_vec();
     }
     for (sum, more) in all.iter_mut().zip(other) {
         *sum = match (*sum, *more) {
-            (Some(one), Some(other)) => Some(one.beside(&other)),
+            (Some(one), Some(other)) => Some(one.merge_unordered(&other)),
             (one, other) => one.or(other),
         };
     }
@@ -134,21 +134,21 @@ pub fn merged(mut all: Vec<Option<Sums>>, other: &[Option<Sums>]) -> Vec<Option<
 }
 
 impl GroupVerdict {
-    pub fn of(rule: &Rule, group: &str, sums: &[Option<Sums>], tables: &Tables) -> Self {
+    pub fn of(rule: &Rule, group: &str, sums: &[Option<RunningStats>], tables: &Tables) -> Self {
         let name = rule.per.as_ref();
-        let scene = Scene {
-            of: Of::Group(name, group),
-            seen: None,
+        let context = EvalContext {
+            subject: EvalSubject::Group(name, group),
+            input: None,
             sums,
             tables,
         };
-        let (raise, clear) = said(rule, &scene, sums.iter().all(Option::is_none));
+        let (raise, clear) = evaluate_conditions(rule, &context, sums.iter().all(Option::is_none));
         Self {
             rule: rule.name.clone(),
             group: group.to_owned(),
             raise,
             clear,
-            values: values(rule, &scene),
+            values: values(rule, &context),
             is_gone: false,
         }
     }

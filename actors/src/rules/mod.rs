@@ -1,43 +1,46 @@
 //! Rules that people write for their devices: what raises an alarm, what clears it, and what happens then.
 //!
 //! A rule runs in the device's own actor, in the commit that stores what it looks at: message, window and alarm are one
-//! entry of the log (`docs/adr/0064`). [`Rule`] is what was written, [`Track`] what a rule remembers of a device,
-//! [`follow`] the step from one to the next. Pure: replicas apply what was decided and know no rules.
+//! entry of the log (`docs/adr/0064`). [`Rule`] is what was written, [`RuleState`] what a rule remembers of a device,
+//! [`evaluate_rules`] the step from one to the next. Pure: replicas apply what was decided and know no rules.
 
 mod action;
 mod alarm;
-mod ask;
-mod book;
-mod deeds;
+mod backtest;
+mod context;
 mod deferred;
-mod doubts;
+mod definition;
+mod device_action;
 mod erasure;
-mod given;
+mod evaluator;
 mod group;
-mod judge;
 mod outage;
+mod request;
 mod revisions;
-mod scene;
+mod rule_set;
+mod state;
 mod table;
-mod track;
-mod trial;
+mod undecided;
 mod unevaluated;
 mod verdict;
 
-pub use action::{Action, Notice, Way};
-pub use alarm::{Alarm, AlarmChanged, AlarmState, Change, Severity, Step};
-pub use ask::{decide, RuleAsk};
-pub use book::{Book, Rules, Tables};
-pub use deeds::{deeds, refused, Deed};
+pub use action::{NotificationAction, NotificationTarget, RuleAction};
+pub use alarm::{Alarm, AlarmChanged, AlarmHistoryEntry, AlarmState, AlarmTransition, Severity};
+pub use backtest::{Backtest, BacktestAlarm, GroupBacktest};
+pub use context::RuleEvalCache;
 pub use deferred::release_deferred;
-pub use doubts::Doubts;
+pub use definition::{Rule, RuleTrigger};
+pub use device_action::{device_actions, rejection_event, DeviceAction};
 pub use erasure::discard_rule_state;
-pub use given::{On, Rule};
-pub use group::{devices_of, id_of as group_id, is_group, merged, GroupVerdict, GroupWindow};
-pub use judge::{follow, follow_after_outages, RECONNECT_GRACE_MS};
-pub use outage::{Outage, Outages};
-pub use scene::Memo;
-pub use table::Table;
-pub use track::{Dead, Head, Owed, Pane, Settled, Track, TrackMoved, Tracks, Untimely};
-pub use trial::{GroupTrial, Trial, Tried};
+pub use evaluator::{evaluate_rules, evaluate_rules_after_outages, RECONNECT_GRACE_MS};
+pub use group::{group_filter, id_of as group_id, is_group, merged, GroupVerdict, GroupWindow};
+pub use outage::{Outage, RecentOutages};
+pub use request::{decide, RuleRequest};
+pub use rule_set::{RuleSet, Tables, TenantRules};
+pub use state::{
+    DeadNotification, DeviceRuleState, MistimedCounts, NotificationOutcome, Pane, PendingNotification, RuleState,
+    RuleStateUpdate, RuleTimers,
+};
+pub use table::LookupTable;
+pub use undecided::UndecidedCounter;
 pub use unevaluated::{SkipCount, SkipCounters, SkipReason};

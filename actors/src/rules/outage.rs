@@ -26,7 +26,7 @@ impl Outage {
 
 /// What the leader of a shard knows of recent outages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Outages {
+pub struct RecentOutages {
     /// The change of leader by which it began to serve.
     pub takeover: Outage,
     /// A time in which it knew no leader of the shard.
@@ -35,7 +35,7 @@ pub struct Outages {
     pub downtime: Outage,
 }
 
-impl Outages {
+impl RecentOutages {
     pub const NONE: Self = Self {
         takeover: Outage::NONE,
         leaderless: Outage::NONE,
@@ -49,8 +49,8 @@ impl Outages {
     }
 
     /// Those that ended after `heard_at`.
-    pub fn after(&self, heard_at: Timestamp) -> impl Iterator<Item = Outage> {
+    pub fn after(&self, last_active: Timestamp) -> impl Iterator<Item = Outage> {
         let all = [self.takeover, self.leaderless, self.downtime];
-        all.into_iter().filter(move |outage| outage.end > heard_at)
+        all.into_iter().filter(move |outage| outage.end > last_active)
     }
 }

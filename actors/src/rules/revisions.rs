@@ -4,8 +4,8 @@
 
 use std::borrow::Cow;
 
-use super::given::Window;
-use super::{GroupWindow, Rule, Track, Tracks};
+use super::definition::RuleWindow;
+use super::{DeviceRuleState, GroupWindow, Rule, RuleState};
 use crate::expr::Expr;
 use crate::level::Level;
 use crate::time::Timestamp;
@@ -17,12 +17,12 @@ impl Rule {
     /// Marks it as the revision that replaced `previous` at `edited_at`.
     #[must_use]
     pub fn replacing(mut self, previous: &Self, edited_at: Timestamp) -> Self {
-        let includes_previous = |new: &Expr| previous.seen.as_ref().is_some_and(|old| old.implies(new));
-        self.narrowed_at = match self.seen.as_ref().is_none_or(includes_previous) {
+        let includes_previous = |new: &Expr| previous.message_filter.as_ref().is_some_and(|old| old.implies(new));
+        self.narrowed_at = match self.message_filter.as_ref().is_none_or(includes_previous) {
             true => previous.narrowed_at,
             false => edited_at,
         };
-        let is_same = self.gathers_like(previous);
+        let is_same = self.has_same_aggregation(previous);
         let earlier = previous.predecessors.iter().copied();
         let all = std::iter::once((previous.revision, true)).chain(earlier);
         let all = all.map(|(revision, was_same)| (revision, was_same && is_same));
@@ -38,28 +38,30 @@ impl Rule {
 
     /// Whether the track may have to be brought up to date, given that all tracks were at definitions version `checked`.
     /// A track that holds only an alarm names no revision.
-    pub fn may_be_newer_than(&self, track: &Track, checked: u64) -> bool {
+    pub fn may_be_newer_than(&self, track: &RuleState, checked: u64) -> bool {
         (1..self.revision).contains(&track.head.revision) || track.alarm.is_some() && self.revision > checked
     }
 
     /// The feature level from which every node can parse its expressions.
     pub fn expression_level(&self) -> Level {
-        let conditions = [&self.of, &self.seen, &self.raise, &self.clear].into_iter().flatten();
-        let all = conditions.chain(self.shown.iter().map(|(_, part)| part));
+        let conditions = [&self.device_filter, &self.message_filter, &self.raise, &self.clear]
+            .into_iter()
+            .flatten();
+        let all = conditions.chain(self.reported_values.iter().map(|(_, part)| part));
         all.map(Expr::level).max().unwrap_or_default()
     }
 
-    fn gathers_like(&self, other: &Self) -> bool {
+    fn has_same_aggregation(&self, other: &Self) -> bool {
         self.on == other.on
-            && self.seen == other.seen
+            && self.message_filter == other.message_filter
             && self.window == other.window
-            && self.gathered == other.gathered
+            && self.aggregates == other.aggregates
             && self.per == other.per
             && self.late_ms == other.late_ms
             && self.time == other.time
             && (self.time.is_none() || self.uses_previous == other.uses_previous)
             // The reorder buffer of a rule without a window holds the values that its alarms show.
-            && (self.time.is_none() || self.window != Window::None || self.shown == other.shown)
+            && (self.time.is_none() || self.window != RuleWindow::None || self.reported_values == other.reported_values)
             && self.silent_ms.is_some() == other.silent_ms.is_some()
     }
 }
@@ -67,9 +69,9 @@ impl Rule {
 impl GroupWindow {
     /// The same window at the revision of a device's track, if an edit between the two kept the sums. Devices migrate
     /// one by one, and a group must not be evaluated by a part of them.
-    pub fn across_edits(&self, rule: Option<&Rule>, tracks: &Tracks) -> Cow<'_, Self> {
+    pub fn across_edits(&self, rule: Option<&Rule>, tracks: &DeviceRuleState) -> Cow<'_, Self> {
         let is_shared = |revision| rule.and_then(|rule| rule.shares_state_with(revision)) == Some(true);
-        match tracks.of(&self.rule).map(|track| track.head.revision) {
+        match tracks.get(&self.rule).map(|track| track.head.revision) {
             Some(revision) if revision != self.revision && is_shared(revision) && is_shared(self.revision) => {
                 let mut window = self.clone();
                 window.revision = revision;

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json};
 
-use crate::expr::{Name, Value, Words};
+use crate::expr::{ExprDialect, ExprValue, FieldPath};
 
 /// Column numbers with their values. A map for each row would need several times the memory.
 type Cells = Box<[(usize, Json)]>;
 
 /// One column names what rows are looked up by, as `tags.model`; without one, the table is a single row for all.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Table {
-    pub(super) key: Option<Name>,
+pub struct LookupTable {
+    pub(super) key: Option<FieldPath>,
     /// By the value of the key as JSON writes it.
     rows: BTreeMap<String, Cells>,
     columns: BTreeMap<String, usize>,
@@ -20,7 +20,7 @@ pub struct Table {
     aliases: BTreeMap<String, String>,
 }
 
-impl Table {
+impl LookupTable {
     pub const ROWS_MAX: usize = 50_000;
     /// As JSON without white space.
     pub const BYTES_MAX: usize = 4 << 20;
@@ -54,7 +54,7 @@ impl Table {
 
     /// # Errors
     /// Says what is wrong with the text: a JSON array of objects, or one object.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let rows = match serde_json::from_str(text) {
             Ok(Json::Object(row)) => vec![Json::Object(row)],
             Ok(Json::Array(rows)) => rows,
@@ -66,7 +66,7 @@ impl Table {
             return Err("the table has 0 rows; it needs at least one".to_owned());
         }
         let names = rows[0].as_object().into_iter().flat_map(Map::keys);
-        let keys: Vec<(String, Name)> = names.filter_map(|name| Some((name.clone(), key(name)?))).collect();
+        let keys: Vec<(String, FieldPath)> = names.filter_map(|name| Some((name.clone(), key(name)?))).collect();
         if keys.len() > 1 {
             let names: Vec<&str> = keys.iter().map(|(name, _)| name.as_str()).collect();
             return Err(format!(
@@ -91,7 +91,7 @@ impl Table {
                 Some((name, _)) => match row.remove(name) {
                     None | Some(Json::Null) => return Err(format!("row {number} has nothing in {name}")),
                     Some(value) => {
-                        let label = Value::of_json(Some(&value)).to_json();
+                        let label = ExprValue::of_json(Some(&value)).to_json();
                         if let Some(alias) = value.as_str().and_then(alias) {
                             aliases.entry(alias).or_insert_with(|| label.clone());
                         }
@@ -116,8 +116,8 @@ impl Table {
     }
 
     /// The value in a column, for whom the key has this value.
-    pub(super) fn value(&self, key: Option<&Value<'_>>, column: &str) -> Value<'_> {
-        let label = key.map(Value::to_json).unwrap_or_default();
+    pub(super) fn value(&self, key: Option<&ExprValue<'_>>, column: &str) -> ExprValue<'_> {
+        let label = key.map(ExprValue::to_json).unwrap_or_default();
         // Spreadsheets do not tell the text 7 from the number.
         let other = || match label.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             Some(text) => self.rows.get(text),
@@ -127,7 +127,7 @@ impl Table {
         let row = row.or_else(|| self.rows.get(self.aliases.get(&label)?));
         let column = self.columns.get(column);
         let cell = row.and_then(|row| row.iter().find(|(number, _)| Some(number) == column));
-        Value::of_json(cell.map(|(_, value)| value))
+        ExprValue::of_json(cell.map(|(_, value)| value))
     }
 }
 
@@ -141,12 +141,12 @@ fn alias(key: &str) -> Option<String> {
         key.to_ascii_lowercase()
     };
     let value: Json = serde_json::from_str(&spelled).ok()?;
-    let alias = (value.is_number() || value.is_boolean()).then(|| Value::of_json(Some(&value)).to_json());
+    let alias = (value.is_number() || value.is_boolean()).then(|| ExprValue::of_json(Some(&value)).to_json());
     alias.filter(|alias| alias != key)
 }
 
-fn key(column: &str) -> Option<Name> {
-    let mut names = Name::parse_list(column.trim(), Words::Device).ok()?;
+fn key(column: &str) -> Option<FieldPath> {
+    let mut names = FieldPath::parse_list(column.trim(), ExprDialect::Device).ok()?;
     names.pop().filter(|name| names.is_empty() && !name.is_document())
 }
 
@@ -155,24 +155,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_found_by_what_a_device_is() {
-        let table = Table::read(r#"[{"tags.kind":"pump","max":80},{"tags.kind":"fan","max":60.5}]"#).unwrap();
-        let value = |kind: &str| table.value(Some(&Value::of_text(Some(kind))), "max").to_json();
+    fn rows_are_found_by_device_field() {
+        let table = LookupTable::parse(r#"[{"tags.kind":"pump","max":80},{"tags.kind":"fan","max":60.5}]"#).unwrap();
+        let value = |kind: &str| table.value(Some(&ExprValue::of_text(Some(kind))), "max").to_json();
         assert_eq!(
             (value("pump"), value("fan"), value("lamp")),
             ("80".into(), "60.5".into(), "null".into())
         );
-        let table = Table::read(r#"[{"id":1001,"max":7}]"#).unwrap();
-        assert_eq!(table.value(Some(&Value::of_text(Some("1001"))), "max").to_json(), "7");
-        let table = Table::read(r#"{"max":7}"#).unwrap();
+        let table = LookupTable::parse(r#"[{"id":1001,"max":7}]"#).unwrap();
+        assert_eq!(
+            table.value(Some(&ExprValue::of_text(Some("1001"))), "max").to_json(),
+            "7"
+        );
+        let table = LookupTable::parse(r#"{"max":7}"#).unwrap();
         assert_eq!(table.value(None, "max").to_json(), "7");
     }
 
     #[test]
-    fn a_text_key_is_found_by_its_exact_text_and_by_the_number_that_it_spells() {
+    fn text_key_matches_exact_text_and_equivalent_number() {
         let keys = ["1.10", "1.1", "2.50", "3,5", "7", "TRUE"];
         let rows = keys.map(|key| serde_json::json!({ "tags.key": key, "row": key }));
-        let table = Table::read(&Json::from(rows.to_vec()).to_string()).unwrap();
+        let table = LookupTable::parse(&Json::from(rows.to_vec()).to_string()).unwrap();
         for (device, expected) in [
             (r#""1.10""#, Some("1.10")),
             (r#""1.1""#, Some("1.1")),
@@ -185,7 +188,7 @@ mod tests {
         ] {
             let key: Json = serde_json::from_str(device).unwrap();
             assert_eq!(
-                table.value(Some(&Value::of_json(Some(&key))), "row").text(),
+                table.value(Some(&ExprValue::of_json(Some(&key))), "row").text(),
                 expected,
                 "{device}"
             );
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_looked_up_is_refused() {
+    fn invalid_tables_are_rejected() {
         for (text, expected) in [
             ("7", "a list of rows"),
             ("[]", "0 rows"),
@@ -202,7 +205,7 @@ mod tests {
             (r#"[{"id":"a"},{"id":"a"}]"#, "row 2 is for \"a\""),
             (r#"[{"id":"a"},{"max":2}]"#, "row 2 has nothing in id"),
         ] {
-            let reason = Table::read(text).unwrap_err();
+            let reason = LookupTable::parse(text).unwrap_err();
             assert!(reason.contains(expected), "{text}: {reason}");
         }
     }

@@ -8,9 +8,9 @@ use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::scene::{Of, Scene};
+use super::context::{EvalContext, EvalSubject};
 use super::Rule;
-use crate::audit::cut;
+use crate::audit::truncate_utf8;
 use crate::expr::{Expr, NullCause, NullKind};
 
 /// After so many readings, the example of a reason is replaced only once in so many.
@@ -105,7 +105,7 @@ impl SkipCounters {
         let counter = &self.0[reason as usize];
         let before = counter.count.fetch_add(1, Relaxed);
         if before < EXAMPLE_INTERVAL || before & (EXAMPLE_INTERVAL - 1) == 0 {
-            let example = (device.to_owned(), cut(detail(), DETAIL_BYTES_MAX));
+            let example = (device.to_owned(), truncate_utf8(detail(), DETAIL_BYTES_MAX));
             *counter.example.lock().unwrap_or_else(PoisonError::into_inner) = example;
         }
     }
@@ -139,20 +139,20 @@ impl SkipCounters {
 
 /// Counts a reading, or a window, of which `raise` is neither true nor false.
 #[cold]
-pub(super) fn record_undecided(rule: &Rule, scene: &Scene<'_>) {
-    if let Some(cause) = rule.raise.as_ref().and_then(|raise| raise.null_cause(scene)) {
-        record_cause(rule, cause, scene);
+pub(super) fn record_undecided(rule: &Rule, context: &EvalContext<'_>) {
+    if let Some(cause) = rule.raise.as_ref().and_then(|raise| raise.null_cause(context)) {
+        record_cause(rule, cause, context);
     }
 }
 
 /// Whether the part of `where` that looks at the message selects it. A missing value is an ordinary way not to be
 /// selected; other failures are counted.
-pub(super) fn selects(rule: &Rule, condition: &Expr, scene: &Scene<'_>) -> bool {
-    let truth = condition.truth(scene).ok().flatten();
+pub(super) fn selects(rule: &Rule, condition: &Expr, context: &EvalContext<'_>) -> bool {
+    let truth = condition.truth(context).ok().flatten();
     if truth.is_none() {
-        let cause = condition.null_cause(scene);
+        let cause = condition.null_cause(context);
         if let Some(cause) = cause.filter(|cause| cause.kind != NullKind::MissingValue) {
-            record_cause(rule, cause, scene);
+            record_cause(rule, cause, context);
         }
     }
     truth == Some(true)
@@ -160,30 +160,32 @@ pub(super) fn selects(rule: &Rule, condition: &Expr, scene: &Scene<'_>) -> bool 
 
 /// Counts a reading that could not add `values` to a window, once. Missing values count only if all are missing:
 /// devices may send the values of one rule in separate messages.
-pub(super) fn record_ungathered(rule: &Rule, scene: &Scene<'_>, values: &[Option<f64>]) {
-    let failed = rule.gathered.iter().zip(values).filter(|(_, value)| value.is_none());
-    let causes = failed.filter_map(|(gathered, _)| gathered.of.null_cause(scene));
+pub(super) fn record_unaggregated(rule: &Rule, context: &EvalContext<'_>, values: &[Option<f64>]) {
+    let failed = rule.aggregates.iter().zip(values).filter(|(_, value)| value.is_none());
+    let causes = failed.filter_map(|(aggregate, _)| aggregate.expr.null_cause(context));
     let is_counted = |cause: &NullCause<'_>| cause.kind != NullKind::MissingValue || values.iter().all(Option::is_none);
     if let Some(cause) = causes.max_by_key(|cause| cause.kind).filter(is_counted) {
-        record_cause(rule, cause, scene);
+        record_cause(rule, cause, context);
     }
 }
 
-fn record_cause(rule: &Rule, cause: NullCause<'_>, scene: &Scene<'_>) {
+fn record_cause(rule: &Rule, cause: NullCause<'_>, context: &EvalContext<'_>) {
     let table = cause.name().and_then(|name| name.steps.first());
     let reason = match cause.kind {
         NullKind::MissingValue => SkipReason::MissingValue,
         NullKind::Arithmetic => SkipReason::Arithmetic,
         NullKind::WrongType => SkipReason::WrongType,
-        NullKind::TableLookup if table.is_some_and(|table| scene.tables.contains_key(table)) => SkipReason::MissingRow,
+        NullKind::TableLookup if table.is_some_and(|table| context.tables.contains_key(table)) => {
+            SkipReason::MissingRow
+        }
         NullKind::TableLookup => SkipReason::MissingTable,
     };
-    let device = match scene.of {
-        Of::Device(known) => known.view.id.as_str(),
-        Of::Group(_, group) => group,
+    let device = match context.subject {
+        EvalSubject::Device(device_data) => device_data.view.id.as_str(),
+        EvalSubject::Group(_, group) => group,
     };
     rule.unevaluated.record_with(reason, device, || match (reason, table) {
         (SkipReason::MissingTable, Some(table)) => format!("there is no table {table:?}"),
-        _ => cause.describe(scene),
+        _ => cause.describe(context),
     });
 }

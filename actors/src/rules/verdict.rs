@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value as Json};
 
-use super::scene::Scene;
+use super::context::EvalContext;
 use super::{Alarm, GroupVerdict, Rule};
 use crate::expr::Expr;
 use crate::time::Timestamp;
@@ -12,7 +12,7 @@ const VALUES_BYTES_MAX: usize = 1024;
 
 /// What a rule says of what it saw.
 #[derive(Clone, Debug, Default)]
-pub struct Verdict {
+pub struct RuleVerdict {
     /// `None`: it cannot be said.
     pub raise: Option<bool>,
     pub clear: bool,
@@ -27,33 +27,37 @@ pub struct Verdict {
 }
 
 /// Whether the rule raises an alarm, if that can be said, and whether it clears one.
-pub fn said(rule: &Rule, scene: &Scene<'_>, is_empty: bool) -> (Option<bool>, bool) {
-    let ask = |part: &Option<Expr>| part.as_ref().and_then(|part| part.truth(scene).ok().flatten());
-    let raise = ask(&rule.raise);
+pub fn evaluate_conditions(rule: &Rule, context: &EvalContext<'_>, is_empty: bool) -> (Option<bool>, bool) {
+    let evaluate = |part: &Option<Expr>| part.as_ref().and_then(|part| part.truth(context).ok().flatten());
+    let raise = evaluate(&rule.raise);
     if !is_empty {
-        rule.doubts.note(raise.is_some());
+        rule.undecided.record(raise.is_some());
         if raise.is_none() {
-            super::unevaluated::record_undecided(rule, scene);
+            super::unevaluated::record_undecided(rule, context);
         }
     }
     // Nothing that has not come clears an alarm.
     let clear = !is_empty
         && raise != Some(true)
         && match &rule.clear {
-            Some(_) => ask(&rule.clear) == Some(true),
+            Some(_) => evaluate(&rule.clear) == Some(true),
             None => raise == Some(false),
         };
     (raise, clear)
 }
 
-impl Verdict {
-    pub fn of(rule: &Rule, scene: &Scene<'_>, is_empty: bool, open: Option<&Alarm>) -> Self {
-        let (raise, clear) = said(rule, scene, is_empty);
-        let is_news = match open {
+impl RuleVerdict {
+    pub fn of(rule: &Rule, context: &EvalContext<'_>, is_empty: bool, open: Option<&Alarm>) -> Self {
+        let (raise, clear) = evaluate_conditions(rule, context, is_empty);
+        let changes_alarm = match open {
             None => raise == Some(true),
             Some(open) => clear || open.over_at.is_some() && raise == Some(true),
         };
-        let values = if is_news { values(rule, scene) } else { String::new() };
+        let values = if changes_alarm {
+            values(rule, context)
+        } else {
+            String::new()
+        };
         Self {
             raise,
             clear,
@@ -65,7 +69,7 @@ impl Verdict {
     }
 }
 
-impl From<&GroupVerdict> for Verdict {
+impl From<&GroupVerdict> for RuleVerdict {
     fn from(verdict: &GroupVerdict) -> Self {
         Self {
             raise: verdict.raise,
@@ -78,15 +82,15 @@ impl From<&GroupVerdict> for Verdict {
     }
 }
 
-pub fn values(rule: &Rule, scene: &Scene<'_>) -> String {
-    let mut told = Map::new();
-    for (name, part) in &rule.shown {
-        let value = part.value(scene).map(|value| value.to_json()).unwrap_or_default();
+pub fn values(rule: &Rule, context: &EvalContext<'_>) -> String {
+    let mut reported = Map::new();
+    for (name, part) in &rule.reported_values {
+        let value = part.value(context).map(|value| value.to_json()).unwrap_or_default();
         let value: Json = serde_json::from_str(&value).unwrap_or_default();
-        told.insert(name.clone(), value);
-        if Json::Object(told.clone()).to_string().len() > VALUES_BYTES_MAX {
-            told.insert(name.clone(), Json::Null);
+        reported.insert(name.clone(), value);
+        if Json::Object(reported.clone()).to_string().len() > VALUES_BYTES_MAX {
+            reported.insert(name.clone(), Json::Null);
         }
     }
-    Json::Object(told).to_string()
+    Json::Object(reported).to_string()
 }

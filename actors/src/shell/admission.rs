@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::budget::{Exhausted, SharedBudget, TenantBudget};
+use crate::budget::{BudgetError, SharedBudget, TenantBudget};
 use crate::id::TenantId;
 use crate::ports::{CallError, ReplyTo};
 
-pub(super) struct Admission {
+pub(super) struct ShardAdmission {
     total: Arc<SharedBudget>,
     /// One for each tenant that has sent a command.
     budgets: BTreeMap<TenantId, Arc<TenantBudget>>,
 }
 
-impl Admission {
+impl ShardAdmission {
     pub(super) fn new(max: usize) -> Self {
         Self {
             total: SharedBudget::new(max),
@@ -34,10 +34,10 @@ impl Admission {
         let budget = self.budgets.entry(tenant).or_insert_with(|| TenantBudget::new(total));
         if let Err(exhausted) = budget.try_acquire(1, enabled_tenants) {
             let what = match exhausted {
-                Exhausted::Limit => "commands of this shard",
-                Exhausted::Share => "the tenant's share of this shard's queue",
+                BudgetError::Limit => "commands of this shard",
+                BudgetError::Share => "the tenant's share of this shard's queue",
             };
-            refuse(reply, what);
+            reject_overloaded(reply, what);
             return None;
         }
         let budget = Arc::clone(budget);
@@ -47,14 +47,14 @@ impl Admission {
         }))
     }
 
-    pub(super) fn take_share_refusals(&self) -> Vec<(TenantId, u64)> {
+    pub(super) fn take_share_rejections(&self) -> Vec<(TenantId, u64)> {
         let budgets = self.budgets.iter();
         budgets
-            .filter_map(|(tenant, budget)| Some((*tenant, budget.take_refusals()?)))
+            .filter_map(|(tenant, budget)| Some((*tenant, budget.take_rejections()?)))
             .collect()
     }
 }
 
-pub(super) fn refuse(reply: ReplyTo, what: &str) {
+pub(super) fn reject_overloaded(reply: ReplyTo, what: &str) {
     reply.send(Err(CallError::Overloaded { what: what.to_owned() }));
 }

@@ -12,11 +12,13 @@ use actix::{Actor, Addr, Context, Handler, Message};
 
 use super::downlink::downlinks;
 use super::live_policy::LivePolicy;
-use super::spawn::{DeviceTask, Spawn};
-use crate::device::{answer, apply, decide, Answer, Command, DeviceState, Event, Policy, Refusal, VersionFloor};
+use super::spawn::{DeviceSpawner, DeviceTask};
+use crate::device::{
+    answer, apply, decide, Command, CommandResponse, DeviceState, Event, Policy, Refusal, VersionFloor,
+};
 use crate::id::DeviceKey;
-use crate::ports::{Downlink, Journal, ReplyTo, Submission, Ticket};
-use crate::rules::{self, Memo, Outages, RuleAsk, Rules as Watched};
+use crate::ports::{Downlink, EventJournal, ReplyTo, Submission, Ticket};
+use crate::rules::{self, RecentOutages, RuleEvalCache, RuleRequest, TenantRules as Watched};
 use crate::time::{Clock, Timestamp};
 
 /// The signature of [`crate::device::decide`].
@@ -24,30 +26,30 @@ pub type Decide = fn(&DeviceKey, &DeviceState, &Command, &Policy, Timestamp) -> 
 
 /// What all devices of a node are judged by.
 #[derive(Clone)]
-pub struct Rules {
+pub struct DeviceActorEnv {
     pub policy: LivePolicy,
     pub clock: Arc<dyn Clock>,
     /// `device::decide`; tests put one that panics.
     pub decide: Decide,
     /// Of the host's shard.
-    pub outages: Outages,
+    pub outages: RecentOutages,
 }
 
-impl Rules {
+impl DeviceActorEnv {
     pub fn new(policy: LivePolicy, clock: Arc<dyn Clock>) -> Self {
         Self {
             policy,
             clock,
             decide,
-            outages: Outages::NONE,
+            outages: RecentOutages::NONE,
         }
     }
 }
 
 /// What the actors of one host share between two resets.
 pub(super) struct HostShared {
-    pub(super) rules: Rc<Rules>,
-    pub(super) journal: Rc<dyn Journal>,
+    pub(super) rules: Rc<DeviceActorEnv>,
+    pub(super) journal: Rc<dyn EventJournal>,
     /// Set by a reset. An actor that still finds messages in its mailbox must not submit them:
     /// its head may hold events that were never committed, under versions that will be used again.
     pub(super) retired: Cell<bool>,
@@ -56,7 +58,7 @@ pub(super) struct HostShared {
 }
 
 impl HostShared {
-    pub(super) fn new(rules: Rc<Rules>, journal: Rc<dyn Journal>) -> Self {
+    pub(super) fn new(rules: Rc<DeviceActorEnv>, journal: Rc<dyn EventJournal>) -> Self {
         Self {
             rules,
             journal,
@@ -94,7 +96,7 @@ impl DeviceSlot {
     }
 
     /// Whether the committed state, once `settled` is, is all there is to know of the device.
-    pub(super) fn at_rest(&self, settled: Ticket) -> bool {
+    pub(super) fn is_quiescent(&self, settled: Ticket) -> bool {
         self.queued.get() == 0 && self.last_ticket.get() <= settled
     }
 }
@@ -114,7 +116,7 @@ pub struct DeviceActor {
     head: DeviceState,
     /// Set while the device has no rows and `head` only holds this floor: the first write commits it.
     floor: Option<Box<VersionFloor>>,
-    memo: Memo,
+    rule_cache: RuleEvalCache,
     slot: Rc<DeviceSlot>,
     shared: Rc<HostShared>,
 }
@@ -130,14 +132,14 @@ impl DeviceActor {
         (slot, head, floor): (Rc<DeviceSlot>, DeviceState, Option<VersionFloor>),
         shared: Rc<HostShared>,
         mailbox_max: usize,
-        spawn: &Spawn,
+        spawn: &DeviceSpawner,
     ) -> Addr<Self> {
         let mut context = Context::new();
         context.set_mailbox_capacity(mailbox_max);
         let actor = Self {
             head: floor.map_or(head, |floor| floor.state()),
             floor: floor.map(Box::new),
-            memo: Memo::default(),
+            rule_cache: RuleEvalCache::default(),
             slot,
             shared,
         };
@@ -147,12 +149,12 @@ impl DeviceActor {
         addr
     }
 
-    fn carry_out(&mut self, queued: QueuedCommand) {
+    fn execute(&mut self, queued: QueuedCommand) {
         let rules = &self.shared.rules;
         let at = rules.clock.now();
         let prev_version = self.head.version;
         let mut policy = rules.policy.get();
-        policy.steps = rules.clock.steps();
+        policy.clock_steps = rules.clock.steps();
         let decided = (rules.decide)(&self.slot.key, &self.head, &queued.command, &policy, at);
         let (events, outcome, downlinks) = match decided {
             Ok(events) if matches!(events[..], [Event::TombstonePurged]) => {
@@ -160,13 +162,13 @@ impl DeviceActor {
             }
             Ok(mut events) => {
                 let (answer, mut downlinks) = self.advance(&queued.command, &events, at);
-                self.go_by_rules(&queued.command, (&mut events, &mut downlinks), &policy, at);
+                self.evaluate_rules(&queued.command, (&mut events, &mut downlinks), &policy, at);
                 (events, Ok(answer), downlinks)
             }
             Err(refusal) => (Vec::new(), Err(refusal), Vec::new()),
         };
         if let Some(floor) = self.floor.take_if(|_| !events.is_empty()) {
-            self.submit_alone(0, Some(Event::VersionsInherited(floor)), ReplyTo::nobody(), at);
+            self.submit_alone(0, Some(Event::VersionsInherited(floor)), ReplyTo::discard(), at);
         }
         let ticket = self.shared.journal.submit(Submission {
             key: self.slot.key.clone(),
@@ -185,7 +187,7 @@ impl DeviceActor {
     fn purge(&mut self, reply: ReplyTo, at: Timestamp) {
         let event = self.floor.is_none().then_some(Event::TombstonePurged);
         self.submit_alone(self.head.version, event, reply, at);
-        let floor = VersionFloor::of(&self.head);
+        let floor = VersionFloor::from_state(&self.head);
         (self.head, self.floor) = (floor.state(), Some(Box::new(floor)));
     }
 
@@ -195,7 +197,7 @@ impl DeviceActor {
             prev_version,
             at,
             events: Vec::from_iter(event),
-            outcome: Ok(Answer::Done),
+            outcome: Ok(CommandResponse::Done),
             reply,
             downlinks: Vec::new(),
         });
@@ -203,67 +205,74 @@ impl DeviceActor {
     }
 
     /// Adds what the tenant's rules make of it, in the same commit.
-    fn go_by_rules(
+    fn evaluate_rules(
         &mut self,
         command: &Command,
         (events, downlinks): (&mut Vec<Event>, &mut Vec<Downlink>),
         policy: &Policy,
         at: Timestamp,
     ) {
-        let known = policy.rules.of(self.slot.key.tenant);
-        let is_asked = matches!(command, Command::Rules(RuleAsk::Tend | RuleAsk::ApplyEdits));
-        if (known.is_none() && self.head.rules.is_none()) || (events.is_empty() && !is_asked) {
+        let tenant_rules = policy.rules.for_tenant(self.slot.key.tenant);
+        let is_forced = matches!(
+            command,
+            Command::Rules(RuleRequest::Reevaluate | RuleRequest::ApplyEdits)
+        );
+        if (tenant_rules.is_none() && self.head.rules.is_none()) || (events.is_empty() && !is_forced) {
             return;
         }
         // Its alarms would end as those of a rule that was deleted.
-        if policy.rules.may_lack(self.slot.key.tenant, self.head.rules.as_deref()) {
+        if policy
+            .rules
+            .may_be_missing_rule(self.slot.key.tenant, self.head.rules.as_deref())
+        {
             return;
         }
         // A deleted device leaves no alarms behind, also in a disabled tenant.
         if policy.rules.disabled.contains(&self.slot.key.tenant) && self.head.registration.is_some() {
             return;
         }
-        let known = known.map_or_else(|| Watched::none(), Arc::as_ref);
-        let happened = (&events[..], is_asked);
+        let tenant_rules = tenant_rules.map_or_else(|| Watched::none(), Arc::as_ref);
+        let applied = (&events[..], is_forced);
         #[cfg(feature = "planted")]
-        let happened = forgetful(&mut self.head, self.memo.is_empty(), happened);
-        let mut followed = rules::follow_after_outages(
+        let applied = inject_alarm_bugs(&mut self.head, self.rule_cache.is_empty(), applied);
+        let mut rule_events = rules::evaluate_rules_after_outages(
             &self.shared.rules.outages,
-            &mut self.memo,
+            &mut self.rule_cache,
             (&self.slot.key, &mut self.head),
-            happened,
-            (known, &policy.steps),
+            applied,
+            (tenant_rules, &policy.clock_steps),
             at,
         );
-        let mut deeds = rules::release_deferred(known, &mut self.head, &mut followed, at);
-        deeds.extend(rules::deeds(known, events.iter().chain(&followed)));
-        if followed.is_empty() && deeds.is_empty() {
+        let mut actions = rules::release_deferred(tenant_rules, &mut self.head, &mut rule_events, at);
+        actions.extend(rules::device_actions(tenant_rules, events.iter().chain(&rule_events)));
+        if rule_events.is_empty() && actions.is_empty() {
             return;
         }
-        let mut more = followed;
-        for deed in deeds {
-            let decided = (self.shared.rules.decide)(&self.slot.key, &self.head, &deed.command, policy, at);
+        let mut extra_events = rule_events;
+        for action in actions {
+            let decided = (self.shared.rules.decide)(&self.slot.key, &self.head, &action.command, policy, at);
             match decided {
-                Ok(done) => {
-                    downlinks.extend(self.advance(&deed.command, &done, at).1);
-                    more.extend(done);
+                Ok(action_events) => {
+                    downlinks.extend(self.advance(&action.command, &action_events, at).1);
+                    extra_events.extend(action_events);
                 }
                 Err(refusal) => {
-                    let noted = rules::refused(&self.head, &deed.rule, &refusal, at);
-                    if let Some(noted) = noted.filter(|noted| apply(&mut self.head, noted, at).is_ok()) {
-                        more.push(noted);
+                    let rejection = rules::rejection_event(&self.head, &action.rule, &refusal, at);
+                    if let Some(rejection) = rejection.filter(|rejection| apply(&mut self.head, rejection, at).is_ok())
+                    {
+                        extra_events.push(rejection);
                     }
                 }
             }
         }
         // Who asked for it stands last.
         let last = events.len() - usize::from(matches!(events.last(), Some(Event::Audited(_))));
-        events.splice(last..last, more);
+        events.splice(last..last, extra_events);
     }
 
     /// Moves the head over `events`; says what the caller and the gateways learn once they have
     /// committed.
-    fn advance(&mut self, command: &Command, events: &[Event], at: Timestamp) -> (Answer, Vec<Downlink>) {
+    fn advance(&mut self, command: &Command, events: &[Event], at: Timestamp) -> (CommandResponse, Vec<Downlink>) {
         let device = &self.slot.key.device;
         if events.is_empty() {
             return (answer(device, &self.head, &self.head, command, events), Vec::new());
@@ -297,7 +306,7 @@ impl Handler<QueuedCommand> for DeviceActor {
             return;
         }
         self.slot.handling.set(true);
-        self.carry_out(queued);
+        self.execute(queued);
         self.slot.handling.set(false);
     }
 }
@@ -314,13 +323,13 @@ impl Drop for DeviceActor {
 
 /// What a device that has moved gets wrong about its alarms.
 #[cfg(feature = "planted")]
-fn forgetful<'a>(head: &mut DeviceState, has_moved: bool, happened: (&'a [Event], bool)) -> (&'a [Event], bool) {
+fn inject_alarm_bugs<'a>(head: &mut DeviceState, has_moved: bool, applied: (&'a [Event], bool)) -> (&'a [Event], bool) {
     use crate::planted::{is, Planted};
     if has_moved && is(Planted::AlarmTwice) {
         head.rules = None;
     }
     match has_moved && is(Planted::AlarmLost) {
         true => (&[], true),
-        false => happened,
+        false => applied,
     }
 }

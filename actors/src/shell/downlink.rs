@@ -5,23 +5,23 @@
 use serde_json::Value;
 
 use crate::device::{
-    desired_patch_json, CloseCause, Command, DeviceState, Event, MessageQueued, Qos, Section, SectionWrite, Status,
-    TakenMessage, TwinSectionChanged, WriteMode,
+    desired_patch_json, CloseCause, Command, DeviceState, Event, MessageQueued, Qos, RegistrationStatus, SectionWrite,
+    TakenMessage, TwinSection, TwinSectionChanged, WriteMode,
 };
-use crate::id::{DeviceKey, Gateway};
+use crate::id::{DeviceKey, GatewayId};
 use crate::ports::{Downlink, DownlinkBody, MessagePushed};
 use crate::wire::topic;
 
-type Object = serde_json::Map<String, Value>;
+type JsonObject = serde_json::Map<String, Value>;
 
 /// A device's live connection.
 #[derive(Clone, Copy)]
-pub(super) struct Link {
-    gateway: Gateway,
+pub(super) struct LiveConnection {
+    gateway: GatewayId,
     generation: u64,
 }
 
-impl Link {
+impl LiveConnection {
     pub(super) fn of(state: &DeviceState) -> Option<Self> {
         let session = state.session.as_deref().filter(|s| s.connected)?;
         Some(Self {
@@ -39,33 +39,33 @@ pub(super) fn downlinks<'e>(
     command: &Command,
     events: &'e [Event],
 ) -> Vec<Downlink> {
-    let own = own_patch(command.plain());
-    let mut desired = before.twin.section(Section::Desired).json.as_deref();
+    let caller_write = caller_patch(command.without_audit());
+    let mut desired = before.twin.section(TwinSection::Desired).json.as_deref();
     let mut changes = 0;
-    let note = |event: &'e Event| {
+    let to_downlink = |event: &'e Event| {
         #[cfg(feature = "planted")]
         if matches!(event, Event::SessionOpened(_)) && crate::planted::is(crate::planted::Planted::TwoSessions) {
             return None;
         }
-        let (link, body) = match event {
-            Event::SessionOpened(_) => (Link::of(before)?, DownlinkBody::TakenOver),
+        let (connection, body) = match event {
+            Event::SessionOpened(_) => (LiveConnection::of(before)?, DownlinkBody::TakenOver),
             Event::DeviceDeleted
             | Event::StatusChanged {
-                status: Status::Disabled,
-            } => (Link::of(before)?, DownlinkBody::NotAuthorised),
-            Event::GatewayAssigned { .. } | Event::CredentialsChanged { .. } if Link::of(after).is_none() => {
-                (Link::of(before)?, DownlinkBody::NotAuthorised)
+                status: RegistrationStatus::Disabled,
+            } => (LiveConnection::of(before)?, DownlinkBody::NotAuthorised),
+            Event::GatewayAssigned { .. } | Event::CredentialsChanged { .. } if LiveConnection::of(after).is_none() => {
+                (LiveConnection::of(before)?, DownlinkBody::NotAuthorised)
             }
-            Event::TwinSectionChanged(change) if change.section == Section::Desired => {
-                let known = desired.replace(&change.json);
+            Event::TwinSectionChanged(change) if change.section == TwinSection::Desired => {
+                let previous = desired.replace(&change.json);
                 changes += 1;
                 let qos = desired_qos(key, after)?;
-                let json = match own {
-                    Some(own) if changes == 1 => desired_patch_json(own, change.section_version),
-                    _ => desired_patch(known, change)?,
+                let json = match caller_write {
+                    Some(caller_write) if changes == 1 => desired_patch_json(caller_write, change.section_version),
+                    _ => desired_patch(previous, change)?,
                 };
                 (
-                    Link::of(after)?,
+                    LiveConnection::of(after)?,
                     DownlinkBody::DesiredChanged {
                         json,
                         qos,
@@ -78,21 +78,21 @@ pub(super) fn downlinks<'e>(
             Event::SessionClosed {
                 cause: CloseCause::GatewayLost,
                 ..
-            } => (Link::of(before)?, DownlinkBody::MessagesWaiting),
-            Event::MessageQueued(queued) => (Link::of(after)?, message(after, queued, events)),
-            Event::DeadLetterReplayed { .. } | Event::MessagesNudged { next: Some(_) } => {
-                (Link::of(after)?, DownlinkBody::MessagesWaiting)
+            } => (LiveConnection::of(before)?, DownlinkBody::MessagesWaiting),
+            Event::MessageQueued(queued) => (LiveConnection::of(after)?, message(after, queued, events)),
+            Event::DeadLetterReplayed { .. } | Event::DeliveryReminded { next: Some(_) } => {
+                (LiveConnection::of(after)?, DownlinkBody::MessagesWaiting)
             }
             _ => return None,
         };
         Some(Downlink {
-            gateway: link.gateway,
+            gateway: connection.gateway,
             key: key.clone(),
-            generation: link.generation,
+            generation: connection.generation,
             body,
         })
     };
-    events.iter().filter_map(note).collect()
+    events.iter().filter_map(to_downlink).collect()
 }
 
 /// The message itself when it was handed to the connection as it was queued.
@@ -116,34 +116,34 @@ fn message(after: &DeviceState, event: &MessageQueued, events: &[Event]) -> Down
 fn desired_qos(key: &DeviceKey, state: &DeviceState) -> Option<Qos> {
     let session = state.session.as_deref().filter(|s| s.connected)?;
     let topics = topic::twin_desired_in_all_dialects(&key.device);
-    let wanted = |filter: &str| topics.iter().any(|topic| topic::filter_matches(filter, topic));
-    let matching = session.subscriptions.iter().filter(|s| wanted(&s.filter));
+    let is_subscribed = |filter: &str| topics.iter().any(|topic| topic::filter_matches(filter, topic));
+    let matching = session.subscriptions.iter().filter(|s| is_subscribed(&s.filter));
     matching.map(|s| s.qos).max()
 }
 
 /// The merge patch for `desired` that somebody has sent, which is the first change that its command makes. Jobs and
 /// standing configurations may add others.
-fn own_patch(command: &Command) -> Option<&SectionWrite> {
+fn caller_patch(command: &Command) -> Option<&SectionWrite> {
     let Command::UpdateTwin { writes, .. } = command else {
         return None;
     };
-    let write = writes.iter().find(|write| write.section == Section::Desired)?;
+    let write = writes.iter().find(|write| write.section == TwinSection::Desired)?;
     (write.mode == WriteMode::Merge).then_some(write)
 }
 
 /// The merge patch that takes the device's copy of `desired` to the new one, with `"$version"`.
-fn desired_patch(known: Option<&str>, change: &TwinSectionChanged) -> Option<String> {
-    let old: Object = serde_json::from_str(known.unwrap_or("{}")).ok()?;
-    let new: Object = serde_json::from_str(&change.json).ok()?;
+fn desired_patch(previous: Option<&str>, change: &TwinSectionChanged) -> Option<String> {
+    let old: JsonObject = serde_json::from_str(previous.unwrap_or("{}")).ok()?;
+    let new: JsonObject = serde_json::from_str(&change.json).ok()?;
     let mut patch = difference(&old, &new);
     patch.insert("$version".to_owned(), change.section_version.into());
     Some(Value::Object(patch).to_string())
 }
 
 /// The merge patch (RFC 7396) from `old` to `new`.
-fn difference(old: &Object, new: &Object) -> Object {
-    let gone = old.keys().filter(|key| !new.contains_key(*key));
-    let mut patch: Object = gone.map(|key| (key.clone(), Value::Null)).collect();
+fn difference(old: &JsonObject, new: &JsonObject) -> JsonObject {
+    let removed = old.keys().filter(|key| !new.contains_key(*key));
+    let mut patch: JsonObject = removed.map(|key| (key.clone(), Value::Null)).collect();
     for (key, value) in new {
         let change = match (old.get(key), value) {
             (Some(old), new) if old == new => continue,

@@ -14,26 +14,26 @@ use std::rc::Rc;
 use actix::dev::SendError;
 use actix::Addr;
 
-use super::admission::{refuse, Admission};
-use super::device_actor::{DeviceActor, DeviceSlot, HostShared, QueuedCommand, Rules};
-use super::idle::{IdleOrder, Look};
-use super::spawn::Spawn;
+use super::admission::{reject_overloaded, ShardAdmission};
+use super::device_actor::{DeviceActor, DeviceActorEnv, DeviceSlot, HostShared, QueuedCommand};
+use super::idle::{IdleCandidate, IdleOrder};
+use super::spawn::DeviceSpawner;
 use crate::device::Command;
 use crate::id::{DeviceKey, TenantId};
-use crate::ports::{Journal, ReplyTo, Store, Ticket};
+use crate::ports::{DeviceStateSource, EventJournal, ReplyTo, Ticket};
 
 /// Hashed with fixed keys: the order is the same in every run. A set of boxes, because its slots
 /// are up to twice as many as its devices.
 #[allow(clippy::disallowed_types)]
-type ActiveSet = std::collections::HashSet<Box<Active>, BuildHasherDefault<DefaultHasher>>;
+type ActiveSet = std::collections::HashSet<Box<ActiveDevice>, BuildHasherDefault<DefaultHasher>>;
 
 /// Looks at the idle order per tick: bounds how long a tick keeps the arbiter.
-const LOOKS_PER_TICK: usize = 1024;
+const IDLE_CHECKS_PER_TICK: usize = 1024;
 /// Looks before an activation beyond `active_max` is refused.
-const LOOKS_PER_ACTIVATION: usize = 16;
+const IDLE_CHECKS_PER_ACTIVATION: usize = 16;
 
 /// Slots of the map that are not worth giving back.
-const SLOTS_KEPT: usize = 1024;
+const SHRINK_CAPACITY_MIN: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostLimits {
@@ -61,10 +61,10 @@ impl Default for HostLimits {
 
 /// What a host is made of.
 pub struct HostParts {
-    pub rules: Rc<Rules>,
-    pub journal: Rc<dyn Journal>,
-    pub store: Rc<dyn Store>,
-    pub spawn: Spawn,
+    pub rules: Rc<DeviceActorEnv>,
+    pub journal: Rc<dyn EventJournal>,
+    pub store: Rc<dyn DeviceStateSource>,
+    pub spawn: DeviceSpawner,
     pub limits: HostLimits,
 }
 
@@ -86,49 +86,49 @@ pub struct HostCounts {
 /// Takes commands for the devices of one shard. `!Send`; see the module.
 pub struct ShardHost {
     shared: Rc<HostShared>,
-    store: Rc<dyn Store>,
-    spawn: Spawn,
+    store: Rc<dyn DeviceStateSource>,
+    spawn: DeviceSpawner,
     limits: HostLimits,
     /// Devices that may stay in memory while they are idle; see [`Self::limit_active`].
-    awake_max: usize,
-    admission: Admission,
+    active_soft_max: usize,
+    admission: ShardAdmission,
     active: ActiveSet,
     idle: IdleOrder,
     /// Devices that were not registered when they were activated.
     unregistered: VecDeque<Rc<DeviceSlot>>,
-    recovering: BTreeMap<DeviceKey, Recovering>,
+    recovering: BTreeMap<DeviceKey, RecoveringDevice>,
     /// Of the last tick. Coarse on purpose: a message reads no clock for it.
     now_ms: u64,
     counts: HostCounts,
 }
 
-struct Active {
+struct ActiveDevice {
     addr: Addr<DeviceActor>,
     slot: Rc<DeviceSlot>,
 }
 
-impl Borrow<DeviceKey> for Box<Active> {
+impl Borrow<DeviceKey> for Box<ActiveDevice> {
     fn borrow(&self) -> &DeviceKey {
         &self.slot.key
     }
 }
 
-impl Hash for Active {
+impl Hash for ActiveDevice {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.slot.key.hash(hasher);
     }
 }
 
-impl PartialEq for Active {
+impl PartialEq for ActiveDevice {
     fn eq(&self, other: &Self) -> bool {
         self.slot.key == other.slot.key
     }
 }
 
-impl Eq for Active {}
+impl Eq for ActiveDevice {}
 
 /// A device whose actor panicked. Its committed state is known once `until` is settled.
-struct Recovering {
+struct RecoveringDevice {
     until: Ticket,
     queue: VecDeque<QueuedCommand>,
 }
@@ -139,8 +139,8 @@ impl ShardHost {
             shared: Rc::new(HostShared::new(parts.rules, parts.journal)),
             store: parts.store,
             spawn: parts.spawn,
-            admission: Admission::new(parts.limits.queue_max),
-            awake_max: parts.limits.active_max,
+            admission: ShardAdmission::new(parts.limits.queue_max),
+            active_soft_max: parts.limits.active_max,
             limits: parts.limits,
             active: ActiveSet::default(),
             idle: IdleOrder::default(),
@@ -195,7 +195,7 @@ impl ShardHost {
             return Ok(());
         }
         let settled = self.shared.journal.settled();
-        let ready = |(key, r): (&DeviceKey, &Recovering)| (r.until <= settled).then(|| key.clone());
+        let ready = |(key, r): (&DeviceKey, &RecoveringDevice)| (r.until <= settled).then(|| key.clone());
         let ready: Vec<DeviceKey> = self.recovering.iter().filter_map(ready).collect();
         ready.iter().try_for_each(|key| self.recover(key))
     }
@@ -218,13 +218,13 @@ impl ShardHost {
 
     /// Idle devices leave with the next ticks until no more than `awake_max` are in memory. Nobody is
     /// refused for it: that is for `active_max` alone. For use under memory pressure.
-    pub fn limit_active(&mut self, awake_max: usize) {
-        self.awake_max = awake_max;
+    pub fn limit_active(&mut self, active_soft_max: usize) {
+        self.active_soft_max = active_soft_max;
     }
 
     /// Commands that were refused since the last call because their tenant had used its share of `queue_max`.
-    pub fn take_share_refusals(&self) -> Vec<(TenantId, u64)> {
-        self.admission.take_share_refusals()
+    pub fn take_share_rejections(&self) -> Vec<(TenantId, u64)> {
+        self.admission.take_share_rejections()
     }
 
     pub fn counts(&self) -> HostCounts {
@@ -241,13 +241,13 @@ impl ShardHost {
         let sent = if let Some(active) = self.active.get(key) {
             active.slot.used_ms.set(self.now_ms);
             active.send(queued)
-        } else if self.has_room() {
+        } else if self.ensure_capacity() {
             self.activate(key)?.send(queued)
         } else {
-            refuse(queued.reply, "active devices of this shard");
-            Sent::Full
+            reject_overloaded(queued.reply, "active devices of this shard");
+            MailboxSendResult::Full
         };
-        if sent == Sent::Full {
+        if sent == MailboxSendResult::Full {
             self.counts.overloaded += 1;
         }
         Ok(())
@@ -261,17 +261,17 @@ impl ShardHost {
         }
         if recovering.queue.len() >= self.limits.mailbox_max {
             self.counts.overloaded += 1;
-            refuse(queued.reply, "messages of a device that is starting again");
+            reject_overloaded(queued.reply, "messages of a device that is starting again");
         } else {
             recovering.queue.push_back(queued);
         }
         Ok(())
     }
 
-    fn activate(&mut self, key: &DeviceKey) -> io::Result<&Active> {
+    fn activate(&mut self, key: &DeviceKey) -> io::Result<&ActiveDevice> {
         let head = self.store.load(key)?;
         #[cfg(feature = "planted")]
-        let head = one_seq_back(head);
+        let head = rewind_last_seq(head);
         let is_unregistered = head.registration.is_none();
         let slot = Rc::new(DeviceSlot::new(key.clone(), self.now_ms));
         let shared = Rc::clone(&self.shared);
@@ -289,7 +289,7 @@ impl ShardHost {
         if is_unregistered {
             self.unregistered.push_back(Rc::clone(&slot));
         }
-        self.active.insert(Box::new(Active { addr, slot }));
+        self.active.insert(Box::new(ActiveDevice { addr, slot }));
         Ok(self.active.get(key).expect("it was inserted just now"))
     }
 
@@ -302,7 +302,7 @@ impl ShardHost {
             self.counts.panics += 1;
             self.active.remove(&slot.key);
             self.idle.remove(&slot);
-            let recovering = Recovering {
+            let recovering = RecoveringDevice {
                 until: slot.last_ticket.get(),
                 queue: VecDeque::new(),
             };
@@ -323,16 +323,16 @@ impl ShardHost {
     /// Passivates devices that are still not registered: anybody can invent ids, without end.
     fn passivate_unregistered(&mut self) -> io::Result<()> {
         let settled = self.shared.journal.settled();
-        for _ in 0..self.unregistered.len().min(LOOKS_PER_TICK) {
+        for _ in 0..self.unregistered.len().min(IDLE_CHECKS_PER_TICK) {
             let Some(slot) = self.unregistered.pop_front() else {
                 break;
             };
             let active = self.active.get(&slot.key);
-            let is_here = active.is_some_and(|active| Rc::ptr_eq(&active.slot, &slot));
-            if !is_here {
+            let is_active = active.is_some_and(|active| Rc::ptr_eq(&active.slot, &slot));
+            if !is_active {
                 continue;
             }
-            if !slot.at_rest(settled) {
+            if !slot.is_quiescent(settled) {
                 self.unregistered.push_back(slot);
             } else if self.store.load(&slot.key)?.registration.is_none() {
                 self.active.remove(&slot.key);
@@ -345,39 +345,41 @@ impl ShardHost {
 
     fn passivate_idle(&mut self) {
         let idle_since_ms = self.now_ms.saturating_sub(self.limits.passivate_after_ms);
-        let surplus = |host: &Self| host.active.len() > host.awake_max;
-        self.passivate_while(LOOKS_PER_TICK, |host, used_ms| used_ms < idle_since_ms || surplus(host));
+        let surplus = |host: &Self| host.active.len() > host.active_soft_max;
+        self.passivate_while(IDLE_CHECKS_PER_TICK, |host, used_ms| {
+            used_ms < idle_since_ms || surplus(host)
+        });
         // A map keeps the room it once needed, which would be memory of passive devices.
         let slots = self.active.capacity();
-        if slots > SLOTS_KEPT && self.active.len() < slots / 8 {
+        if slots > SHRINK_CAPACITY_MIN && self.active.len() < slots / 8 {
             self.active.shrink_to(slots / 4);
         }
     }
 
     /// Whether one more device may be activated; makes room if that is possible.
-    fn has_room(&mut self) -> bool {
+    fn ensure_capacity(&mut self) -> bool {
         let full = |host: &Self| host.active.len() >= host.limits.active_max;
         if full(self) {
-            self.passivate_while(LOOKS_PER_ACTIVATION, |host, _| full(host));
+            self.passivate_while(IDLE_CHECKS_PER_ACTIVATION, |host, _| full(host));
         }
         !full(self)
     }
 
     /// Passivates the longest idle devices, as long as `go` returns true for the next one.
-    fn passivate_while(&mut self, looks: usize, go: impl Fn(&Self, u64) -> bool) {
+    fn passivate_while(&mut self, checks_max: usize, should_passivate: impl Fn(&Self, u64) -> bool) {
         let settled = self.shared.journal.settled();
         let mut busy = Vec::new();
-        for _ in 0..looks {
+        for _ in 0..checks_max {
             let slot = match self.idle.longest_idle() {
-                Look::Idle(slot) => slot,
-                Look::Moved => continue,
-                Look::Nobody => break,
+                IdleCandidate::Idle(slot) => slot,
+                IdleCandidate::Reinserted => continue,
+                IdleCandidate::Empty => break,
             };
-            if !go(self, slot.used_ms.get()) {
+            if !should_passivate(self, slot.used_ms.get()) {
                 busy.push(slot);
                 break;
             }
-            if slot.at_rest(settled) {
+            if slot.is_quiescent(settled) {
                 // Dropping the address stops the actor. It has no message and nothing unsettled,
                 // so the next message may load the same state from the store at once.
                 self.active.remove(&slot.key);
@@ -400,32 +402,32 @@ impl Drop for ShardHost {
 }
 
 #[derive(PartialEq, Eq)]
-enum Sent {
-    Yes,
+enum MailboxSendResult {
+    Accepted,
     Full,
 }
 
-impl Active {
-    fn send(&self, queued: QueuedCommand) -> Sent {
+impl ActiveDevice {
+    fn send(&self, queued: QueuedCommand) -> MailboxSendResult {
         match self.addr.try_send(queued) {
             Ok(()) => {
                 self.slot.queued.set(self.slot.queued.get() + 1);
-                Sent::Yes
+                MailboxSendResult::Accepted
             }
             Err(SendError::Full(queued)) => {
-                refuse(queued.reply, "messages of this device");
-                Sent::Full
+                reject_overloaded(queued.reply, "messages of this device");
+                MailboxSendResult::Full
             }
             // The runtime has dropped the actor's task: this thread is shutting down. The reply
             // says `Unknown` as it goes.
-            Err(SendError::Closed(_)) => Sent::Yes,
+            Err(SendError::Closed(_)) => MailboxSendResult::Accepted,
         }
     }
 }
 
 /// What was recorded last seems not to be there.
 #[cfg(feature = "planted")]
-fn one_seq_back(mut head: crate::device::DeviceState) -> crate::device::DeviceState {
+fn rewind_last_seq(mut head: crate::device::DeviceState) -> crate::device::DeviceState {
     if crate::planted::is(crate::planted::Planted::ReuseSeq) && head.telemetry.last_seq > head.telemetry.first_seq {
         head.telemetry.last_seq -= 1;
     }

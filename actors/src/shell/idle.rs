@@ -14,12 +14,12 @@ use super::device_actor::DeviceSlot;
 pub(super) struct IdleOrder(BTreeMap<u64, Vec<Rc<DeviceSlot>>>);
 
 /// What [`IdleOrder::longest_idle`] found.
-pub(super) enum Look {
+pub(super) enum IdleCandidate {
     /// It is taken out.
     Idle(Rc<DeviceSlot>),
     /// A device had been used since it was listed; it now stands where it belongs.
-    Moved,
-    Nobody,
+    Reinserted,
+    Empty,
 }
 
 impl IdleOrder {
@@ -49,18 +49,18 @@ impl IdleOrder {
     }
 
     /// One step towards the longest idle device.
-    pub(super) fn longest_idle(&mut self) -> Look {
+    pub(super) fn longest_idle(&mut self) -> IdleCandidate {
         let Some(mut oldest) = self.0.first_entry() else {
-            return Look::Nobody;
+            return IdleCandidate::Empty;
         };
         let slot = oldest.get_mut().pop().expect("a time without devices is removed");
         if oldest.get().is_empty() {
             oldest.remove();
         }
         if slot.used_ms.get() == slot.listed_ms.get() {
-            return Look::Idle(slot);
+            return IdleCandidate::Idle(slot);
         }
         self.insert(slot);
-        Look::Moved
+        IdleCandidate::Reinserted
     }
 }

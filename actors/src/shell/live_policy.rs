@@ -5,8 +5,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
-use crate::device::{Policy, Standing};
-use crate::rules::Book;
+use crate::device::{ActiveJobSet, Policy};
+use crate::rules::RuleSet;
 
 /// Clones share one policy.
 #[derive(Clone, Debug, Default)]
@@ -28,24 +28,27 @@ impl LivePolicy {
         self.policy.read().expect("no holder of this lock panics").clone()
     }
 
-    /// Jobs, configurations and rules stay: see [`Self::stand`] and [`Self::watch`].
+    /// Jobs, configurations and rules stay: see [`Self::set_jobs`] and [`Self::set_rules`].
     pub fn set(&self, policy: Policy) {
-        let mut kept = self.policy.write().expect("no holder of this lock panics");
-        let (standing, rules) = (std::mem::take(&mut kept.standing), std::mem::take(&mut kept.rules));
-        *kept = Policy {
-            standing,
+        let mut current = self.policy.write().expect("no holder of this lock panics");
+        let (active_jobs, rules) = (
+            std::mem::take(&mut current.active_jobs),
+            std::mem::take(&mut current.rules),
+        );
+        *current = Policy {
+            active_jobs,
             rules,
             ..policy
         };
     }
 
     /// From now on devices go by these jobs and configurations.
-    pub fn stand(&self, standing: Arc<Standing>) {
-        self.policy.write().expect("no holder of this lock panics").standing = standing;
+    pub fn set_jobs(&self, standing: Arc<ActiveJobSet>) {
+        self.policy.write().expect("no holder of this lock panics").active_jobs = standing;
     }
 
     /// From now on devices go by these rules.
-    pub fn watch(&self, rules: Arc<Book>) {
+    pub fn set_rules(&self, rules: Arc<RuleSet>) {
         self.policy.write().expect("no holder of this lock panics").rules = rules;
     }
 

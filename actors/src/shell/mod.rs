@@ -2,7 +2,7 @@
 //! and (`supervisor`) the ractor supervision of the long-lived tasks.
 //!
 //! Callers hold a [`ShardHost`] or a [`SupervisorHandle`] and see no mailbox. Nothing here knows Raft,
-//! a disk or a socket: events go to a `Journal`, state comes from a `Store`.
+//! a disk or a socket: events go to a `EventJournal`, state comes from a `DeviceStateSource`.
 
 mod admission;
 mod device_actor;
@@ -18,9 +18,11 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use device_actor::{Decide, Rules};
+pub use device_actor::{Decide, DeviceActorEnv};
 pub use host::{HostCounts, HostLimits, HostParts, ShardHost};
 pub use live_policy::LivePolicy;
 pub use run_on::run_on;
-pub use spawn::{on_this_local_set, DeviceTask, Spawn};
-pub use supervisor::{Escalated, Restart, StopSignal, Supervisor, SupervisorHandle, Task, TaskError};
+pub use spawn::{local_set_spawner, DeviceSpawner, DeviceTask};
+pub use supervisor::{
+    RestartPolicy, StopSignal, SupervisedTask, Supervisor, SupervisorHandle, TaskError, TaskEscalation,
+};

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::supervisor::{StopSignal, TaskError};
 
-type Ended = Result<(), TaskError>;
+type TaskResult = Result<(), TaskError>;
 
 /// Runs `body` on `arbiter` and says how it ended; its panic becomes an error. Dropped, it drops
 /// the body at its next await.
@@ -22,24 +22,24 @@ where
     F: FnOnce(StopSignal) -> B + Send + 'static,
     B: Future<Output = Result<(), TaskError>> + 'static,
 {
-    let (tell, ended) = oneshot::channel();
+    let (result_tx, result_rx) = oneshot::channel();
     let start = move || {
         let task = actix_rt::spawn(async move { body(stop).await });
-        actix_rt::spawn(watch_over(task, tell));
+        actix_rt::spawn(forward_result(task, result_tx));
     };
     if !arbiter.spawn_fn(start) {
         return Err("the arbiter has stopped".into());
     }
-    ended
+    result_rx
         .await
         .unwrap_or_else(|_| Err("the arbiter stopped while the task ran".into()))
 }
 
-async fn watch_over(mut task: JoinHandle<Ended>, mut tell: oneshot::Sender<Ended>) {
-    let ended = tokio::select! {
-        ended = &mut task => ended,
-        () = tell.closed() => return task.abort(),
+async fn forward_result(mut task: JoinHandle<TaskResult>, mut result_tx: oneshot::Sender<TaskResult>) {
+    let result = tokio::select! {
+        result = &mut task => result,
+        () = result_tx.closed() => return task.abort(),
     };
     // Nobody to tell: the supervisor is gone as well.
-    let _ = tell.send(ended.unwrap_or_else(|panic| Err(panic.into())));
+    let _ = result_tx.send(result.unwrap_or_else(|panic| Err(panic.into())));
 }

@@ -26,11 +26,11 @@ impl Future for DeviceTask {
 }
 
 /// Takes a device's task and drives it until it ends. A panic in it must end this task only.
-pub type Spawn = Rc<dyn Fn(DeviceTask)>;
+pub type DeviceSpawner = Rc<dyn Fn(DeviceTask)>;
 
 /// Spawns on the `LocalSet` that is current when the host is called: an actix arbiter, a
 /// `tokio::task::LocalSet`, a turmoil host.
-pub fn on_this_local_set() -> Spawn {
+pub fn local_set_spawner() -> DeviceSpawner {
     // tokio catches the panic of a task at its edge; nobody waits for the handle.
     Rc::new(|task| drop(actix_rt::spawn(task)))
 }

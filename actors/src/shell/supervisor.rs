@@ -22,7 +22,7 @@ pub type TaskError = Box<dyn std::error::Error + Send + Sync>;
 /// What follows when a task fails: panics, or ends with an error. A task that ends with `Ok` has
 /// done its work and is left alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restart {
+pub enum RestartPolicy {
     /// Start it again at once, at most `max` times within `within_ms`; the next failure escalates.
     Always { max: u32, within_ms: u64 },
     /// Leave it down. It is logged.
@@ -32,10 +32,10 @@ pub enum Restart {
 }
 
 /// One long-lived task.
-pub struct Task {
+pub struct SupervisedTask {
     /// Unique in its supervisor; for logs and metrics.
     pub name: &'static str,
-    pub restart: Restart,
+    pub restart: RestartPolicy,
     /// Makes the body, anew at each start. It should end soon after the signal.
     pub start: Box<dyn Fn(StopSignal) -> BoxFuture<'static, Result<(), TaskError>> + Send + Sync>,
 }
@@ -58,7 +58,7 @@ impl StopSignal {
 
 /// A task failed and will not be started again. The other tasks go on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Escalated {
+pub struct TaskEscalation {
     pub task: &'static str,
     /// How often it had been started again before.
     pub restarts: u64,
@@ -66,11 +66,11 @@ pub struct Escalated {
 }
 
 /// Called on the supervisor's task; must not block.
-pub type OnEscalate = Box<dyn Fn(Escalated) + Send + Sync>;
+pub type OnEscalate = Box<dyn Fn(TaskEscalation) + Send + Sync>;
 
 /// The root of the supervision tree.
 pub struct Supervisor {
-    tasks: Vec<Arc<Task>>,
+    tasks: Vec<Arc<SupervisedTask>>,
     restarts: Arc<BTreeMap<&'static str, AtomicU64>>,
     clock: Arc<dyn Clock>,
     on_escalate: OnEscalate,
@@ -80,7 +80,7 @@ pub struct Supervisor {
 /// Holds a supervisor. Dropped without [`Self::stop`], it tells the tasks to stop and does not wait.
 pub struct SupervisorHandle {
     root: ActorRef<SupervisorMsg>,
-    ended: Option<ractor::concurrency::JoinHandle<()>>,
+    root_task: Option<ractor::concurrency::JoinHandle<()>>,
     restarts: Arc<BTreeMap<&'static str, AtomicU64>>,
     stop: watch::Sender<bool>,
 }
@@ -91,9 +91,9 @@ impl Supervisor {
     /// # Errors
     /// An actor could not be started; nothing is left running.
     pub async fn start(
-        tasks: Vec<Task>,
+        tasks: Vec<SupervisedTask>,
         clock: Arc<dyn Clock>,
-        on_escalate: impl Fn(Escalated) + Send + Sync + 'static,
+        on_escalate: impl Fn(TaskEscalation) + Send + Sync + 'static,
     ) -> Result<SupervisorHandle, SpawnErr> {
         let restarts: Arc<BTreeMap<_, _>> = Arc::new(tasks.iter().map(|task| (task.name, AtomicU64::new(0))).collect());
         let (stop, stop_rx) = watch::channel(false);
@@ -104,10 +104,10 @@ impl Supervisor {
             on_escalate: Box::new(on_escalate),
             stop: stop_rx,
         };
-        let (root, ended) = Actor::spawn(None, supervisor, ()).await?;
+        let (root, root_task) = Actor::spawn(None, supervisor, ()).await?;
         Ok(SupervisorHandle {
             root,
-            ended: Some(ended),
+            root_task: Some(root_task),
             restarts,
             stop,
         })
@@ -116,7 +116,7 @@ impl Supervisor {
     async fn start_task(
         &self,
         root: &ActorRef<SupervisorMsg>,
-        state: &mut Children,
+        state: &mut SupervisorState,
         task: usize,
     ) -> Result<(), SpawnErr> {
         let body = TaskActor {
@@ -126,20 +126,26 @@ impl Supervisor {
         let (actor, _) = Actor::spawn_linked(None, body, (), root.get_cell()).await?;
         state.running.insert(actor.get_id(), task);
         // Cannot fail: the actor runs, and it can only end by what it is told here.
-        let _ = actor.cast(Run);
+        let _ = actor.cast(RunTask);
         Ok(())
     }
 
-    async fn failed(&self, root: &ActorRef<SupervisorMsg>, state: &mut Children, task: usize, reason: String) {
-        let Task { name, restart, .. } = *self.tasks[task];
+    async fn on_task_failed(
+        &self,
+        root: &ActorRef<SupervisorMsg>,
+        state: &mut SupervisorState,
+        task: usize,
+        reason: String,
+    ) {
+        let SupervisedTask { name, restart, .. } = *self.tasks[task];
         if *self.stop.borrow() {
             tracing::warn!(task = name, reason, "task failed while stopping");
             return;
         }
         match restart {
-            Restart::Never => tracing::warn!(task = name, reason, "task failed and stays down"),
-            Restart::Escalate => self.escalate(name, reason),
-            Restart::Always { max, within_ms } => {
+            RestartPolicy::Never => tracing::warn!(task = name, reason, "task failed and stays down"),
+            RestartPolicy::Escalate => self.escalate(name, reason),
+            RestartPolicy::Always { max, within_ms } => {
                 if !state.may_restart(task, self.clock.monotonic_ms(), max, within_ms) {
                     return self.escalate(name, reason);
                 }
@@ -155,7 +161,7 @@ impl Supervisor {
     fn escalate(&self, task: &'static str, reason: String) {
         let restarts = self.restarts[task].load(Ordering::Relaxed);
         tracing::error!(task, reason, restarts, "task failed for good");
-        (self.on_escalate)(Escalated { task, restarts, reason });
+        (self.on_escalate)(TaskEscalation { task, restarts, reason });
     }
 }
 
@@ -170,17 +176,17 @@ impl SupervisorHandle {
     pub async fn stop(mut self, grace: Duration) -> bool {
         self.stop.send_replace(true);
         let _ = self.root.cast(SupervisorMsg::StopWhenEmpty);
-        let Some(mut ended) = self.ended.take() else {
+        let Some(mut root_task) = self.root_task.take() else {
             return true;
         };
-        if tokio::time::timeout(grace, &mut ended).await.is_ok() {
+        if tokio::time::timeout(grace, &mut root_task).await.is_ok() {
             return true;
         }
         tracing::warn!("tasks did not stop within {} ms and are dropped", grace.as_millis());
         for task in self.root.get_children() {
             task.kill();
         }
-        let _ = ended.await;
+        let _ = root_task.await;
         false
     }
 }
@@ -201,34 +207,34 @@ pub enum SupervisorMsg {
 /// The running tasks and when they restarted. Public only because ractor asks for it.
 #[doc(hidden)]
 #[derive(Default)]
-pub struct Children {
+pub struct SupervisorState {
     running: BTreeMap<ActorId, usize>,
     /// Per task, when it was started again lately: at most `max` entries each.
     restarted_ms: BTreeMap<usize, VecDeque<u64>>,
     closing: bool,
 }
 
-impl Children {
+impl SupervisorState {
     fn may_restart(&mut self, task: usize, now_ms: u64, max: u32, within_ms: u64) -> bool {
-        let lately = self.restarted_ms.entry(task).or_default();
-        while lately.front().is_some_and(|at| at.saturating_add(within_ms) <= now_ms) {
-            lately.pop_front();
+        let recent = self.restarted_ms.entry(task).or_default();
+        while recent.front().is_some_and(|at| at.saturating_add(within_ms) <= now_ms) {
+            recent.pop_front();
         }
-        if lately.len() >= max as usize {
+        if recent.len() >= max as usize {
             return false;
         }
-        lately.push_back(now_ms);
+        recent.push_back(now_ms);
         true
     }
 }
 
 impl Actor for Supervisor {
     type Msg = SupervisorMsg;
-    type State = Children;
+    type State = SupervisorState;
     type Arguments = ();
 
-    async fn pre_start(&self, myself: ActorRef<SupervisorMsg>, (): ()) -> Result<Children, ActorProcessingErr> {
-        let mut children = Children::default();
+    async fn pre_start(&self, myself: ActorRef<SupervisorMsg>, (): ()) -> Result<SupervisorState, ActorProcessingErr> {
+        let mut children = SupervisorState::default();
         for task in 0..self.tasks.len() {
             if let Err(err) = self.start_task(&myself, &mut children, task).await {
                 myself.stop_children(None);
@@ -242,7 +248,7 @@ impl Actor for Supervisor {
         &self,
         myself: ActorRef<SupervisorMsg>,
         message: SupervisorMsg,
-        children: &mut Children,
+        children: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         let SupervisorMsg::StopWhenEmpty = message;
         children.closing = true;
@@ -256,7 +262,7 @@ impl Actor for Supervisor {
         &self,
         myself: ActorRef<SupervisorMsg>,
         event: SupervisionEvent,
-        children: &mut Children,
+        children: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         let task = event
             .actor_id()
@@ -265,7 +271,9 @@ impl Actor for Supervisor {
             return Ok(());
         };
         match event {
-            SupervisionEvent::ActorFailed(_, error) => self.failed(&myself, children, task, error.to_string()).await,
+            SupervisionEvent::ActorFailed(_, error) => {
+                self.on_task_failed(&myself, children, task, error.to_string()).await
+            }
             _ => tracing::debug!(task = self.tasks[task].name, "task ended"),
         }
         if children.closing && children.running.is_empty() {
@@ -277,22 +285,22 @@ impl Actor for Supervisor {
 
 /// Runs one task's body once.
 struct TaskActor {
-    task: Arc<Task>,
+    task: Arc<SupervisedTask>,
     stop: StopSignal,
 }
 
-struct Run;
+struct RunTask;
 
 impl Actor for TaskActor {
-    type Msg = Run;
+    type Msg = RunTask;
     type State = ();
     type Arguments = ();
 
-    async fn pre_start(&self, _: ActorRef<Run>, (): ()) -> Result<(), ActorProcessingErr> {
+    async fn pre_start(&self, _: ActorRef<RunTask>, (): ()) -> Result<(), ActorProcessingErr> {
         Ok(())
     }
 
-    async fn handle(&self, myself: ActorRef<Run>, _: Run, (): &mut ()) -> Result<(), ActorProcessingErr> {
+    async fn handle(&self, myself: ActorRef<RunTask>, _: RunTask, (): &mut ()) -> Result<(), ActorProcessingErr> {
         (self.task.start)(self.stop.clone()).await?;
         myself.stop(None);
         Ok(())

@@ -1,6 +1,6 @@
 //! A journal and a store in memory, for tests of what stands on them.
 //!
-//! One [`Ledger`] plays both: what it commits, it serves. It commits when told to, in order, and
+//! One [`MemoryJournal`] plays both: what it commits, it serves. It commits when told to, in order, and
 //! fails when told to; it has no thread and no timer.
 
 use std::cell::{Cell, RefCell};
@@ -9,24 +9,24 @@ use std::io;
 
 use crate::device::{apply, DeviceState, Event};
 use crate::id::{DeviceKey, ShardId};
-use crate::ports::{CallError, Downlink, Journal, Reply, Store, Submission, Ticket};
+use crate::ports::{CallError, CallReply, DeviceStateSource, Downlink, EventJournal, Submission, Ticket};
 use crate::time::{Clock, Timestamp};
 use crate::wire::receipt::Receipt;
 
 /// What a submission meets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
+pub enum JournalCommitMode {
     /// Committed and answered within `submit`.
     #[default]
     Immediate,
-    /// Waits for [`Ledger::commit`] or [`Ledger::fail_pending`].
-    Held,
+    /// Waits for [`MemoryJournal::commit`] or [`MemoryJournal::fail_pending`].
+    Manual,
 }
 
 /// Journal and store of one shard, in memory.
 #[derive(Default)]
-pub struct Ledger {
-    mode: Cell<Mode>,
+pub struct MemoryJournal {
+    mode: Cell<JournalCommitMode>,
     next: Cell<u64>,
     settled: Cell<u64>,
     pending: RefCell<VecDeque<Submission>>,
@@ -41,8 +41,8 @@ pub struct Ledger {
     broken_disk: Cell<bool>,
 }
 
-impl Ledger {
-    pub fn set_mode(&self, mode: Mode) {
+impl MemoryJournal {
+    pub fn set_mode(&self, mode: JournalCommitMode) {
         self.mode.set(mode);
     }
 
@@ -115,7 +115,7 @@ impl Ledger {
                 seq: 0,
             });
             item.reply.send(match item.outcome {
-                Ok(answer) => Ok(Reply { answer, receipt }),
+                Ok(answer) => Ok(CallReply { answer, receipt }),
                 Err(refusal) => Err(CallError::Refused(refusal)),
             });
         }
@@ -132,7 +132,7 @@ impl Ledger {
         for event in &item.events {
             if *event == Event::TombstonePurged {
                 let mut floor = self.floor.get().unwrap_or_default();
-                floor.raise(&crate::device::VersionFloor::of(state));
+                floor.raise(&crate::device::VersionFloor::from_state(state));
                 self.floor.set(Some(floor));
             }
             apply(state, event, item.at).expect("decided events fit the version they were decided for");
@@ -142,11 +142,11 @@ impl Ledger {
     }
 }
 
-impl Journal for Ledger {
+impl EventJournal for MemoryJournal {
     fn submit(&self, item: Submission) -> Ticket {
         self.next.set(self.next.get() + 1);
         self.pending.borrow_mut().push_back(item);
-        if self.mode.get() == Mode::Immediate {
+        if self.mode.get() == JournalCommitMode::Immediate {
             self.commit_all();
         }
         Ticket(self.next.get())
@@ -157,7 +157,7 @@ impl Journal for Ledger {
     }
 }
 
-impl Store for Ledger {
+impl DeviceStateSource for MemoryJournal {
     fn load(&self, key: &DeviceKey) -> io::Result<DeviceState> {
         if self.broken_disk.get() {
             return Err(io::Error::other("the disk is broken on purpose"));
@@ -173,15 +173,15 @@ impl Store for Ledger {
 
 /// A clock that stands until it is moved.
 #[derive(Default)]
-pub struct StillClock(std::sync::atomic::AtomicU64);
+pub struct ManualClock(std::sync::atomic::AtomicU64);
 
-impl StillClock {
+impl ManualClock {
     pub fn advance(&self, millis: u64) {
         self.0.fetch_add(millis, std::sync::atomic::Ordering::Relaxed);
     }
 }
 
-impl Clock for StillClock {
+impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
         Timestamp(1_700_000_000_000).plus_millis(self.monotonic_ms())
     }

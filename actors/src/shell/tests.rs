@@ -13,10 +13,11 @@ mod tombstones;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use super::testing::{Ledger, Mode, StillClock};
-use super::{on_this_local_set, Decide, HostLimits, HostParts, LivePolicy, Rules, ShardHost};
+use super::testing::{JournalCommitMode, ManualClock, MemoryJournal};
+use super::{local_set_spawner, Decide, DeviceActorEnv, HostLimits, HostParts, LivePolicy, ShardHost};
 use crate::device::{
-    self, Answer, Command, DeviceState, Event, Origin, Policy, Precondition, Refusal, Status, Telemetry,
+    self, Command, CommandResponse, DeviceState, Event, Policy, Precondition, Refusal, RegistrationStatus,
+    TelemetryMessage, WriteOrigin,
 };
 use crate::id::{DeviceId, DeviceKey, TenantId};
 use crate::ports::{CallError, CallResult, ReplyTo, Ticket};
@@ -25,10 +26,10 @@ use crate::time::{Clock, Timestamp};
 /// A host on a ledger, and what its callers have heard so far.
 struct Fixture {
     host: ShardHost,
-    ledger: Rc<Ledger>,
-    clock: Arc<StillClock>,
+    journal: Rc<MemoryJournal>,
+    clock: Arc<ManualClock>,
     policy: LivePolicy,
-    heard: Arc<Mutex<Vec<(&'static str, CallResult)>>>,
+    replies: Arc<Mutex<Vec<(&'static str, CallResult)>>>,
 }
 
 impl Fixture {
@@ -37,31 +38,31 @@ impl Fixture {
     }
 
     fn with(limits: HostLimits, decide: Decide) -> Self {
-        let ledger = Rc::new(Ledger::default());
-        let clock = Arc::new(StillClock::default());
-        let rules = Rules {
+        let journal = Rc::new(MemoryJournal::default());
+        let clock = Arc::new(ManualClock::default());
+        let rules = DeviceActorEnv {
             policy: LivePolicy::new(Policy {
                 open_devices: true,
                 ..Policy::default()
             }),
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             decide,
-            outages: crate::rules::Outages::NONE,
+            outages: crate::rules::RecentOutages::NONE,
         };
         let policy = rules.policy.clone();
         let host = ShardHost::new(HostParts {
             rules: Rc::new(rules),
-            journal: Rc::clone(&ledger) as _,
-            store: Rc::clone(&ledger) as _,
-            spawn: on_this_local_set(),
+            journal: Rc::clone(&journal) as _,
+            store: Rc::clone(&journal) as _,
+            spawn: local_set_spawner(),
             limits,
         });
         Self {
             host,
-            ledger,
+            journal,
             clock,
             policy,
-            heard: Arc::default(),
+            replies: Arc::default(),
         }
     }
 
@@ -71,29 +72,29 @@ impl Fixture {
     }
 
     fn send_to(&mut self, label: &'static str, key: DeviceKey, command: Command) {
-        let heard = Arc::clone(&self.heard);
-        let reply = ReplyTo::new(move |result| heard.lock().unwrap().push((label, result)));
+        let replies = Arc::clone(&self.replies);
+        let reply = ReplyTo::new(move |result| replies.lock().unwrap().push((label, result)));
         self.host.deliver(key, command, reply).unwrap();
     }
 
     fn labels(&self) -> Vec<&'static str> {
-        self.heard.lock().unwrap().iter().map(|(label, _)| *label).collect()
+        self.replies.lock().unwrap().iter().map(|(label, _)| *label).collect()
     }
 
     fn outcome(&self, label: &str) -> Option<CallResult> {
-        let heard = self.heard.lock().unwrap();
-        heard
+        let replies = self.replies.lock().unwrap();
+        replies
             .iter()
             .find(|(l, _)| *l == label)
             .map(|(_, result)| result.clone())
     }
 
-    fn answer(&self, label: &str) -> Answer {
+    fn answer(&self, label: &str) -> CommandResponse {
         self.outcome(label).expect("was answered").expect("was accepted").answer
     }
 
-    async fn heard(&self, count: usize) {
-        until(|| self.heard.lock().unwrap().len() >= count).await;
+    async fn replies(&self, count: usize) {
+        until(|| self.replies.lock().unwrap().len() >= count).await;
     }
 
     /// Sends and waits for the answer.
@@ -103,8 +104,8 @@ impl Fixture {
         self.outcome(label).unwrap()
     }
 
-    async fn pending(&self, count: usize) {
-        until(|| self.ledger.pending() >= count).await;
+    async fn wait_for_pending(&self, count: usize) {
+        until(|| self.journal.pending() >= count).await;
     }
 
     fn tick_after(&mut self, millis: u64) {
@@ -125,7 +126,7 @@ async fn until(mut done: impl FnMut() -> bool) {
 }
 
 /// Lets the actors do all they can.
-async fn quiet() {
+async fn run_until_idle() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -155,7 +156,7 @@ fn decide_or_panic(
 
 fn register() -> Command {
     Command::PutDevice {
-        status: Status::Enabled,
+        status: RegistrationStatus::Enabled,
         condition: Precondition::None,
         gateway: None,
         credentials: None,
@@ -164,7 +165,7 @@ fn register() -> Command {
 
 fn register_new() -> Command {
     Command::PutDevice {
-        status: Status::Enabled,
+        status: RegistrationStatus::Enabled,
         condition: Precondition::Absent,
         gateway: None,
         credentials: None,
@@ -173,11 +174,11 @@ fn register_new() -> Command {
 
 fn telemetry_of(stream: &str) -> Command {
     Command::RecordTelemetry {
-        origin: Origin::Operator,
-        telemetry: Telemetry {
+        origin: WriteOrigin::Operator,
+        telemetry: TelemetryMessage {
             stream: stream.to_owned(),
             body: b"21.5".to_vec(),
-            ..Telemetry::default()
+            ..TelemetryMessage::default()
         },
     }
 }
@@ -186,9 +187,9 @@ fn telemetry() -> Command {
     telemetry_of("")
 }
 
-fn seq(answer: Answer) -> u64 {
+fn seq(answer: CommandResponse) -> u64 {
     match answer {
-        Answer::Telemetry { seq, .. } => seq,
+        CommandResponse::Telemetry { seq, .. } => seq,
         other => panic!("{other:?}"),
     }
 }

@@ -11,12 +11,12 @@ const SLACK_MS: u64 = 60_000;
 
 /// A correction: where the clock stood, and where it went on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct ClockStep {
     pub from: Timestamp,
     pub to: Timestamp,
 }
 
-impl Step {
+impl ClockStep {
     fn shift(self) -> i128 {
         i128::from(self.to.0) - i128::from(self.from.0)
     }
@@ -24,13 +24,13 @@ impl Step {
 
 /// The corrections of a clock, oldest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Steps {
+pub struct ClockSteps {
     count: u8,
-    steps: [Step; STEPS_MAX],
+    steps: [ClockStep; STEPS_MAX],
 }
 
-impl Steps {
-    pub fn push(&mut self, step: Step) {
+impl ClockSteps {
+    pub fn push(&mut self, step: ClockStep) {
         if usize::from(self.count) == STEPS_MAX {
             self.steps.rotate_left(1);
             self.count -= 1;
@@ -39,46 +39,46 @@ impl Steps {
         self.count += 1;
     }
 
-    pub fn known(&self) -> &[Step] {
+    pub fn recorded(&self) -> &[ClockStep] {
         &self.steps[..usize::from(self.count).min(STEPS_MAX)]
     }
 
     /// Milliseconds that have passed since the clock said `since`, now that it says `now`. Where that
     /// may have been before or after a correction, the shorter time counts: nothing ends too early.
-    pub fn passed_ms(&self, since: Timestamp, now: Timestamp) -> u64 {
-        let known = self.known();
-        if known.is_empty() {
+    pub fn elapsed_ms(&self, since: Timestamp, now: Timestamp) -> u64 {
+        let recorded = self.recorded();
+        if recorded.is_empty() {
             return now.0.saturating_sub(since.0);
         }
-        let apart = i128::from(now.0) - i128::from(since.0);
+        let difference = i128::from(now.0) - i128::from(since.0);
         // Of each stretch between two corrections: what was corrected behind it, and whether it has `since`.
-        let mut behind: i128 = known.iter().map(|step| step.shift()).sum();
-        let mut begins = Timestamp(0);
+        let mut later_shift: i128 = recorded.iter().map(|step| step.shift()).sum();
+        let mut interval_start = Timestamp(0);
         let (mut shortest, mut likely) = (i128::MAX, i128::MAX);
-        let last = Step { from: now, to: now };
-        for step in known.iter().chain([&last]) {
-            let passed = apart - behind;
-            shortest = shortest.min(passed);
-            if begins.minus_millis(SLACK_MS) <= since && since <= step.from.plus_millis(SLACK_MS) {
-                likely = likely.min(passed);
+        let last = ClockStep { from: now, to: now };
+        for step in recorded.iter().chain([&last]) {
+            let elapsed = difference - later_shift;
+            shortest = shortest.min(elapsed);
+            if interval_start.minus_millis(SLACK_MS) <= since && since <= step.from.plus_millis(SLACK_MS) {
+                likely = likely.min(elapsed);
             }
-            behind -= step.shift();
-            begins = step.to;
+            later_shift -= step.shift();
+            interval_start = step.to;
         }
-        let passed = if likely == i128::MAX { shortest } else { likely };
-        u64::try_from(passed.max(0)).unwrap_or(u64::MAX)
+        let elapsed = if likely == i128::MAX { shortest } else { likely };
+        u64::try_from(elapsed.max(0)).unwrap_or(u64::MAX)
     }
 
     /// Whether what began at `since` and lasts until `until` is over at `now`.
-    pub fn is_over(&self, since: Timestamp, until: Timestamp, now: Timestamp) -> bool {
-        until <= now && self.passed_ms(since, now) >= until.0.saturating_sub(since.0)
+    pub fn has_elapsed(&self, since: Timestamp, until: Timestamp, now: Timestamp) -> bool {
+        until <= now && self.elapsed_ms(since, now) >= until.0.saturating_sub(since.0)
     }
 
     /// The timestamp before which everything is at least `age_ms` old at `now`. Corrections do not count as age.
     pub fn cutoff(&self, now: Timestamp, age_ms: u64) -> Timestamp {
         let uncorrected = now.minus_millis(age_ms);
         let mut cutoff = uncorrected;
-        for step in self.known().iter().rev() {
+        for step in self.recorded().iter().rev() {
             if step.to <= cutoff {
                 break;
             }
@@ -90,7 +90,7 @@ impl Steps {
 
     /// What the clock was put forward by all in all, in milliseconds.
     pub fn forward_ms(&self) -> u64 {
-        let forward = self.known().iter().map(|step| step.to.0.saturating_sub(step.from.0));
+        let forward = self.recorded().iter().map(|step| step.to.0.saturating_sub(step.from.0));
         forward.fold(0, u64::saturating_add)
     }
 }
@@ -102,10 +102,10 @@ mod tests {
     const HOUR: u64 = 3_600_000;
     const DAY: u64 = 24 * HOUR;
 
-    fn steps(each: &[(u64, u64)]) -> Steps {
-        let mut steps = Steps::default();
+    fn steps(each: &[(u64, u64)]) -> ClockSteps {
+        let mut steps = ClockSteps::default();
         for (from, to) in each {
-            steps.push(Step {
+            steps.push(ClockStep {
                 from: Timestamp(*from),
                 to: Timestamp(*to),
             });
@@ -114,41 +114,42 @@ mod tests {
     }
 
     #[test]
-    fn a_correction_is_no_time_that_has_passed() {
+    fn correction_is_not_elapsed_time() {
         let start = 1000 * DAY;
-        let passed = |each: &[(u64, u64)], since, now| steps(each).passed_ms(Timestamp(since), Timestamp(now));
+        let elapsed = |each: &[(u64, u64)], since, now| steps(each).elapsed_ms(Timestamp(since), Timestamp(now));
         // Never corrected.
-        assert_eq!(passed(&[], start, start + HOUR), HOUR);
+        assert_eq!(elapsed(&[], start, start + HOUR), HOUR);
         // Put forward by 60 days, an hour after the first: what was stamped before and behind it.
         let ahead = [(start + HOUR, start + HOUR + 60 * DAY)];
-        assert_eq!(passed(&ahead, start, start + 60 * DAY + 3 * HOUR), 3 * HOUR);
+        assert_eq!(elapsed(&ahead, start, start + 60 * DAY + 3 * HOUR), 3 * HOUR);
         assert_eq!(
-            passed(&ahead, start + 60 * DAY + 2 * HOUR, start + 60 * DAY + 3 * HOUR),
+            elapsed(&ahead, start + 60 * DAY + 2 * HOUR, start + 60 * DAY + 3 * HOUR),
             HOUR
         );
         // Put back by as much: late rather than early, and right again once it cannot be mistaken.
         let back = [(start + 60 * DAY + HOUR, start + HOUR)];
-        assert_eq!(passed(&back, start + 60 * DAY, start + 2 * HOUR), 2 * HOUR);
-        assert_eq!(passed(&back, start + HOUR + 30 * 60_000, start + 2 * HOUR), HOUR / 2);
+        assert_eq!(elapsed(&back, start + 60 * DAY, start + 2 * HOUR), 2 * HOUR);
+        assert_eq!(elapsed(&back, start + HOUR + 30 * 60_000, start + 2 * HOUR), HOUR / 2);
         // There and back again.
         let both = [ahead[0], (start + 60 * DAY + 2 * HOUR, start + 2 * HOUR)];
-        assert_eq!(passed(&both, start, start + 5 * HOUR), 5 * HOUR);
+        assert_eq!(elapsed(&both, start, start + 5 * HOUR), 5 * HOUR);
         // From 1970 on.
-        let dead = [(HOUR, 20_000 * DAY)];
-        assert_eq!(passed(&dead, 0, 20_000 * DAY + HOUR), 2 * HOUR);
+        let unset = [(HOUR, 20_000 * DAY)];
+        assert_eq!(elapsed(&unset, 0, 20_000 * DAY + HOUR), 2 * HOUR);
     }
 
     #[test]
-    fn what_is_over_by_the_clock_alone_is_not_over() {
+    fn forward_correction_does_not_expire_a_period() {
         let corrected = steps(&[(10 * HOUR, 12 * HOUR)]);
-        let ends = |steps: &Steps, now| steps.is_over(Timestamp(9 * HOUR), Timestamp(11 * HOUR), Timestamp(now));
-        assert!(ends(&Steps::default(), 11 * HOUR));
+        let ends =
+            |steps: &ClockSteps, now| steps.has_elapsed(Timestamp(9 * HOUR), Timestamp(11 * HOUR), Timestamp(now));
+        assert!(ends(&ClockSteps::default(), 11 * HOUR));
         assert!(!ends(&corrected, 12 * HOUR), "one hour of two");
         assert!(ends(&corrected, 13 * HOUR));
     }
 
     #[test]
-    fn a_cutoff_leaves_out_the_corrections_within_its_period() {
+    fn cutoff_excludes_corrections_within_its_period() {
         let (ahead, back) = ((100 * DAY, 160 * DAY), (161 * DAY, 101 * DAY));
         for (corrections, now, expected) in [
             (vec![], 100, 90),
@@ -163,11 +164,11 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_corrections_give_way() {
+    fn oldest_corrections_are_evicted() {
         let many: Vec<_> = (1..=20).map(|n| (n * DAY, n * DAY + HOUR)).collect();
-        let kept = steps(&many);
-        assert_eq!(kept.known().len(), STEPS_MAX);
-        assert_eq!(kept.known()[0].from, Timestamp(13 * DAY));
-        assert_eq!(kept.forward_ms(), 8 * HOUR);
+        let retained = steps(&many);
+        assert_eq!(retained.recorded().len(), STEPS_MAX);
+        assert_eq!(retained.recorded()[0].from, Timestamp(13 * DAY));
+        assert_eq!(retained.forward_ms(), 8 * HOUR);
     }
 }

@@ -3,7 +3,7 @@
 //! Names only, like [`super::topic`], whose commands they map to. `$iothub/…` topics belong to the
 //! connection, so that no id stands in them.
 
-use super::topic::{self, percent_encoded, percent_read, PublishTopic, TopicError};
+use super::topic::{self, percent_decode_lenient, percent_encoded, PublishTopic, TopicError};
 use crate::id::DeviceId;
 
 /// To whom every desired patch goes.
@@ -26,20 +26,20 @@ pub fn parse_publish(own: &DeviceId, name: &str) -> Result<PublishTopic, TopicEr
         return Err(TopicError::Invalid);
     }
     if let Some(query) = name.strip_prefix(TWIN_GET) {
-        let rid = Some(Query::parse(query)?.rid);
+        let rid = Some(AzureTopicQuery::parse(query)?.rid);
         return Ok(PublishTopic::TwinGet { rid });
     }
     if let Some(query) = name.strip_prefix(TWIN_REPORTED) {
-        let Query { rid, version } = Query::parse(query)?;
+        let AzureTopicQuery { rid, version } = AzureTopicQuery::parse(query)?;
         return Ok(PublishTopic::TwinReported {
             rid: Some(rid),
-            if_version: version.map(meant_version),
+            if_version: version.map(from_azure_version),
         });
     }
     if let Some(rest) = name.strip_prefix(METHOD_RESPONSE) {
         let (status, query) = rest.split_once('/').ok_or(TopicError::Invalid)?;
         return Ok(PublishTopic::MethodResponse {
-            rid: Query::parse(query)?.rid,
+            rid: AzureTopicQuery::parse(query)?.rid,
             status: Some(status.parse().map_err(|_| TopicError::Invalid)?),
         });
     }
@@ -74,13 +74,13 @@ fn is_one_method(filter: &str) -> bool {
 
 /// A section's version as this dialect tells it: from 1, also where nothing was ever written. Some SDKs take 0
 /// for a section that nobody listens to.
-pub fn told_version(version: u64) -> u64 {
+pub fn to_azure_version(version: u64) -> u64 {
     version.wrapping_add(1)
 }
 
-/// The version that [`told_version`] told. No section ever has the one that 0 stands for.
-pub fn meant_version(told: u64) -> u64 {
-    told.wrapping_sub(1)
+/// The version that [`to_azure_version`] told. No section ever has the one that 0 stands for.
+pub fn from_azure_version(azure_version: u64) -> u64 {
+    azure_version.wrapping_sub(1)
 }
 
 /// Down: the answer to a twin request; `version` is there after a write.
@@ -119,21 +119,21 @@ pub const REGISTRATION_FILTER: &str = "$dps/registrations/res/#";
 
 /// What a client of the Device Provisioning Service asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RegistrationAsk {
+pub enum RegistrationRequestKind {
     Register,
     Status,
 }
 
 /// The request and its id; `None`: the topic means nothing there.
-pub fn parse_registration(name: &str) -> Option<(RegistrationAsk, String)> {
+pub fn parse_registration(name: &str) -> Option<(RegistrationRequestKind, String)> {
     let rest = name.strip_prefix("$dps/registrations/")?;
-    let (ask, query) = match rest.split_once("/?")? {
-        ("PUT/iotdps-register", query) => (RegistrationAsk::Register, query),
-        ("GET/iotdps-get-operationstatus", query) => (RegistrationAsk::Status, query),
+    let (request, query) = match rest.split_once("/?")? {
+        ("PUT/iotdps-register", query) => (RegistrationRequestKind::Register, query),
+        ("GET/iotdps-get-operationstatus", query) => (RegistrationRequestKind::Status, query),
         _ => return None,
     };
     let rid = query.split('&').find_map(|pair| pair.strip_prefix("$rid="))?;
-    Some((ask, topic::parse_rid(rid).ok()?))
+    Some((request, topic::parse_rid(rid).ok()?))
 }
 
 /// Down: exactly two `$`, because clients count on it.
@@ -149,18 +149,18 @@ fn devicebound(id: &DeviceId) -> String {
 }
 
 /// `?$rid=…&$version=…`
-struct Query {
+struct AzureTopicQuery {
     rid: String,
     version: Option<u64>,
 }
 
-impl Query {
+impl AzureTopicQuery {
     fn parse(text: &str) -> Result<Self, TopicError> {
         let pairs = text.strip_prefix('?').ok_or(TopicError::Invalid)?;
         let (mut rid, mut version) = (None, None);
         for pair in pairs.split('&') {
             let (key, value) = pair.split_once('=').ok_or(TopicError::Invalid)?;
-            match percent_read(key).as_str() {
+            match percent_decode_lenient(key).as_str() {
                 "$rid" if rid.is_none() => rid = Some(topic::parse_rid(value)?),
                 "$version" if version.is_none() => {
                     version = Some(value.parse().map_err(|_| TopicError::Invalid)?);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_devices_publish() {
+    fn publish_topics_are_parsed() {
         check("$iothub/twin/GET/?$rid=1-2 -> get 1-2");
         check("$iothub/twin/GET/?%24rid=a -> get a");
         check("$iothub/twin/PATCH/properties/reported/?$rid=7 -> report 7 None");
@@ -231,17 +231,17 @@ mod tests {
     }
 
     #[test]
-    fn what_devices_subscribe_to() {
-        for lawful in [
+    fn subscription_filters_are_checked() {
+        for allowed in [
             "$iothub/twin/res/#",
             "$iothub/twin/PATCH/properties/desired/#",
             "$iothub/methods/POST/#",
             "$iothub/methods/POST/reboot/#",
             "devices/lamp/messages/devicebound/#",
         ] {
-            assert_eq!(check_filter(&own(), lawful), Ok(()), "{lawful}");
+            assert_eq!(check_filter(&own(), allowed), Ok(()), "{allowed}");
         }
-        for unlawful in [
+        for forbidden in [
             "#",
             "$iothub/#",
             "$iothub/twin/res/",
@@ -254,21 +254,24 @@ mod tests {
             "devices/lamp/telemetry",
             "",
         ] {
-            assert_eq!(check_filter(&own(), unlawful), Err(TopicError::Unknown), "{unlawful}");
+            assert_eq!(check_filter(&own(), forbidden), Err(TopicError::Unknown), "{forbidden}");
         }
         let foreign = check_filter(&own(), "devices/desk/messages/devicebound/#");
         assert_eq!(foreign, Err(TopicError::Foreign));
     }
 
     #[test]
-    fn what_is_asked_by_who_wants_to_be_registered() {
+    fn provisioning_topics_are_parsed() {
         let register = "$dps/registrations/PUT/iotdps-register/?$rid=7";
         assert_eq!(
             parse_registration(register),
-            Some((RegistrationAsk::Register, "7".into()))
+            Some((RegistrationRequestKind::Register, "7".into()))
         );
         let status = "$dps/registrations/GET/iotdps-get-operationstatus/?$rid=8&operationId=5.1";
-        assert_eq!(parse_registration(status), Some((RegistrationAsk::Status, "8".into())));
+        assert_eq!(
+            parse_registration(status),
+            Some((RegistrationRequestKind::Status, "8".into()))
+        );
         for other in [
             "$dps/registrations/PUT/iotdps-register/",
             "$dps/registrations/x/?$rid=1",
@@ -282,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_to_devices_matches_what_they_subscribe_to() {
+    fn outbound_topics_match_subscription_filters() {
         assert_eq!(
             twin_response(204, "7", Some(3)),
             "$iothub/twin/res/204/?$rid=7&$version=3"

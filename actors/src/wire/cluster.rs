@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub const FILE: &str = "cluster.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterFile {
+pub struct LocalClusterFile {
     pub nodes: Vec<NodeEntry>,
     /// The operator's bearer token.
     pub token: String,
@@ -116,15 +116,15 @@ mod tests {
         let text = r#"{"nodes":[{"id":1,"pid":4711,"mqtt":"127.0.0.1:1","http":"127.0.0.1:2","peer":"127.0.0.1:3",
             "ws":"127.0.0.1:4","zone":"z","dir":"d","config":"c","log":"l","new":[1]}],
             "token":"t","shards":16,"replication":1,"cluster_id":"c","newer":{}}"#;
-        let file: ClusterFile = serde_json::from_str(text).unwrap();
+        let file: LocalClusterFile = serde_json::from_str(text).unwrap();
         assert_eq!((file.nodes[0].tls, file.ca), (None, None));
         let text = text.replace(
             r#""ws""#,
             r#""mqtts":"127.0.0.1:5","https":"127.0.0.1:6","wss":"127.0.0.1:7","ws""#,
         );
-        let file: ClusterFile = serde_json::from_str(&text).unwrap();
+        let file: LocalClusterFile = serde_json::from_str(&text).unwrap();
         assert_eq!(file.nodes[0].addresses().len(), 7);
-        let again: ClusterFile = serde_json::from_str(&serde_json::to_string(&file).unwrap()).unwrap();
-        assert_eq!(again, file);
+        let reparsed: LocalClusterFile = serde_json::from_str(&serde_json::to_string(&file).unwrap()).unwrap();
+        assert_eq!(reparsed, file);
     }
 }

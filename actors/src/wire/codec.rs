@@ -25,7 +25,7 @@ pub enum CodecError {
 /// A length prefix can ask for any amount, and bincode allocates what it asks for: reading is
 /// limited by the size class of what was received. bincode counts a number as its full width, of
 /// which one byte may have been sent.
-const CLAIM_FACTOR: usize = 16;
+const ALLOCATION_FACTOR: usize = 16;
 const SMALL: usize = 16 * 1024;
 const MEDIUM: usize = 1024 * 1024;
 /// Longer bodies than this may be refused.
@@ -103,30 +103,30 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 
 fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), bincode::error::DecodeError> {
     if bytes.len() <= SMALL {
-        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ SMALL * CLAIM_FACTOR }>())
+        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ SMALL * ALLOCATION_FACTOR }>())
     } else if bytes.len() <= MEDIUM {
-        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ MEDIUM * CLAIM_FACTOR }>())
+        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ MEDIUM * ALLOCATION_FACTOR }>())
     } else {
-        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ LARGE * CLAIM_FACTOR }>())
+        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ LARGE * ALLOCATION_FACTOR }>())
     }
 }
 
 /// Reads bare bincode field by field, without allocating: for the one type that every replica reads of every message.
 /// `None` for whatever [`encode`] would not have written so; [`decode`] then says what that is.
-pub struct Fields<'a>(pub &'a [u8]);
+pub struct FieldReader<'a>(pub &'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     /// Any unsigned number but a `u8`; also a length, and the place of an enum's variant.
     #[inline]
     pub fn number<T: TryFrom<u64>>(&mut self) -> Option<T> {
-        let (number, least) = match self.take::<1>()? {
+        let (number, min) = match self.take::<1>()? {
             [small @ ..=250] => (small.into(), 0),
             [251] => (u16::from_le_bytes(self.take()?).into(), 251),
             [252] => (u32::from_le_bytes(self.take()?).into(), 1 << 16),
             [253] => (u64::from_le_bytes(self.take()?), 1 << 32),
             _ => return None,
         };
-        T::try_from(number).ok().filter(|_| number >= least)
+        T::try_from(number).ok().filter(|_| number >= min)
     }
 
     #[inline]

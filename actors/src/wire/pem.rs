@@ -18,7 +18,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct Block {
+pub struct PemBlock {
     /// Such as `CERTIFICATE`.
     pub label: String,
     /// Where it begins, from 1.
@@ -31,7 +31,7 @@ pub struct Block {
 /// Why a text is no PEM. Without the text: it may be a key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {reason}")]
-pub struct BadPem {
+pub struct InvalidPem {
     pub line: usize,
     pub reason: String,
 }
@@ -40,16 +40,16 @@ pub struct BadPem {
 ///
 /// # Errors
 /// One of them is damaged.
-pub fn blocks(text: &str) -> Result<Vec<Block>, BadPem> {
+pub fn blocks(text: &str) -> Result<Vec<PemBlock>, InvalidPem> {
     let mut found = Vec::new();
     let mut rest = text;
     let mut line = 1;
     loop {
         let Some(at) = rest.find(BEGIN) else {
-            stray(rest, line)?;
+            check_outside_text(rest, line)?;
             return Ok(found);
         };
-        stray(&rest[..at], line)?;
+        check_outside_text(&rest[..at], line)?;
         line += lines(&rest[..at]);
         let (block, end) = block(&rest[at..], line)?;
         line += lines(&rest[at..at + end]);
@@ -63,16 +63,19 @@ fn lines(text: &str) -> usize {
 }
 
 /// Between blocks may be anything but what was meant to be one.
-fn stray(text: &str, line: usize) -> Result<(), BadPem> {
-    let is_meant = |text: &str| {
+fn check_outside_text(text: &str, line: usize) -> Result<(), InvalidPem> {
+    let looks_like_delimiter = |text: &str| {
         let head = text.trim_start_matches(|c: char| c.is_whitespace() || "-–—_".contains(c));
         let names = ["CERTIFICATE", "PRIVATE KEY"];
         let marks = ["BEGIN ", "END "];
         marks.iter().any(|mark| head.starts_with(mark)) && names.iter().any(|name| head.contains(name))
     };
-    match (line..).zip(text.split('\n')).find(|(_, text)| is_meant(text)) {
+    match (line..)
+        .zip(text.split('\n'))
+        .find(|(_, text)| looks_like_delimiter(text))
+    {
         None => Ok(()),
-        Some((line, _)) => Err(BadPem {
+        Some((line, _)) => Err(InvalidPem {
             line,
             reason:
                 "the line that begins or ends a block is damaged; it is -----BEGIN …----- or -----END …-----, with \
@@ -83,8 +86,8 @@ fn stray(text: &str, line: usize) -> Result<(), BadPem> {
 }
 
 /// The block at the start of `text`, and where it ends.
-fn block(text: &str, line: usize) -> Result<(Block, usize), BadPem> {
-    let bad = |reason: &str| BadPem {
+fn block(text: &str, line: usize) -> Result<(PemBlock, usize), InvalidPem> {
+    let bad = |reason: &str| InvalidPem {
         line,
         reason: reason.to_owned(),
     };
@@ -114,7 +117,7 @@ fn block(text: &str, line: usize) -> Result<(Block, usize), BadPem> {
         Ok(_) => return Err(bad("the block that begins here is empty")),
         Err(_) => return Err(bad("the block that begins here is damaged: it is no base64")),
     };
-    let block = Block {
+    let block = PemBlock {
         label: label.to_owned(),
         line,
         is_encrypted: is_encrypted || label.starts_with("ENCRYPTED "),
@@ -138,8 +141,8 @@ fn content(body: &str) -> (bool, String) {
         }
         false => ("", &*body),
     };
-    let letters = body.chars().filter(|c| !c.is_whitespace()).collect();
-    (headers.contains("ENCRYPTED"), letters)
+    let encoded = body.chars().filter(|c| !c.is_whitespace()).collect();
+    (headers.contains("ENCRYPTED"), encoded)
 }
 
 #[cfg(test)]
@@ -158,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_found_however_they_were_put_together() {
+    fn blocks_are_found_in_any_layout() {
         let both = |first, second| {
             Ok(vec![
                 ("CERTIFICATE".into(), first, 6),
@@ -192,8 +195,8 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_block_is_named_and_never_left_out() {
-        for (damaged, line) in [
+    fn malformed_block_is_reported_with_its_line() {
+        for (malformed, line) in [
             (format!("{ONE}\n{}", &ONE[..40]), 5),
             (format!("{ONE}\n{}", &ONE[1..]), 5),
             (format!("{ONE}\n{}", ONE.replace("-----BEGIN", "—BEGIN")), 5),
@@ -203,12 +206,12 @@ mod tests {
             (ONE.replace("AAEC", "AA*C"), 1),
             (ONE.replace("AAEC\nAwQF", ""), 1),
         ] {
-            assert_eq!(labels(&damaged), Err(line), "{damaged}");
+            assert_eq!(labels(&malformed), Err(line), "{malformed}");
         }
     }
 
     #[test]
-    fn a_passphrase_is_noticed() {
+    fn encrypted_keys_are_detected() {
         let old = TWO.replace("BgcI", "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nBgcI");
         let new = TWO.replace("EC PRIVATE", "ENCRYPTED PRIVATE");
         for text in [old, new] {

@@ -25,21 +25,21 @@ impl fmt::Display for Receipt {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a receipt reads shard-term-index-seq, four decimal numbers")]
-pub struct BadReceipt;
+pub struct InvalidReceipt;
 
 impl FromStr for Receipt {
-    type Err = BadReceipt;
+    type Err = InvalidReceipt;
 
-    fn from_str(text: &str) -> Result<Self, BadReceipt> {
+    fn from_str(text: &str) -> Result<Self, InvalidReceipt> {
         let mut parts = text.split('-');
         let mut next = || {
-            let part = parts.next().ok_or(BadReceipt)?;
+            let part = parts.next().ok_or(InvalidReceipt)?;
             if part.is_empty() || !part.bytes().all(|b| b.is_ascii_digit()) {
-                return Err(BadReceipt);
+                return Err(InvalidReceipt);
             }
-            part.parse::<u64>().map_err(|_| BadReceipt)
+            part.parse::<u64>().map_err(|_| InvalidReceipt)
         };
-        let shard = u16::try_from(next()?).map_err(|_| BadReceipt)?;
+        let shard = u16::try_from(next()?).map_err(|_| InvalidReceipt)?;
         let receipt = Receipt {
             shard: ShardId(shard),
             term: next()?,
@@ -48,7 +48,7 @@ impl FromStr for Receipt {
         };
         match parts.next() {
             None => Ok(receipt),
-            Some(_) => Err(BadReceipt),
+            Some(_) => Err(InvalidReceipt),
         }
     }
 }

@@ -7,7 +7,7 @@ const QUOTED_CHARS_MAX: usize = 80;
 
 /// Why bytes are no text that a person wrote.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotText {
+pub enum TextDecodeError {
     #[error(
         "holds the byte 0x{byte:02X}, which is no UTF-8 (an é of Windows-1252 looks like that); save the file as UTF-8"
     )]
@@ -16,7 +16,7 @@ pub enum NotText {
     Utf16 { line: usize },
 }
 
-impl NotText {
+impl TextDecodeError {
     /// From 1.
     pub fn line(&self) -> usize {
         match self {
@@ -29,16 +29,16 @@ impl NotText {
 ///
 /// # Errors
 /// It is neither; says where.
-pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
+pub fn decode(bytes: &[u8]) -> Result<String, TextDecodeError> {
     let text = match utf16(bytes) {
-        Some(units) => String::from_utf16(&units).map_err(|_| NotText::Utf16 {
+        Some(units) => String::from_utf16(&units).map_err(|_| TextDecodeError::Utf16 {
             line: 1 + String::from_utf16_lossy(&units)
                 .split(char::REPLACEMENT_CHARACTER)
                 .next()
                 .map_or(0, |before| before.matches('\n').count()),
         })?,
         None => std::str::from_utf8(bytes)
-            .map_err(|error| NotText::Byte {
+            .map_err(|error| TextDecodeError::Byte {
                 line: 1 + bytes[..error.valid_up_to()]
                     .iter()
                     .filter(|byte| **byte == b'\n')
@@ -91,8 +91,8 @@ pub fn quoted(text: &str) -> impl fmt::Display + '_ {
 
 /// A token without what shells, editors and secrets managers leave around it.
 pub fn trim_token(text: &str) -> &str {
-    let around = |c: char| c.is_whitespace() || c == '\u{feff}' || c == '\0';
-    let text = text.trim_matches(around);
+    let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}' || c == '\0';
+    let text = text.trim_matches(is_padding);
     let scheme = text
         .get(..7)
         .filter(|scheme| scheme.eq_ignore_ascii_case("bearer ") && text.len() > 7);
@@ -100,17 +100,17 @@ pub fn trim_token(text: &str) -> &str {
 }
 
 /// Why a token cannot be sent, without the token: HTTP headers hold printable ASCII characters.
-pub fn token_fault(token: &str) -> Option<String> {
-    let (at, odd) = (1..).zip(token.chars()).find(|(_, c)| !c.is_ascii_graphic())?;
-    let what = match odd {
+pub fn token_syntax_error(token: &str) -> Option<String> {
+    let (at, invalid) = (1..).zip(token.chars()).find(|(_, c)| !c.is_ascii_graphic())?;
+    let description = match invalid {
         '\n' | '\r' => "a line break".to_owned(),
         ' ' => "a space".to_owned(),
         '\t' => "a tab".to_owned(),
-        odd if odd.is_control() => format!("the control character {:#04x}", u32::from(odd)),
-        odd => format!("{odd:?}"),
+        invalid if invalid.is_control() => format!("the control character {:#04x}", u32::from(invalid)),
+        invalid => format!("{invalid:?}"),
     };
     Some(format!(
-        "holds {what} at character {at}; a token has printable ASCII characters without spaces only"
+        "holds {description} at character {at}; a token has printable ASCII characters without spaces only"
     ))
 }
 
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_reads_the_same_in_every_encoding_that_people_save() {
+    fn all_supported_encodings_decode_alike() {
         let text = "a = \"é\"\r\nb = 1\r\n";
         let marked = format!("\u{feff}{text}");
         let all = [
@@ -149,15 +149,18 @@ mod tests {
         }
         assert_eq!(decode(b"a\rb\r").as_deref(), Ok("a\nb\n"));
         assert_eq!(decode(b"").as_deref(), Ok(""));
-        assert_eq!(decode(b"a\nb\xe9\n"), Err(NotText::Byte { line: 2, byte: 0xe9 }));
+        assert_eq!(
+            decode(b"a\nb\xe9\n"),
+            Err(TextDecodeError::Byte { line: 2, byte: 0xe9 })
+        );
         let mut half = utf16_of("a\nb\n", true);
         half.pop();
         assert_eq!(decode(&half).map_err(|error| error.line()), Err(2));
     }
 
     #[test]
-    fn a_token_is_what_is_between_its_surroundings() {
-        for given in [
+    fn token_is_trimmed_and_validated() {
+        for input in [
             "abc",
             "abc\n",
             "abc\r\n",
@@ -166,19 +169,19 @@ mod tests {
             "Bearer abc",
             "bearer  abc\n",
         ] {
-            assert_eq!(trim_token(given), "abc", "{given:?}");
+            assert_eq!(trim_token(input), "abc", "{input:?}");
         }
         assert_eq!(trim_token("\"abc\""), "\"abc\"", "quotation marks may belong to it");
         assert!(is_in_quotes("\"abc\"") && is_in_quotes("'a'") && !is_in_quotes("\"") && !is_in_quotes("abc"));
-        assert_eq!(token_fault("abc"), None);
-        for (bad, why) in [
+        assert_eq!(token_syntax_error("abc"), None);
+        for (bad, expected) in [
             ("a\nb", "line break at character 2"),
             ("a b", "space"),
             ("“a”", "'“'"),
             ("a\u{1}", "0x01"),
         ] {
-            let said = token_fault(bad).expect(bad);
-            assert!(said.contains(why), "{said}");
+            let message = token_syntax_error(bad).expect(bad);
+            assert!(message.contains(expected), "{message}");
         }
     }
 

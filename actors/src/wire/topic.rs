@@ -88,7 +88,7 @@ pub fn parse_publish(own: &DeviceId, topic: &str) -> Result<PublishTopic, TopicE
     if topic.contains(['+', '#']) {
         return Err(TopicError::Wildcard);
     }
-    let rest = below_own(own, topic)?;
+    let rest = strip_device_prefix(own, topic)?;
     if rest == "telemetry" {
         return Ok(PublishTopic::Telemetry { stream: String::new() });
     }
@@ -120,17 +120,17 @@ pub fn parse_publish(own: &DeviceId, topic: &str) -> Result<PublishTopic, TopicE
         });
     }
     if rest == "methods/res" {
-        return Ok(answered(String::new()));
+        return Ok(method_response_topic(String::new()));
     }
     if let Some(rid) = rest.strip_prefix("methods/res/") {
-        return Ok(answered(parse_rid(rid)?));
+        return Ok(method_response_topic(parse_rid(rid)?));
     }
     match rest.strip_prefix("messages/events") {
         Some("") => Ok(PublishTopic::AzureTelemetry {
             properties: PropertyBag::default(),
         }),
         Some(bag) if bag.starts_with('/') => Ok(PublishTopic::AzureTelemetry {
-            properties: parse_bag(&bag[1..])?,
+            properties: parse_property_bag(&bag[1..])?,
         }),
         _ => Err(TopicError::Unknown),
     }
@@ -140,7 +140,7 @@ fn reported(rid: Option<String>) -> PublishTopic {
     PublishTopic::TwinReported { rid, if_version: None }
 }
 
-fn answered(rid: String) -> PublishTopic {
+fn method_response_topic(rid: String) -> PublishTopic {
     PublishTopic::MethodResponse { rid, status: None }
 }
 
@@ -156,8 +156,8 @@ pub fn check_filter(own: &DeviceId, filter: &str) -> Result<(), TopicError> {
     let mut levels = filter.split('/').peekable();
     while let Some(level) = levels.next() {
         let wild = level.contains(['+', '#']);
-        let lawful = level == "+" || (level == "#" && levels.peek().is_none());
-        if wild && !lawful {
+        let is_valid = level == "+" || (level == "#" && levels.peek().is_none());
+        if wild && !is_valid {
             return Err(TopicError::Invalid);
         }
     }
@@ -167,19 +167,19 @@ pub fn check_filter(own: &DeviceId, filter: &str) -> Result<(), TopicError> {
     if is_wild(root) || (root == Some("devices") && is_wild(id)) {
         return Err(TopicError::Wildcard);
     }
-    below_own(own, filter).map(drop)
+    strip_device_prefix(own, filter).map(drop)
 }
 
 /// Whether `topic`, without wildcards, lies below the tree of `own`.
 ///
 /// # Errors
 /// The protocol's reason code follows from the variant.
-pub fn check_below(own: &DeviceId, topic: &str) -> Result<(), TopicError> {
+pub fn check_own_topic(own: &DeviceId, topic: &str) -> Result<(), TopicError> {
     check_text(topic)?;
     if topic.contains(['+', '#']) {
         return Err(TopicError::Wildcard);
     }
-    below_own(own, topic).map(drop)
+    strip_device_prefix(own, topic).map(drop)
 }
 
 /// MQTT's matching of a topic against a lawful filter.
@@ -193,7 +193,7 @@ pub fn filter_matches(filter: &str, topic: &str) -> bool {
             // `a/#` also matches `a`.
             (Some("#"), _) => return true,
             (Some("+"), Some(_)) => {}
-            (Some(want), Some(level)) if want == level => {}
+            (Some(expected_level), Some(level)) if expected_level == level => {}
             (None, None) => return true,
             _ => return false,
         }
@@ -225,7 +225,7 @@ pub fn is_bridge_state(topic: &str) -> bool {
 
 /// Whether a session keeps this filter to remember something of the device that it names, rather than to be sent
 /// something: it matches nothing that is ever published.
-pub fn is_mark(filter: &str) -> bool {
+pub fn is_marker(filter: &str) -> bool {
     owner(filter).is_some_and(|device| filter == tree(&device))
 }
 
@@ -318,7 +318,7 @@ fn check_text(text: &str) -> Result<(), TopicError> {
 }
 
 /// What follows `devices/{own}/`.
-fn below_own<'t>(own: &DeviceId, topic: &'t str) -> Result<&'t str, TopicError> {
+fn strip_device_prefix<'t>(own: &DeviceId, topic: &'t str) -> Result<&'t str, TopicError> {
     let below = topic.strip_prefix("devices/").ok_or(TopicError::Unknown)?;
     match below.split_once('/') {
         Some((id, rest)) if id == own.as_str() => Ok(rest),
@@ -336,7 +336,7 @@ pub(super) fn parse_rid(text: &str) -> Result<String, TopicError> {
 
 /// `key=value&key=value`, both percent-encoded, or as they are where a client does not encode. Some
 /// clients begin with `?` or end with `/`.
-fn parse_bag(text: &str) -> Result<PropertyBag, TopicError> {
+fn parse_property_bag(text: &str) -> Result<PropertyBag, TopicError> {
     let text = text.strip_suffix('/').unwrap_or(text);
     let text = text.strip_prefix('?').unwrap_or(text);
     let mut bag = PropertyBag::default();
@@ -345,7 +345,7 @@ fn parse_bag(text: &str) -> Result<PropertyBag, TopicError> {
             return Err(TopicError::Invalid);
         }
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (key, value) = (percent_read(key), percent_read(value));
+        let (key, value) = (percent_decode_lenient(key), percent_decode_lenient(value));
         match key.as_str() {
             "" => return Err(TopicError::Invalid),
             "$.mid" => bag.message_id = Some(value).filter(|id| !id.is_empty()),
@@ -372,7 +372,7 @@ pub(super) fn percent_encoded(text: &str) -> String {
 
 /// Percent-decoding of what need not be encoded: a `%` that encodes no text stays as it stands. `+` is a
 /// plus sign.
-pub(super) fn percent_read(text: &str) -> String {
+pub(super) fn percent_decode_lenient(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('%') {
@@ -513,8 +513,8 @@ mod tests {
 
     /// Azure's SDK for C does not encode what a program puts there.
     #[test]
-    fn what_encodes_nothing_stays_as_it_stands() {
-        for (raw, read) in [
+    fn invalid_percent_sequences_are_preserved() {
+        for (raw, decoded) in [
             ("50%", "50%"),
             ("%", "%"),
             ("%%41", "%A"),
@@ -530,12 +530,16 @@ mod tests {
             let Ok(PublishTopic::AzureTelemetry { properties }) = parse_publish(&own(), &topic) else {
                 panic!("{topic} is refused");
             };
-            assert_eq!(properties.properties, [("level".to_owned(), read.to_owned())], "{raw}");
+            assert_eq!(
+                properties.properties,
+                [("level".to_owned(), decoded.to_owned())],
+                "{raw}"
+            );
         }
     }
 
     #[test]
-    fn filters_stay_in_the_own_tree() {
+    fn filters_are_confined_to_the_device_tree() {
         let check = |filter: &str, expected| assert_eq!(check_filter(&own(), filter), expected, "{filter}");
         check("devices/lamp/#", Ok(()));
         check("devices/lamp/+/res/#", Ok(()));
@@ -555,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_match_as_mqtt_says() {
+    fn filters_match_by_mqtt_rules() {
         let check = |filter, topic, expected| assert_eq!(filter_matches(filter, topic), expected, "{filter} {topic}");
         check("a/b", "a/b", true);
         check("a/b", "a/b/c", false);
@@ -573,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn method_names_are_one_level_and_not_where_answers_go() {
+    fn method_names_are_one_level_and_not_res() {
         let rows = [
             ("reboot", true),
             ("a.b-c:d", true),
@@ -591,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn built_topics_are_read_back() {
+    fn built_topics_round_trip() {
         let id = own();
         assert!(matches!(
             parse_publish(&id, &twin_get(&id, "1")),

@@ -1,8 +1,8 @@
 //! Rules by event time: backlogs, reordering, unreadable times, bounds, and state that an earlier version stored.
 
 use actors::restore::RestoreState;
-use actors::rules::{Head, Pane, TrackMoved};
-use actors::sums::Sums;
+use actors::rules::{Pane, RuleStateUpdate, RuleTimers};
+use actors::sums::RunningStats;
 
 use super::*;
 
@@ -16,17 +16,17 @@ fn time(secs: u64) -> Timestamp {
     Timestamp(DAY_BEFORE + secs * SEC)
 }
 
-pub fn reading(secs: u64, t: f64) -> Telemetry {
-    Telemetry {
+pub fn reading(secs: u64, t: f64) -> TelemetryMessage {
+    TelemetryMessage {
         body: json!({ "t": t }).to_string().into_bytes(),
         device_time: Some(time(secs)),
-        ..Telemetry::default()
+        ..TelemetryMessage::default()
     }
 }
 
-impl Story {
-    pub fn upload(&mut self, telemetry: Vec<Telemetry>) {
-        self.ask(Command::RecordBatch { telemetry, key: None });
+impl RuleFixture {
+    pub fn upload(&mut self, telemetry: Vec<TelemetryMessage>) {
+        self.execute(Command::RecordBatch { telemetry, key: None });
     }
 
     fn send_each(&mut self, readings: &[(u64, f64)]) {
@@ -42,7 +42,7 @@ impl Story {
         for event in &self.events {
             let Event::AlarmChanged(changed) = event else { continue };
             let alarm = &changed.alarm;
-            if changed.change == Change::Cleared {
+            if changed.change == AlarmTransition::Cleared {
                 periods.pop();
             }
             if let Some(raised_at) = alarm.raised_at {
@@ -65,74 +65,74 @@ impl Story {
 #[test]
 fn a_batch_is_evaluated_in_time_order_across_gaps() {
     let rule = json!({ "time": "device", "window": { "tumbling": "5m" }, "raise": "max(body.t) > 80" });
-    let mut story = Story::of("hot", rule);
+    let mut fixture = RuleFixture::with_rule("hot", rule);
     let value = |number: u64| if [3, 4, 7].contains(&number) { 95.0 } else { 20.0 };
-    story.upload(
+    fixture.upload(
         (0..13)
             .rev()
             .map(|number| reading(600 * number, value(number)))
             .collect(),
     );
-    assert_eq!(story.periods(), [(2100, 2100, Some(3300)), (4500, 4500, Some(5100))]);
-    assert_eq!(story.late(), 0);
+    assert_eq!(fixture.periods(), [(2100, 2100, Some(3300)), (4500, 4500, Some(5100))]);
+    assert_eq!(fixture.late(), 0);
 }
 
 #[test]
 fn a_hold_counts_event_time_and_the_alarm_shows_its_reading() {
-    let mut story = Story::of(
+    let mut fixture = RuleFixture::with_rule(
         "hot",
         json!({ "time": "device", "raise": "body.t > 80", "hold": "10m" }),
     );
-    story.send_each(&[(0, 20.0), (90, 96.0), (60, 95.0), (600, 97.0), (800, 98.0)]);
-    assert_eq!(story.periods(), [(60, 660, None)]);
-    assert_eq!(story.values(), json!({ "body.t": 95 }));
+    fixture.send_each(&[(0, 20.0), (90, 96.0), (60, 95.0), (600, 97.0), (800, 98.0)]);
+    assert_eq!(fixture.periods(), [(60, 660, None)]);
+    assert_eq!(fixture.values(), json!({ "body.t": 95 }));
     assert_eq!(
-        story.alarm().unwrap().steps[1].at,
-        story.now,
+        fixture.alarm().unwrap().steps[1].at,
+        fixture.now,
         "steps keep the time of storing"
     );
-    story.send_each(&[(900, 20.0)]);
-    story.wait(MIN);
-    assert_eq!(story.periods(), [(60, 660, Some(900))]);
+    fixture.send_each(&[(900, 20.0)]);
+    fixture.advance(MIN);
+    assert_eq!(fixture.periods(), [(60, 660, Some(900))]);
 }
 
 #[test]
-fn a_threshold_is_not_delayed_and_loses_no_overtaken_crossing() {
-    let mut story = Story::of("hot", json!({ "time": "device", "raise": "body.t > 80" }));
-    story.send_each(&[(100, 95.0), (90, 20.0)]);
-    assert_eq!((story.periods(), story.late()), (vec![(100, 100, None)], 1));
-    story.send_each(&[(120, 20.0), (110, 95.0)]);
+fn threshold_is_immediate_and_keeps_out_of_order_crossings() {
+    let mut fixture = RuleFixture::with_rule("hot", json!({ "time": "device", "raise": "body.t > 80" }));
+    fixture.send_each(&[(100, 95.0), (90, 20.0)]);
+    assert_eq!((fixture.periods(), fixture.late()), (vec![(100, 100, None)], 1));
+    fixture.send_each(&[(120, 20.0), (110, 95.0)]);
     assert_eq!(
-        story.periods(),
+        fixture.periods(),
         [(100, 100, Some(120))],
         "the alarm covers that reading"
     );
-    story.send_each(&[(10, 95.0), (20, 95.0), (30, 20.0), (40, 95.0)]);
-    assert_eq!(story.periods()[1..], [(10, 10, Some(120)), (40, 40, Some(120))]);
+    fixture.send_each(&[(10, 95.0), (20, 95.0), (30, 20.0), (40, 95.0)]);
+    assert_eq!(fixture.periods()[1..], [(10, 10, Some(120)), (40, 40, Some(120))]);
 }
 
 #[test]
 fn a_rule_that_compares_the_message_with_its_window_is_not_buffered() {
-    let mut story = Story::of("jump", json!({ "time": "device", "raise": "body.t - lag(body.t) > 5" }));
-    story.send_each(&[(10, 1.0), (30, 9.0), (20, 50.0), (40, 9.0)]);
-    assert_eq!((story.periods(), story.late()), (vec![(30, 30, Some(40))], 1));
+    let mut fixture = RuleFixture::with_rule("jump", json!({ "time": "device", "raise": "body.t - lag(body.t) > 5" }));
+    fixture.send_each(&[(10, 1.0), (30, 9.0), (20, 50.0), (40, 9.0)]);
+    assert_eq!((fixture.periods(), fixture.late()), (vec![(30, 30, Some(40))], 1));
 }
 
 #[test]
 fn a_device_that_sleeps_raises_one_alarm_for_one_spike() {
     let rule = json!({ "time": "device", "window": { "hopping": ["3m", "1m"] }, "raise": "max(body.t) > 80" });
-    let mut story = Story::of("hot", rule);
-    story.send_each(&[(0, 20.0), (60, 95.0), (120, 20.0), (180, 20.0)]);
-    story.wait(60 * MIN);
-    assert_eq!(story.periods(), [(120, 120, None)]);
-    story.send_each(&[(200, 20.0), (240, 20.0), (300, 20.0), (360, 20.0)]);
-    assert_eq!((story.periods(), story.late()), (vec![(120, 120, Some(300))], 0));
+    let mut fixture = RuleFixture::with_rule("hot", rule);
+    fixture.send_each(&[(0, 20.0), (60, 95.0), (120, 20.0), (180, 20.0)]);
+    fixture.advance(60 * MIN);
+    assert_eq!(fixture.periods(), [(120, 120, None)]);
+    fixture.send_each(&[(200, 20.0), (240, 20.0), (300, 20.0), (360, 20.0)]);
+    assert_eq!((fixture.periods(), fixture.late()), (vec![(120, 120, Some(300))], 0));
 }
 
 #[test]
 fn an_unreadable_time_is_counted_and_does_not_move_the_watermark() {
     let rule = json!({ "time": "body.ts", "window": { "tumbling": "1m" }, "raise": "max(body.t) > 80" });
-    let mut story = Story::of("hot", rule);
+    let mut fixture = RuleFixture::with_rule("hot", rule);
     for ts in [
         json!(null),
         json!("noon"),
@@ -140,10 +140,10 @@ fn an_unreadable_time_is_counted_and_does_not_move_the_watermark() {
         json!(time(10).to_string()),
         json!(time(200).0),
     ] {
-        story.tell("", json!({ "t": 95, "ts": ts }), None);
+        fixture.send("", json!({ "t": 95, "ts": ts }), None);
     }
-    assert_eq!(story.periods(), [(60, 60, None)]);
-    let counts = story.rules.all[0].unevaluated.counts();
+    assert_eq!(fixture.periods(), [(60, 60, None)]);
+    let counts = fixture.rules.all[0].unevaluated.counts();
     let found: Vec<_> = counts.iter().map(|one| (one.reason.name(), one.count)).collect();
     assert_eq!(found, [("unreadable_time", 3)]);
     assert!(counts[0].detail.starts_with("body.ts is not a time"), "{counts:?}");
@@ -152,17 +152,17 @@ fn an_unreadable_time_is_counted_and_does_not_move_the_watermark() {
 #[test]
 fn one_time_in_the_future_does_not_make_a_backlog_late() {
     let rule = json!({ "time": "device", "window": { "tumbling": "1m" }, "raise": "max(body.t) > 80" });
-    let mut story = Story::of("hot", rule);
-    story.send_each(&[(10, 20.0), (9_000_000, 20.0), (70, 95.0), (200, 20.0)]);
-    assert_eq!((story.periods(), story.late()), (vec![(120, 120, None)], 0));
+    let mut fixture = RuleFixture::with_rule("hot", rule);
+    fixture.send_each(&[(10, 20.0), (9_000_000, 20.0), (70, 95.0), (200, 20.0)]);
+    assert_eq!((fixture.periods(), fixture.late()), (vec![(120, 120, None)], 0));
 }
 
 #[test]
 fn a_clock_that_drifts_past_early_loses_no_reading() {
-    let mut story = Story::of("hot", json!({ "time": "device", "raise": "body.t > 80" }));
+    let mut fixture = RuleFixture::with_rule("hot", json!({ "time": "device", "raise": "body.t > 80" }));
     let now = (START - DAY_BEFORE) / SEC;
-    story.send_each(&[(now + 290, 95.0), (now + 310, 20.0)]);
-    assert_eq!((story.alarm(), story.late()), (None, 0));
+    fixture.send_each(&[(now + 290, 95.0), (now + 310, 20.0)]);
+    assert_eq!((fixture.alarm(), fixture.late()), (None, 0));
 }
 
 #[test]
@@ -172,30 +172,30 @@ fn a_long_late_keeps_bounded_state_and_loses_nothing() {
         json!({ "raise": "body.t > 80" }),
     ] {
         (rule["time"], rule["late"]) = (json!("device"), json!("1d"));
-        let mut story = Story::of("hot", rule);
+        let mut fixture = RuleFixture::with_rule("hot", rule);
         for secs in 0..500 {
-            story.send_each(&[(secs, if secs % 100 == 7 { 95.0 } else { 20.0 })]);
-            assert!(story.pane_count() <= 66, "{}", story.pane_count());
+            fixture.send_each(&[(secs, if secs % 100 == 7 { 95.0 } else { 20.0 })]);
+            assert!(fixture.pane_count() <= 66, "{}", fixture.pane_count());
         }
-        assert_eq!(story.periods().len(), 5);
-        story.send_each(&[(3, 95.0)]);
-        assert_eq!(story.late(), 1);
+        assert_eq!(fixture.periods().len(), 5);
+        fixture.send_each(&[(3, 95.0)]);
+        assert_eq!(fixture.late(), 1);
     }
 }
 
 #[test]
 fn a_backlog_of_the_outage_before_a_restore_is_evaluated() {
     let rule = json!({ "time": "device", "window": { "tumbling": "1m" }, "raise": "max(body.t) > 80" });
-    let mut story = Story::of("hot", rule);
+    let mut fixture = RuleFixture::with_rule("hot", rule);
     let restore = RestoreState {
-        started_at: Some(story.now),
+        started_at: Some(fixture.now),
         ..RestoreState::paused(time(0))
     };
-    let all = story.rules.all.iter().map(|rule| (TenantId::DEFAULT, rule.clone()));
-    let book = Book::new(1, all).with_restore(restore);
-    story.rules = book.of(TenantId::DEFAULT).unwrap().clone();
-    story.send_each(&[(100, 95.0), (200, 20.0), (400, 20.0)]);
-    assert_eq!(story.periods(), [(120, 120, Some(240))]);
+    let all = fixture.rules.all.iter().map(|rule| (TenantId::DEFAULT, rule.clone()));
+    let rule_set = RuleSet::new(1, all).with_restore(restore);
+    fixture.rules = rule_set.for_tenant(TenantId::DEFAULT).unwrap().clone();
+    fixture.send_each(&[(100, 95.0), (200, 20.0), (400, 20.0)]);
+    assert_eq!(fixture.periods(), [(120, 120, Some(240))]);
 }
 
 /// The rows are as commit 85a7ab0b wrote them after one hot reading at 10 s.
@@ -207,41 +207,46 @@ fn windows_that_an_earlier_version_stored_are_continued() {
         (json!({ "last": 2 }), 10, None, 20),
     ] {
         let rule = json!({ "time": "device", "window": window, "raise": "sum(body.t) > 100" });
-        let mut story = Story::of("hot", rule);
-        let head = Head {
+        let mut fixture = RuleFixture::with_rule("hot", rule);
+        let head = RuleTimers {
             revision: 7,
-            heard_at: Some(story.now),
+            last_input_at: Some(fixture.now),
             newest: Some(time(10)),
             until,
-            ..Head::default()
+            ..RuleTimers::default()
         };
         let pane = Pane {
             begin: time(begin),
-            sums: vec![Some(Sums::of(time(10), 95.0))],
+            sums: vec![Some(RunningStats::of(time(10), 95.0))],
         };
-        let moved = TrackMoved {
+        let update = RuleStateUpdate {
             rule: "hot".into(),
             head: Some(head),
             from: Timestamp(0),
             pane: Some(pane),
             group: None,
         };
-        apply(&mut story.state, &Event::RuleMoved(Box::new(moved)), story.now).unwrap();
-        story.send_each(&[(20, 10.0)]);
-        story.wait(5 * MIN);
-        assert_eq!(story.periods(), [(raised, raised, None)], "{window}");
+        apply(
+            &mut fixture.state,
+            &Event::RuleStateChanged(Box::new(update)),
+            fixture.now,
+        )
+        .unwrap();
+        fixture.send_each(&[(20, 10.0)]);
+        fixture.advance(5 * MIN);
+        assert_eq!(fixture.periods(), [(raised, raised, None)], "{window}");
     }
 }
 
 #[test]
-fn invalid_time_options_are_refused() {
+fn invalid_time_options_are_rejected() {
     for (rule, expected) in [
         (json!({ "raise": "true", "time": "ts" }), "such as \"body.ts\""),
         (json!({ "raise": "true", "late": "1m" }), "late is for time"),
         (json!({ "silent": "1m", "time": "body.ts" }), "no silent"),
         (json!({ "on": "twin", "raise": "true", "time": "body.ts" }), "telemetry"),
     ] {
-        let reason = Rule::read("x", 1, &rule.to_string()).unwrap_err();
+        let reason = Rule::compile("x", 1, &rule.to_string()).unwrap_err();
         assert!(reason.contains(expected), "{rule}: {reason}");
     }
 }

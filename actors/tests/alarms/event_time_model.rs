@@ -2,7 +2,7 @@
 //!
 //! The model keeps all readings, sorts them, and computes each window from scratch. A failure names its seed.
 
-use actors::rules::Trial;
+use actors::rules::Backtest;
 
 use super::event_time::{reading, Period, DAY_BEFORE};
 use super::*;
@@ -26,12 +26,12 @@ impl Random {
 }
 
 /// Seconds since [`DAY_BEFORE`], and the value.
-type Reading = (u64, f64);
+type ModelReading = (u64, f64);
 /// The text of `raise`, and its result for the values of a window in time order.
-type Condition = (&'static str, fn(&[f64]) -> Option<bool>);
+type ModelCondition = (&'static str, fn(&[f64]) -> Option<bool>);
 
-const THRESHOLD: Condition = ("body.t > 5", |all| Some(*all.last()? > 5.0));
-const AGGREGATES: [Condition; 9] = [
+const THRESHOLD: ModelCondition = ("body.t > 5", |all| Some(*all.last()? > 5.0));
+const AGGREGATES: [ModelCondition; 9] = [
     ("max(body.t) > 7", |all| {
         Some(all.iter().copied().reduce(f64::max)? > 7.0)
     }),
@@ -53,39 +53,39 @@ const AGGREGATES: [Condition; 9] = [
 
 /// Lengths are in seconds.
 #[derive(Clone, Copy, Debug)]
-enum Shape {
+enum ModelWindow {
     Each,
     Hopping { size: u64, hop: u64 },
     Session { gap: u64 },
     Last(usize),
 }
 
-struct Scenario {
-    shape: Shape,
-    condition: Condition,
+struct ModelScenario {
+    window_kind: ModelWindow,
+    condition: ModelCondition,
     hold: u64,
     late: u64,
     in_payload: bool,
     /// In the order of arrival.
-    batches: Vec<Vec<Reading>>,
+    batches: Vec<Vec<ModelReading>>,
 }
 
 /// The result of `raise` at a time, and whether there was any reading.
 type Evaluation = (u64, Option<bool>, bool);
 
-impl Scenario {
+impl ModelScenario {
     fn random(random: &mut Random) -> Self {
-        let shape = random.pick(&[
-            Shape::Each,
-            Shape::Hopping { size: 60, hop: 60 },
-            Shape::Hopping { size: 90, hop: 30 },
-            Shape::Session { gap: 40 },
-            Shape::Last(2),
-            Shape::Last(4),
+        let window_kind = random.pick(&[
+            ModelWindow::Each,
+            ModelWindow::Hopping { size: 60, hop: 60 },
+            ModelWindow::Hopping { size: 90, hop: 30 },
+            ModelWindow::Session { gap: 40 },
+            ModelWindow::Last(2),
+            ModelWindow::Last(4),
         ]);
         let (hold, late) = (random.pick(&[0, 0, 30, 60, 100]), random.pick(&[0, 20, 60, 200]));
         let mut at = 1_000;
-        let mut readings: Vec<Reading> = Vec::new();
+        let mut readings: Vec<ModelReading> = Vec::new();
         for _ in 0..10 + random.below(50) {
             at += random.pick(&[0, 1, 10, 10, 20, 20, 30, 60, 130, 700]);
             readings.push((at, random.below(10) as f64));
@@ -100,9 +100,9 @@ impl Scenario {
             let count = random.pick(&[1, 1, 1, 3, 20]).min(readings.len());
             batches.push(readings.drain(..count).collect());
         }
-        let is_each = matches!(shape, Shape::Each);
+        let is_each = matches!(window_kind, ModelWindow::Each);
         Self {
-            shape,
+            window_kind,
             condition: if is_each { THRESHOLD } else { random.pick(&AGGREGATES) },
             hold,
             // Without `late` and `hold`, overtaken crossings raise alarms of their own, which has its own test.
@@ -117,11 +117,11 @@ impl Scenario {
         let time = if self.in_payload { "body.ts" } else { "device" };
         let mut rule =
             json!({ "raise": self.condition.0, "time": time, "hold": secs(self.hold), "late": secs(self.late) });
-        match self.shape {
-            Shape::Each => {}
-            Shape::Hopping { size, hop } => rule["window"] = json!({ "hopping": [secs(size), secs(hop)] }),
-            Shape::Session { gap } => rule["window"] = json!({ "session": secs(gap) }),
-            Shape::Last(count) => rule["window"] = json!({ "last": count }),
+        match self.window_kind {
+            ModelWindow::Each => {}
+            ModelWindow::Hopping { size, hop } => rule["window"] = json!({ "hopping": [secs(size), secs(hop)] }),
+            ModelWindow::Session { gap } => rule["window"] = json!({ "session": secs(gap) }),
+            ModelWindow::Last(count) => rule["window"] = json!({ "last": count }),
         }
         rule
     }
@@ -129,14 +129,14 @@ impl Scenario {
     /// The alarms of the model, and the number of late readings.
     fn expected(&self) -> (Vec<Period>, u64) {
         // Each accepted reading with the watermark at its arrival.
-        let (mut accepted, mut newest, mut late) = (Vec::<(Reading, u64)>::new(), 0_u64, 0);
+        let (mut accepted, mut newest, mut late) = (Vec::<(ModelReading, u64)>::new(), 0_u64, 0);
         for batch in &self.batches {
             let mut batch = batch.clone();
             batch.sort_by_key(|(at, _)| *at);
             for (at, value) in batch {
                 let watermark = newest.saturating_sub(self.late);
-                let is_late = match self.shape {
-                    Shape::Hopping { size, hop } => at / hop * hop + size <= watermark,
+                let is_late = match self.window_kind {
+                    ModelWindow::Hopping { size, hop } => at / hop * hop + size <= watermark,
                     _ => at < watermark,
                 };
                 if is_late {
@@ -151,21 +151,21 @@ impl Scenario {
         (self.alarms(&self.evaluations(&accepted)), late)
     }
 
-    fn evaluations(&self, accepted: &[(Reading, u64)]) -> Vec<Evaluation> {
-        let readings: Vec<Reading> = accepted.iter().map(|(reading, _)| *reading).collect();
-        let evaluate = |at: u64, window: &[Reading]| {
+    fn evaluations(&self, accepted: &[(ModelReading, u64)]) -> Vec<Evaluation> {
+        let readings: Vec<ModelReading> = accepted.iter().map(|(reading, _)| *reading).collect();
+        let evaluate = |at: u64, window: &[ModelReading]| {
             let values: Vec<f64> = window.iter().map(|(_, value)| *value).collect();
             (at, (self.condition.1)(&values), !values.is_empty())
         };
-        let last_at = |window: &[Reading]| window[window.len() - 1].0;
-        match self.shape {
-            Shape::Each => readings.chunks(1).map(|one| evaluate(one[0].0, one)).collect(),
-            Shape::Last(count) => readings.windows(count).map(|all| evaluate(last_at(all), all)).collect(),
-            Shape::Session { gap } => {
+        let last_at = |window: &[ModelReading]| window[window.len() - 1].0;
+        match self.window_kind {
+            ModelWindow::Each => readings.chunks(1).map(|one| evaluate(one[0].0, one)).collect(),
+            ModelWindow::Last(count) => readings.windows(count).map(|all| evaluate(last_at(all), all)).collect(),
+            ModelWindow::Session { gap } => {
                 let sessions = readings.chunk_by(|a, b| b.0 - a.0 < gap);
                 sessions.map(|all| evaluate(last_at(all) + gap, all)).collect()
             }
-            Shape::Hopping { size, hop } => {
+            ModelWindow::Hopping { size, hop } => {
                 let data_end = last_at(&readings) / hop * hop + hop;
                 let windows = (1..=(data_end + size) / hop).map(|number| {
                     let end = number * hop;
@@ -183,7 +183,10 @@ impl Scenario {
     }
 
     fn alarms(&self, evaluations: &[Evaluation]) -> Vec<Period> {
-        let is_window = matches!(self.shape, Shape::Hopping { .. } | Shape::Session { .. });
+        let is_window = matches!(
+            self.window_kind,
+            ModelWindow::Hopping { .. } | ModelWindow::Session { .. }
+        );
         let (mut alarms, mut true_since) = (Vec::new(), None::<u64>);
         for &(at, raise, has_data) in evaluations {
             match (true_since, raise) {
@@ -206,37 +209,37 @@ impl Scenario {
 
     /// The alarms and late readings of the live rule, after checking that `rule test` finds the same.
     fn run(&self, seed: u64, mut pause_ms: impl FnMut() -> u64) -> (Vec<Period>, u64) {
-        let mut story = Story::of("r", self.rule());
-        let tried = rules(&[("r", self.rule())]);
-        let mut trial = Trial::new(story.key.clone(), [None, None, None], tried.clone(), story.now);
+        let mut fixture = RuleFixture::with_rule("r", self.rule());
+        let backtested = rules(&[("r", self.rule())]);
+        let mut backtest = Backtest::new(fixture.key.clone(), [None, None, None], backtested.clone(), fixture.now);
         for batch in &self.batches {
-            story.wait(pause_ms());
-            let message = |&(at, value): &Reading| match self.in_payload {
-                true => Telemetry {
+            fixture.advance(pause_ms());
+            let message = |&(at, value): &ModelReading| match self.in_payload {
+                true => TelemetryMessage {
                     body: json!({ "t": value, "ts": DAY_BEFORE / SEC + at })
                         .to_string()
                         .into_bytes(),
-                    ..Telemetry::default()
+                    ..TelemetryMessage::default()
                 },
                 false => reading(at, value),
             };
-            trial.tell_batch(batch.iter().map(message), story.now);
-            story.upload(batch.iter().map(message).collect());
+            backtest.add_batch(batch.iter().map(message), fixture.now);
+            fixture.upload(batch.iter().map(message).collect());
         }
-        story.wait(20 * MIN);
-        trial.wait(story.now);
-        assert_eq!(story.state.due().rules, None, "seed {seed}: nothing is left to do");
+        fixture.advance(20 * MIN);
+        backtest.advance_to(fixture.now);
+        assert_eq!(fixture.state.due().rules, None, "seed {seed}: nothing is left to do");
         let secs = |at: Timestamp| (at.0 - DAY_BEFORE) / SEC;
-        let alarms = trial.alarms.iter();
+        let alarms = backtest.alarms.iter();
         let alarms = alarms.map(|alarm| (secs(alarm.since), secs(alarm.raised_at), alarm.ended_at.map(secs)));
-        let live = (story.periods(), story.late());
-        let counts = tried.all[0].unevaluated.counts();
+        let live = (fixture.periods(), fixture.late());
+        let counts = backtested.all[0].unevaluated.counts();
         let late = counts.iter().filter(|counted| counted.reason.name() == "late");
-        let tried = (
+        let backtested = (
             alarms.collect::<Vec<_>>(),
             late.map(|counted| counted.count).sum::<u64>(),
         );
-        assert_eq!(tried, live, "seed {seed}: {}", self.rule());
+        assert_eq!(backtested, live, "seed {seed}: {}", self.rule());
         live
     }
 }
@@ -245,7 +248,7 @@ impl Scenario {
 fn live_rule_and_rule_test_match_the_model() {
     let (mut alarms, mut late) = (0, 0);
     for seed in 0..SEEDS {
-        let scenario = Scenario::random(&mut Random(seed));
+        let scenario = ModelScenario::random(&mut Random(seed));
         let found = scenario.run(seed, || 1);
         let (rule, batches) = (scenario.rule(), &scenario.batches);
         assert_eq!(found, scenario.expected(), "seed {seed}: {rule} {batches:?}");
@@ -262,7 +265,7 @@ fn live_rule_and_rule_test_match_the_model() {
 fn live_rule_and_rule_test_agree_when_uploads_pause() {
     for seed in 0..SEEDS {
         let mut random = Random(seed);
-        let scenario = Scenario::random(&mut random);
+        let scenario = ModelScenario::random(&mut random);
         let (alarms, _) = scenario.run(seed, || random.pick(&[1, 1, 700, 15 * SEC, 5 * MIN]));
         for (since, raised, ended) in alarms {
             assert!(
@@ -277,12 +280,12 @@ fn live_rule_and_rule_test_agree_when_uploads_pause() {
 fn pauses_lose_no_crossing_of_readings_that_arrive_in_order() {
     for seed in 0..SEEDS {
         let mut random = Random(seed);
-        let mut scenario = Scenario::random(&mut random);
+        let mut scenario = ModelScenario::random(&mut random);
         let mut readings = scenario.batches.concat();
         readings.sort_by_key(|(at, _)| *at);
-        scenario.batches = readings.chunks(3).map(<[Reading]>::to_vec).collect();
+        scenario.batches = readings.chunks(3).map(<[ModelReading]>::to_vec).collect();
         let size = random.pick(&[30, 90]);
-        (scenario.shape, scenario.condition) = (Shape::Hopping { size, hop: 30 }, AGGREGATES[0]);
+        (scenario.window_kind, scenario.condition) = (ModelWindow::Hopping { size, hop: 30 }, AGGREGATES[0]);
         scenario.hold = 0;
         let (alarms, late) = scenario.run(seed, || random.pick(&[1, 15 * SEC, 10 * MIN]));
         assert_eq!(late, 0, "seed {seed}");

@@ -4,12 +4,15 @@
 
 use std::sync::Arc;
 
-use actors::audit::{Audited, By};
-use actors::device::jobs::{Configuration, Halt, Order, Proof as JobProof, Settings, Standing, Work, EVERYBODY};
+use actors::audit::{AuditOrigin, AuditedChange};
+use actors::device::jobs::{
+    ActiveJob, ActiveJobSet, Configuration, ConfigurationSettings, JobAction, JobHalt, SuccessCriterion as JobProof,
+    POSITIONS_END,
+};
 use actors::device::*;
-use actors::expr::{Expr, Words};
-use actors::id::{DeviceId, DeviceKey, Gateway, TenantId};
-use actors::rules::{Book, Rule, RuleAsk, Settled};
+use actors::expr::{Expr, ExprDialect};
+use actors::id::{DeviceId, DeviceKey, GatewayId, TenantId};
+use actors::rules::{NotificationOutcome, Rule, RuleRequest, RuleSet};
 use actors::time::Timestamp;
 use proptest::collection::vec;
 use proptest::option;
@@ -42,94 +45,99 @@ pub fn tight_policy() -> Policy {
         feedback_max: 4,
         audit_records_max: 4,
         audit_age_secs: 60,
-        keys: KeyCare::default(),
-        steps: actors::time::Steps::default(),
-        standing: Arc::new(standing()),
+        keys: KeyProtection::default(),
+        clock_steps: actors::time::ClockSteps::default(),
+        active_jobs: Arc::new(active_jobs()),
         rules: Arc::new(rules()),
     }
 }
 
 /// A condition of twins whose alarms somebody hears of, a silence, and a window.
-fn rules() -> Book {
+fn rules() -> RuleSet {
     let all = [
         r#"{"on":"twin","raise":"section = 'desired'","clear":"section = 'reported'","then":[{"webhook":"a"}]}"#,
         r#"{"silent":"10s"}"#,
         r#"{"window":{"last":2},"raise":"count() > 1","hold":"1s"}"#,
     ];
-    let read = |(name, text): (&str, &str)| Rule::read(name, 1, text).unwrap().map(Arc::new);
+    let read = |(name, text): (&str, &str)| Rule::compile(name, 1, text).unwrap().map(Arc::new);
     let all = ["a", "b", "c"].into_iter().zip(all).filter_map(read);
-    Book::new(1, all.map(|rule| (TenantId::DEFAULT, rule)))
+    RuleSet::new(1, all.map(|rule| (TenantId::DEFAULT, rule)))
 }
 
 /// Jobs that random stories meet: a patch, a message, a status, and one that has stopped; and a
 /// configuration that some devices match.
-fn standing() -> Standing {
-    let patch = Work::Twin {
+fn active_jobs() -> ActiveJobSet {
+    let patch = JobAction::Twin {
         tags: None,
         desired: Some(r#"{"a":1}"#.to_owned()),
     };
-    let message = Work::Message {
-        message: Message {
+    let message = JobAction::Message {
+        message: CloudToDeviceMessage {
             body: b"go".to_vec(),
-            ..Message::default()
+            ..CloudToDeviceMessage::default()
         },
         ttl_secs: Some(5),
     };
-    let works = [patch.clone(), message, Work::Status(Status::Enabled), patch];
-    let orders = (1..).map(JobId).zip(works).map(|(job, work)| {
-        let order = Order {
-            work,
-            opened: EVERYBODY,
-            halt: (job == JobId(4)).then_some(Halt::Stopped(Why::ByPerson)),
+    let works = [
+        patch.clone(),
+        message,
+        JobAction::Status(RegistrationStatus::Enabled),
+        patch,
+    ];
+    let orders = (1..).map(JobId).zip(works).map(|(job, action)| {
+        let order = ActiveJob {
+            action,
+            opened: POSITIONS_END,
+            halt: (job == JobId(4)).then_some(JobHalt::Stopped(ExecutionReason::ByOperator)),
             until: Timestamp(40_000),
             silence_secs: 5,
-            proof: JobProof::Reported,
+            success: JobProof::Reported,
             window: None,
         };
         ((TenantId::DEFAULT, job), Arc::new(order))
     });
-    let connected = Expr::parse("connected", Words::Device).unwrap();
+    let connected = Expr::parse("connected", ExprDialect::Device).unwrap();
     let configuration = Configuration {
         id: "c".into(),
         priority: 0,
         job: JobId(9),
-        opened: EVERYBODY,
-        current: Some(Settings::read(Some(connected), r#"{"c":2}"#).unwrap()),
-        former: None,
+        opened: POSITIONS_END,
+        current: Some(ConfigurationSettings::read(Some(connected), r#"{"c":2}"#).unwrap()),
+        previous: None,
     };
-    Standing {
+    ActiveJobSet {
         version: 1,
-        level: actors::level::Level::SPOKEN,
-        orders: orders.collect(),
+        level: actors::level::Level::MAX_SUPPORTED,
+        jobs: orders.collect(),
         configurations: [(TenantId::DEFAULT, vec![configuration])].into(),
-        ..Standing::default()
+        ..ActiveJobSet::default()
     }
 }
 
-fn share_ask() -> impl Strategy<Value = ShareAsk> {
+fn job_execution_request() -> impl Strategy<Value = ExecutionRequest> {
     prop_oneof![
-        3 => (1..6u64, any::<u32>()).prop_map(|(job, place)| ShareAsk::Take { job: JobId(job), place }),
-        1 => Just(ShareAsk::Tend),
-        4 => (1..4u64).prop_map(|job| ShareAsk::Start { job: JobId(job) }),
-        1 => number().prop_map(|version| ShareAsk::Seen { version }),
+        3 => (1..6u64, any::<u32>()).prop_map(|(job, position)| ExecutionRequest::Assign { job: JobId(job), position }),
+        1 => Just(ExecutionRequest::Evaluate),
+        4 => (1..4u64).prop_map(|job| ExecutionRequest::Start { job: JobId(job) }),
+        1 => number().prop_map(|version| ExecutionRequest::Delivered { version }),
     ]
 }
 
-fn rule_ask() -> impl Strategy<Value = RuleAsk> {
+fn rule_request() -> impl Strategy<Value = RuleRequest> {
     let settled = prop_oneof![
-        2 => Just(Settled::Sent([1, 2].into())),
-        1 => Just(Settled::Died([3, 4].into(), "away".into())),
-        1 => Just(Settled::Replayed([3].into())),
-        1 => Just(Settled::Dropped([4].into())),
+        2 => Just(NotificationOutcome::Sent([1, 2].into())),
+        1 => Just(NotificationOutcome::Died([3, 4].into(), "away".into())),
+        1 => Just(NotificationOutcome::Replayed([3].into())),
+        1 => Just(NotificationOutcome::Dropped([4].into())),
     ];
     let text = || "[ab]";
     prop_oneof![
-        3 => Just(RuleAsk::Tend),
-        1 => (text(), text()).prop_map(|(rule, by)| RuleAsk::Acknowledge { rule, by, note: String::new() }),
+        3 => Just(RuleRequest::Reevaluate),
+        1 => (text(), text()).prop_map(|(rule, by)| RuleRequest::Acknowledge { rule, by, note: String::new() }),
         1 => (text(), timestamp()).prop_map(|(rule, until)| {
-            RuleAsk::Snooze { rule, until, by: String::new(), note: String::new() }
+            RuleRequest::Snooze { rule, until, by: String::new(), note: String::new() }
         }),
-        3 => settled.prop_map(RuleAsk::Settle),
+        3 => settled.prop_map(RuleRequest::Settle),
     ]
 }
 
@@ -146,8 +154,8 @@ pub fn timestamp() -> impl Strategy<Value = Timestamp> {
     prop_oneof![6 => (0..60_000u64).prop_map(Timestamp), 1 => any::<u64>().prop_map(Timestamp)]
 }
 
-fn status() -> impl Strategy<Value = Status> {
-    prop_oneof![9 => Just(Status::Enabled), 1 => Just(Status::Disabled)]
+fn status() -> impl Strategy<Value = RegistrationStatus> {
+    prop_oneof![9 => Just(RegistrationStatus::Enabled), 1 => Just(RegistrationStatus::Disabled)]
 }
 
 fn precondition() -> impl Strategy<Value = Precondition> {
@@ -159,35 +167,35 @@ fn precondition() -> impl Strategy<Value = Precondition> {
     ]
 }
 
-pub fn gateway() -> impl Strategy<Value = Gateway> {
-    (1..3u64, 1..3u64).prop_map(|(node, boot)| Gateway { node, boot })
+pub fn gateway() -> impl Strategy<Value = GatewayId> {
+    (1..3u64, 1..3u64).prop_map(|(node, boot)| GatewayId { node, boot })
 }
 
 pub fn fence() -> impl Strategy<Value = Fence> {
     (number(), number()).prop_map(|(generation, ordinal)| Fence { generation, ordinal })
 }
 
-fn delivery() -> impl Strategy<Value = Delivery> {
-    (0..4u16, any::<bool>(), 0..3u64).prop_map(|(packet_id, dup, digest)| Delivery { packet_id, dup, digest })
+fn delivery() -> impl Strategy<Value = PublishDelivery> {
+    (0..4u16, any::<bool>(), 0..3u64).prop_map(|(packet_id, dup, digest)| PublishDelivery { packet_id, dup, digest })
 }
 
-pub fn origin() -> impl Strategy<Value = Origin> {
+pub fn origin() -> impl Strategy<Value = WriteOrigin> {
     prop_oneof![
-        3 => (fence(), option::of(delivery())).prop_map(|(fence, delivery)| Origin::Session { fence, delivery }),
-        1 => Just(Origin::Operator),
+        3 => (fence(), option::of(delivery())).prop_map(|(fence, delivery)| WriteOrigin::Session { fence, delivery }),
+        1 => Just(WriteOrigin::Operator),
     ]
 }
 
-pub fn telemetry() -> impl Strategy<Value = Telemetry> {
+pub fn telemetry() -> impl Strategy<Value = TelemetryMessage> {
     let stream = prop_oneof![9 => Just(String::new()), 1 => "[a-c/]{0,3}"];
     let id = option::of(prop_oneof![9 => "[a-c]", 1 => Just(String::new())]);
     (stream, id, option::of(timestamp()), vec(any::<u8>(), 0..8)).prop_map(|(stream, message_id, device_time, body)| {
-        Telemetry {
+        TelemetryMessage {
             stream,
             message_id,
             device_time,
             body,
-            ..Telemetry::default()
+            ..TelemetryMessage::default()
         }
     })
 }
@@ -211,14 +219,14 @@ fn cause() -> impl Strategy<Value = CloseCause> {
     ]
 }
 
-fn subscriptions() -> impl Strategy<Value = Vec<Subscription>> {
+fn subscriptions() -> impl Strategy<Value = Vec<SessionSubscription>> {
     let filter = prop_oneof![
         6 => "[a-d]",
         3 => Just("devices/lamp/messages/+".to_owned()),
         1 => Just("devices/lamp/messages/a".to_owned()),
         1 => Just(String::new()),
     ];
-    let one = filter.prop_map(|filter| Subscription {
+    let one = filter.prop_map(|filter| SessionSubscription {
         filter,
         qos: Qos::AtLeastOnce,
         identifier: 0,
@@ -226,8 +234,12 @@ fn subscriptions() -> impl Strategy<Value = Vec<Subscription>> {
     vec(one, 0..4)
 }
 
-fn section() -> impl Strategy<Value = Section> {
-    prop_oneof![Just(Section::Tags), Just(Section::Desired), Just(Section::Reported)]
+fn section() -> impl Strategy<Value = TwinSection> {
+    prop_oneof![
+        Just(TwinSection::Tags),
+        Just(TwinSection::Desired),
+        Just(TwinSection::Reported)
+    ]
 }
 
 /// Objects, other JSON, and what only looks like it.
@@ -277,13 +289,15 @@ fn gateway_device() -> impl Strategy<Value = Option<DeviceId>> {
     option::weighted(0.3, named)
 }
 
-fn message() -> impl Strategy<Value = Message> {
+fn message() -> impl Strategy<Value = CloudToDeviceMessage> {
     let id = prop_oneof![12 => "[a-e]", 1 => Just("dead".to_owned()), 1 => Just("a/b".to_owned())];
-    (id, vec(any::<u8>(), 0..3), option::weighted(0.1, "[a-z]{1,4}")).prop_map(|(id, body, content_type)| Message {
-        id,
-        content_type,
-        properties: Vec::new(),
-        body,
+    (id, vec(any::<u8>(), 0..3), option::weighted(0.1, "[a-z]{1,4}")).prop_map(|(id, body, content_type)| {
+        CloudToDeviceMessage {
+            id,
+            content_type,
+            properties: Vec::new(),
+            body,
+        }
     })
 }
 
@@ -310,59 +324,59 @@ pub fn messages() -> impl Strategy<Value = Command> {
         1 => some_id().prop_map(|id| Command::PurgeMessages { id }),
         3 => ("[a-e]", ttl()).prop_map(|(id, ttl_secs)| Command::ReplayMessage { id, ttl_secs }),
         1 => some_id().prop_map(|id| Command::DropDeadLetters { id }),
-        4 => Just(Command::TendMessages),
+        4 => Just(Command::MaintainMessages),
     ]
 }
 
-fn device_key() -> impl Strategy<Value = Key> {
+fn device_key() -> impl Strategy<Value = SecretKey> {
     prop_oneof![4 => 0..3u8, 1 => Just(255u8)].prop_map(|byte| match byte {
         // Too short.
-        255 => Key(vec![1; 3]),
-        byte => Key(vec![byte; 16]),
+        255 => SecretKey(vec![1; 3]),
+        byte => SecretKey(vec![byte; 16]),
     })
 }
 
-pub fn credentials() -> impl Strategy<Value = Option<Box<Credentials>>> {
+pub fn credentials() -> impl Strategy<Value = Option<Box<DeviceCredentials>>> {
     let thumbprint = || option::of((0..2u8, prop_oneof![Just(20), Just(32), Just(7)]));
     let thumbprint = move || thumbprint().prop_map(|given| given.map(|(byte, len)| Thumbprint(vec![byte; len])));
     prop_oneof![
         3 => Just(None),
-        3 => (device_key(), device_key()).prop_map(|(primary, secondary)| Some(Credentials::Keys { primary, secondary })),
+        3 => (device_key(), device_key()).prop_map(|(primary, secondary)| Some(DeviceCredentials::Keys { primary, secondary })),
         1 => (thumbprint(), thumbprint())
-            .prop_map(|(primary, secondary)| Some(Credentials::Thumbprints { primary, secondary })),
-        1 => Just(Some(Credentials::Authority)),
+            .prop_map(|(primary, secondary)| Some(DeviceCredentials::Thumbprints { primary, secondary })),
+        1 => Just(Some(DeviceCredentials::Authority)),
     ]
     .prop_map(|credentials| credentials.map(Box::new))
 }
 
-pub fn proof() -> impl Strategy<Value = Proof> {
-    let signature = (device_key(), "[a-b]", timestamp()).prop_map(|(key, signed, expires_at)| Proof::Signature {
+pub fn proof() -> impl Strategy<Value = AuthProof> {
+    let signature = (device_key(), "[a-b]", timestamp()).prop_map(|(key, signed, expires_at)| AuthProof::Signature {
         signature: key.sign(signed.as_bytes()).to_vec(),
         signed,
         expires_at,
     });
-    let certificate = (0..2u8, any::<bool>()).prop_map(|(byte, authorised)| Proof::Certificate {
+    let certificate = (0..2u8, any::<bool>()).prop_map(|(byte, authorised)| AuthProof::Certificate {
         sha1: [byte; 20],
         sha256: [byte; 32],
         authorised,
     });
     prop_oneof![
-        4 => Just(Proof::Nothing),
-        1 => (0..2u8).prop_map(|byte| Proof::Policy([byte; 32])),
-        2 => device_key().prop_map(Proof::Password),
+        4 => Just(AuthProof::Nothing),
+        1 => (0..2u8).prop_map(|byte| AuthProof::Policy([byte; 32])),
+        2 => device_key().prop_map(AuthProof::Password),
         2 => signature,
         2 => certificate,
     ]
 }
 
-fn proven() -> impl Strategy<Value = Proven> {
+fn proven() -> impl Strategy<Value = VerifiedCredential> {
     prop_oneof![
-        Just(Proven::Nothing),
-        Just(Proven::Gateway),
-        Just(Proven::Authority),
-        (0..2u8).prop_map(|byte| Proven::Policy([byte; 32])),
-        (0..2u8).prop_map(|byte| Proven::Key([byte; 32])),
-        (0..2u8).prop_map(|byte| Proven::Thumbprint(Thumbprint(vec![byte; 32]))),
+        Just(VerifiedCredential::Nothing),
+        Just(VerifiedCredential::Gateway),
+        Just(VerifiedCredential::Authority),
+        (0..2u8).prop_map(|byte| VerifiedCredential::Policy([byte; 32])),
+        (0..2u8).prop_map(|byte| VerifiedCredential::Key([byte; 32])),
+        (0..2u8).prop_map(|byte| VerifiedCredential::Thumbprint(Thumbprint(vec![byte; 32]))),
     ]
 }
 
@@ -377,8 +391,8 @@ pub fn command() -> impl Strategy<Value = Command> {
     })
 }
 
-fn by() -> impl Strategy<Value = By> {
-    ("[a-c:]{0,3}", any::<u64>(), "[a-z ]{0,200}").prop_map(|(who, node, what)| By {
+fn by() -> impl Strategy<Value = AuditOrigin> {
+    ("[a-c:]{0,3}", any::<u64>(), "[a-z ]{0,200}").prop_map(|(who, node, what)| AuditOrigin {
         who,
         name: String::new(),
         from: "127.0.0.1".into(),
@@ -390,8 +404,8 @@ fn by() -> impl Strategy<Value = By> {
 
 fn core_command() -> impl Strategy<Value = Command> {
     // Few ids, so that a CONNECT is asked again now and then.
-    let who = (gateway_device(), proof(), 0..4u64);
-    let open = (gateway(), any::<bool>(), short(), option::of(will()), who).prop_map(
+    let identity = (gateway_device(), proof(), 0..4u64);
+    let open = (gateway(), any::<bool>(), short(), option::of(will()), identity).prop_map(
         |(gateway, clean_start, expiry_secs, will, (via, proof, connect_id))| {
             Command::OpenSession(Box::new(OpenSession {
                 gateway,
@@ -423,9 +437,9 @@ fn core_command() -> impl Strategy<Value = Command> {
         1 => precondition().prop_map(|condition| Command::DeleteDevice { condition }),
         1 => (credentials(), precondition())
             .prop_map(|(credentials, condition)| Command::SetCredentials { credentials, condition }),
-        1 => "[a-d]".prop_map(|group| Command::NoteEnrollment { group }),
-        3 => share_ask().prop_map(Command::Share),
-        1 => rule_ask().prop_map(Command::Rules),
+        1 => "[a-d]".prop_map(|group| Command::RecordEnrollment { group }),
+        3 => job_execution_request().prop_map(Command::JobExecution),
+        1 => rule_request().prop_map(Command::Rules),
         2 => (number(), number()).prop_map(|(generation, number)| {
             let position = actors::device::PublishPosition { generation, number };
             Command::Rejections(actors::device::RejectionCommand::Record(position, Box::default()))
@@ -450,12 +464,12 @@ fn core_command() -> impl Strategy<Value = Command> {
 }
 
 /// Whatever the random generation and ordinal are, most commands get live ones.
-pub fn aim(command: &mut Command, state: &DeviceState) {
+pub fn target_live_session(command: &mut Command, state: &DeviceState) {
     let Some(session) = state.session.as_deref() else {
         return;
     };
     let next = session.last_ordinal.saturating_add(1);
-    let aim_fence = |fence: &mut Fence| {
+    let update_fence = |fence: &mut Fence| {
         if fence.ordinal > 1 {
             fence.generation = session.generation;
             fence.ordinal = next;
@@ -464,23 +478,23 @@ pub fn aim(command: &mut Command, state: &DeviceState) {
         }
     };
     match command {
-        Command::Subscribe { fence, .. } | Command::Unsubscribe { fence, .. } => aim_fence(fence),
+        Command::Subscribe { fence, .. } | Command::Unsubscribe { fence, .. } => update_fence(fence),
         Command::UpdateTwin { origin, writes, .. } => {
-            let lawful = match origin {
-                Origin::Session { .. } => Section::Reported,
-                Origin::Operator | Origin::Overriding => Section::Desired,
+            let writable = match origin {
+                WriteOrigin::Session { .. } => TwinSection::Reported,
+                WriteOrigin::Operator | WriteOrigin::Overriding => TwinSection::Desired,
             };
             if let [write] = writes.as_mut_slice() {
-                write.section = lawful;
+                write.section = writable;
             }
-            if let Origin::Session { fence, .. } = origin {
-                aim_fence(fence);
+            if let WriteOrigin::Session { fence, .. } = origin {
+                update_fence(fence);
             }
         }
         Command::RecordTelemetry {
-            origin: Origin::Session { fence, .. },
+            origin: WriteOrigin::Session { fence, .. },
             ..
-        } => aim_fence(fence),
+        } => update_fence(fence),
         Command::CloseSession { generation, .. } if *generation > 2 => *generation = session.generation,
         Command::AnnounceSession { generation, gateway } if *generation > 2 => {
             *generation = session.generation;
@@ -529,8 +543,8 @@ fn recorded() -> impl Strategy<Value = TelemetryRecorded> {
     )
 }
 
-fn outcome() -> impl Strategy<Value = Outcome> {
-    (0..Outcome::ALL.len()).prop_map(|at| Outcome::ALL[at])
+fn outcome() -> impl Strategy<Value = DeliveryOutcome> {
+    (0..DeliveryOutcome::ALL.len()).prop_map(|at| DeliveryOutcome::ALL[at])
 }
 
 fn message_event() -> impl Strategy<Value = Event> {
@@ -555,12 +569,12 @@ fn message_event() -> impl Strategy<Value = Event> {
                 resent,
             }
         }),
-        (number(), outcome(), number(), any::<bool>()).prop_map(|(number, outcome, feedback_seq, kept)| {
+        (number(), outcome(), number(), any::<bool>()).prop_map(|(number, outcome, feedback_seq, stored)| {
             Event::MessageEnded {
                 number,
                 outcome,
                 feedback_seq,
-                kept,
+                is_dead_lettered: stored,
             }
         }),
         number().prop_map(|number| Event::DeadLetterDropped { number }),
@@ -572,14 +586,14 @@ fn message_event() -> impl Strategy<Value = Event> {
             }
         }),
         number().prop_map(|before_seq| Event::FeedbackTrimmed { before_seq }),
-        option::of(timestamp()).prop_map(|next| Event::MessagesNudged { next }),
+        option::of(timestamp()).prop_map(|next| Event::DeliveryReminded { next }),
     ]
 }
 
 pub fn event() -> impl Strategy<Value = Event> {
     let audited = (by(), json(), json()).prop_map(|(by, before, after)| {
-        let keep = tight_policy().audit_keep();
-        Event::Audited(Box::new(Audited {
+        let keep = tight_policy().audit_retention();
+        Event::Audited(Box::new(AuditedChange {
             by,
             before,
             after,
@@ -645,27 +659,27 @@ fn core_event() -> impl Strategy<Value = Event> {
         1 => credentials().prop_map(|credentials| Event::CredentialsChanged { credentials }),
         1 => "[a-d]".prop_map(|group| Event::Enrolled { group }),
         1 => (1..6u64, any::<u32>(), timestamp())
-            .prop_map(|(job, place, at)| Event::ShareChanged(Box::new(Share::new(JobId(job), place, at)))),
+            .prop_map(|(job, position, at)| Event::JobExecutionChanged(Box::new(JobExecution::new(JobId(job), position, at)))),
         1 => (number(), 0..3u16).prop_map(|(ordinal, packet_id)| Event::PacketRepeated { ordinal, packet_id }),
         1 => ("[ab]", 0..3u64, number())
             .prop_map(|(key, digest, first_seq)| Event::BatchRecorded { key: key.into(), digest, first_seq }),
     ]
 }
 
-fn twin() -> impl Strategy<Value = Twin> {
+fn twin() -> impl Strategy<Value = DeviceTwin> {
     (number(), vec((section(), number(), option::of(json())), 0..3)).prop_map(|(version, sections)| {
-        let mut twin = Twin::default();
+        let mut twin = DeviceTwin::default();
         twin.version = version;
         for (section, version, json) in sections {
-            let kept = twin.section_mut(section);
-            kept.version = version;
-            kept.json = json.map(Into::into);
+            let stored = twin.section_mut(section);
+            stored.version = version;
+            stored.json = json.map(Into::into);
         }
         twin
     })
 }
 
-fn session() -> impl Strategy<Value = Session> {
+fn session() -> impl Strategy<Value = DeviceSession> {
     let ids = (number(), gateway(), any::<bool>(), any::<bool>(), short(), number());
     let rest = (
         vec((number(), refusal()), 0..3),
@@ -677,7 +691,7 @@ fn session() -> impl Strategy<Value = Session> {
     );
     (ids, rest).prop_map(|(ids, (refused, subscriptions, will, will_due, expires_at, via))| {
         let (generation, gateway, connected, lost, expiry_secs, last_ordinal) = ids;
-        Session {
+        DeviceSession {
             generation,
             gateway,
             connected,
@@ -694,13 +708,13 @@ fn session() -> impl Strategy<Value = Session> {
             expires_at,
             via,
             first_generation: generation.saturating_sub(last_ordinal),
-            proven: Proven::Nothing,
+            proven: VerifiedCredential::Nothing,
             connect_id: last_ordinal,
         }
     })
 }
 
-fn queue() -> impl Strategy<Value = Messages> {
+fn queue() -> impl Strategy<Value = MessageQueueState> {
     let queued = (
         number(),
         "[a-e]",
@@ -711,7 +725,7 @@ fn queue() -> impl Strategy<Value = Messages> {
         any::<u16>(),
     )
         .prop_map(
-            |(number, id, row, expires_at, deliveries, generation, packet_id)| Queued {
+            |(number, id, row, expires_at, deliveries, generation, packet_id)| QueuedMessage {
                 number,
                 row,
                 id: id.into(),
@@ -724,7 +738,7 @@ fn queue() -> impl Strategy<Value = Messages> {
                 resent: false,
             },
         );
-    let dead = (number(), "[a-e]", outcome()).prop_map(|(number, id, reason)| DeadLetter {
+    let dead = (number(), "[a-e]", outcome()).prop_map(|(number, id, reason)| DeadLetterEntry {
         number,
         row: number,
         id: id.into(),
@@ -745,24 +759,24 @@ fn queue() -> impl Strategy<Value = Messages> {
     )
         .prop_map(
             |(queue, dead, last_feedback, trimmed_feedback, last_packet_id, nudges, nudge_at)| {
-                let mut messages = Messages::default();
+                let mut messages = MessageQueueState::default();
                 messages.queue = queue;
                 messages.dead = dead;
                 messages.last_feedback = last_feedback;
                 messages.trimmed_feedback = trimmed_feedback;
                 messages.last_packet_id = last_packet_id;
-                messages.nudges = nudges;
-                messages.nudge_at = nudge_at;
+                messages.reminders = nudges;
+                messages.reminder_at = nudge_at;
                 messages
             },
         )
 }
 
 /// A state no history leads to, most of the time.
-pub fn wild_state() -> impl Strategy<Value = DeviceState> {
+pub fn arbitrary_state() -> impl Strategy<Value = DeviceState> {
     let registration =
         (status(), number(), gateway_device(), credentials()).prop_map(|(status, etag, gateway, credentials)| {
-            Registration {
+            DeviceRegistration {
                 status,
                 etag,
                 created_at: Timestamp(0),

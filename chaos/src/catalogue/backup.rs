@@ -1,15 +1,14 @@
 //! Faults of the backup: the depot as a node reaches it, and the day on which nothing but the backup is left.
 
 use super::{
-    Entry,
+    FaultScope::{Cluster, Node},
+    FaultSpec,
     Mechanism::{Files, Lease},
-    Param,
-    Scope::{Cluster, Node},
-    Sort,
+    Param, ParamType,
 };
 
-const fn depot(id: &'static str, does: &'static str, params: &'static [Param]) -> Entry {
-    Entry {
+const fn store_fault(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
+    FaultSpec {
         id,
         family: "backup",
         does,
@@ -18,28 +17,28 @@ const fn depot(id: &'static str, does: &'static str, params: &'static [Param]) -
         needs: "chaos.allow_drills in the node's configuration, and a depot: without one nobody asks for it",
         heals: "the lease is deleted, or expires inside the node",
         params,
-        proof: "node/backup/src/depot/fault.rs",
+        proof: "node/backup/src/blob_store/fault.rs",
     }
 }
 
-pub const FAULTS: &[Entry] = &[
-    depot(
+pub const FAULTS: &[FaultSpec] = &[
+    store_fault(
         "depot.unreachable",
         "the node does not reach the depot of the backups",
         &[],
     ),
-    depot(
+    store_fault(
         "depot.slow",
         "each request of the node to the depot takes longer",
         &[Param {
             name: "ms",
-            sort: Sort::Number(1, 60_000),
+            sort: ParamType::Number(1, 60_000),
             default: Some("1000"),
             about: "how much longer",
         }],
     ),
-    depot("depot.full", "the depot takes nothing more from the node", &[]),
-    Entry {
+    store_fault("depot.full", "the depot takes nothing more from the node", &[]),
+    FaultSpec {
         id: "backup.objects_lost",
         family: "backup",
         does: "every full backup is deleted from the store",
@@ -50,7 +49,7 @@ pub const FAULTS: &[Entry] = &[
         params: &[],
         proof: "tests/tests/chaos_disaster.rs",
     },
-    Entry {
+    FaultSpec {
         id: "cluster.lost",
         family: "backup",
         does: "kill -9 of all nodes at once, and all their directories are gone",

@@ -1,15 +1,15 @@
 //! Faults of certificates, by which nodes know each other.
 
-use super::{Entry, Mechanism::Files, Scope, Scope::Cluster, Scope::Node};
+use super::{FaultScope, FaultScope::Cluster, FaultScope::Node, FaultSpec, Mechanism::Files};
 
 const fn certificate(
     id: &'static str,
     does: &'static str,
-    scope: Scope,
+    scope: FaultScope,
     needs: &'static str,
     heals: &'static str,
-) -> Entry {
-    Entry {
+) -> FaultSpec {
+    FaultSpec {
         id,
         family: "certificates",
         does,
@@ -22,7 +22,7 @@ const fn certificate(
     }
 }
 
-pub const FAULTS: &[Entry] = &[
+pub const FAULTS: &[FaultSpec] = &[
     certificate(
         "certificate.rotate",
         "a new root, new certificates for every node, and the former root is trusted no longer, all under load",

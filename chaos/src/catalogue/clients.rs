@@ -1,12 +1,12 @@
 //! Faults between clients and nodes: a TCP proxy that the warden runs in front of each node's MQTT
 //! port, through which the drill's own fleet connects. Other clients are not touched.
 
-use super::{Entry, Mechanism::Proxy, Param, Scope::Clients, Sort};
+use super::{FaultScope::Clients, FaultSpec, Mechanism::Proxy, Param, ParamType};
 
 const PROOF: &str = "chaos/src/proxy/tests.rs";
 
-const fn client(id: &'static str, does: &'static str, params: &'static [Param]) -> Entry {
-    Entry {
+const fn client(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
+    FaultSpec {
         id,
         family: "clients",
         does,
@@ -21,24 +21,24 @@ const fn client(id: &'static str, does: &'static str, params: &'static [Param]) 
 
 const PERCENT: Param = Param {
     name: "percent",
-    sort: Sort::Number(1, 100),
+    sort: ParamType::Number(1, 100),
     default: Some("10"),
     about: "of the pieces that pass",
 };
 const MS: Param = Param {
     name: "ms",
-    sort: Sort::Number(1, 60_000),
+    sort: ParamType::Number(1, 60_000),
     default: Some("200"),
     about: "how long",
 };
 const RATE: Param = Param {
     name: "bytes_per_second",
-    sort: Sort::Number(10, 1_000_000_000),
+    sort: ParamType::Number(10, 1_000_000_000),
     default: Some("2000"),
     about: "of each connection",
 };
 
-pub const FAULTS: &[Entry] = &[
+pub const FAULTS: &[FaultSpec] = &[
     client(
         "client.latency",
         "both directions take longer",
@@ -46,7 +46,7 @@ pub const FAULTS: &[Entry] = &[
             MS,
             Param {
                 name: "jitter_ms",
-                sort: Sort::Number(0, 60_000),
+                sort: ParamType::Number(0, 60_000),
                 default: Some("50"),
                 about: "give or take",
             },

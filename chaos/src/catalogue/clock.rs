@@ -1,9 +1,9 @@
 //! Faults of a node's wall clock. Leases themselves run on a clock that none of these touches.
 
-use super::{Entry, Mechanism::Lease, Mechanism::Preload, Param, Scope::Node, Sort};
+use super::{FaultScope::Node, FaultSpec, Mechanism::Lease, Mechanism::Preload, Param, ParamType};
 
-const fn clock(id: &'static str, does: &'static str, params: &'static [Param]) -> Entry {
-    Entry {
+const fn clock(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
+    FaultSpec {
         id,
         family: "clock",
         does,
@@ -18,19 +18,19 @@ const fn clock(id: &'static str, does: &'static str, params: &'static [Param]) -
 
 const MS: Param = Param {
     name: "ms",
-    sort: Sort::Number(-365 * 86_400_000, 365 * 86_400_000),
+    sort: ParamType::Number(-365 * 86_400_000, 365 * 86_400_000),
     default: Some("60000"),
     about: "forwards, or backwards below 0",
 };
 
-pub const FAULTS: &[Entry] = &[
+pub const FAULTS: &[FaultSpec] = &[
     clock("clock.step", "the clock jumps", &[MS]),
     clock(
         "clock.drift",
         "the clock runs fast or slow",
         &[Param {
             name: "ppm",
-            sort: Sort::Number(-500_000, 500_000),
+            sort: ParamType::Number(-500_000, 500_000),
             default: Some("50000"),
             about: "millionths; below 0 it is slow",
         }],
@@ -42,14 +42,14 @@ pub const FAULTS: &[Entry] = &[
             MS,
             Param {
                 name: "period_ms",
-                sort: Sort::Number(10, 60_000),
+                sort: ParamType::Number(10, 60_000),
                 default: Some("200"),
                 about: "from one jump to the next",
             },
         ],
     ),
     clock("clock.freeze", "the clock stands still", &[]),
-    Entry {
+    FaultSpec {
         id: "clock.at_start",
         family: "clock",
         does: "the node is stopped, and starts with a clock that is wrong for the whole of its process",
@@ -59,7 +59,7 @@ pub const FAULTS: &[Entry] = &[
         heals: "the clock is put right while the node runs; one that would not start is started",
         params: &[Param {
             name: "ms",
-            sort: Sort::Number(-3_650 * 86_400_000, 3_650 * 86_400_000),
+            sort: ParamType::Number(-3_650 * 86_400_000, 3_650 * 86_400_000),
             default: Some("-7200000"),
             about: "forwards, or backwards below 0",
         }],

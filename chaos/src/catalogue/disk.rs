@@ -2,11 +2,10 @@
 //! system, and the power cut.
 
 use super::{
-    Entry,
+    FaultScope::{Cluster, Node},
+    FaultSpec,
     Mechanism::{self, Files, Lease, Preload},
-    Param,
-    Scope::{Cluster, Node},
-    Sort,
+    Param, ParamType,
 };
 
 const LEASES: &str = "chaos.allow_drills in the node's configuration";
@@ -15,21 +14,31 @@ const LOCAL: &str =
 const EXPIRES: &str = "the lease is deleted, or expires inside the node";
 const RESTARTS: &str = "the lease is deleted; a node that ended because its disk failed is started again";
 const POWER: &str = "a cluster that the drill itself starts (cluster.power = true), and cc to compile the library";
-const LIES: &str = "a cluster of the drill's own (cluster.power = true), cc, and two other nodes that are up and whole";
-const HERE: &str = "the node's directory on this host (a local cluster), and two other nodes that are up and whole";
-const MENDED: &str = "the node is started; it rebuilds its state, or `cluster repair` replaces it";
+const NEEDS_POWER_AND_PEERS: &str =
+    "a cluster of the drill's own (cluster.power = true), cc, and two other nodes that are up and whole";
+const NEEDS_LOCAL_FILES: &str =
+    "the node's directory on this host (a local cluster), and two other nodes that are up and whole";
+const REPAIRED: &str = "the node is started; it rebuilds its state, or `cluster repair` replaces it";
 
-const fn disk(id: &'static str, does: &'static str, params: &'static [Param]) -> Entry {
+const fn disk(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
     entry(id, does, Lease, LEASES, EXPIRES, params, "cluster/src/faults/tests.rs")
 }
 
 /// The node ends of it.
-const fn fatal(id: &'static str, does: &'static str, params: &'static [Param]) -> Entry {
+const fn fatal(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
     entry(id, does, Lease, LOCAL, RESTARTS, params, "cluster/src/faults/tests.rs")
 }
 
-const fn file(id: &'static str, does: &'static str, params: &'static [Param]) -> Entry {
-    entry(id, does, Files, HERE, MENDED, params, "chaos/src/damage.rs")
+const fn file(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
+    entry(
+        id,
+        does,
+        Files,
+        NEEDS_LOCAL_FILES,
+        REPAIRED,
+        params,
+        "chaos/src/corruption.rs",
+    )
 }
 
 const fn entry(
@@ -40,8 +49,8 @@ const fn entry(
     heals: &'static str,
     params: &'static [Param],
     proof: &'static str,
-) -> Entry {
-    Entry {
+) -> FaultSpec {
+    FaultSpec {
         id,
         family: "disk",
         does,
@@ -56,30 +65,30 @@ const fn entry(
 
 const PART: Param = Param {
     name: "part",
-    sort: Sort::Word(&["state", "log"]),
+    sort: ParamType::Word(&["state", "log"]),
     default: Some("\"state\""),
     about: "which of the node's two stores",
 };
 const ON_WRITE: Param = Param {
     name: "on",
-    sort: Sort::Word(&["write", "sync"]),
+    sort: ParamType::Word(&["write", "sync"]),
     default: Some("\"sync\""),
     about: "which operation is slow",
 };
 const ON_ANY: Param = Param {
     name: "on",
-    sort: Sort::Word(&["read", "write", "sync"]),
+    sort: ParamType::Word(&["read", "write", "sync"]),
     default: Some("\"sync\""),
     about: "which operation fails",
 };
 const PERCENT: Param = Param {
     name: "percent",
-    sort: Sort::Number(1, 100),
+    sort: ParamType::Number(1, 100),
     default: Some("100"),
     about: "of the operations",
 };
 
-pub const FAULTS: &[Entry] = &[
+pub const FAULTS: &[FaultSpec] = &[
     disk(
         "disk.latency",
         "writes or syncs take longer",
@@ -87,7 +96,7 @@ pub const FAULTS: &[Entry] = &[
             ON_WRITE,
             Param {
                 name: "ms",
-                sort: Sort::Number(1, 60_000),
+                sort: ParamType::Number(1, 60_000),
                 default: Some("50"),
                 about: "how much longer",
             },
@@ -110,8 +119,8 @@ pub const FAULTS: &[Entry] = &[
         "disk.sync_lies",
         "syncs return at once and do nothing; then the power of the node goes",
         Preload,
-        LIES,
-        MENDED,
+        NEEDS_POWER_AND_PEERS,
+        REPAIRED,
         &[],
         "chaos/drills/lying-disk.toml",
     ),
@@ -124,7 +133,7 @@ pub const FAULTS: &[Entry] = &[
         &[],
         "tests/tests/fault_disk_full.rs",
     ),
-    Entry {
+    FaultSpec {
         id: "power.cut",
         family: "disk",
         does: "the power of all nodes at once: of what was not synced any part is gone, torn at any byte or sector",
@@ -134,7 +143,7 @@ pub const FAULTS: &[Entry] = &[
         heals: "all nodes are started",
         params: &[Param {
             name: "unsynced",
-            sort: Sort::Word(&["lost", "torn"]),
+            sort: ParamType::Word(&["lost", "torn"]),
             default: Some("\"torn\""),
             about: "what becomes of bytes that were written and not synced",
         }],
@@ -155,7 +164,7 @@ pub const FAULTS: &[Entry] = &[
         "the largest file disappears while the node is down",
         &[PART],
     ),
-    Entry {
+    FaultSpec {
         proof: "tests/tests/chaos_faults.rs",
         ..file(
             "file.old_copy",

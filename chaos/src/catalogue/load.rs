@@ -1,10 +1,10 @@
 //! Faults that come from the devices. They are part of the drill's scenario, so that the simulator
 //! plans them from the seed and its history knows them.
 
-use super::{Entry, Mechanism::Fleet, Param, Scope::Cohort, Sort};
+use super::{FaultScope::Cohort, FaultSpec, Mechanism::Fleet, Param, ParamType};
 
-const fn load(id: &'static str, does: &'static str, heals: &'static str, params: &'static [Param]) -> Entry {
-    Entry {
+const fn load(id: &'static str, does: &'static str, heals: &'static str, params: &'static [Param]) -> FaultSpec {
+    FaultSpec {
         id,
         family: "load",
         does,
@@ -17,22 +17,22 @@ const fn load(id: &'static str, does: &'static str, heals: &'static str, params:
     }
 }
 
-const LEAVES: &str = "the cohort says goodbye when its time is up";
+const COHORT_DISCONNECTS: &str = "the cohort says goodbye when its time is up";
 const COUNT: Param = Param {
     name: "devices",
-    sort: Sort::Number(1, 100_000),
+    sort: ParamType::Number(1, 100_000),
     default: Some("20"),
     about: "how many such devices join the fleet",
 };
 
-pub const FAULTS: &[Entry] = &[
+pub const FAULTS: &[FaultSpec] = &[
     load(
         "load.reconnect_storm",
         "a share of the fleet loses its connections at once and comes back",
         "devices connect again by themselves",
         &[Param {
             name: "share",
-            sort: Sort::Share,
+            sort: ParamType::Share,
             default: Some("1.0"),
             about: "of the fleet",
         }],
@@ -40,25 +40,25 @@ pub const FAULTS: &[Entry] = &[
     load(
         "load.poison",
         "devices that send what is no MQTT, acknowledge nothing, read slowly",
-        LEAVES,
+        COHORT_DISCONNECTS,
         &[COUNT],
     ),
     load(
         "load.duplicate_ids",
         "devices that steal each other's id again and again",
-        LEAVES,
+        COHORT_DISCONNECTS,
         &[COUNT],
     ),
     load(
         "load.firmware_wave",
         "devices that are told to update themselves; a share of them fails, one in ten is bricked",
-        LEAVES,
+        COHORT_DISCONNECTS,
         &[COUNT],
     ),
     load(
         "load.chatty",
         "devices that send fifty times as much as others",
-        LEAVES,
+        COHORT_DISCONNECTS,
         &[COUNT],
     ),
 ];

@@ -57,7 +57,7 @@ impl Mechanism {
 /// What a fault may be aimed at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Scope {
+pub enum FaultScope {
     Node,
     /// Between a node and others.
     Link,
@@ -68,7 +68,7 @@ pub enum Scope {
     Cluster,
 }
 
-impl Scope {
+impl FaultScope {
     pub fn name(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -83,7 +83,7 @@ impl Scope {
 /// What a parameter may be.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Sort {
+pub enum ParamType {
     /// A whole number from … to ….
     Number(i64, i64),
     /// A share, 0 to 1.
@@ -98,19 +98,19 @@ pub enum Sort {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Param {
     pub name: &'static str,
-    pub sort: Sort,
+    pub sort: ParamType,
     /// As in TOML; `None`: must be given.
     pub default: Option<&'static str>,
     pub about: &'static str,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Entry {
+pub struct FaultSpec {
     pub id: &'static str,
     pub family: &'static str,
     pub does: &'static str,
     pub mechanism: Mechanism,
-    pub scope: Scope,
+    pub scope: FaultScope,
     pub needs: &'static str,
     pub heals: &'static str,
     pub params: &'static [Param],
@@ -119,7 +119,7 @@ pub struct Entry {
 }
 
 /// All faults, by family.
-pub fn all() -> impl Iterator<Item = &'static Entry> {
+pub fn all() -> impl Iterator<Item = &'static FaultSpec> {
     [
         process::FAULTS,
         network::FAULTS,
@@ -136,7 +136,7 @@ pub fn all() -> impl Iterator<Item = &'static Entry> {
     .flatten()
 }
 
-pub fn find(id: &str) -> Option<&'static Entry> {
+pub fn find(id: &str) -> Option<&'static FaultSpec> {
     all().find(|entry| entry.id == id)
 }
 
@@ -156,47 +156,47 @@ pub fn nearest(id: &str) -> Option<&'static str> {
         row[b.len()]
     };
     let near = all().map(|entry| (distance(id, entry.id), entry.id)).min();
-    near.filter(|(far, _)| *far <= id.len() / 2).map(|(_, id)| id)
+    near.filter(|(edits, _)| *edits <= id.len() / 2).map(|(_, id)| id)
 }
 
 impl Param {
     /// Why `value` is not what this parameter takes.
-    pub fn refuse(&self, value: &toml::Value) -> Option<String> {
+    pub fn validate(&self, value: &toml::Value) -> Option<String> {
         match (self.sort, value) {
-            (Sort::Number(low, high), toml::Value::Integer(number)) => {
+            (ParamType::Number(low, high), toml::Value::Integer(number)) => {
                 (!(low..=high).contains(number)).then(|| format!("{number} is not within {low}..={high}"))
             }
-            (Sort::Number(..), _) => Some("must be a whole number".into()),
-            (Sort::Share, toml::Value::Float(_) | toml::Value::Integer(_)) => {
-                let share = value
+            (ParamType::Number(..), _) => Some("must be a whole number".into()),
+            (ParamType::Share, toml::Value::Float(_) | toml::Value::Integer(_)) => {
+                let fraction = value
                     .as_float()
                     .or(value.as_integer().map(|n| n as f64))
                     .unwrap_or(-1.0);
-                (!(0.0..=1.0).contains(&share)).then(|| format!("{share} is not within 0..=1"))
+                (!(0.0..=1.0).contains(&fraction)).then(|| format!("{fraction} is not within 0..=1"))
             }
-            (Sort::Share, _) => Some("must be a share, 0 to 1".into()),
-            (Sort::Word(words), toml::Value::String(word)) => {
+            (ParamType::Share, _) => Some("must be a share, 0 to 1".into()),
+            (ParamType::Word(words), toml::Value::String(word)) => {
                 (!words.contains(&word.as_str())).then(|| format!("{word:?} is none of {}", words.join(", ")))
             }
-            (Sort::Word(words), _) => Some(format!("must be one of {}", words.join(", "))),
-            (Sort::Peer | Sort::End, toml::Value::Integer(id)) if *id > 0 => None,
-            (Sort::Peer | Sort::End, toml::Value::String(all)) if all == "*" => None,
-            (Sort::End, toml::Value::String(clients)) if clients == "clients" => None,
-            (Sort::End, _) => Some("must be a node's id, \"*\" or \"clients\"".into()),
-            (Sort::Peer, _) => Some("must be a node's id, or \"*\"".into()),
+            (ParamType::Word(words), _) => Some(format!("must be one of {}", words.join(", "))),
+            (ParamType::Peer | ParamType::End, toml::Value::Integer(id)) if *id > 0 => None,
+            (ParamType::Peer | ParamType::End, toml::Value::String(all)) if all == "*" => None,
+            (ParamType::End, toml::Value::String(clients)) if clients == "clients" => None,
+            (ParamType::End, _) => Some("must be a node's id, \"*\" or \"clients\"".into()),
+            (ParamType::Peer, _) => Some("must be a node's id, or \"*\"".into()),
         }
     }
 
     /// The default as a value; `None` where there is none.
-    pub fn fallback(&self) -> Option<toml::Value> {
+    pub fn default_value(&self) -> Option<toml::Value> {
         let text = format!("v = {}", self.default?);
         toml::from_str::<toml::Table>(&text).ok()?.remove("v")
     }
 }
 
-impl Entry {
+impl FaultSpec {
     /// What is wrong with `given`: parameter and reason.
-    pub fn refuse(&self, given: &toml::Table) -> Vec<(String, String)> {
+    pub fn validate(&self, params: &toml::Table) -> Vec<(String, String)> {
         let known = || {
             self.params
                 .iter()
@@ -204,35 +204,35 @@ impl Entry {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
-        let mut found = Vec::new();
-        for (name, value) in given {
+        let mut errors = Vec::new();
+        for (name, value) in params {
             match self.params.iter().find(|param| param.name == name) {
                 None if self.params.is_empty() => {
-                    found.push((name.clone(), format!("{} takes no parameters", self.id)))
+                    errors.push((name.clone(), format!("{} takes no parameters", self.id)))
                 }
-                None => found.push((name.clone(), format!("{} knows {}", self.id, known()))),
-                Some(param) => found.extend(param.refuse(value).map(|why| (name.clone(), why))),
+                None => errors.push((name.clone(), format!("{} knows {}", self.id, known()))),
+                Some(param) => errors.extend(param.validate(value).map(|reason| (name.clone(), reason))),
             }
         }
         for param in self
             .params
             .iter()
-            .filter(|p| p.default.is_none() && !given.contains_key(p.name))
+            .filter(|p| p.default.is_none() && !params.contains_key(p.name))
         {
-            found.push((param.name.to_owned(), format!("{} needs it: {}", self.id, param.about)));
+            errors.push((param.name.to_owned(), format!("{} needs it: {}", self.id, param.about)));
         }
-        found
+        errors
     }
 
     /// `given` with the defaults of what is left out.
-    pub fn fill(&self, given: &toml::Table) -> toml::Table {
-        let mut whole = given.clone();
+    pub fn with_defaults(&self, params: &toml::Table) -> toml::Table {
+        let mut filled = params.clone();
         for param in self.params {
-            if let (false, Some(value)) = (whole.contains_key(param.name), param.fallback()) {
-                whole.insert(param.name.to_owned(), value);
+            if let (false, Some(value)) = (filled.contains_key(param.name), param.default_value()) {
+                filled.insert(param.name.to_owned(), value);
             }
         }
-        whole
+        filled
     }
 }
 
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_whole_and_their_defaults_fit() {
+    fn entries_are_complete_and_defaults_are_valid() {
         let mut names = std::collections::BTreeSet::new();
         for entry in all() {
             assert!(names.insert(entry.id), "{} twice", entry.id);
@@ -249,14 +249,14 @@ mod tests {
                 assert!(!text.is_empty(), "{} does not say everything", entry.id);
             }
             let proof = entry.proof.rsplit(": ").next().unwrap();
-            let is_there = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+            let exists = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
                 .join(proof)
                 .exists();
-            let is_said = entry.proof == "no test yet";
-            assert!(is_there || is_said, "{}: {}", entry.id, entry.proof);
+            let is_marked_untested = entry.proof == "no test yet";
+            assert!(exists || is_marked_untested, "{}: {}", entry.id, entry.proof);
             for param in entry.params {
-                if let Some(value) = param.fallback() {
-                    assert_eq!(param.refuse(&value), None, "{}.{}", entry.id, param.name);
+                if let Some(value) = param.default_value() {
+                    assert_eq!(param.validate(&value), None, "{}.{}", entry.id, param.name);
                 } else {
                     assert!(
                         param.default.is_none(),
@@ -272,14 +272,17 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_parameters_are_reported() {
         let table = |text: &str| toml::from_str::<toml::Table>(text).unwrap();
         let drop = find("link.drop").unwrap();
-        assert_eq!(drop.refuse(&table("percent = 20")), []);
-        assert_eq!(drop.refuse(&table("percent = 200"))[0].0, "percent");
-        assert!(drop.refuse(&table("precent = 20"))[0].1.contains("percent"));
-        assert!(drop.refuse(&table("direction = \"up\""))[0].1.contains("both"));
-        assert_eq!(drop.fill(&table("percent = 3"))["direction"].as_str(), Some("both"));
+        assert_eq!(drop.validate(&table("percent = 20")), []);
+        assert_eq!(drop.validate(&table("percent = 200"))[0].0, "percent");
+        assert!(drop.validate(&table("precent = 20"))[0].1.contains("percent"));
+        assert!(drop.validate(&table("direction = \"up\""))[0].1.contains("both"));
+        assert_eq!(
+            drop.with_defaults(&table("percent = 3"))["direction"].as_str(),
+            Some("both")
+        );
         assert_eq!(nearest("proces.kill"), Some("process.kill"));
         assert_eq!(nearest("zzzzzzzzz"), None);
     }

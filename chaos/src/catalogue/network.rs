@@ -1,11 +1,10 @@
 //! Faults between nodes: shapes of partitions, and bad links. All are leases inside the nodes.
 
 use super::{
-    Entry,
+    FaultScope::{Cluster, Link},
+    FaultSpec,
     Mechanism::Lease,
-    Param,
-    Scope::{Cluster, Link},
-    Sort,
+    Param, ParamType,
 };
 
 const LEASES: &str = "chaos.allow_drills in the configuration of every node concerned";
@@ -14,25 +13,25 @@ const PROOF: &str = "tests/tests/chaos_leases.rs";
 
 const PEER: Param = Param {
     name: "peer",
-    sort: Sort::Peer,
+    sort: ParamType::Peer,
     default: Some("\"*\""),
     about: "the other end: a node's id, or all others",
 };
 pub(super) const DIRECTION: Param = Param {
     name: "direction",
-    sort: Sort::Word(&["in", "out", "both"]),
+    sort: ParamType::Word(&["in", "out", "both"]),
     default: Some("\"both\""),
     about: "as the node named by `on` sees it",
 };
 const PERCENT: Param = Param {
     name: "percent",
-    sort: Sort::Number(1, 100),
+    sort: ParamType::Number(1, 100),
     default: Some("20"),
     about: "of the frames",
 };
 
-const fn link(id: &'static str, does: &'static str, params: &'static [Param]) -> Entry {
-    Entry {
+const fn link(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
+    FaultSpec {
         id,
         family: "network",
         does,
@@ -45,8 +44,8 @@ const fn link(id: &'static str, does: &'static str, params: &'static [Param]) ->
     }
 }
 
-const fn partition(id: &'static str, does: &'static str, params: &'static [Param]) -> Entry {
-    Entry {
+const fn partition(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
+    FaultSpec {
         id,
         family: "network",
         does,
@@ -59,14 +58,14 @@ const fn partition(id: &'static str, does: &'static str, params: &'static [Param
     }
 }
 
-pub const FAULTS: &[Entry] = &[
+pub const FAULTS: &[FaultSpec] = &[
     partition("partition.isolate", "one node hears no other and is heard by none", &[]),
     partition(
         "partition.one_way",
         "the others hear the node, and it hears none of them (or the other way round)",
         &[Param {
             name: "direction",
-            sort: Sort::Word(&["in", "out"]),
+            sort: ParamType::Word(&["in", "out"]),
             default: Some("\"in\""),
             about: "which direction is cut, as the node sees it",
         }],
@@ -91,7 +90,7 @@ pub const FAULTS: &[Entry] = &[
         "a node is cut off and let back again and again",
         &[Param {
             name: "every_ms",
-            sort: Sort::Number(200, 60_000),
+            sort: ParamType::Number(200, 60_000),
             default: Some("1000"),
             about: "how long each state lasts",
         }],
@@ -109,13 +108,13 @@ pub const FAULTS: &[Entry] = &[
             PEER,
             Param {
                 name: "ms",
-                sort: Sort::Number(1, 60_000),
+                sort: ParamType::Number(1, 60_000),
                 default: Some("100"),
                 about: "how much longer",
             },
             Param {
                 name: "jitter_ms",
-                sort: Sort::Number(0, 60_000),
+                sort: ParamType::Number(0, 60_000),
                 default: Some("20"),
                 about: "give or take",
             },
@@ -134,7 +133,7 @@ pub const FAULTS: &[Entry] = &[
             PERCENT,
             Param {
                 name: "ms",
-                sort: Sort::Number(1, 60_000),
+                sort: ParamType::Number(1, 60_000),
                 default: Some("50"),
                 about: "by how much they are held back",
             },
@@ -152,7 +151,7 @@ pub const FAULTS: &[Entry] = &[
             PEER,
             Param {
                 name: "bytes_per_second",
-                sort: Sort::Number(1_000, 10_000_000_000),
+                sort: ParamType::Number(1_000, 10_000_000_000),
                 default: Some("200000"),
                 about: "to each peer",
             },

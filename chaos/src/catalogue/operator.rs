@@ -1,22 +1,21 @@
 //! What operators do, at bad moments. Through the same commands and the same API as people.
 
 use super::{
-    Entry,
+    FaultScope::{self, Cluster, Node},
+    FaultSpec,
     Mechanism::Operator,
-    Param,
-    Scope::{self, Cluster, Node},
-    Sort,
+    Param, ParamType,
 };
 
-const fn deed(
+const fn operation(
     id: &'static str,
     does: &'static str,
-    scope: Scope,
+    scope: FaultScope,
     needs: &'static str,
     heals: &'static str,
     proof: &'static str,
-) -> Entry {
-    Entry {
+) -> FaultSpec {
+    FaultSpec {
         id,
         family: "operator",
         does,
@@ -33,8 +32,8 @@ const TOKEN: &str = "the operator's token";
 const LOCAL: &str = "a local cluster (its directory)";
 const PROOF: &str = "tests/tests/chaos_faults.rs";
 
-pub const FAULTS: &[Entry] = &[
-    deed(
+pub const FAULTS: &[FaultSpec] = &[
+    operation(
         "operator.drain",
         "a node is drained",
         Node,
@@ -42,7 +41,7 @@ pub const FAULTS: &[Entry] = &[
         "it is undrained",
         PROOF,
     ),
-    deed(
+    operation(
         "operator.leader_shuffle",
         "leaderships are moved from node to node, again and again",
         Cluster,
@@ -50,7 +49,7 @@ pub const FAULTS: &[Entry] = &[
         "no node is drained any more; leaders go back to where they are preferred",
         PROOF,
     ),
-    deed(
+    operation(
         "operator.add_node",
         "a node is added, and replicas move to it",
         Cluster,
@@ -58,7 +57,7 @@ pub const FAULTS: &[Entry] = &[
         "nothing to undo: the node stays; a move that was begun is finished by the cluster itself",
         "chaos/drills/membership-under-fire.toml",
     ),
-    deed(
+    operation(
         "operator.remove_readd",
         "a node is removed and another is added in its place, under a new id",
         Node,
@@ -66,7 +65,7 @@ pub const FAULTS: &[Entry] = &[
         "what is missing is added",
         "tests/tests/chaos_faults.rs",
     ),
-    deed(
+    operation(
         "operator.two_changes",
         "two membership changes at once: a rebalance is begun while a node is added",
         Cluster,
@@ -74,7 +73,7 @@ pub const FAULTS: &[Entry] = &[
         "nothing to undo: the cluster finishes or refuses each by itself",
         "tests/tests/chaos_faults.rs",
     ),
-    deed(
+    operation(
         "operator.scrub",
         "every node reads everything it has stored, at a bad moment",
         Cluster,
@@ -82,14 +81,14 @@ pub const FAULTS: &[Entry] = &[
         "it ends by itself",
         PROOF,
     ),
-    Entry {
+    FaultSpec {
         params: &[Param {
             name: "to",
-            sort: Sort::Word(&["this", "former"]),
+            sort: ParamType::Word(&["this", "former"]),
             default: Some("\"this\""),
             about: "the program that drills, or the one of `--former`, with which the cluster began",
         }],
-        ..deed(
+        ..operation(
             "operator.upgrade",
             "a node is drained, stopped, and started with another version of the program",
             Node,
@@ -98,7 +97,7 @@ pub const FAULTS: &[Entry] = &[
             "chaos/drills/rolling-upgrade.toml",
         )
     },
-    deed(
+    operation(
         "operator.snapshot_purge",
         "a node flushes its state and purges its log three times a second, so that whoever is behind needs a snapshot",
         Node,

@@ -2,14 +2,14 @@
 //! the nodes and proxies work above it and need no root.
 
 use super::network::DIRECTION;
-use super::{Entry, Mechanism::Kernel, Param, Scope::Link, Sort};
+use super::{FaultScope::Link, FaultSpec, Mechanism::Kernel, Param, ParamType};
 
 const NEEDS: &str = "a cluster that the drill itself starts (cluster.network = true), root, nftables and tc";
 const NETEM: &str = "the same, and a kernel with netem (sch_netem)";
 const HEALS: &str = "the rules are removed; they vanish with the drill's network namespace in any case";
 
-const fn packets(id: &'static str, does: &'static str, needs: &'static str, params: &'static [Param]) -> Entry {
-    Entry {
+const fn packets(id: &'static str, does: &'static str, needs: &'static str, params: &'static [Param]) -> FaultSpec {
+    FaultSpec {
         id,
         family: "packets",
         does,
@@ -22,8 +22,8 @@ const fn packets(id: &'static str, does: &'static str, needs: &'static str, para
     }
 }
 
-const fn untried(entry: Entry) -> Entry {
-    Entry {
+const fn untested(entry: FaultSpec) -> FaultSpec {
+    FaultSpec {
         proof: "no test yet",
         ..entry
     }
@@ -31,24 +31,24 @@ const fn untried(entry: Entry) -> Entry {
 
 const PEER: Param = Param {
     name: "peer",
-    sort: Sort::End,
+    sort: ParamType::End,
     default: Some("\"*\""),
     about: "the other end: a node's id, all other nodes, or the clients",
 };
 const PERCENT: Param = Param {
     name: "percent",
-    sort: Sort::Number(1, 100),
+    sort: ParamType::Number(1, 100),
     default: Some("10"),
     about: "of the packets",
 };
 const MS: Param = Param {
     name: "ms",
-    sort: Sort::Number(1, 60_000),
+    sort: ParamType::Number(1, 60_000),
     default: Some("100"),
     about: "how much later",
 };
 
-pub const FAULTS: &[Entry] = &[
+pub const FAULTS: &[FaultSpec] = &[
     packets(
         "packet.loss",
         "a share of the packets is lost, and TCP sends them again; 100 percent is a partition",
@@ -70,13 +70,13 @@ pub const FAULTS: &[Entry] = &[
             DIRECTION,
             Param {
                 name: "bytes_per_second",
-                sort: Sort::Number(1_000, 1_000_000_000),
+                sort: ParamType::Number(1_000, 1_000_000_000),
                 default: Some("200000"),
                 about: "to each other end",
             },
         ],
     ),
-    untried(packets(
+    untested(packets(
         "packet.delay",
         "packets take longer",
         NETEM,
@@ -86,25 +86,25 @@ pub const FAULTS: &[Entry] = &[
             MS,
             Param {
                 name: "jitter_ms",
-                sort: Sort::Number(0, 60_000),
+                sort: ParamType::Number(0, 60_000),
                 default: Some("20"),
                 about: "give or take; packets may overtake each other",
             },
         ],
     )),
-    untried(packets(
+    untested(packets(
         "packet.duplicate",
         "a share of the packets arrives twice",
         NETEM,
         &[PEER, DIRECTION, PERCENT],
     )),
-    untried(packets(
+    untested(packets(
         "packet.reorder",
         "a share of the packets is overtaken by later ones",
         NETEM,
         &[PEER, DIRECTION, PERCENT, MS],
     )),
-    untried(packets(
+    untested(packets(
         "packet.corrupt",
         "a share of the packets has a wrong bit, for checksums to find",
         NETEM,

@@ -1,20 +1,20 @@
 //! Each acknowledged write is there when everything is read back.
 
-use simulator::audit::Fact;
+use simulator::audit::AuditInvariant;
 
-use super::{Evidence, Ruling};
+use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "acked_survive";
-const SENTENCE: &str = "every acknowledged write survives, as it was sent, where its receipt says";
+const DESCRIPTION: &str = "every acknowledged write survives, as it was sent, where its receipt says";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
+pub fn check(evidence: &DrillEvidence) -> InvariantResult {
     let facts = [
-        Fact::AckedSurvive,
-        Fact::PayloadIntact,
-        Fact::ReceiptsTrue,
-        Fact::TwinWritesSurvive,
+        AuditInvariant::AckedSurvive,
+        AuditInvariant::PayloadIntact,
+        AuditInvariant::ReceiptsTrue,
+        AuditInvariant::TwinWritesSurvive,
     ];
-    evidence.audited(NAME, SENTENCE, &facts, |findings| {
+    evidence.result_from_audit(NAME, DESCRIPTION, &facts, |findings| {
         let text = format!(
             "{} acknowledged messages against {} stored ones; of those without an answer {} are stored and {} are not, both is right",
             findings.acked, findings.stored, findings.unknown_stored, findings.unknown_absent

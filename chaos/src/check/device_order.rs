@@ -1,16 +1,20 @@
 //! Messages of a device are stored in the order in which they were sent.
 
-use simulator::audit::Fact;
+use simulator::audit::AuditInvariant;
 
-use super::{Evidence, Ruling};
+use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "device_order";
-const SENTENCE: &str =
+const DESCRIPTION: &str =
     "each device's messages keep their order, their numbers have no gap, and acknowledgements come in order";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
-    let facts = [Fact::InOrder, Fact::SeqGapFree, Fact::AcksInOrder];
-    evidence.audited(NAME, SENTENCE, &facts, |findings| {
+pub fn check_device_order(evidence: &DrillEvidence) -> InvariantResult {
+    let facts = [
+        AuditInvariant::InOrder,
+        AuditInvariant::SeqGapFree,
+        AuditInvariant::AcksInOrder,
+    ];
+    evidence.result_from_audit(NAME, DESCRIPTION, &facts, |findings| {
         (
             findings.stored,
             format!("{} devices, {} stored messages", findings.subjects, findings.stored),

@@ -1,29 +1,29 @@
 //! Resident memory of every node stays within its bound.
 
-use super::{Breach, Evidence, Ruling};
+use super::{DrillEvidence, InvariantResult, InvariantViolation};
 
 pub const NAME: &str = "memory_bounded";
-const SENTENCE: &str = "the memory of every node stays within its bound";
+const DESCRIPTION: &str = "the memory of every node stays within its bound";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
-    let bound = evidence.bounds.memory_bytes;
+pub fn check_memory_bounded(evidence: &DrillEvidence) -> InvariantResult {
+    let limit = evidence.limits.memory_bytes;
     if evidence.memory.is_empty() {
-        return Ruling::not_judged(NAME, SENTENCE, "no node told its memory");
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "no node told its memory");
     }
-    let over = evidence.memory.iter().filter(|(_, bytes)| *bytes > bound);
-    let breaches: Vec<Breach> = over
-        .map(|(node, bytes)| Breach {
-            what: format!("node {node} had {} MiB, allowed are {}", bytes >> 20, bound >> 20),
+    let over = evidence.memory.iter().filter(|(_, bytes)| *bytes > limit);
+    let violations: Vec<InvariantViolation> = over
+        .map(|(node, bytes)| InvariantViolation {
+            what: format!("node {node} had {} MiB, allowed are {}", bytes >> 20, limit >> 20),
             file: "run/nodes.jsonl".into(),
             ..Default::default()
         })
         .collect();
-    let most = evidence.memory.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
+    let peak = evidence.memory.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
     let text = format!(
         "{} nodes, the most {} MiB, allowed are {} MiB",
         evidence.memory.len(),
-        most >> 20,
-        bound >> 20
+        peak >> 20,
+        limit >> 20
     );
-    Ruling::of(NAME, SENTENCE, text, breaches.len() as u64, breaches)
+    InvariantResult::of(NAME, DESCRIPTION, text, violations.len() as u64, violations)
 }

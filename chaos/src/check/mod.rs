@@ -26,38 +26,38 @@ mod twin_linearizable;
 mod unaffected_undisturbed;
 
 use serde::{Deserialize, Serialize};
-use simulator::audit::{Fact, Findings, Restored};
+use simulator::audit::{AuditFindings, AuditInvariant, RestoreEvent};
 
-pub use facts::{Bucket, Facts, Position, BUCKET_US, SERVED_US};
-pub use one_alarm::{Alarms, Effects};
+pub use facts::{AckedPosition, HistoryStats, TrafficBucket, BUCKET_US, SERVED_US};
+pub use one_alarm::{AlarmEffects, AlarmEvidence};
 
 /// Breaches told in full; the counts are always complete.
-pub const TOLD_MAX: usize = 50;
+pub const REPORTED_VIOLATIONS_MAX: usize = 50;
 
 /// Everything that was observed. Times are real µs since the run began.
 #[derive(Default)]
-pub struct Evidence {
-    pub facts: Facts,
+pub struct DrillEvidence {
+    pub facts: HistoryStats,
     /// From reading the cluster back; `None` with the reason beside it.
-    pub findings: Option<Findings>,
-    pub not_audited: String,
+    pub findings: Option<AuditFindings>,
+    pub audit_skip_reason: String,
     /// Which node said that which shard is led by whom in which term.
-    pub sightings: Vec<Sighting>,
-    pub faults: Vec<Active>,
+    pub leader_observations: Vec<LeaderObservation>,
+    pub faults: Vec<FaultInterval>,
     /// Returns of the cluster to a former moment, from its backup.
-    pub restored: Vec<Restored>,
+    pub restored: Vec<RestoreEvent>,
     /// One per shard, after everything was healed.
-    pub digests: Vec<ShardDigest>,
-    pub presence: Option<Presence>,
+    pub digests: Vec<ReplicaDigests>,
+    pub presence: Option<PresenceCounts>,
     /// Of the drill's rule, if it has one; or why that cannot be told.
-    pub alarms: Option<Result<Alarms, String>>,
+    pub alarms: Option<Result<AlarmEvidence, String>>,
     /// Highest resident memory of each node, bytes.
     pub memory: Vec<(u64, u64)>,
-    pub bounds: Bounds,
+    pub limits: InvariantLimits,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct InvariantLimits {
     pub memory_bytes: u64,
     pub unaffected_gap_us: u64,
     pub request_us: u64,
@@ -69,7 +69,7 @@ pub struct Bounds {
     pub lost_age_us: u64,
 }
 
-impl Default for Bounds {
+impl Default for InvariantLimits {
     fn default() -> Self {
         Self {
             memory_bytes: u64::MAX,
@@ -83,7 +83,7 @@ impl Default for Bounds {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sighting {
+pub struct LeaderObservation {
     pub at_us: u64,
     /// Who said it.
     pub node: u64,
@@ -94,7 +94,7 @@ pub struct Sighting {
 
 /// A fault that was active.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Active {
+pub struct FaultInterval {
     pub id: String,
     pub kind: String,
     pub nodes: Vec<u64>,
@@ -107,7 +107,7 @@ pub struct Active {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardDigest {
+pub struct ReplicaDigests {
     pub shard: u16,
     /// Node, applied index, digest.
     pub replicas: Vec<(u64, u64, String)>,
@@ -116,7 +116,7 @@ pub struct ShardDigest {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Presence {
+pub struct PresenceCounts {
     /// Devices that were connected when the load stood still …
     pub connected: u32,
     /// … and those the cluster took for connected, when they were the same or the deadline was over.
@@ -127,7 +127,7 @@ pub struct Presence {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Holds {
+pub enum InvariantStatus {
     Yes,
     No,
     /// Not observed.
@@ -136,20 +136,20 @@ pub enum Holds {
 
 /// What an invariant says of the evidence.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Ruling {
+pub struct InvariantResult {
     pub invariant: String,
     pub sentence: String,
-    pub holds: Holds,
+    pub holds: InvariantStatus,
     /// What it was judged from, or why it was not.
     pub evidence: String,
     /// How often it was broken.
     pub count: u64,
-    pub breaches: Vec<Breach>,
+    pub breaches: Vec<InvariantViolation>,
 }
 
 /// One thing that should not be, with everything one needs to look into it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Breach {
+pub struct InvariantViolation {
     pub what: String,
     pub device: Option<String>,
     pub receipt: Option<String>,
@@ -160,28 +160,31 @@ pub struct Breach {
     pub file: String,
 }
 
-type Judge = fn(&Evidence) -> Ruling;
+type InvariantChecker = fn(&DrillEvidence) -> InvariantResult;
 
-const ALL: [(&str, Judge); 19] = [
-    (acked_survive::NAME, acked_survive::judge),
-    (lost_is_recent::NAME, lost_is_recent::judge),
-    (stored_once::NAME, stored_once::judge),
-    (device_order::NAME, device_order::judge),
-    (twin_linearizable::NAME, twin_linearizable::judge),
-    (no_stale_read::NAME, no_stale_read::judge),
-    (one_owner_per_term::NAME, one_owner_per_term::judge),
-    (one_session::NAME, one_session::judge),
-    (replicas_agree::NAME, replicas_agree::judge),
-    (one_method_answer::NAME, one_method_answer::judge),
-    (desired_arrives::NAME, desired_arrives::judge),
-    (presence_converges::NAME, presence_converges::judge),
-    (no_hang::NAME, no_hang::judge),
-    (memory_bounded::NAME, memory_bounded::judge),
-    (unaffected_undisturbed::NAME, unaffected_undisturbed::judge),
-    (counts_add_up::NAME, counts_add_up::judge),
-    (at_most_once::NAME, at_most_once::judge),
-    (every_share_ends::NAME, every_share_ends::judge),
-    (one_alarm::NAME, one_alarm::judge),
+const ALL: [(&str, InvariantChecker); 19] = [
+    (acked_survive::NAME, acked_survive::check),
+    (lost_is_recent::NAME, lost_is_recent::check_lost_is_recent),
+    (stored_once::NAME, stored_once::check_stored_once),
+    (device_order::NAME, device_order::check_device_order),
+    (twin_linearizable::NAME, twin_linearizable::check_twin_linearizable),
+    (no_stale_read::NAME, no_stale_read::check_no_stale_read),
+    (one_owner_per_term::NAME, one_owner_per_term::check_one_owner_per_term),
+    (one_session::NAME, one_session::check_one_session),
+    (replicas_agree::NAME, replicas_agree::check_replicas_agree),
+    (one_method_answer::NAME, one_method_answer::check_one_method_answer),
+    (desired_arrives::NAME, desired_arrives::check_desired_arrives),
+    (presence_converges::NAME, presence_converges::check_presence_converges),
+    (no_hang::NAME, no_hang::check_no_hang),
+    (memory_bounded::NAME, memory_bounded::check_memory_bounded),
+    (
+        unaffected_undisturbed::NAME,
+        unaffected_undisturbed::check_unaffected_undisturbed,
+    ),
+    (counts_add_up::NAME, counts_add_up::check_counts_add_up),
+    (at_most_once::NAME, at_most_once::check_at_most_once),
+    (every_share_ends::NAME, every_share_ends::check_executions_finish),
+    (one_alarm::NAME, one_alarm::check_one_alarm),
 ];
 
 /// Names of all invariants.
@@ -190,16 +193,16 @@ pub fn names() -> Vec<&'static str> {
 }
 
 /// Judges everything but what `without` names.
-pub fn judge(evidence: &Evidence, without: &[String]) -> Vec<Ruling> {
-    let wanted = ALL
+pub fn check_all(evidence: &DrillEvidence, without: &[String]) -> Vec<InvariantResult> {
+    let enabled = ALL
         .iter()
-        .filter(|(name, _)| !without.iter().any(|left_out| left_out == name));
-    wanted.map(|(_, judge)| judge(evidence)).collect()
+        .filter(|(name, _)| !without.iter().any(|excluded| excluded == name));
+    enabled.map(|(_, check_all)| check_all(evidence)).collect()
 }
 
-impl Evidence {
+impl DrillEvidence {
     /// The fault that was active at a time, or the last one before.
-    pub fn during(&self, at_us: u64) -> Option<String> {
+    pub fn fault_at(&self, at_us: u64) -> Option<String> {
         let active = self
             .faults
             .iter()
@@ -219,48 +222,62 @@ impl Evidence {
     }
 
     /// A ruling from some facts of the audit.
-    fn audited(&self, name: &str, sentence: &str, facts: &[Fact], what: impl Fn(&Findings) -> (u64, String)) -> Ruling {
+    fn result_from_audit(
+        &self,
+        name: &str,
+        sentence: &str,
+        facts: &[AuditInvariant],
+        summarize: impl Fn(&AuditFindings) -> (u64, String),
+    ) -> InvariantResult {
         let Some(findings) = &self.findings else {
-            return Ruling::not_judged(name, sentence, &self.not_audited);
+            return InvariantResult::not_checked(name, sentence, &self.audit_skip_reason);
         };
-        let (judged, evidence) = what(findings);
+        let (checked, evidence) = summarize(findings);
         let count = facts.iter().map(|fact| findings.count(*fact)).sum();
-        let told = findings
+        let matching = findings
             .violations
             .iter()
             .filter(|violation| facts.contains(&violation.fact));
-        let breaches = told.take(TOLD_MAX).map(|violation| Breach {
-            what: violation.to_string(),
-            device: Some(violation.device.clone()),
-            receipt: violation.receipt.clone(),
-            at_us: violation.at_us,
-            during: self.during(violation.at_us),
-            file: "run/audit.json".into(),
-        });
+        let breaches = matching
+            .take(REPORTED_VIOLATIONS_MAX)
+            .map(|violation| InvariantViolation {
+                what: violation.to_string(),
+                device: Some(violation.device.clone()),
+                receipt: violation.receipt.clone(),
+                at_us: violation.at_us,
+                during: self.fault_at(violation.at_us),
+                file: "run/audit.json".into(),
+            });
         let breaches = breaches.collect();
-        match judged {
-            0 if count == 0 => Ruling::not_judged(name, sentence, &format!("nothing of the kind happened: {evidence}")),
-            _ => Ruling::of(name, sentence, evidence, count, breaches),
+        match checked {
+            0 if count == 0 => {
+                InvariantResult::not_checked(name, sentence, &format!("nothing of the kind happened: {evidence}"))
+            }
+            _ => InvariantResult::of(name, sentence, evidence, count, breaches),
         }
     }
 }
 
-impl Ruling {
-    pub fn of(name: &str, sentence: &str, evidence: String, count: u64, breaches: Vec<Breach>) -> Self {
+impl InvariantResult {
+    pub fn of(name: &str, sentence: &str, evidence: String, count: u64, breaches: Vec<InvariantViolation>) -> Self {
         Self {
             invariant: name.to_owned(),
             sentence: sentence.to_owned(),
-            holds: if count == 0 { Holds::Yes } else { Holds::No },
+            holds: if count == 0 {
+                InvariantStatus::Yes
+            } else {
+                InvariantStatus::No
+            },
             evidence,
             count,
             breaches,
         }
     }
 
-    pub fn not_judged(name: &str, sentence: &str, why: &str) -> Self {
+    pub fn not_checked(name: &str, sentence: &str, reason: &str) -> Self {
         Self {
-            holds: Holds::NotJudged,
-            ..Self::of(name, sentence, why.to_owned(), 0, Vec::new())
+            holds: InvariantStatus::NotJudged,
+            ..Self::of(name, sentence, reason.to_owned(), 0, Vec::new())
         }
     }
 }

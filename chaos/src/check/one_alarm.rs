@@ -2,103 +2,109 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Breach, Evidence, Ruling, TOLD_MAX};
+use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "one_alarm";
-const SENTENCE: &str = "each crossing of the drill's rule is one alarm, told and acted on once, whoever dies";
+const DESCRIPTION: &str = "each crossing of the drill's rule is one alarm, told and acted on once, whoever dies";
 
 /// How many alarms, by device and when they were raised: messages that had to wait are stored in one millisecond.
-pub type Raised = BTreeMap<(String, String), u64>;
+pub type AlarmCounts = BTreeMap<(String, String), u64>;
 
 /// Alarms of the drill's rule.
 #[derive(Clone, Debug, Default)]
-pub struct Alarms {
+pub struct AlarmEvidence {
     /// As the rule finds them in what is stored.
-    pub owed: Raised,
+    pub expected: AlarmCounts,
     /// As they were raised meanwhile.
-    pub raised: Raised,
+    pub raised: AlarmCounts,
     /// Different notices that the drill's webhook got, if the rule tells it.
-    pub notices: Option<Effects>,
+    pub notifications: Option<AlarmEffects>,
     /// Patches of tags, if the rule makes some.
-    pub patches: Option<Effects>,
+    pub patches: Option<AlarmEffects>,
 }
 
 /// How often something was to follow from the alarms of each device, and how often it did.
 #[derive(Clone, Debug, Default)]
-pub struct Effects {
-    pub due: BTreeMap<String, u64>,
-    pub done: BTreeMap<String, u64>,
+pub struct AlarmEffects {
+    pub expected: BTreeMap<String, u64>,
+    pub observed: BTreeMap<String, u64>,
 }
 
-impl Effects {
+impl AlarmEffects {
     /// `crossings`: how many alarms of each device were raised and have ended; so many effects follow from either.
-    pub fn of(crossings: &BTreeMap<String, (u64, u64)>, of_raised: u64, of_ended: u64) -> Self {
-        let due = crossings.iter();
-        let due = due.map(|(device, (raised, ended))| (device.clone(), raised * of_raised + ended * of_ended));
+    pub fn new(crossings: &BTreeMap<String, (u64, u64)>, per_raised: u64, per_ended: u64) -> Self {
+        let expected = crossings.iter();
+        let expected =
+            expected.map(|(device, (raised, ended))| (device.clone(), raised * per_raised + ended * per_ended));
         Self {
-            due: due.collect(),
-            done: BTreeMap::new(),
+            expected: expected.collect(),
+            observed: BTreeMap::new(),
         }
     }
 
     /// Whether some are missing.
-    pub fn is_short(&self) -> bool {
-        self.differences().any(|(_, due, done)| done < due)
+    pub fn has_missing(&self) -> bool {
+        self.differences().any(|(_, expected, observed)| observed < expected)
     }
 
     fn differences(&self) -> impl Iterator<Item = (&String, u64, u64)> {
-        let devices: BTreeSet<&String> = self.due.keys().chain(self.done.keys()).collect();
+        let devices: BTreeSet<&String> = self.expected.keys().chain(self.observed.keys()).collect();
         let counts = devices.into_iter().map(|device| {
-            let of = |all: &BTreeMap<String, u64>| all.get(device).copied().unwrap_or_default();
-            (device, of(&self.due), of(&self.done))
+            let count_in = |all: &BTreeMap<String, u64>| all.get(device).copied().unwrap_or_default();
+            (device, count_in(&self.expected), count_in(&self.observed))
         });
-        counts.filter(|(_, due, done)| due != done)
+        counts.filter(|(_, expected, observed)| expected != observed)
     }
 }
 
-pub fn judge(evidence: &Evidence) -> Ruling {
+pub fn check_one_alarm(evidence: &DrillEvidence) -> InvariantResult {
     let alarms = match &evidence.alarms {
-        None => return Ruling::not_judged(NAME, SENTENCE, "the drill has no rule"),
-        Some(Err(why)) => return Ruling::not_judged(NAME, SENTENCE, why),
+        None => return InvariantResult::not_checked(NAME, DESCRIPTION, "the drill has no rule"),
+        Some(Err(reason)) => return InvariantResult::not_checked(NAME, DESCRIPTION, reason),
         Some(Ok(alarms)) => alarms,
     };
-    if alarms.owed.is_empty() && alarms.raised.is_empty() {
-        return Ruling::not_judged(NAME, SENTENCE, "the rule found nothing");
+    if alarms.expected.is_empty() && alarms.raised.is_empty() {
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "the rule found nothing");
     }
-    let keys: BTreeSet<&(String, String)> = alarms.owed.keys().chain(alarms.raised.keys()).collect();
-    let (mut count, mut breaches) = (0, Vec::<Breach>::new());
-    let mut differs = |device: &String, by: u64, what: String| {
-        count += by;
-        breaches.extend((breaches.len() < TOLD_MAX).then(|| Breach {
-            what: format!("{device}: {what}"),
-            device: Some(device.clone()),
-            file: "result.json".into(),
-            ..Default::default()
-        }));
+    let keys: BTreeSet<&(String, String)> = alarms.expected.keys().chain(alarms.raised.keys()).collect();
+    let (mut count, mut violations) = (0, Vec::<InvariantViolation>::new());
+    let mut report_mismatch = |device: &String, difference: u64, message: String| {
+        count += difference;
+        violations.extend(
+            (violations.len() < REPORTED_VIOLATIONS_MAX).then(|| InvariantViolation {
+                what: format!("{device}: {message}"),
+                device: Some(device.clone()),
+                file: "result.json".into(),
+                ..Default::default()
+            }),
+        );
     };
     for key in &keys {
-        let of = |all: &Raised| all.get(*key).copied().unwrap_or_default();
-        let (owed, raised) = (of(&alarms.owed), of(&alarms.raised));
-        if owed != raised {
-            let what = format!("at {} {owed} alarms are due, and {raised} were raised", key.1);
-            differs(&key.0, owed.abs_diff(raised), what);
+        let count_in = |all: &AlarmCounts| all.get(*key).copied().unwrap_or_default();
+        let (expected, raised) = (count_in(&alarms.expected), count_in(&alarms.raised));
+        if expected != raised {
+            let message = format!("at {} {expected} alarms are due, and {raised} were raised", key.1);
+            report_mismatch(&key.0, expected.abs_diff(raised), message);
         }
     }
-    let sum = |all: &Raised| all.values().sum::<u64>();
+    let sum = |all: &AlarmCounts| all.values().sum::<u64>();
     let devices: BTreeSet<&String> = keys.iter().map(|key| &key.0).collect();
-    let (owed, raised) = (sum(&alarms.owed), sum(&alarms.raised));
-    let mut text = format!("{owed} crossings of {} devices, {raised} alarms", devices.len());
-    for (name, effects) in [("notices", &alarms.notices), ("patches of twins", &alarms.patches)] {
+    let (expected, raised) = (sum(&alarms.expected), sum(&alarms.raised));
+    let mut text = format!("{expected} crossings of {} devices, {raised} alarms", devices.len());
+    for (name, effects) in [
+        ("notices", &alarms.notifications),
+        ("patches of twins", &alarms.patches),
+    ] {
         let Some(effects) = effects else { continue };
-        for (device, due, done) in effects.differences() {
-            differs(
+        for (device, required, observed) in effects.differences() {
+            report_mismatch(
                 device,
-                due.abs_diff(done),
-                format!("{due} {name} are due, and {done} came"),
+                required.abs_diff(observed),
+                format!("{required} {name} are due, and {observed} came"),
             );
         }
-        let [due, done] = [&effects.due, &effects.done].map(|all| all.values().sum::<u64>());
-        text.push_str(&format!(", {done} of {due} {name}"));
+        let [required, observed] = [&effects.expected, &effects.observed].map(|all| all.values().sum::<u64>());
+        text.push_str(&format!(", {observed} of {required} {name}"));
     }
-    Ruling::of(NAME, SENTENCE, text, count, breaches)
+    InvariantResult::of(NAME, DESCRIPTION, text, count, violations)
 }

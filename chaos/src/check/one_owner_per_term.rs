@@ -3,82 +3,82 @@
 
 use std::collections::BTreeMap;
 
-use super::{Breach, Evidence, Position, Ruling, TOLD_MAX};
+use super::{AckedPosition, DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "one_owner_per_term";
-const SENTENCE: &str = "a shard has at most one leader in a term, and terms never fall along its log";
+const DESCRIPTION: &str = "a shard has at most one leader in a term, and terms never fall along its log";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
-    let mut breaches = leaders(evidence);
-    let seen = evidence.sightings.len();
-    let (places, from_receipts) = receipts(evidence);
-    breaches.extend(from_receipts);
-    if seen == 0 && places == 0 {
-        return Ruling::not_judged(NAME, SENTENCE, "no node told who leads, and no receipt was given");
+pub fn check_one_owner_per_term(evidence: &DrillEvidence) -> InvariantResult {
+    let mut violations = check_leaders(evidence);
+    let observations = evidence.leader_observations.len();
+    let (positions, from_receipts) = check_receipts(evidence);
+    violations.extend(from_receipts);
+    if observations == 0 && positions == 0 {
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "no node told who leads, and no receipt was given");
     }
-    let count = breaches.len() as u64;
-    breaches.truncate(TOLD_MAX);
-    let text = format!("{seen} sightings of leaders by all nodes, {places} receipts");
-    Ruling::of(NAME, SENTENCE, text, count, breaches)
+    let count = violations.len() as u64;
+    violations.truncate(REPORTED_VIOLATIONS_MAX);
+    let text = format!("{observations} sightings of leaders by all nodes, {positions} receipts");
+    InvariantResult::of(NAME, DESCRIPTION, text, count, violations)
 }
 
-fn leaders(evidence: &Evidence) -> Vec<Breach> {
-    let mut owners: BTreeMap<(u16, u64), (u64, u64)> = BTreeMap::new();
-    let mut found = Vec::new();
-    for sighting in &evidence.sightings {
-        let Some(leader) = sighting.leader else { continue };
-        let first = owners
-            .entry((sighting.shard, sighting.term))
-            .or_insert((leader, sighting.node));
+fn check_leaders(evidence: &DrillEvidence) -> Vec<InvariantViolation> {
+    let mut first_reports: BTreeMap<(u16, u64), (u64, u64)> = BTreeMap::new();
+    let mut violations = Vec::new();
+    for observation in &evidence.leader_observations {
+        let Some(leader) = observation.leader else { continue };
+        let first = first_reports
+            .entry((observation.shard, observation.term))
+            .or_insert((leader, observation.node));
         if first.0 != leader {
-            found.push(Breach {
+            violations.push(InvariantViolation {
                 what: format!(
                     "shard {} in term {}: node {} names node {leader} as its leader, node {} named node {}",
-                    sighting.shard, sighting.term, sighting.node, first.1, first.0
+                    observation.shard, observation.term, observation.node, first.1, first.0
                 ),
-                at_us: sighting.at_us,
-                during: evidence.during(sighting.at_us),
+                at_us: observation.at_us,
+                during: evidence.fault_at(observation.at_us),
                 file: "sightings.jsonl".into(),
                 ..Default::default()
             });
         }
     }
-    found
+    violations
 }
 
-fn receipts(evidence: &Evidence) -> (usize, Vec<Breach>) {
-    let mut found = Vec::new();
+fn check_receipts(evidence: &DrillEvidence) -> (usize, Vec<InvariantViolation>) {
+    let mut violations = Vec::new();
     let mut count = 0;
-    for (shard, places) in &evidence.facts.places {
-        count += places.len();
-        let mut sorted = places.clone();
+    for (shard, positions) in &evidence.facts.positions {
+        count += positions.len();
+        let mut sorted = positions.clone();
         // A restored log goes on, in later terms, at the place it had at that moment.
-        let is_lost = |place: &Position| {
+        let is_lost = |position: &AckedPosition| {
             let mut restores = evidence.restored.iter();
-            restores.any(|one| (one.moment_us..one.began_us).contains(&place.at_us))
+            restores.any(|restore| (restore.moment_us..restore.began_us).contains(&position.at_us))
         };
-        sorted.retain(|place| !is_lost(place));
-        sorted.sort_unstable_by_key(|place| (place.index, place.term));
+        sorted.retain(|position| !is_lost(position));
+        sorted.sort_unstable_by_key(|position| (position.index, position.term));
         for pair in sorted.windows(2) {
-            let fine = match pair[0].index == pair[1].index {
+            let is_valid = match pair[0].index == pair[1].index {
                 true => pair[0].term == pair[1].term,
                 false => pair[0].term <= pair[1].term,
             };
-            if !fine {
+            if !is_valid {
                 let (a, b) = (pair[0], pair[1]);
-                found.push(Breach {
+                violations.push(InvariantViolation {
                     what: format!(
                         "shard {shard}: index {} has term {}, index {} has term {}",
                         a.index, a.term, b.index, b.term
                     ),
                     receipt: Some(format!("{shard}-{}-{}", b.term, b.index)),
                     at_us: b.at_us,
-                    during: evidence.during(b.at_us),
+                    during: evidence.fault_at(b.at_us),
                     file: "run/history".into(),
                     ..Default::default()
                 });
             }
         }
     }
-    (count, found)
+    (count, violations)
 }

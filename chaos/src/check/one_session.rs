@@ -5,50 +5,55 @@
 //! before the other one asked, did not connect again, and sent a message after the other one was told
 //! that it has the session: such a message must not be acknowledged. What is less certain is left out.
 
-use super::facts::{Rivalry, Sent};
-use super::{Breach, Evidence, Ruling, TOLD_MAX};
+use super::facts::{AckedMessage, SessionContention};
+use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "one_session";
-const SENTENCE: &str = "an id has one session, and nothing is stored that comes over a former one";
+const DESCRIPTION: &str = "an id has one session, and nothing is stored that comes over a former one";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
-    let rivalries = &evidence.facts.rivalries;
-    let takings: usize = rivalries.values().map(|rivalry| rivalry.taken.len()).sum();
-    if takings == 0 {
-        return Ruling::not_judged(NAME, SENTENCE, "no two devices had the same id");
+pub fn check_one_session(evidence: &DrillEvidence) -> InvariantResult {
+    let contentions = &evidence.facts.contentions;
+    let takeover_count: usize = contentions.values().map(|contention| contention.takeovers.len()).sum();
+    if takeover_count == 0 {
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "no two devices had the same id");
     }
-    let (mut count, mut breaches) = (0, Vec::new());
-    for (subject, rivalry) in rivalries {
-        for sent in rivalry.acked.iter().filter(|sent| is_over_former(rivalry, sent)) {
+    let (mut count, mut violations) = (0, Vec::new());
+    for (subject, contention) in contentions {
+        for message in contention
+            .acked
+            .iter()
+            .filter(|message| is_from_stale_session(contention, message))
+        {
             count += 1;
-            if breaches.len() < TOLD_MAX {
-                breaches.push(breach(evidence, *subject, sent));
+            if violations.len() < REPORTED_VIOLATIONS_MAX {
+                violations.push(violation(evidence, *subject, message));
             }
         }
     }
-    let text = format!("{takings} sessions taken from {} devices", rivalries.len());
-    Ruling::of(NAME, SENTENCE, text, count, breaches)
+    let text = format!("{takeover_count} sessions taken from {} devices", contentions.len());
+    InvariantResult::of(NAME, DESCRIPTION, text, count, violations)
 }
 
 /// Whether a message was sent over a connection that had lost its session by then.
-fn is_over_former(rivalry: &Rivalry, sent: &Sent) -> bool {
-    let until = rivalry.connected.partition_point(|at| *at <= sent.done_us);
-    let Some(connected) = until.checked_sub(1).map(|at| rivalry.connected[at]) else {
+fn is_from_stale_session(contention: &SessionContention, message: &AckedMessage) -> bool {
+    let until = contention.connected.partition_point(|at| *at <= message.done_us);
+    let Some(connected) = until.checked_sub(1).map(|at| contention.connected[at]) else {
         return false;
     };
-    let taken = |(asked, told): &(u64, u64)| *asked > connected && *told < sent.sent_us;
-    rivalry.taken.iter().any(taken)
+    let supersedes =
+        |(requested_us, accepted_us): &(u64, u64)| *requested_us > connected && *accepted_us < message.sent_us;
+    contention.takeovers.iter().any(supersedes)
 }
 
-fn breach(evidence: &Evidence, subject: u32, sent: &Sent) -> Breach {
-    Breach {
+fn violation(evidence: &DrillEvidence, subject: u32, message: &AckedMessage) -> InvariantViolation {
+    InvariantViolation {
         what: format!(
             "message {} of device number {subject} was sent after another one had its session, and acknowledged",
-            sent.n
+            message.n
         ),
-        receipt: sent.receipt.clone(),
-        at_us: sent.done_us,
-        during: evidence.during(sent.done_us),
+        receipt: message.receipt.clone(),
+        at_us: message.done_us,
+        during: evidence.fault_at(message.done_us),
         file: "run/history".into(),
         ..Default::default()
     }

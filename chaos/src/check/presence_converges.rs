@@ -1,30 +1,32 @@
 //! In the end the cluster knows who is connected.
 
-use super::{Breach, Evidence, Ruling};
+use super::{DrillEvidence, InvariantResult, InvariantViolation};
 
 pub const NAME: &str = "presence_converges";
-const SENTENCE: &str = "after the heal the cluster's presence is what devices see, and after they left it is nobody";
+const DESCRIPTION: &str = "after the heal the cluster's presence is what devices see, and after they left it is nobody";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
+pub fn check_presence_converges(evidence: &DrillEvidence) -> InvariantResult {
     let Some(presence) = &evidence.presence else {
-        return Ruling::not_judged(NAME, SENTENCE, "presence was not asked for");
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "presence was not asked for");
     };
-    let mut breaches = Vec::new();
-    let mut say = |what: String| {
-        breaches.push(Breach {
+    let mut violations = Vec::new();
+    let mut report = |what: String| {
+        violations.push(InvariantViolation {
             what,
             file: "result.json".into(),
             ..Default::default()
         });
     };
     if presence.connected != presence.listed {
-        say(format!(
+        report(format!(
             "{} devices were connected, the cluster listed {}",
             presence.connected, presence.listed
         ));
     }
-    if let Some(left @ 1..) = presence.listed_after_leaving {
-        say(format!("{left} devices are listed as connected after all had left"));
+    if let Some(remaining @ 1..) = presence.listed_after_leaving {
+        report(format!(
+            "{remaining} devices are listed as connected after all had left"
+        ));
     }
     let text = format!(
         "{} connected, {} listed; after leaving {}",
@@ -32,7 +34,7 @@ pub fn judge(evidence: &Evidence) -> Ruling {
         presence.listed,
         presence
             .listed_after_leaving
-            .map_or("not asked".to_owned(), |left| left.to_string())
+            .map_or("not asked".to_owned(), |remaining| remaining.to_string())
     );
-    Ruling::of(NAME, SENTENCE, text, breaches.len() as u64, breaches)
+    InvariantResult::of(NAME, DESCRIPTION, text, violations.len() as u64, violations)
 }

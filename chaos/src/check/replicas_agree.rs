@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use super::{Breach, Evidence, Ruling};
+use super::{DrillEvidence, InvariantResult, InvariantViolation};
 
 pub const NAME: &str = "replicas_agree";
-const SENTENCE: &str = "replicas of a shard are equal byte for byte at an equal applied index";
+const DESCRIPTION: &str = "replicas of a shard are equal byte for byte at an equal applied index";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
+pub fn check_replicas_agree(evidence: &DrillEvidence) -> InvariantResult {
     if evidence.digests.is_empty() {
-        return Ruling::not_judged(NAME, SENTENCE, "no digests were asked for");
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "no digests were asked for");
     }
-    let mut breaches = Vec::new();
+    let mut violations = Vec::new();
     let (mut compared, mut missing) = (0, Vec::new());
     for digest in &evidence.digests {
         missing.extend(
             digest
                 .missing
                 .as_ref()
-                .map(|why| format!("shard {}: {why}", digest.shard)),
+                .map(|reason| format!("shard {}: {reason}", digest.shard)),
         );
         let mut by_index: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
         for (node, applied, hash) in &digest.replicas {
@@ -27,7 +27,7 @@ pub fn judge(evidence: &Evidence) -> Ruling {
         }
         for (index, hashes) in by_index {
             if hashes.len() > 1 {
-                breaches.push(Breach {
+                violations.push(InvariantViolation {
                     what: format!("shard {} differs at index {index}: {hashes:?}", digest.shard),
                     file: "digests.json".into(),
                     ..Default::default()
@@ -35,10 +35,10 @@ pub fn judge(evidence: &Evidence) -> Ruling {
             }
         }
     }
-    if breaches.is_empty() && !missing.is_empty() {
-        let why = format!("not every replica could be compared: {}", missing.join("; "));
-        return Ruling::not_judged(NAME, SENTENCE, &why);
+    if violations.is_empty() && !missing.is_empty() {
+        let reason = format!("not every replica could be compared: {}", missing.join("; "));
+        return InvariantResult::not_checked(NAME, DESCRIPTION, &reason);
     }
     let text = format!("digests of {compared} replicas of {} shards", evidence.digests.len());
-    Ruling::of(NAME, SENTENCE, text, breaches.len() as u64, breaches)
+    InvariantResult::of(NAME, DESCRIPTION, text, violations.len() as u64, violations)
 }

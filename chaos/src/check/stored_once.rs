@@ -1,15 +1,19 @@
 //! Nothing is stored twice, and nothing that was refused or never sent.
 
-use simulator::audit::Fact;
+use simulator::audit::AuditInvariant;
 
-use super::{Evidence, Ruling};
+use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "stored_once";
-const SENTENCE: &str = "nothing is stored twice, nothing that was refused, nothing that nobody sent";
+const DESCRIPTION: &str = "nothing is stored twice, nothing that was refused, nothing that nobody sent";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
-    let facts = [Fact::StoredOnce, Fact::RefusedAbsent, Fact::NothingInvented];
-    evidence.audited(NAME, SENTENCE, &facts, |findings| {
+pub fn check_stored_once(evidence: &DrillEvidence) -> InvariantResult {
+    let facts = [
+        AuditInvariant::StoredOnce,
+        AuditInvariant::RefusedAbsent,
+        AuditInvariant::NothingInvented,
+    ];
+    evidence.result_from_audit(NAME, DESCRIPTION, &facts, |findings| {
         (
             findings.stored,
             format!("{} stored messages under their ids", findings.stored),

@@ -2,31 +2,40 @@
 
 use std::collections::BTreeMap;
 
-use simulator::audit::Violation;
-use simulator::history::{Kind, Note, NoteKind, Op, Outcome, Place, Record};
+use simulator::audit::AuditViolation;
+use simulator::history::{
+    ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, ReceiptPosition, SimOpKind, SimOpOutcome,
+};
 
 use super::*;
 
-fn acked(subject: u32, n: u64, at_ms: u64, term: u64, index: u64) -> Record {
-    let mut op = Op::new(subject, Kind::Telemetry, n);
+fn acked(subject: u32, n: u64, at_ms: u64, term: u64, index: u64) -> HistoryRecord {
+    let mut op = HistoryOp::new(subject, SimOpKind::Telemetry, n);
     (op.intended_us, op.sent_us, op.done_us) = (at_ms * 1_000, at_ms * 1_000, at_ms * 1_000 + 5_000);
-    op.place = Some(Place {
+    op.position = Some(ReceiptPosition {
         shard: subject as u16 % 4,
         term,
         index,
     });
-    Record::Op(op)
+    HistoryRecord::HistoryOp(op)
 }
 
-fn request(kind: Kind, subject: u32, n: u64, at_ms: u64, took_ms: u64, outcome: Outcome) -> Record {
-    let mut op = Op::new(subject, kind, n);
-    (op.intended_us, op.sent_us, op.done_us) = (at_ms * 1_000, at_ms * 1_000, (at_ms + took_ms) * 1_000);
+fn request(
+    kind: SimOpKind,
+    subject: u32,
+    n: u64,
+    at_ms: u64,
+    duration_ms: u64,
+    outcome: SimOpOutcome,
+) -> HistoryRecord {
+    let mut op = HistoryOp::new(subject, kind, n);
+    (op.intended_us, op.sent_us, op.done_us) = (at_ms * 1_000, at_ms * 1_000, (at_ms + duration_ms) * 1_000);
     (op.outcome, op.version, op.other) = (outcome, n, n);
-    Record::Op(op)
+    HistoryRecord::HistoryOp(op)
 }
 
-fn note(subject: u32, kind: NoteKind, at_ms: u64) -> Record {
-    Record::Note(Note {
+fn note(subject: u32, kind: ConnectionEventKind, at_ms: u64) -> HistoryRecord {
+    HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
         subject,
         kind,
         at_us: at_ms * 1_000,
@@ -36,82 +45,89 @@ fn note(subject: u32, kind: NoteKind, at_ms: u64) -> Record {
 
 /// Four shards, twenty seconds, ten messages a second each, a fault of one node in the middle.
 /// Somebody takes the session of device 3 for a moment.
-fn records() -> Vec<Record> {
+fn records() -> Vec<HistoryRecord> {
     let mut all = vec![
-        note(3, NoteKind::RivalAsked, 15_010),
-        note(3, NoteKind::RivalConnected, 15_020),
-        note(3, NoteKind::Lost, 15_030),
-        note(3, NoteKind::Connected, 15_090),
+        note(3, ConnectionEventKind::RivalAsked, 15_010),
+        note(3, ConnectionEventKind::RivalConnected, 15_020),
+        note(3, ConnectionEventKind::Lost, 15_030),
+        note(3, ConnectionEventKind::Connected, 15_090),
     ];
     for subject in 0..4u32 {
-        all.push(Record::Note(Note {
+        all.push(HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
             subject,
-            kind: NoteKind::Connected,
+            kind: ConnectionEventKind::Connected,
             at_us: 10,
             code: 0,
         }));
         for n in 1..=200u64 {
             all.push(acked(subject, n, n * 100, 1 + n / 120, n));
         }
-        all.push(request(Kind::DesiredWrite, subject, 7, 5_000, 20, Outcome::Ok));
-        all.push(request(Kind::DesiredSeen, subject, 7, 5_100, 0, Outcome::Ok));
-        all.push(request(Kind::Method, subject, 9, 6_000, 40, Outcome::Ok));
-        all.push(request(Kind::Called, subject, 9, 6_010, 0, Outcome::Ok));
+        all.push(request(
+            SimOpKind::DesiredWrite,
+            subject,
+            7,
+            5_000,
+            20,
+            SimOpOutcome::Ok,
+        ));
+        all.push(request(SimOpKind::DesiredSeen, subject, 7, 5_100, 0, SimOpOutcome::Ok));
+        all.push(request(SimOpKind::Method, subject, 9, 6_000, 40, SimOpOutcome::Ok));
+        all.push(request(SimOpKind::Called, subject, 9, 6_010, 0, SimOpOutcome::Ok));
     }
     all
 }
 
 /// Of one device, by when alarms are due, and when they were raised.
-fn alarms(owed: &[u64], raised: &[u64]) -> Alarms {
+fn alarms(expected: &[u64], raised: &[u64]) -> AlarmEvidence {
     let all = |seqs: &[u64]| seqs.iter().map(|at| (("pump".to_owned(), at.to_string()), 1)).collect();
-    Alarms {
-        owed: all(owed),
+    AlarmEvidence {
+        expected: all(expected),
         raised: all(raised),
-        ..Alarms::default()
+        ..AlarmEvidence::default()
     }
 }
 
 #[test]
-fn an_alarm_that_is_missing_or_came_twice_is_caught() {
-    for (owed, raised) in [(&[3, 9][..], &[3][..]), (&[3], &[3, 4]), (&[3], &[])] {
-        let mut evidence = sound();
-        evidence.alarms = Some(Ok(alarms(owed, raised)));
-        assert_eq!(broken(&evidence), BTreeMap::from([("one_alarm".to_owned(), 1)]));
+fn detects_missing_or_duplicate_alarm() {
+    for (expected, raised) in [(&[3, 9][..], &[3][..]), (&[3], &[3, 4]), (&[3], &[])] {
+        let mut evidence = valid_evidence();
+        evidence.alarms = Some(Ok(alarms(expected, raised)));
+        assert_eq!(violated(&evidence), BTreeMap::from([("one_alarm".to_owned(), 1)]));
     }
 }
 
 #[test]
-fn a_notice_that_is_missing_and_a_patch_that_came_twice_are_caught() {
-    let effects = |done: u64| Effects {
-        done: [("pump".to_owned(), done)].into(),
-        ..Effects::of(&[("pump".to_owned(), (2, 1))].into(), 1, 1)
+fn detects_missing_notification_and_duplicate_patch() {
+    let effects = |done: u64| AlarmEffects {
+        observed: [("pump".to_owned(), done)].into(),
+        ..AlarmEffects::new(&[("pump".to_owned(), (2, 1))].into(), 1, 1)
     };
-    for (notices, patches, breaches) in [(3, 3, None), (2, 3, Some(&1)), (3, 4, Some(&1))] {
-        let mut evidence = sound();
-        evidence.alarms = Some(Ok(Alarms {
-            notices: Some(effects(notices)),
+    for (notifications, patches, violations) in [(3, 3, None), (2, 3, Some(&1)), (3, 4, Some(&1))] {
+        let mut evidence = valid_evidence();
+        evidence.alarms = Some(Ok(AlarmEvidence {
+            notifications: Some(effects(notifications)),
             patches: Some(effects(patches)),
             ..alarms(&[3, 9], &[3, 9])
         }));
-        assert_eq!(broken(&evidence).get("one_alarm"), breaches);
+        assert_eq!(violated(&evidence).get("one_alarm"), violations);
     }
 }
 
-fn sound() -> Evidence {
+fn valid_evidence() -> DrillEvidence {
     evidence(&records())
 }
 
-fn evidence(records: &[Record]) -> Evidence {
-    let sighting = |at_us, node, leader, term| Sighting {
+fn evidence(records: &[HistoryRecord]) -> DrillEvidence {
+    let observation = |at_us, node, leader, term| LeaderObservation {
         at_us,
         node,
         shard: 1,
         leader,
         term,
     };
-    Evidence {
-        facts: Facts::of(records),
-        findings: Some(Findings {
+    DrillEvidence {
+        facts: HistoryStats::from_records(records),
+        findings: Some(AuditFindings {
             subjects: 4,
             acked: 800,
             stored: 801,
@@ -119,13 +135,13 @@ fn evidence(records: &[Record]) -> Evidence {
             shares: 4,
             ..Default::default()
         }),
-        sightings: vec![
-            sighting(1, 1, Some(1), 1),
-            sighting(2, 2, Some(1), 1),
-            sighting(9_000_000, 2, None, 2),
-            sighting(9_100_000, 2, Some(3), 2),
+        leader_observations: vec![
+            observation(1, 1, Some(1), 1),
+            observation(2, 2, Some(1), 1),
+            observation(9_000_000, 2, None, 2),
+            observation(9_100_000, 2, Some(3), 2),
         ],
-        faults: vec![Active {
+        faults: vec![FaultInterval {
             id: "1-process.kill".into(),
             kind: "process.kill".into(),
             nodes: vec![1],
@@ -134,24 +150,24 @@ fn evidence(records: &[Record]) -> Evidence {
             shards: vec![1],
             is_contained: true,
         }],
-        digests: vec![ShardDigest {
+        digests: vec![ReplicaDigests {
             shard: 1,
             replicas: vec![(1, 10, "a".into()), (2, 10, "a".into()), (3, 11, "b".into())],
             missing: None,
         }],
-        presence: Some(Presence {
+        presence: Some(PresenceCounts {
             connected: 4,
             listed: 4,
             listed_after_leaving: Some(0),
         }),
         alarms: Some(Ok(alarms(&[3, 9], &[3, 9]))),
         memory: vec![(1, 100 << 20)],
-        restored: vec![Restored {
+        restored: vec![RestoreEvent {
             moment_us: 30_000_000,
             died_us: 34_000_000,
             began_us: 40_000_000,
         }],
-        bounds: Bounds {
+        limits: InvariantLimits {
             memory_bytes: 1 << 30,
             unaffected_gap_us: 2_000_000,
             sending_ended_us: 20_000_000,
@@ -161,58 +177,60 @@ fn evidence(records: &[Record]) -> Evidence {
     }
 }
 
-fn broken(evidence: &Evidence) -> BTreeMap<String, u64> {
-    let rulings = judge(evidence, &[]);
-    let broken = rulings.iter().filter(|ruling| ruling.holds == Holds::No);
-    broken.map(|ruling| (ruling.invariant.clone(), ruling.count)).collect()
+fn violated(evidence: &DrillEvidence) -> BTreeMap<String, u64> {
+    let results = check_all(evidence, &[]);
+    let violated = results.iter().filter(|result| result.holds == InvariantStatus::No);
+    violated
+        .map(|result| (result.invariant.clone(), result.count))
+        .collect()
 }
 
 #[track_caller]
-fn breaks(evidence: &Evidence, invariant: &str) {
+fn assert_violates(evidence: &DrillEvidence, invariant: &str) {
     assert_eq!(
-        broken(evidence).keys().collect::<Vec<_>>(),
+        violated(evidence).keys().collect::<Vec<_>>(),
         [invariant],
         "{:?}",
-        broken(evidence)
+        violated(evidence)
     );
 }
 
 #[test]
-fn sound_evidence_breaks_nothing_and_everything_is_judged() {
-    let rulings = judge(&sound(), &[]);
-    assert_eq!(rulings.len(), names().len());
-    for ruling in rulings {
-        assert_eq!(ruling.holds, Holds::Yes, "{ruling:?}");
+fn valid_evidence_passes_all_invariants() {
+    let results = check_all(&valid_evidence(), &[]);
+    assert_eq!(results.len(), names().len());
+    for result in results {
+        assert_eq!(result.holds, InvariantStatus::Yes, "{result:?}");
     }
-    let without = judge(&sound(), &["no_hang".into()]);
+    let without = check_all(&valid_evidence(), &["no_hang".into()]);
     assert_eq!(without.len(), names().len() - 1);
 }
 
 #[test]
-fn nothing_observed_is_not_judged() {
-    for ruling in judge(&Evidence::default(), &[]) {
-        assert_eq!(ruling.holds, Holds::NotJudged, "{ruling:?}");
+fn empty_evidence_skips_all_invariants() {
+    for result in check_all(&DrillEvidence::default(), &[]) {
+        assert_eq!(result.holds, InvariantStatus::NotJudged, "{result:?}");
     }
 }
 
 /// What the audit found goes to the invariant it belongs to, with the fault that was active.
 #[test]
-fn planted_findings_are_told_with_their_fault() {
+fn audit_findings_are_reported_with_active_fault() {
     let rows = [
-        (Fact::AckedSurvive, "acked_survive"),
-        (Fact::TwinWritesSurvive, "acked_survive"),
-        (Fact::StoredOnce, "stored_once"),
-        (Fact::InOrder, "device_order"),
-        (Fact::TwinVersionsGrow, "twin_linearizable"),
-        (Fact::TwinReadsFresh, "no_stale_read"),
-        (Fact::CountsAddUp, "counts_add_up"),
-        (Fact::AtMostOnce, "at_most_once"),
-        (Fact::EveryShareEnds, "every_share_ends"),
+        (AuditInvariant::AckedSurvive, "acked_survive"),
+        (AuditInvariant::TwinWritesSurvive, "acked_survive"),
+        (AuditInvariant::StoredOnce, "stored_once"),
+        (AuditInvariant::InOrder, "device_order"),
+        (AuditInvariant::TwinVersionsGrow, "twin_linearizable"),
+        (AuditInvariant::TwinReadsFresh, "no_stale_read"),
+        (AuditInvariant::CountsAddUp, "counts_add_up"),
+        (AuditInvariant::AtMostOnce, "at_most_once"),
+        (AuditInvariant::EveryShareEnds, "every_share_ends"),
     ];
     for (fact, invariant) in rows {
-        let mut evidence = sound();
+        let mut evidence = valid_evidence();
         if let Some(findings) = &mut evidence.findings {
-            findings.violate(Violation {
+            findings.record_violation(AuditViolation {
                 fact,
                 device: "d".into(),
                 n: 1,
@@ -222,45 +240,45 @@ fn planted_findings_are_told_with_their_fault() {
                 what: "planted".into(),
             });
         }
-        breaks(&evidence, invariant);
-        let rulings = judge(&evidence, &[]);
-        let breach = &rulings
+        assert_violates(&evidence, invariant);
+        let results = check_all(&evidence, &[]);
+        let violation = &results
             .iter()
-            .find(|ruling| ruling.holds == Holds::No)
+            .find(|result| result.holds == InvariantStatus::No)
             .unwrap()
             .breaches[0];
-        assert_eq!(breach.during.as_deref(), Some("1-process.kill"));
-        assert_eq!(breach.receipt.as_deref(), Some("1-1-1-1"));
+        assert_eq!(violation.during.as_deref(), Some("1-process.kill"));
+        assert_eq!(violation.receipt.as_deref(), Some("1-1-1-1"));
     }
 }
 
 #[test]
-fn two_leaders_of_a_term_are_caught() {
-    let mut evidence = sound();
-    evidence.sightings.push(Sighting {
+fn detects_two_leaders_in_one_term() {
+    let mut evidence = valid_evidence();
+    evidence.leader_observations.push(LeaderObservation {
         at_us: 9_200_000,
         node: 1,
         shard: 1,
         leader: Some(1),
         term: 2,
     });
-    breaks(&evidence, "one_owner_per_term");
+    assert_violates(&evidence, "one_owner_per_term");
 }
 
 #[test]
-fn a_place_with_two_terms_or_a_falling_one_is_caught() {
+fn detects_conflicting_or_decreasing_terms() {
     for (term, index) in [(9, 50), (1, 199)] {
         let mut records = records();
         records.push(acked(0, 201, 20_100, term, index));
-        breaks(&evidence(&records), "one_owner_per_term");
+        assert_violates(&evidence(&records), "one_owner_per_term");
     }
 }
 
 /// A message over a connection that has lost its session: rows of what happened around 15.1 s, when
 /// one is sent, and whether it must not have been acknowledged.
 #[test]
-fn a_message_over_a_former_session_is_caught() {
-    use NoteKind::{Connected, RivalAsked, RivalConnected};
+fn detects_message_from_stale_session() {
+    use ConnectionEventKind::{Connected, RivalAsked, RivalConnected};
     let rows = [
         (vec![(RivalAsked, 15_120), (RivalConnected, 15_150)], 1),
         // It was not yet told, or never.
@@ -274,149 +292,162 @@ fn a_message_over_a_former_session_is_caught() {
             0,
         ),
     ];
-    for (notes, breaches) in rows {
+    for (notes, violations) in rows {
         let mut all = records();
         all.extend(notes.iter().map(|(kind, at_ms)| note(3, *kind, *at_ms)));
         // One message of device 3 after 15.1 s is left.
-        all.retain(|record| !matches!(record, Record::Op(op) if op.subject == 3 && op.sent_us > 15_200_000));
-        let broken = broken(&evidence(&all));
-        assert_eq!(broken.get("one_session").copied().unwrap_or(0), breaches, "{notes:?}");
+        all.retain(
+            |record| !matches!(record, HistoryRecord::HistoryOp(op) if op.subject == 3 && op.sent_us > 15_200_000),
+        );
+        let counts = violated(&evidence(&all));
+        assert_eq!(counts.get("one_session").copied().unwrap_or(0), violations, "{notes:?}");
     }
 }
 
 #[test]
-fn a_call_that_comes_twice_or_gets_another_ones_answer_is_caught() {
-    let with = |more: &[(Kind, u64, u64)]| {
+fn detects_duplicate_call_or_mismatched_response() {
+    let with = |more: &[(SimOpKind, u64, u64)]| {
         let mut all = records();
         for (kind, n, other) in more {
-            let Record::Op(mut op) = request(*kind, 1, *n, 7_000, 10, Outcome::Ok) else {
+            let HistoryRecord::HistoryOp(mut op) = request(*kind, 1, *n, 7_000, 10, SimOpOutcome::Ok) else {
                 unreachable!()
             };
             op.other = *other;
-            all.push(Record::Op(op));
+            all.push(HistoryRecord::HistoryOp(op));
         }
         evidence(&all)
     };
-    breaks(&with(&[(Kind::Called, 9, 0)]), "one_method_answer");
-    breaks(
-        &with(&[(Kind::Called, 10, 0), (Kind::Method, 10, 9)]),
+    assert_violates(&with(&[(SimOpKind::Called, 9, 0)]), "one_method_answer");
+    assert_violates(
+        &with(&[(SimOpKind::Called, 10, 0), (SimOpKind::Method, 10, 9)]),
         "one_method_answer",
     );
-    breaks(&with(&[(Kind::Method, 10, 10)]), "one_method_answer");
+    assert_violates(&with(&[(SimOpKind::Method, 10, 10)]), "one_method_answer");
     // A call whose answer was lost.
-    assert_eq!(broken(&with(&[(Kind::Called, 10, 0)])), BTreeMap::new());
+    assert_eq!(violated(&with(&[(SimOpKind::Called, 10, 0)])), BTreeMap::new());
 }
 
 /// Rows: how old the oldest message was that went with the former cluster, and whether that is too old.
 #[test]
-fn what_a_restore_lacks_is_told_and_must_be_recent() {
+fn restore_loss_is_reported_and_must_be_recent() {
     for (oldest_us, is_late) in [(12_000_000, false), (21_000_000, true)] {
-        let mut evidence = sound();
+        let mut evidence = valid_evidence();
         if let Some(findings) = &mut evidence.findings {
             (findings.lost.messages, findings.lost.oldest_us) = (70, oldest_us);
         }
-        let rulings = judge(&evidence, &[]);
-        let ruling = rulings
+        let results = check_all(&evidence, &[]);
+        let result = results
             .iter()
-            .find(|ruling| ruling.invariant == "lost_is_recent")
+            .find(|result| result.invariant == "lost_is_recent")
             .unwrap();
-        assert_eq!(ruling.holds == Holds::No, is_late, "{ruling:?}");
-        assert!(ruling.evidence.starts_with("70 messages"), "{}", ruling.evidence);
+        assert_eq!(result.holds == InvariantStatus::No, is_late, "{result:?}");
+        assert!(result.evidence.starts_with("70 messages"), "{}", result.evidence);
     }
 }
 
 /// The restored log goes on where the former one was at the moment it returned to.
 #[test]
-fn places_of_what_was_lost_are_given_out_again() {
+fn restore_may_reuse_lost_log_indexes() {
     let mut all = records();
     all.extend([acked(0, 201, 20_500, 2, 5_000), acked(0, 202, 26_000, 1_048_578, 5_000)]);
     let mut evidence = evidence(&all);
-    breaks(&evidence, "one_owner_per_term");
+    assert_violates(&evidence, "one_owner_per_term");
     (evidence.restored[0].moment_us, evidence.restored[0].began_us) = (20_400_000, 25_000_000);
-    assert_eq!(broken(&evidence), BTreeMap::new());
+    assert_eq!(violated(&evidence), BTreeMap::new());
 }
 
 #[test]
-fn planted_state_is_caught() {
-    let mut differs = sound();
-    differs.digests[0].replicas[1].2 = "x".into();
-    breaks(&differs, "replicas_agree");
-    let mut ghosts = sound();
-    ghosts.presence = Some(Presence {
+fn detects_divergence_stale_presence_and_memory_excess() {
+    let mut diverged = valid_evidence();
+    diverged.digests[0].replicas[1].2 = "x".into();
+    assert_violates(&diverged, "replicas_agree");
+    let mut stale_presence = valid_evidence();
+    stale_presence.presence = Some(PresenceCounts {
         connected: 4,
         listed: 4,
         listed_after_leaving: Some(2),
     });
-    breaks(&ghosts, "presence_converges");
-    let mut large = sound();
+    assert_violates(&stale_presence, "presence_converges");
+    let mut large = valid_evidence();
     large.memory.push((2, 2 << 30));
-    breaks(&large, "memory_bounded");
+    assert_violates(&large, "memory_bounded");
 }
 
 #[test]
-fn planted_requests_are_caught() {
-    let with = |record: Record| {
+fn detects_hung_request_and_missing_desired_change() {
+    let with = |record: HistoryRecord| {
         let mut all = records();
         all.push(record);
         evidence(&all)
     };
-    breaks(
-        &with(request(Kind::OperatorRead, 1, 3, 100, 30_000, Outcome::Unknown)),
+    assert_violates(
+        &with(request(
+            SimOpKind::OperatorRead,
+            1,
+            3,
+            100,
+            30_000,
+            SimOpOutcome::Unknown,
+        )),
         "no_hang",
     );
-    breaks(
-        &with(request(Kind::DesiredWrite, 1, 8, 7_000, 10, Outcome::Ok)),
+    assert_violates(
+        &with(request(SimOpKind::DesiredWrite, 1, 8, 7_000, 10, SimOpOutcome::Ok)),
         "desired_arrives",
     );
     // Unknown may have happened or not; a change of the last moment need not have arrived.
     for record in [
-        request(Kind::DesiredWrite, 1, 8, 7_000, 10, Outcome::Unknown),
-        request(Kind::DesiredWrite, 1, 8, 19_000, 10, Outcome::Ok),
+        request(SimOpKind::DesiredWrite, 1, 8, 7_000, 10, SimOpOutcome::Unknown),
+        request(SimOpKind::DesiredWrite, 1, 8, 19_000, 10, SimOpOutcome::Ok),
     ] {
-        assert_eq!(broken(&with(record)), BTreeMap::new());
+        assert_eq!(violated(&with(record)), BTreeMap::new());
     }
 }
 
 /// The change that was asked for last came before the one that was asked for first: what the device
 /// has is the newest by version, and nothing is missing.
 #[test]
-fn which_change_is_the_newest_is_told_by_its_version() {
+fn latest_desired_change_is_determined_by_version() {
     let change = |mark, version, at_ms: u64| {
-        let mut op = Op::new(2, Kind::DesiredWrite, mark);
+        let mut op = HistoryOp::new(2, SimOpKind::DesiredWrite, mark);
         (op.intended_us, op.sent_us, op.done_us) = (at_ms * 1_000, at_ms * 1_000, 9_300_000);
         op.version = version;
-        Record::Op(op)
+        HistoryRecord::HistoryOp(op)
     };
     let mut all = records();
     all.extend([change(8, 9, 9_000), change(9, 8, 9_100)]);
-    breaks(&evidence(&all), "desired_arrives");
-    let mut seen = Op::new(2, Kind::DesiredSeen, 8);
+    assert_violates(&evidence(&all), "desired_arrives");
+    let mut seen = HistoryOp::new(2, SimOpKind::DesiredSeen, 8);
     (seen.version, seen.done_us) = (9, 9_400_000);
-    all.push(Record::Op(seen));
-    assert_eq!(broken(&evidence(&all)), BTreeMap::new());
+    all.push(HistoryRecord::HistoryOp(seen));
+    assert_eq!(violated(&evidence(&all)), BTreeMap::new());
 }
 
 #[test]
-fn a_silent_shard_that_no_fault_touched_is_caught() {
-    let silent = |shard: u32| {
+fn detects_stall_of_unaffected_shard() {
+    let with_stalled_shard = |shard: u32| {
         let mut all = records();
         for record in &mut all {
-            if let Record::Op(op) = record {
-                let is_its = op.kind == Kind::Telemetry && op.subject == shard;
-                if is_its && (9_000_000..13_000_000).contains(&op.done_us) {
-                    (op.outcome, op.place) = (Outcome::Unknown, None);
+            if let HistoryRecord::HistoryOp(op) = record {
+                let is_on_shard = op.kind == SimOpKind::Telemetry && op.subject == shard;
+                if is_on_shard && (9_000_000..13_000_000).contains(&op.done_us) {
+                    (op.outcome, op.position) = (SimOpOutcome::Unknown, None);
                 }
             }
         }
         evidence(&all)
     };
-    breaks(&silent(2), "unaffected_undisturbed");
-    assert_eq!(broken(&silent(1)), BTreeMap::new(), "the fault led this shard");
-    let availability = silent(2).facts.availability(9_000_000, 13_000_000).unwrap();
+    assert_violates(&with_stalled_shard(2), "unaffected_undisturbed");
+    assert_eq!(
+        violated(&with_stalled_shard(1)),
+        BTreeMap::new(),
+        "the fault led this shard"
+    );
+    let availability = with_stalled_shard(2).facts.availability(9_000_000, 13_000_000).unwrap();
     assert!((0.7..0.8).contains(&availability), "{availability}");
     // A moment of the second in which it fell silent is not all of it.
-    let until = |to| silent(2).facts.availability(5_000_000, to);
+    let until = |to| with_stalled_shard(2).facts.availability(5_000_000, to);
     assert_eq!(until(9_030_000), until(9_000_000));
-    let shorter_than_a_second = silent(1).facts.availability(9_400_000, 10_300_000);
+    let shorter_than_a_second = with_stalled_shard(1).facts.availability(9_400_000, 10_300_000);
     assert!(shorter_than_a_second.is_some());
 }

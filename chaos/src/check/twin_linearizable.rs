@@ -1,15 +1,15 @@
 //! Each section of a twin behaves like one register whose versions the cluster hands out, so that a
 //! sort can judge it (`simulator::audit`): millions of operations a second.
 
-use simulator::audit::Fact;
+use simulator::audit::AuditInvariant;
 
-use super::{Evidence, Ruling};
+use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "twin_linearizable";
-const SENTENCE: &str = "a version of a twin belongs to one write, and versions only grow";
+const DESCRIPTION: &str = "a version of a twin belongs to one write, and versions only grow";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
-    evidence.audited(NAME, SENTENCE, &[Fact::TwinVersionsGrow], |findings| {
+pub fn check_twin_linearizable(evidence: &DrillEvidence) -> InvariantResult {
+    evidence.result_from_audit(NAME, DESCRIPTION, &[AuditInvariant::TwinVersionsGrow], |findings| {
         let text = format!("{} operations on twins, all devices", findings.twin_operations);
         (findings.twin_operations, text)
     })

@@ -1,20 +1,20 @@
 //! While a fault concerns one node's process, shards that it did not lead go on: they are never
 //! without an acknowledgement for longer than the bound.
 
-use super::{Breach, Evidence, Ruling, TOLD_MAX};
+use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "unaffected_undisturbed";
-const SENTENCE: &str = "shards that a fault does not touch go on";
+const DESCRIPTION: &str = "shards that a fault does not touch go on";
 
-pub fn judge(evidence: &Evidence) -> Ruling {
-    let bound = evidence.bounds.unaffected_gap_us;
-    let (mut judged, mut longest) = (0, 0);
-    let mut breaches = Vec::new();
+pub fn check_unaffected_undisturbed(evidence: &DrillEvidence) -> InvariantResult {
+    let limit = evidence.limits.unaffected_gap_us;
+    let (mut checked, mut longest) = (0, 0);
+    let mut violations = Vec::new();
     for fault in evidence
         .faults
         .iter()
         // A shorter one cannot show a silence longer than the bound.
-        .filter(|fault| fault.is_contained && fault.to_us.saturating_sub(fault.from_us) > bound)
+        .filter(|fault| fault.is_contained && fault.to_us.saturating_sub(fault.from_us) > limit)
     {
         for (shard, acks) in &evidence.facts.acks {
             // Where hardly anything is sent, silence says nothing.
@@ -23,12 +23,12 @@ pub fn judge(evidence: &Evidence) -> Ruling {
             if fault.shards.contains(shard) || !busy {
                 continue;
             }
-            judged += 1;
-            let end = fault.to_us.min(evidence.bounds.sending_ended_us);
+            checked += 1;
+            let end = fault.to_us.min(evidence.limits.sending_ended_us);
             let gap = longest_gap(acks, fault.from_us, end);
             longest = longest.max(gap);
-            if gap > bound {
-                breaches.push(Breach {
+            if gap > limit {
+                violations.push(InvariantViolation {
                     what: format!("shard {shard} had no acknowledgement for {:.1} s", gap as f64 / 1e6),
                     at_us: fault.from_us,
                     during: Some(fault.id.clone()),
@@ -38,21 +38,21 @@ pub fn judge(evidence: &Evidence) -> Ruling {
             }
         }
     }
-    if judged == 0 {
-        let why = format!(
+    if checked == 0 {
+        let reason = format!(
             "no fault was contained to single nodes for longer than the {:.0} s that are allowed",
-            bound as f64 / 1e6
+            limit as f64 / 1e6
         );
-        return Ruling::not_judged(NAME, SENTENCE, &why);
+        return InvariantResult::not_checked(NAME, DESCRIPTION, &reason);
     }
-    let count = breaches.len() as u64;
-    breaches.truncate(TOLD_MAX);
+    let count = violations.len() as u64;
+    violations.truncate(REPORTED_VIOLATIONS_MAX);
     let text = format!(
-        "{judged} pairs of fault and shard, the longest silence {:.2} s, allowed are {:.0} s",
+        "{checked} pairs of fault and shard, the longest silence {:.2} s, allowed are {:.0} s",
         longest as f64 / 1e6,
-        bound as f64 / 1e6
+        limit as f64 / 1e6
     );
-    Ruling::of(NAME, SENTENCE, text, count, breaches)
+    InvariantResult::of(NAME, DESCRIPTION, text, count, violations)
 }
 
 /// The longest stretch within `from..to` without any of the sorted `acks`.

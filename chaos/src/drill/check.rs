@@ -2,73 +2,73 @@
 
 use std::time::Duration;
 
-use simulator::scenario::Span;
+use simulator::scenario::HumanDuration;
 
 use super::model::{Drill, Hypothesis};
-use super::{aim, scenario};
+use super::{scenario, targeting};
 use crate::catalogue;
 
 /// Ten years.
 const CLOCK_MS: i64 = 3_650 * 86_400_000;
 
-type Problems = Vec<(String, String)>;
+type DrillProblems = Vec<(String, String)>;
 
-pub fn problems(drill: &Drill) -> Problems {
-    let mut found = Vec::new();
-    names(drill, &mut found);
-    cluster(drill, &mut found);
-    phases(drill, &mut found);
-    faults(drill, &mut found);
-    fleets(drill, &mut found);
+pub fn problems(drill: &Drill) -> DrillProblems {
+    let mut errors = Vec::new();
+    names(drill, &mut errors);
+    cluster(drill, &mut errors);
+    phases(drill, &mut errors);
+    faults(drill, &mut errors);
+    fleets(drill, &mut errors);
     // Rounds without end are refused before they are counted.
-    if found.is_empty() {
-        storms(drill, &mut found);
+    if errors.is_empty() {
+        storms(drill, &mut errors);
     }
-    nemesis(drill, &mut found);
-    hypotheses(drill, &mut found);
-    checks(drill, &mut found);
+    nemesis(drill, &mut errors);
+    hypotheses(drill, &mut errors);
+    checks(drill, &mut errors);
     // The scenario is only worth a look when the phases in it are.
-    if found.is_empty() {
-        found.extend(scenario::problems(drill));
+    if errors.is_empty() {
+        errors.extend(scenario::problems(drill));
     }
-    found
+    errors
 }
 
-fn names(drill: &Drill, found: &mut Problems) {
-    let plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    if drill.name.is_empty() || drill.name.len() > 64 || !drill.name.chars().all(plain) {
-        found.push(("name".into(), "must be 1 to 64 letters, digits, - and _".into()));
+fn names(drill: &Drill, errors: &mut DrillProblems) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    if drill.name.is_empty() || drill.name.len() > 64 || !drill.name.chars().all(is_allowed) {
+        errors.push(("name".into(), "must be 1 to 64 letters, digits, - and _".into()));
     }
 }
 
-fn within<T: PartialOrd + std::fmt::Display>(key: &str, value: T, low: T, high: T, found: &mut Problems) {
+fn check_range<T: PartialOrd + std::fmt::Display>(key: &str, value: T, low: T, high: T, errors: &mut DrillProblems) {
     if value < low || value > high {
-        found.push((key.to_owned(), format!("{value} is not within {low}..={high}")));
+        errors.push((key.to_owned(), format!("{value} is not within {low}..={high}")));
     }
 }
 
-fn cluster(drill: &Drill, found: &mut Problems) {
-    within("cluster.nodes", drill.cluster.nodes, 1, 9, found);
-    within("cluster.shards", drill.cluster.shards, 1, 256, found);
+fn cluster(drill: &Drill, errors: &mut DrillProblems) {
+    check_range("cluster.nodes", drill.cluster.nodes, 1, 9, errors);
+    check_range("cluster.shards", drill.cluster.shards, 1, 256, errors);
     if let Some(zones) = drill.cluster.zones {
-        within("cluster.zones", zones, 1, 9, found);
+        check_range("cluster.zones", zones, 1, 9, errors);
     }
     if let Some(mib) = drill.cluster.disk_mib {
-        within("cluster.disk_mib", mib, 256, 16_384, found);
+        check_range("cluster.disk_mib", mib, 256, 16_384, errors);
     }
     for (node, ms) in drill.cluster.clocks.iter().flatten() {
         let key = format!("cluster.clocks.{node}");
-        within(&key, *ms, -CLOCK_MS, CLOCK_MS, found);
+        check_range(&key, *ms, -CLOCK_MS, CLOCK_MS, errors);
         if !node
             .parse()
             .is_ok_and(|id: u16| (1..=drill.cluster.nodes).contains(&id))
         {
-            found.push((key, format!("there are nodes 1 to {}", drill.cluster.nodes)));
+            errors.push((key, format!("there are nodes 1 to {}", drill.cluster.nodes)));
         }
     }
     for name in drill.cluster.env.keys() {
         if !name.starts_with("HOLDFAST_") {
-            found.push((
+            errors.push((
                 format!("cluster.env.{name}"),
                 "only HOLDFAST_ variables configure a node".into(),
             ));
@@ -76,71 +76,77 @@ fn cluster(drill: &Drill, found: &mut Problems) {
     }
 }
 
-fn phases(drill: &Drill, found: &mut Problems) {
-    let (second, hour) = (Span::secs(1), Span::secs(3_600));
-    within("phases.ramp", drill.phases.ramp, second, hour, found);
-    within("phases.steady", drill.phases.steady, second, hour, found);
-    within("phases.faults", drill.phases.faults, second, Span::secs(86_400), found);
-    within("phases.settle", drill.phases.settle, second, hour, found);
+fn phases(drill: &Drill, errors: &mut DrillProblems) {
+    let (second, hour) = (HumanDuration::secs(1), HumanDuration::secs(3_600));
+    check_range("phases.ramp", drill.phases.ramp, second, hour, errors);
+    check_range("phases.steady", drill.phases.steady, second, hour, errors);
+    check_range(
+        "phases.faults",
+        drill.phases.faults,
+        second,
+        HumanDuration::secs(86_400),
+        errors,
+    );
+    check_range("phases.settle", drill.phases.settle, second, hour, errors);
 }
 
-fn kind(key: &str, kind: &str, on: &str, with: &toml::Table, found: &mut Problems) {
+fn kind(key: &str, kind: &str, on: &str, with: &toml::Table, errors: &mut DrillProblems) {
     let Some(entry) = catalogue::find(kind) else {
         let near = catalogue::nearest(kind).map_or(String::new(), |near| format!("; did you mean {near}?"));
-        found.push((
+        errors.push((
             format!("{key}.kind"),
             format!("there is no fault {kind:?}{near}; see `holdfast chaos list`"),
         ));
         return;
     };
-    for (name, why) in entry.refuse(with) {
-        found.push((format!("{key}.with.{name}"), why));
+    for (name, reason) in entry.validate(with) {
+        errors.push((format!("{key}.with.{name}"), reason));
     }
-    if let Err(why) = aim::parse_for(entry, on) {
-        found.push((format!("{key}.on"), why));
+    if let Err(reason) = targeting::parse_for(entry, on) {
+        errors.push((format!("{key}.on"), reason));
     }
 }
 
-fn faults(drill: &Drill, found: &mut Problems) {
+fn faults(drill: &Drill, errors: &mut DrillProblems) {
     if drill.fault.is_empty() && drill.nemesis.is_none() {
-        found.push(("fault".into(), "a drill needs a [[fault]] or a [nemesis]".into()));
+        errors.push(("fault".into(), "a drill needs a [[fault]] or a [nemesis]".into()));
     }
     for (at, fault) in drill.fault.iter().enumerate() {
         let key = format!("fault[{at}]");
-        kind(&key, &fault.kind, &fault.on, &fault.with, found);
-        within(
+        kind(&key, &fault.kind, &fault.on, &fault.with, errors);
+        check_range(
             &format!("{key}.for"),
             fault.length,
-            Span::millis(100),
-            Span::secs(3_600),
-            found,
+            HumanDuration::millis(100),
+            HumanDuration::secs(3_600),
+            errors,
         );
-        within(&format!("{key}.repeat"), fault.repeat, 1, 1_000, found);
+        check_range(&format!("{key}.repeat"), fault.repeat, 1, 1_000, errors);
         if fault.repeat > 1 {
-            within(
+            check_range(
                 &format!("{key}.every"),
                 fault.every,
-                Span::millis(100),
-                Span::secs(3_600),
-                found,
+                HumanDuration::millis(100),
+                HumanDuration::secs(3_600),
+                errors,
             );
         }
         let last = fault.at.0 + fault.spread.0 + fault.every.0.saturating_mul(fault.repeat.saturating_sub(1));
         if last >= drill.phases.faults.0 {
-            let (last, phase) = (Span(last), drill.phases.faults);
-            found.push((
+            let (last, phase) = (HumanDuration(last), drill.phases.faults);
+            errors.push((
                 format!("{key}.at"),
                 format!("begins at {last}, when the phase of faults ({phase}) is over"),
             ));
         }
     }
     if drill.fault.iter().map(|fault| u64::from(fault.repeat)).sum::<u64>() > 10_000 {
-        found.push(("fault".into(), "more than 10000 faults".into()));
+        errors.push(("fault".into(), "more than 10000 faults".into()));
     }
 }
 
 /// A fault that is aimed at a fleet that is not there would fall on nobody.
-fn fleets(drill: &Drill, found: &mut Problems) {
+fn fleets(drill: &Drill, errors: &mut DrillProblems) {
     let fleets = match drill.workload.get("fleet") {
         Some(toml::Value::Array(fleets)) => fleets.as_slice(),
         Some(one) => std::slice::from_ref(one),
@@ -148,69 +154,75 @@ fn fleets(drill: &Drill, found: &mut Problems) {
     };
     let names = fleets.iter().filter_map(|fleet| fleet.get("name")?.as_str());
     let names: Vec<&str> = names.collect();
-    let mut look = |key: String, on: &str| {
+    let mut check_target = |key: String, on: &str| {
         if let Some(name) = on.strip_prefix("fleet:").filter(|name| !names.contains(name)) {
             let known = names.join(", ");
-            found.push((key, format!("there is no fleet {name:?}; there are {known}")));
+            errors.push((key, format!("there is no fleet {name:?}; there are {known}")));
         }
     };
     for (at, fault) in drill.fault.iter().enumerate() {
-        look(format!("fault[{at}].on"), &fault.on);
+        check_target(format!("fault[{at}].on"), &fault.on);
     }
     for (at, choice) in drill.nemesis.iter().flat_map(|nemesis| &nemesis.fault).enumerate() {
-        look(format!("nemesis.fault[{at}].on"), &choice.on);
+        check_target(format!("nemesis.fault[{at}].on"), &choice.on);
     }
 }
 
 /// Storms are phases of the load, and phases follow one another.
-fn storms(drill: &Drill, found: &mut Problems) {
+fn storms(drill: &Drill, errors: &mut DrillProblems) {
     let storms = drill.fault.iter().enumerate();
     let storms = storms.filter(|(_, fault)| fault.kind == "load.reconnect_storm");
     let mut spans: Vec<(Duration, Duration, usize)> = storms
         .flat_map(|(at, fault)| {
-            let begins = (0..fault.repeat).map(|round| fault.at.0 + fault.every.0.saturating_mul(round));
-            begins.map(move |begins| (begins, begins + fault.length.0, at))
+            let starts = (0..fault.repeat).map(|round| fault.at.0 + fault.every.0.saturating_mul(round));
+            starts.map(move |starts| (starts, starts + fault.length.0, at))
         })
         .collect();
     spans.sort_unstable();
     let overlap = spans.windows(2).find(|pair| pair[1].0 < pair[0].1);
     if let Some([before, after]) = overlap.and_then(|pair| <[_; 2]>::try_from(pair).ok()) {
-        found.push((
+        errors.push((
             format!("fault[{}].at", after.2),
             format!(
                 "a reconnect storm begins at {}, while the one of fault[{}] lasts until {}; there is one at a time",
-                Span(after.0),
+                HumanDuration(after.0),
                 before.2,
-                Span(before.1)
+                HumanDuration(before.1)
             ),
         ));
     }
 }
 
-fn nemesis(drill: &Drill, found: &mut Problems) {
+fn nemesis(drill: &Drill, errors: &mut DrillProblems) {
     let Some(nemesis) = &drill.nemesis else { return };
-    let hour = Span::secs(3_600);
-    within(
+    let hour = HumanDuration::secs(3_600);
+    check_range(
         "nemesis.mean_between",
         nemesis.mean_between,
-        Span::millis(100),
+        HumanDuration::millis(100),
         hour,
-        found,
+        errors,
     );
-    within("nemesis.mean_length", nemesis.mean_length, Span::secs(1), hour, found);
-    within("nemesis.at_once", nemesis.at_once, 1, 16, found);
+    check_range(
+        "nemesis.mean_length",
+        nemesis.mean_length,
+        HumanDuration::secs(1),
+        hour,
+        errors,
+    );
+    check_range("nemesis.at_once", nemesis.at_once, 1, 16, errors);
     if nemesis.fault.is_empty() {
-        found.push(("nemesis.fault".into(), "the nemesis has nothing to choose from".into()));
+        errors.push(("nemesis.fault".into(), "the nemesis has nothing to choose from".into()));
     }
     for (at, choice) in nemesis.fault.iter().enumerate() {
         let key = format!("nemesis.fault[{at}]");
-        kind(&key, &choice.kind, &choice.on, &choice.with, found);
+        kind(&key, &choice.kind, &choice.on, &choice.with, errors);
         if !(choice.weight > 0.0 && choice.weight <= 1e6) {
-            found.push((format!("{key}.weight"), "must be above 0, and at most 1000000".into()));
+            errors.push((format!("{key}.weight"), "must be above 0, and at most 1000000".into()));
         }
         let is_load = catalogue::find(&choice.kind).is_some_and(|entry| entry.family == "load");
         if is_load {
-            found.push((
+            errors.push((
                 format!("{key}.kind"),
                 "what the fleet does is planned: use a [[fault]]".into(),
             ));
@@ -218,7 +230,7 @@ fn nemesis(drill: &Drill, found: &mut Problems) {
     }
 }
 
-fn hypotheses(drill: &Drill, found: &mut Problems) {
+fn hypotheses(drill: &Drill, errors: &mut DrillProblems) {
     let thresholds = &drill.thresholds;
     for (name, hypothesis) in [
         ("before", &thresholds.before),
@@ -230,22 +242,22 @@ fn hypotheses(drill: &Drill, found: &mut Problems) {
             connected_share_min,
             ..
         } = hypothesis;
-        for (key, share) in [
+        for (key, fraction) in [
             ("availability_min", availability_min),
             ("connected_share_min", connected_share_min),
         ] {
-            if let Some(share) = share {
-                within(&format!("thresholds.{name}.{key}"), *share, 0.0, 1.0, found);
+            if let Some(fraction) = fraction {
+                check_range(&format!("thresholds.{name}.{key}"), *fraction, 0.0, 1.0, errors);
             }
         }
     }
     if let Some(abort) = &drill.abort {
-        for (key, share) in [
+        for (key, fraction) in [
             ("throughput_share_min", abort.throughput_share_min),
             ("connected_share_min", abort.connected_share_min),
         ] {
-            if let Some(share) = share {
-                within(&format!("abort.{key}"), share, 0.0, 1.0, found);
+            if let Some(fraction) = fraction {
+                check_range(&format!("abort.{key}"), fraction, 0.0, 1.0, errors);
             }
         }
         if (
@@ -254,41 +266,41 @@ fn hypotheses(drill: &Drill, found: &mut Problems) {
             abort.connected_share_min,
         ) == (None, None, None)
         {
-            let why = "needs throughput_share_min, latency_p99_max or connected_share_min";
-            found.push(("abort".into(), why.into()));
+            let reason = "needs throughput_share_min, latency_p99_max or connected_share_min";
+            errors.push(("abort".into(), reason.into()));
         }
-        within(
+        check_range(
             "abort.within",
             abort.within,
-            Span::secs(1),
-            Span(Duration::from_secs(3_600)),
-            found,
+            HumanDuration::secs(1),
+            HumanDuration(Duration::from_secs(3_600)),
+            errors,
         );
     }
 }
 
-fn checks(drill: &Drill, found: &mut Problems) {
+fn checks(drill: &Drill, errors: &mut DrillProblems) {
     // Beyond that the operator has given up, and nothing could be late.
-    let most = simulator::run::api::PATIENCE - Duration::from_secs(1);
-    within(
+    let max_timeout = simulator::run::api::REQUEST_TIMEOUT - Duration::from_secs(1);
+    check_range(
         "checks.request_max",
         drill.checks.request_max,
-        Span::secs(1),
-        Span(most),
-        found,
+        HumanDuration::secs(1),
+        HumanDuration(max_timeout),
+        errors,
     );
-    within(
+    check_range(
         "checks.lost_age_max",
         drill.checks.lost_age_max,
-        Span::secs(1),
-        Span::secs(3_600),
-        found,
+        HumanDuration::secs(1),
+        HumanDuration::secs(3_600),
+        errors,
     );
     let known = crate::check::names();
     for (at, name) in drill.checks.without.iter().enumerate() {
         if !known.contains(&name.as_str()) {
             let known = known.join(", ");
-            found.push((
+            errors.push((
                 format!("checks.without[{at}]"),
                 format!("there is no invariant {name:?}; there are {known}"),
             ));

@@ -1,13 +1,13 @@
 //! A drill: what it says, whether it makes sense, which faults happen when, and what to expect.
 
-mod aim;
+pub mod builtin;
 mod check;
-mod copies;
 pub mod model;
 mod plan;
 mod predict;
+mod redundancy;
 mod scenario;
-pub mod shipped;
+mod targeting;
 mod view;
 
 use std::fmt;
@@ -15,24 +15,24 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use simulator::scenario::locate::{line_of, Locator};
-use simulator::scenario::{shape, text, Problem};
+use simulator::scenario::locate::{line_of, TomlLocator};
+use simulator::scenario::{shape, text, FileValidationError};
 
-pub use aim::{aim, Aimed};
 pub use model::Drill;
-pub use plan::{plan, single, Planned};
-pub use predict::{predict, Impact};
-pub use scenario::{guests, scenario, Reach};
-pub use view::{NodeView, ShardView, View};
+pub use plan::{plan, single, PlannedFault};
+pub use predict::{predict, FaultImpact};
+pub use scenario::{scenario, temporary_device_count, LoadTarget};
+pub use targeting::{resolve_targets, TargetedFault};
+pub use view::{ObservedCluster, ObservedNode, ObservedShard};
 
 /// Drill files are small.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// A brief run's phase of faults.
-const BRIEF: Duration = Duration::from_secs(12);
+const BRIEF_FAULT_PHASE: Duration = Duration::from_secs(12);
 
 /// A drill that makes sense.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedDrill {
     /// A file, or the name of a drill that ships.
     pub path: PathBuf,
     pub text: String,
@@ -40,23 +40,23 @@ pub struct Loaded {
 }
 
 #[derive(Debug)]
-pub enum LoadError {
+pub enum DrillLoadError {
     Unreadable {
         path: PathBuf,
         source: std::io::Error,
     },
     /// It makes no sense; lines are those of the file.
-    Refused {
+    Invalid {
         path: PathBuf,
-        problems: Vec<Problem>,
+        problems: Vec<FileValidationError>,
     },
 }
 
-impl fmt::Display for LoadError {
+impl fmt::Display for DrillLoadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreadable { path, source } => write!(f, "{} cannot be read: {source}", path.display()),
-            Self::Refused { path, problems } => {
+            Self::Invalid { path, problems } => {
                 let lines = problems.iter().map(|problem| format!("{}:{problem}", path.display()));
                 f.write_str(&lines.collect::<Vec<_>>().join("\n"))
             }
@@ -64,27 +64,27 @@ impl fmt::Display for LoadError {
     }
 }
 
-impl std::error::Error for LoadError {}
+impl std::error::Error for DrillLoadError {}
 
 /// Reads a drill: a file, or the name of one that ships.
 ///
 /// # Errors
-/// See [`LoadError`].
-pub fn load(what: &Path) -> Result<Loaded, LoadError> {
-    let unreadable = |source| LoadError::Unreadable {
-        path: what.to_owned(),
+/// See [`DrillLoadError`].
+pub fn load(path_or_name: &Path) -> Result<LoadedDrill, DrillLoadError> {
+    let unreadable = |source| DrillLoadError::Unreadable {
+        path: path_or_name.to_owned(),
         source,
     };
-    if let Some(text) = what.to_str().and_then(shipped::source) {
-        if !what.exists() || what.is_dir() {
-            return parse(what, text.to_owned());
+    if let Some(text) = path_or_name.to_str().and_then(builtin::source) {
+        if !path_or_name.exists() || path_or_name.is_dir() {
+            return parse(path_or_name, text.to_owned());
         }
     }
-    match text::read(what, FILE_BYTES_MAX) {
-        Ok(text) => parse(what, text),
-        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => Err(LoadError::Refused {
-            path: what.to_owned(),
-            problems: vec![Problem::whole(error.to_string())],
+    match text::read(path_or_name, FILE_BYTES_MAX) {
+        Ok(text) => parse(path_or_name, text),
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => Err(DrillLoadError::Invalid {
+            path: path_or_name.to_owned(),
+            problems: vec![FileValidationError::for_file(error.to_string())],
         }),
         Err(error) => Err(unreadable(error)),
     }
@@ -93,20 +93,20 @@ pub fn load(what: &Path) -> Result<Loaded, LoadError> {
 /// As [`load`], of a text; `path` is for messages.
 ///
 /// # Errors
-/// See [`LoadError`].
-pub fn parse(path: &Path, text: String) -> Result<Loaded, LoadError> {
-    let refused = |problems| LoadError::Refused {
+/// See [`DrillLoadError`].
+pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
+    let invalid = |problems| DrillLoadError::Invalid {
         path: path.to_owned(),
         problems,
     };
-    let locator = Locator::new(&text);
-    let misshapen = toml::from_str(&text).map(|document| shape::problems(&document, &SCHEMA));
-    if let Some(found) = misshapen.ok().filter(|found| !found.is_empty()) {
-        return Err(refused(locator.problems(found)));
+    let locator = TomlLocator::new(&text);
+    let schema_problems = toml::from_str(&text).map(|document| shape::problems(&document, &SCHEMA));
+    if let Some(found) = schema_problems.ok().filter(|found| !found.is_empty()) {
+        return Err(invalid(locator.problems(found)));
     }
     let drill: Drill = toml::from_str(&text).map_err(|error| {
         let at = error.span().map(|span| span.start);
-        refused(vec![Problem {
+        invalid(vec![FileValidationError {
             line: at.map_or(1, |at| line_of(&text, at)),
             key: at.and_then(|at| locator.key_at(at)).unwrap_or_default(),
             reason: error.message().lines().collect::<Vec<_>>().join("; "),
@@ -114,9 +114,9 @@ pub fn parse(path: &Path, text: String) -> Result<Loaded, LoadError> {
     })?;
     let found = check::problems(&drill);
     if !found.is_empty() {
-        return Err(refused(locator.problems(found)));
+        return Err(invalid(locator.problems(found)));
     }
-    Ok(Loaded {
+    Ok(LoadedDrill {
         path: path.to_owned(),
         text,
         drill,
@@ -127,15 +127,16 @@ static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(|| schemars::schema_f
 
 impl Drill {
     /// The same drill in little time: times of phases and faults shrink together.
-    pub fn brief(&mut self) {
-        let part = (BRIEF.as_secs_f64() / self.phases.faults.as_secs_f64()).min(1.0);
-        let shrink =
-            |span: &mut simulator::scenario::Span| span.0 = span.0.mul_f64(part).max(Duration::from_millis(500));
+    pub fn shorten(&mut self) {
+        let scale = (BRIEF_FAULT_PHASE.as_secs_f64() / self.phases.faults.as_secs_f64()).min(1.0);
+        let shrink = |span: &mut simulator::scenario::HumanDuration| {
+            span.0 = span.0.mul_f64(scale).max(Duration::from_millis(500))
+        };
         shrink(&mut self.phases.faults);
         self.phases.steady.0 = self.phases.steady.0.min(Duration::from_secs(4));
         for fault in &mut self.fault {
             shrink(&mut fault.at);
-            fault.spread.0 = fault.spread.0.mul_f64(part);
+            fault.spread.0 = fault.spread.0.mul_f64(scale);
             shrink(&mut fault.length);
             shrink(&mut fault.every);
         }

@@ -6,7 +6,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use simulator::scenario::Span;
+use simulator::scenario::HumanDuration;
 
 /// Load, faults over time, and what must hold.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -26,7 +26,7 @@ pub struct Drill {
     #[serde(default)]
     pub slower_beyond: Option<u32>,
     #[serde(default)]
-    pub cluster: ClusterWish,
+    pub cluster: DrillClusterSpec,
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     pub workload: toml::Table,
     /// A rule that watches the drill's devices, with the keys of a file for `holdfast rule put`; whether each crossing
@@ -35,25 +35,26 @@ pub struct Drill {
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     pub rule: Option<toml::Table>,
     #[serde(default)]
-    pub phases: Phases,
+    pub phases: DrillPhases,
     #[serde(default)]
-    pub fault: Vec<FaultAt>,
+    pub fault: Vec<ScheduledFault>,
     #[serde(default)]
     pub nemesis: Option<Nemesis>,
     #[serde(default)]
-    pub thresholds: Thresholds,
+    pub thresholds: DrillThresholds,
     #[serde(default)]
-    pub abort: Option<Abort>,
+    pub abort: Option<AbortConditions>,
     #[serde(default)]
-    pub checks: Checks,
+    pub checks: CheckSettings,
     #[serde(default)]
-    pub expect: Expect,
+    pub expect: DrillExpectation,
 }
 
 /// The cluster that `chaos run` starts where it is given none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct ClusterWish {
+#[schemars(rename = "ClusterWish")]
+pub struct DrillClusterSpec {
     /// 1..=9.
     pub nodes: u16,
     /// 1..=256.
@@ -76,7 +77,7 @@ pub struct ClusterWish {
     pub env: std::collections::BTreeMap<String, String>,
 }
 
-impl Default for ClusterWish {
+impl Default for DrillClusterSpec {
     fn default() -> Self {
         Self {
             nodes: 3,
@@ -95,24 +96,25 @@ impl Default for ClusterWish {
 /// How long each phase lasts. Their order is fixed.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Phases {
+#[schemars(rename = "Phases")]
+pub struct DrillPhases {
     /// Devices connect. 1s..=1h.
-    pub ramp: Span,
+    pub ramp: HumanDuration,
     /// The hypothesis is tested before anything is broken. 1s..=1h.
-    pub steady: Span,
+    pub steady: HumanDuration,
     /// 1s..=24h.
-    pub faults: Span,
+    pub faults: HumanDuration,
     /// Within this after the last heal everything serves again. 1s..=1h.
-    pub settle: Span,
+    pub settle: HumanDuration,
 }
 
-impl Default for Phases {
+impl Default for DrillPhases {
     fn default() -> Self {
         Self {
-            ramp: Span::secs(5),
-            steady: Span::secs(8),
-            faults: Span::secs(30),
-            settle: Span::secs(90),
+            ramp: HumanDuration::secs(5),
+            steady: HumanDuration::secs(8),
+            faults: HumanDuration::secs(30),
+            settle: HumanDuration::secs(90),
         }
     }
 }
@@ -120,26 +122,27 @@ impl Default for Phases {
 /// A fault at a fixed time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct FaultAt {
+#[schemars(rename = "FaultAt")]
+pub struct ScheduledFault {
     /// As in `holdfast chaos list`.
     pub kind: String,
     /// `busiest`, `idlest`, `random`, `all`, `minority`, `catalog`, `node:N`, `shard:N`, `zone:NAME`.
     #[serde(default = "random")]
     pub on: String,
     /// From the beginning of the phase of faults.
-    pub at: Span,
+    pub at: HumanDuration,
     /// Up to this much later, drawn from the seed.
     #[serde(default)]
-    pub spread: Span,
+    pub spread: HumanDuration,
     #[serde(rename = "for", alias = "duration", default = "five")]
     #[schemars(extend("aliases" = ["duration"]))]
-    pub length: Span,
+    pub length: HumanDuration,
     /// Times in all. 1..=1000.
     #[serde(default = "once")]
     pub repeat: u32,
     /// From one to the next.
     #[serde(default = "ten")]
-    pub every: Span,
+    pub every: HumanDuration,
     #[serde(default)]
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     pub with: toml::Table,
@@ -150,19 +153,20 @@ pub struct FaultAt {
 #[serde(deny_unknown_fields)]
 pub struct Nemesis {
     /// Mean time from one fault to the next. 100ms..=1h.
-    pub mean_between: Span,
+    pub mean_between: HumanDuration,
     /// Mean length of a fault, at least a second. 1s..=1h.
     #[serde(default = "five")]
-    pub mean_length: Span,
+    pub mean_length: HumanDuration,
     /// How many at the same time, at most. 1..=16.
     #[serde(default = "once")]
     pub at_once: u32,
-    pub fault: Vec<Choice>,
+    pub fault: Vec<NemesisChoice>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Choice {
+#[schemars(rename = "Choice")]
+pub struct NemesisChoice {
     pub kind: String,
     #[serde(default = "random")]
     pub on: String,
@@ -177,7 +181,8 @@ pub struct Choice {
 /// The hypothesis, before, during and after the faults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Thresholds {
+#[schemars(rename = "Thresholds")]
+pub struct DrillThresholds {
     /// Broken: no verdict, because the cluster was not well before anything was done to it.
     pub before: Hypothesis,
     pub during: Hypothesis,
@@ -193,7 +198,7 @@ pub struct Hypothesis {
     /// Latency of acknowledged telemetry from its intended time.
     #[serde(alias = "latency_p99")]
     #[schemars(extend("aliases" = ["latency_p99"]))]
-    pub latency_p99_max: Option<Span>,
+    pub latency_p99_max: Option<HumanDuration>,
     /// Share of the devices that is connected at the end of the phase.
     pub connected_share_min: Option<f64>,
 }
@@ -201,7 +206,8 @@ pub struct Hypothesis {
 /// When everything is healed at once and the drill ends early: one of these is broken …
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Abort {
+#[schemars(rename = "Abort")]
+pub struct AbortConditions {
     /// Acknowledgements, as a share of what was acknowledged in the steady phase.
     #[serde(default)]
     pub throughput_share_min: Option<f64>,
@@ -209,40 +215,41 @@ pub struct Abort {
     #[serde(default)]
     #[serde(alias = "latency_p99")]
     #[schemars(extend("aliases" = ["latency_p99"]))]
-    pub latency_p99_max: Option<Span>,
+    pub latency_p99_max: Option<HumanDuration>,
     /// Share of the devices that is connected.
     #[serde(default)]
     pub connected_share_min: Option<f64>,
     /// … for this long. 1s..=1h.
-    pub within: Span,
+    pub within: HumanDuration,
 }
 
 /// Which invariants are judged, and their bounds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Checks {
+#[schemars(rename = "Checks")]
+pub struct CheckSettings {
     /// Invariants that this drill does not judge, by name.
     pub without: Vec<String>,
     /// Resident memory of any node, MiB.
     pub memory_mib_max: u64,
     /// A shard that no fault touched is never without an acknowledgement for longer.
-    pub unaffected_gap_max: Span,
+    pub unaffected_gap_max: HumanDuration,
     /// No request of the operator's takes longer. The nodes' own deadline is 10 s; at 15 s the operator
     /// gives up. 1s..=14s.
-    pub request_max: Span,
+    pub request_max: HumanDuration,
     /// What went with a lost cluster was acknowledged at most so long before: the 15 s of the backup, and some for
     /// a busy machine. 1s..=1h.
-    pub lost_age_max: Span,
+    pub lost_age_max: HumanDuration,
 }
 
-impl Default for Checks {
+impl Default for CheckSettings {
     fn default() -> Self {
         Self {
             without: Vec::new(),
             memory_mib_max: 2_048,
-            unaffected_gap_max: Span::secs(10),
-            request_max: Span::secs(13),
-            lost_age_max: Span::secs(20),
+            unaffected_gap_max: HumanDuration::secs(10),
+            request_max: HumanDuration::secs(13),
+            lost_age_max: HumanDuration::secs(20),
         }
     }
 }
@@ -250,7 +257,8 @@ impl Default for Checks {
 /// What whoever wrote the drill expects; told beside what is predicted and measured.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Expect {
+#[schemars(rename = "Expect")]
+pub struct DrillExpectation {
     /// Whether a majority of every shard's replicas is whole throughout.
     pub majority_survives: Option<bool>,
     pub text: String,
@@ -268,9 +276,9 @@ fn unit() -> f64 {
 fn random() -> String {
     "random".into()
 }
-fn five() -> Span {
-    Span::secs(5)
+fn five() -> HumanDuration {
+    HumanDuration::secs(5)
 }
-fn ten() -> Span {
-    Span::secs(10)
+fn ten() -> HumanDuration {
+    HumanDuration::secs(10)
 }

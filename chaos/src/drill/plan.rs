@@ -7,17 +7,17 @@ use serde::Serialize;
 use simulator::payloads::seeded_rng::{salt, SeededRng};
 
 use super::model::{Drill, Nemesis};
-use crate::catalogue::{self, Entry};
+use crate::catalogue::{self, FaultSpec};
 
 /// Faults one drill has, at most.
 const FAULTS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Planned {
+pub struct PlannedFault {
     /// Names it in this drill: `1-process.kill`.
     pub id: String,
     #[serde(skip)]
-    pub entry: &'static Entry,
+    pub entry: &'static FaultSpec,
     pub kind: &'static str,
     pub on: String,
     /// From the beginning of the phase of faults.
@@ -30,49 +30,49 @@ pub struct Planned {
 }
 
 /// All faults, in order of time.
-pub fn plan(drill: &Drill, seed: u64) -> Vec<Planned> {
-    let mut found = Vec::new();
+pub fn plan(drill: &Drill, seed: u64) -> Vec<PlannedFault> {
+    let mut schedule = Vec::new();
     let mut rng = SeededRng::fork(seed, &[salt("spread")]);
     for fault in &drill.fault {
         for round in 0..fault.repeat {
             let at = fault.at.0 + fault.every.0 * round + fault.spread.0.mul_f64(rng.unit());
-            push(&mut found, &fault.kind, &fault.on, at, fault.length.0, &fault.with);
+            push(&mut schedule, &fault.kind, &fault.on, at, fault.length.0, &fault.with);
         }
     }
     if let Some(nemesis) = &drill.nemesis {
-        draw(nemesis, drill.phases.faults.0, seed, &mut found);
+        draw(nemesis, drill.phases.faults.0, seed, &mut schedule);
     }
-    found.sort_by_key(|planned| planned.at);
-    found.truncate(FAULTS_MAX);
-    for (number, planned) in (1u64..).zip(&mut found) {
+    schedule.sort_by_key(|planned| planned.at);
+    schedule.truncate(FAULTS_MAX);
+    for (number, planned) in (1u64..).zip(&mut schedule) {
         planned.id = format!("{number}-{}", planned.kind);
         planned.seed = seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
-    found
+    schedule
 }
 
-fn push(found: &mut Vec<Planned>, kind: &str, on: &str, at: Duration, length: Duration, with: &toml::Table) {
+fn push(schedule: &mut Vec<PlannedFault>, kind: &str, on: &str, at: Duration, length: Duration, with: &toml::Table) {
     let Some(entry) = catalogue::find(kind) else { return };
-    found.push(Planned {
+    schedule.push(PlannedFault {
         id: String::new(),
         entry,
         kind: entry.id,
         on: on.to_owned(),
         at,
         length,
-        with: entry.fill(with),
+        with: entry.with_defaults(with),
         seed: 0,
     });
 }
 
-fn draw(nemesis: &Nemesis, phase: Duration, seed: u64, found: &mut Vec<Planned>) {
+fn draw(nemesis: &Nemesis, phase: Duration, seed: u64, schedule: &mut Vec<PlannedFault>) {
     let mut rng = SeededRng::fork(seed, &[salt("nemesis")]);
     let weights: Vec<f64> = nemesis.fault.iter().map(|choice| choice.weight).collect();
     let mut at = Duration::ZERO;
     let mut ends: Vec<Duration> = Vec::new();
     loop {
         at += nemesis.mean_between.0.mul_f64(rng.exponential().clamp(0.1, 4.0));
-        if at >= phase || found.len() >= FAULTS_MAX {
+        if at >= phase || schedule.len() >= FAULTS_MAX {
             return;
         }
         let choice = &nemesis.fault[rng.weighted(&weights)];
@@ -86,7 +86,7 @@ fn draw(nemesis: &Nemesis, phase: Duration, seed: u64, found: &mut Vec<Planned>)
             continue;
         }
         ends.push(at + length);
-        push(found, &choice.kind, &choice.on, at, length, &choice.with);
+        push(schedule, &choice.kind, &choice.on, at, length, &choice.with);
     }
 }
 
@@ -94,19 +94,28 @@ fn draw(nemesis: &Nemesis, phase: Duration, seed: u64, found: &mut Vec<Planned>)
 ///
 /// # Errors
 /// What is wrong with it: key and reason.
-pub fn single(kind: &str, on: &str, length: Duration, with: &toml::Table) -> Result<Planned, Vec<(String, String)>> {
+pub fn single(
+    kind: &str,
+    on: &str,
+    length: Duration,
+    with: &toml::Table,
+) -> Result<PlannedFault, Vec<(String, String)>> {
     let Some(entry) = catalogue::find(kind) else {
         let near = catalogue::nearest(kind).map_or(String::new(), |near| format!("; did you mean {near}?"));
         return Err(vec![("fault".into(), format!("there is no {kind:?}{near}"))]);
     };
-    let mut problems = entry.refuse(with);
-    problems.extend(super::aim::parse_for(entry, on).err().map(|why| ("on".to_owned(), why)));
+    let mut problems = entry.validate(with);
+    problems.extend(
+        super::targeting::parse_for(entry, on)
+            .err()
+            .map(|reason| ("on".to_owned(), reason)),
+    );
     if !problems.is_empty() {
         return Err(problems);
     }
-    let mut found = Vec::new();
-    push(&mut found, kind, on, Duration::ZERO, length, with);
-    let mut planned = found.remove(0);
+    let mut schedule = Vec::new();
+    push(&mut schedule, kind, on, Duration::ZERO, length, with);
+    let mut planned = schedule.remove(0);
     planned.id = format!("inject-{kind}");
     planned.seed = u64::from(std::process::id());
     Ok(planned)

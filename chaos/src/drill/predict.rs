@@ -3,14 +3,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::aim::Aimed;
-use super::view::View;
-use crate::deed::{Between, Deed, Fate};
+use super::targeting::TargetedFault;
+use super::view::ObservedCluster;
+use crate::fault_step::{FaultStep, PacketEffect, TrafficPeer};
 use crate::proxy::Toxic;
 
 /// Predicted or measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Impact {
+pub struct FaultImpact {
     /// Shards that are without a leader for a moment.
     pub shards_leaderless: u32,
     /// Devices whose connection breaks.
@@ -19,7 +19,7 @@ pub struct Impact {
     pub majority_survives: bool,
 }
 
-impl Impact {
+impl FaultImpact {
     /// The worst of both.
     pub fn worst(self, other: Self) -> Self {
         Self {
@@ -31,7 +31,7 @@ impl Impact {
 }
 
 /// How a deed touches its node.
-struct Touch {
+struct NodeEffect {
     /// It cannot lead while this lasts.
     loses_leaders: bool,
     /// It cannot vote.
@@ -40,64 +40,64 @@ struct Touch {
     loses_clients: bool,
 }
 
-fn touch(deed: &Deed) -> Option<(u64, Touch)> {
-    let all = Touch {
+fn node_effect(step: &FaultStep) -> Option<(u64, NodeEffect)> {
+    let all = NodeEffect {
         loses_leaders: true,
         loses_vote: true,
         loses_clients: true,
     };
-    let led = |loses_clients| Touch {
+    let led = |loses_clients| NodeEffect {
         loses_leaders: true,
         loses_vote: false,
         loses_clients,
     };
-    let clients = Touch {
+    let clients = NodeEffect {
         loses_leaders: false,
         loses_vote: false,
         loses_clients: true,
     };
-    Some(match deed {
-        Deed::Kill { node }
-        | Deed::Stop { node }
-        | Deed::CrashLoop { node, .. }
-        | Deed::SlowStart { node, .. }
-        | Deed::EmptyDisk { node }
-        | Deed::Damage { node, .. }
-        | Deed::OldCopy { node }
-        | Deed::Foreign { node }
-        | Deed::SyncLies { node }
-        | Deed::ClockAtStart { node, .. }
-        | Deed::RemoveReadd { node } => (*node, all),
-        Deed::Pause { node } => (
+    Some(match step {
+        FaultStep::Kill { node }
+        | FaultStep::Stop { node }
+        | FaultStep::CrashLoop { node, .. }
+        | FaultStep::SlowStart { node, .. }
+        | FaultStep::EmptyDisk { node }
+        | FaultStep::Damage { node, .. }
+        | FaultStep::OldCopy { node }
+        | FaultStep::Foreign { node }
+        | FaultStep::SyncLies { node }
+        | FaultStep::ClockAtStart { node, .. }
+        | FaultStep::RemoveReadd { node } => (*node, all),
+        FaultStep::Pause { node } => (
             *node,
-            Touch {
+            NodeEffect {
                 loses_clients: false,
                 ..all
             },
         ),
-        Deed::Drain { node } => (*node, led(true)),
-        Deed::Toxic {
+        FaultStep::Drain { node } => (*node, led(true)),
+        FaultStep::Toxic {
             node,
             toxic: Toxic::Reset { .. } | Toxic::Corrupt { .. },
             ..
         } => (*node, clients),
-        Deed::Packets {
+        FaultStep::Packets {
             node,
             between,
-            fate: Fate::Lost { percent: 100 } | Fate::Refused { percent: 50.. },
+            fate: PacketEffect::Lost { percent: 100 } | PacketEffect::Refused { percent: 50.. },
             ..
         } => match between {
-            Between::Clients => (*node, clients),
-            Between::Peers => (
+            TrafficPeer::Clients => (*node, clients),
+            TrafficPeer::Peers => (
                 *node,
-                Touch {
+                NodeEffect {
                     loses_clients: false,
                     ..all
                 },
             ),
-            Between::Peer(_) => return None,
+            TrafficPeer::Peer(_) => return None,
         },
-        Deed::Lease { node, fault, .. } | Deed::Flap { node, fault, .. } => {
+        FaultStep::Lease { node, fault, .. } | FaultStep::Flap { node, fault, .. } => {
             let kind = fault
                 .get("kind")
                 .and_then(serde_json::Value::as_str)
@@ -106,7 +106,7 @@ fn touch(deed: &Deed) -> Option<(u64, Touch)> {
                 "disk.read_only" | "disk.eio" | "disk.sync_fails_once" => (*node, all),
                 "link.cut" | "link.drop" if is_cut(fault) && fault.get("peer").is_some_and(|peer| peer == "*") => (
                     *node,
-                    Touch {
+                    NodeEffect {
                         loses_clients: false,
                         ..all
                     },
@@ -120,37 +120,37 @@ fn touch(deed: &Deed) -> Option<(u64, Touch)> {
 }
 
 /// `connections`: devices on each node, as far as that is known.
-pub fn predict(aimed: &Aimed, view: &View, connections: &dyn Fn(u64) -> u32) -> Impact {
-    let is_all = |deed: &Deed| matches!(deed, Deed::PowerCut { .. } | Deed::LoseAll);
+pub fn predict(targeted: &TargetedFault, view: &ObservedCluster, connections: &dyn Fn(u64) -> u32) -> FaultImpact {
+    let is_all = |step: &FaultStep| matches!(step, FaultStep::PowerCut { .. } | FaultStep::LoseAll);
     let (mut leaderless, mut voteless, mut clientless) = (Vec::new(), Vec::new(), Vec::new());
-    for deed in &aimed.deeds {
-        if let Some((node, touch)) = touch(deed) {
-            leaderless.extend(touch.loses_leaders.then_some(node));
-            voteless.extend(touch.loses_vote.then_some(node));
-            clientless.extend(touch.loses_clients.then_some(node));
+    for step in &targeted.steps {
+        if let Some((node, effect)) = node_effect(step) {
+            leaderless.extend(effect.loses_leaders.then_some(node));
+            voteless.extend(effect.loses_vote.then_some(node));
+            clientless.extend(effect.loses_clients.then_some(node));
         }
     }
-    if aimed.deeds.iter().any(is_all) {
+    if targeted.steps.iter().any(is_all) {
         (leaderless, voteless, clientless) = (view.ids(), view.ids(), view.ids());
     }
     // Cuts between pairs: whoever hears less than a majority can neither lead nor vote with success.
-    for node in cut_off(aimed, view) {
+    for node in isolated_nodes(targeted, view) {
         leaderless.push(node);
         voteless.push(node);
     }
     // Whoever is away already is missed as well.
-    voteless.extend(view.away());
+    voteless.extend(view.offline_nodes());
     let shards = view.shards.iter();
     let led = shards
         .clone()
         .filter(|shard| shard.leader.is_some_and(|leader| leaderless.contains(&leader)));
     let quorum = |voters: &[u64]| {
-        let whole = voters.iter().filter(|voter| !voteless.contains(voter)).count();
-        voters.is_empty() || whole > voters.len() / 2
+        let available = voters.iter().filter(|voter| !voteless.contains(voter)).count();
+        voters.is_empty() || available > voters.len() / 2
     };
     clientless.sort_unstable();
     clientless.dedup();
-    Impact {
+    FaultImpact {
         shards_leaderless: led.count() as u32,
         devices_reconnect: clientless.iter().map(|node| connections(*node)).sum(),
         majority_survives: view.shards.iter().all(|shard| quorum(&shard.voters)),
@@ -158,10 +158,10 @@ pub fn predict(aimed: &Aimed, view: &View, connections: &dyn Fn(u64) -> u32) -> 
 }
 
 /// Nodes that the cuts of this fault leave without a majority.
-fn cut_off(aimed: &Aimed, view: &View) -> Vec<u64> {
+fn isolated_nodes(targeted: &TargetedFault, view: &ObservedCluster) -> Vec<u64> {
     let mut cuts = Vec::new();
-    for deed in &aimed.deeds {
-        if let Deed::Lease { node, fault, .. } = deed {
+    for step in &targeted.steps {
+        if let FaultStep::Lease { node, fault, .. } = step {
             if let (true, Some(peer)) = (is_cut(fault), fault.get("peer").and_then(serde_json::Value::as_u64)) {
                 cuts.push((*node, peer));
             }
@@ -171,14 +171,14 @@ fn cut_off(aimed: &Aimed, view: &View) -> Vec<u64> {
         return Vec::new();
     }
     let ids = view.ids();
-    let hears = |a: u64, b: u64| !cuts.contains(&(a, b)) && !cuts.contains(&(b, a));
-    let heard = |node: &u64| {
+    let can_reach = |a: u64, b: u64| !cuts.contains(&(a, b)) && !cuts.contains(&(b, a));
+    let reachable_count = |node: &u64| {
         ids.iter()
-            .filter(|other| **other == *node || hears(*node, **other))
+            .filter(|other| **other == *node || can_reach(*node, **other))
             .count()
     };
     ids.iter()
-        .filter(|node| heard(node) <= ids.len() / 2)
+        .filter(|node| reachable_count(node) <= ids.len() / 2)
         .copied()
         .collect()
 }

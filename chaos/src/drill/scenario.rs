@@ -4,15 +4,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use simulator::scenario::{self, LoadError, Span};
+use simulator::scenario::{self, HumanDuration, ScenarioLoadError};
 use toml::{Table, Value};
 
 use super::model::Drill;
-use super::plan::Planned;
+use super::plan::PlannedFault;
 
 /// Where the load goes.
 #[derive(Clone, Debug, Default)]
-pub struct Reach {
+pub struct LoadTarget {
     pub mqtt: Vec<String>,
     pub http: Vec<String>,
     /// The variable that holds the token.
@@ -22,7 +22,7 @@ pub struct Reach {
 }
 
 /// Load goes on while faults heal; a node that has to be replaced takes its time.
-const HEALING: Duration = Duration::from_secs(300);
+const RECOVERY_ALLOWANCE: Duration = Duration::from_secs(300);
 
 /// What is wrong with the workload; keys are those of the drill.
 pub fn problems(drill: &Drill) -> Vec<(String, String)> {
@@ -31,20 +31,20 @@ pub fn problems(drill: &Drill) -> Vec<(String, String)> {
             return vec![(format!("workload.{key}"), "the drill itself says this".into())];
         }
     }
-    let websockets = over_websocket(drill);
+    let websockets = websocket_problems(drill);
     if !websockets.is_empty() {
         return websockets;
     }
-    let reach = Reach {
+    let load_target = LoadTarget {
         mqtt: vec!["127.0.0.1:1".into()],
         http: vec!["127.0.0.1:1".into()],
         token_env: "TOKEN".into(),
         prefix: "x".into(),
     };
     let plan = super::plan::plan(drill, drill.seed);
-    match scenario::parse(Path::new("workload"), scenario(drill, drill.seed, &plan, &reach)) {
+    match scenario::parse(Path::new("workload"), scenario(drill, drill.seed, &plan, &load_target)) {
         Ok(_) => Vec::new(),
-        Err(LoadError::Refused { problems, .. }) => {
+        Err(ScenarioLoadError::Invalid { problems, .. }) => {
             let renamed = problems
                 .into_iter()
                 .map(|problem| (format!("workload.{}", problem.key), problem.reason));
@@ -55,7 +55,7 @@ pub fn problems(drill: &Drill) -> Vec<(String, String)> {
 }
 
 /// Fleets that speak MQTT over WebSocket: where nodes listen for that no cluster tells.
-fn over_websocket(drill: &Drill) -> Vec<(String, String)> {
+fn websocket_problems(drill: &Drill) -> Vec<(String, String)> {
     let fleets = drill.workload.get("fleet").and_then(Value::as_array);
     let mut found = Vec::new();
     for (at, fleet) in fleets.into_iter().flatten().enumerate() {
@@ -72,63 +72,64 @@ fn over_websocket(drill: &Drill) -> Vec<(String, String)> {
 }
 
 /// The text of the scenario.
-pub fn scenario(drill: &Drill, seed: u64, plan: &[Planned], reach: &Reach) -> String {
-    let mut whole = drill.workload.clone();
-    whole.insert("name".into(), drill.name.clone().into());
-    whole.insert("description".into(), drill.title.clone().into());
-    whole.insert(
+pub fn scenario(drill: &Drill, seed: u64, plan: &[PlannedFault], load_target: &LoadTarget) -> String {
+    let mut document = drill.workload.clone();
+    document.insert("name".into(), drill.name.clone().into());
+    document.insert("description".into(), drill.title.clone().into());
+    document.insert(
         "seed".into(),
         Value::Integer(i64::try_from(seed & (i64::MAX as u64)).unwrap_or(1)),
     );
     let list = |list: &[String]| Value::Array(list.iter().cloned().map(Value::String).collect());
     let mut target = Table::new();
-    target.insert("mqtt".into(), list(&reach.mqtt));
-    target.insert("http".into(), list(&reach.http));
-    target.insert("token_env".into(), reach.token_env.clone().into());
-    whole.insert("target".into(), Value::Table(target));
-    let begins = drill.phases.ramp.0 + drill.phases.steady.0;
-    run(&mut whole, begins + drill.phases.faults.0);
-    fleets(&mut whole, plan, begins, &reach.prefix);
-    whole.insert("phase".into(), Value::Array(phases(drill, plan)));
+    target.insert("mqtt".into(), list(&load_target.mqtt));
+    target.insert("http".into(), list(&load_target.http));
+    target.insert("token_env".into(), load_target.token_env.clone().into());
+    document.insert("target".into(), Value::Table(target));
+    let faults_start = drill.phases.ramp.0 + drill.phases.steady.0;
+    set_run_defaults(&mut document, faults_start + drill.phases.faults.0);
+    fleets(&mut document, plan, faults_start, &load_target.prefix);
+    document.insert("phase".into(), Value::Array(phases(drill, plan)));
     // Faults make desired changes late; `desired_arrives` judges them after the heal.
-    let mut audit = take(&mut whole, "audit");
+    let mut audit = take_table(&mut document, "audit");
     audit.entry("desired_deadline").or_insert_with(|| "1h".into());
-    whole.insert("audit".into(), Value::Table(audit));
-    toml::to_string(&whole).unwrap_or_default()
+    document.insert("audit".into(), Value::Table(audit));
+    toml::to_string(&document).unwrap_or_default()
 }
 
 /// A table of the scenario, to be put back; an empty one where there is none.
-fn take(whole: &mut Table, name: &str) -> Table {
-    let found = whole.remove(name).and_then(|table| table.try_into().ok());
+fn take_table(document: &mut Table, name: &str) -> Table {
+    let found = document.remove(name).and_then(|table| table.try_into().ok());
     found.unwrap_or_default()
 }
 
 /// Devices that come back soon, and are given up on soon, make faults and heals visible.
 /// Sleeping devices stay online once the faults end, so that presence and liveness can be checked exactly.
-fn run(whole: &mut Table, faults_end: Duration) {
-    let mut run = take(whole, "run");
-    run.entry("outages_until")
-        .or_insert_with(|| Span(faults_end).to_string().into());
+fn set_run_defaults(document: &mut Table, faults_end: Duration) {
+    let mut settings = take_table(document, "run");
+    settings
+        .entry("outages_until")
+        .or_insert_with(|| HumanDuration(faults_end).to_string().into());
     for (key, value) in [
         ("ack_timeout", "5s"),
         ("backoff_max", "2s"),
         ("drain", "30s"),
         ("scrape_interval", "2s"),
     ] {
-        run.entry(key).or_insert_with(|| value.into());
+        settings.entry(key).or_insert_with(|| value.into());
     }
-    whole.insert("run".into(), Value::Table(run));
+    document.insert("run".into(), Value::Table(settings));
 }
 
 /// `begins`: when the phase of faults does.
-fn fleets(whole: &mut Table, plan: &[Planned], begins: Duration, prefix: &str) {
-    let mut all = match whole.remove("fleet") {
+fn fleets(document: &mut Table, plan: &[PlannedFault], faults_start: Duration, prefix: &str) {
+    let mut all = match document.remove("fleet") {
         Some(Value::Array(all)) => all,
         Some(other) => vec![other],
         None => Vec::new(),
     };
     for planned in plan {
-        all.extend(cohort(planned, begins));
+        all.extend(cohort(planned, faults_start));
     }
     for fleet in &mut all {
         let Value::Table(fleet) = fleet else { continue };
@@ -137,14 +138,14 @@ fn fleets(whole: &mut Table, plan: &[Planned], begins: Duration, prefix: &str) {
             .entry("id")
             .or_insert_with(|| format!("{prefix}-{name}-${{n}}").into());
     }
-    whole.insert("fleet".into(), Value::Array(all));
+    document.insert("fleet".into(), Value::Array(all));
     if plan.iter().any(|planned| planned.kind == "load.firmware_wave") {
-        let mut operator = take(whole, "operator");
+        let mut operator = take_table(document, "operator");
         operator.entry("firmware_share").or_insert(Value::Float(1.0));
-        whole.insert("operator".into(), Value::Table(operator));
+        document.insert("operator".into(), Value::Table(operator));
     }
     let misbehaving: Vec<&str> = plan.iter().map(|planned| planned.kind).collect();
-    let mut profiles = take(whole, "profile");
+    let mut profiles = take_table(document, "profile");
     for (kind, name, text) in PROFILES {
         if misbehaving.contains(kind) {
             if let Ok(profile) = toml::from_str::<Table>(text) {
@@ -153,7 +154,7 @@ fn fleets(whole: &mut Table, plan: &[Planned], begins: Duration, prefix: &str) {
         }
     }
     if !profiles.is_empty() {
-        whole.insert("profile".into(), Value::Table(profiles));
+        document.insert("profile".into(), Value::Table(profiles));
     }
 }
 
@@ -177,8 +178,8 @@ const PROFILES: &[(&str, &str, &str)] = &[
 ];
 
 /// Devices that are there only while one of these faults lasts.
-pub fn guests<'a>(plan: impl IntoIterator<Item = &'a Planned>) -> u32 {
-    let count = |planned: &Planned| cohort(planned, Duration::ZERO)?.get("count")?.as_integer();
+pub fn temporary_device_count<'a>(plan: impl IntoIterator<Item = &'a PlannedFault>) -> u32 {
+    let count = |planned: &PlannedFault| cohort(planned, Duration::ZERO)?.get("count")?.as_integer();
     plan.into_iter()
         .filter_map(count)
         .sum::<i64>()
@@ -187,8 +188,8 @@ pub fn guests<'a>(plan: impl IntoIterator<Item = &'a Planned>) -> u32 {
 }
 
 /// The fleet that a fault of devices adds, for as long as it lasts.
-fn cohort(planned: &Planned, begins: Duration) -> Option<Value> {
-    let (profile, more) = match planned.kind {
+fn cohort(planned: &PlannedFault, faults_start: Duration) -> Option<Value> {
+    let (profile, extra) = match planned.kind {
         "load.poison" => ("chaos-poison", None),
         "load.duplicate_ids" => ("chaos-duplicates", None),
         "load.firmware_wave" => ("chaos-firmware", None),
@@ -203,29 +204,32 @@ fn cohort(planned: &Planned, begins: Duration) -> Option<Value> {
         "count".into(),
         planned.with.get("devices").cloned().unwrap_or(Value::Integer(20)),
     );
-    if let Some((key, value)) = more {
+    if let Some((key, value)) = extra {
         fleet.insert(key.to_owned(), value);
     }
-    let joins = begins + planned.at;
-    fleet.insert("joins".into(), Span(joins).to_string().into());
-    fleet.insert("leaves".into(), Span(joins + planned.length).to_string().into());
+    let joins = faults_start + planned.at;
+    fleet.insert("joins".into(), HumanDuration(joins).to_string().into());
+    fleet.insert(
+        "leaves".into(),
+        HumanDuration(joins + planned.length).to_string().into(),
+    );
     Some(Value::Table(fleet))
 }
 
-fn phase(kind: &str, name: &str, length: Duration, more: &[(&str, Value)]) -> Value {
+fn phase(kind: &str, name: &str, length: Duration, extra: &[(&str, Value)]) -> Value {
     let mut phase = Table::new();
     phase.insert("kind".into(), kind.into());
     phase.insert("name".into(), name.into());
     phase.insert(
         "duration".into(),
-        Span(length.max(Duration::from_millis(1))).to_string().into(),
+        HumanDuration(length.max(Duration::from_millis(1))).to_string().into(),
     );
-    phase.extend(more.iter().map(|(key, value)| ((*key).to_owned(), value.clone())));
+    phase.extend(extra.iter().map(|(key, value)| ((*key).to_owned(), value.clone())));
     Value::Table(phase)
 }
 
 /// Set-up, steady, faults with the storms in them, and time enough to heal and settle.
-fn phases(drill: &Drill, plan: &[Planned]) -> Vec<Value> {
+fn phases(drill: &Drill, plan: &[PlannedFault]) -> Vec<Value> {
     let phases = &drill.phases;
     let mut all = vec![
         phase("ramp", "set-up", phases.ramp.0, &[]),
@@ -248,6 +252,11 @@ fn phases(drill: &Drill, plan: &[Planned]) -> Vec<Value> {
     if phases.faults.0 > at {
         all.push(phase("steady", "faults", phases.faults.0 - at, &[]));
     }
-    all.push(phase("steady", "heal and settle", phases.settle.0 + HEALING, &[]));
+    all.push(phase(
+        "steady",
+        "heal and settle",
+        phases.settle.0 + RECOVERY_ALLOWANCE,
+        &[],
+    ));
     all
 }

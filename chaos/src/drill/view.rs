@@ -3,15 +3,15 @@
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct View {
-    pub nodes: Vec<NodeView>,
-    pub shards: Vec<ShardView>,
+pub struct ObservedCluster {
+    pub nodes: Vec<ObservedNode>,
+    pub shards: Vec<ObservedShard>,
     #[serde(default)]
-    pub catalog: Option<ShardView>,
+    pub catalog: Option<ObservedShard>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct NodeView {
+pub struct ObservedNode {
     pub id: u64,
     pub zone: String,
     pub state: String,
@@ -25,7 +25,7 @@ pub struct NodeView {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct ShardView {
+pub struct ObservedShard {
     pub id: u16,
     pub leader: Option<u64>,
     pub term: u64,
@@ -36,14 +36,14 @@ pub struct ShardView {
     pub fault: Option<String>,
 }
 
-impl View {
+impl ObservedCluster {
     /// A cluster that does not exist yet: what `cluster up` makes. Replicas of a shard are in zones
     /// of their own where there are enough.
-    pub fn imagined(nodes: u16, shards: u16, zones: Option<u16>) -> Self {
+    pub fn synthetic(nodes: u16, shards: u16, zones: Option<u16>) -> Self {
         let zones = u64::from(zones.unwrap_or(nodes).clamp(1, nodes.max(1)));
         let ids: Vec<u64> = (1..=u64::from(nodes)).collect();
         let replicas = if nodes >= 3 { 3 } else { 1 };
-        let node = |id: &u64| NodeView {
+        let node = |id: &u64| ObservedNode {
             id: *id,
             zone: format!("zone-{}", (id - 1) % zones + 1),
             state: "up".into(),
@@ -52,7 +52,7 @@ impl View {
         let shard = |id: u16| {
             let first = usize::from(id) % ids.len().max(1);
             let voters: Vec<u64> = (0..replicas).map(|step| ids[(first + step) % ids.len()]).collect();
-            ShardView {
+            ObservedShard {
                 id,
                 leader: voters.first().copied(),
                 term: 1,
@@ -68,14 +68,15 @@ impl View {
     }
 
     /// Nodes that take no part in elections now, whatever is done to the others.
-    pub fn away(&self) -> Vec<u64> {
-        let takes_part = |node: &&NodeView| matches!(node.state.as_str(), "up" | "draining" | "leaving" | "joining");
-        let away = self.nodes.iter().filter(|node| !takes_part(node));
-        away.map(|node| node.id).collect()
+    pub fn offline_nodes(&self) -> Vec<u64> {
+        let is_participating =
+            |node: &&ObservedNode| matches!(node.state.as_str(), "up" | "draining" | "leaving" | "joining");
+        let offline = self.nodes.iter().filter(|node| !is_participating(node));
+        offline.map(|node| node.id).collect()
     }
 
     /// What is not as it should be before anything is broken, a line for each.
-    pub fn worries(&self) -> Vec<String> {
+    pub fn health_issues(&self) -> Vec<String> {
         let nodes = self
             .nodes
             .iter()
@@ -95,10 +96,13 @@ impl View {
     }
 
     /// Whether what a drill sees afterwards is its own doing: everybody is there, and everything is led.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         let mut shards = self.shards.iter().chain(&self.catalog);
         let is_drained = self.nodes.iter().any(|node| node.state == "draining");
-        !self.nodes.is_empty() && self.away().is_empty() && !is_drained && shards.all(|shard| shard.leader.is_some())
+        !self.nodes.is_empty()
+            && self.offline_nodes().is_empty()
+            && !is_drained
+            && shards.all(|shard| shard.leader.is_some())
     }
 
     pub fn ids(&self) -> Vec<u64> {
@@ -106,7 +110,7 @@ impl View {
     }
 
     /// Shards a node leads.
-    pub fn leads(&self, node: u64) -> usize {
+    pub fn led_shard_count(&self, node: u64) -> usize {
         self.shards.iter().filter(|shard| shard.leader == Some(node)).count()
     }
 }

@@ -3,12 +3,12 @@
 //! be stored as it came.
 
 #[derive(Default)]
-pub struct Framing {
-    state: State,
+pub struct PacketBoundaryTracker {
+    state: BoundaryState,
 }
 
 #[derive(Default)]
-enum State {
+enum BoundaryState {
     #[default]
     First,
     /// Bytes of the remaining length so far.
@@ -20,45 +20,45 @@ enum State {
 }
 
 /// Type 0 is reserved: no packet begins with it.
-const SPOILT: u8 = 0x0F;
+const INVALID_FIRST_BYTE: u8 = 0x0F;
 
-impl Framing {
+impl PacketBoundaryTracker {
     /// Follows `bytes`, and spoils the first byte of each packet for which `hit` says so.
-    pub fn spoil(&mut self, bytes: &mut [u8], mut hit: impl FnMut() -> bool) -> bool {
-        let (mut at, mut spoilt) = (0, false);
+    pub fn corrupt(&mut self, bytes: &mut [u8], mut hit: impl FnMut() -> bool) -> bool {
+        let (mut at, mut corrupted) = (0, false);
         while at < bytes.len() {
             match &mut self.state {
-                State::First => {
+                BoundaryState::First => {
                     if hit() {
-                        bytes[at] = SPOILT;
-                        spoilt = true;
+                        bytes[at] = INVALID_FIRST_BYTE;
+                        corrupted = true;
                     }
-                    self.state = State::Length { value: 0, shift: 0 };
+                    self.state = BoundaryState::Length { value: 0, shift: 0 };
                     at += 1;
                 }
-                State::Length { value, shift } => {
+                BoundaryState::Length { value, shift } => {
                     let byte = bytes[at];
                     *value |= u64::from(byte & 0x7f) << *shift;
                     *shift += 7;
                     at += 1;
                     if byte < 0x80 || *shift >= 28 {
                         self.state = match *value {
-                            0 => State::First,
-                            length => State::Body(length),
+                            0 => BoundaryState::First,
+                            length => BoundaryState::Body(length),
                         };
                     }
                 }
-                State::Body(left) => {
-                    let take = (*left).min((bytes.len() - at) as u64);
-                    *left -= take;
+                BoundaryState::Body(remaining) => {
+                    let take = (*remaining).min((bytes.len() - at) as u64);
+                    *remaining -= take;
                     at += take as usize;
-                    if *left == 0 {
-                        self.state = State::First;
+                    if *remaining == 0 {
+                        self.state = BoundaryState::First;
                     }
                 }
             }
         }
-        spoilt
+        corrupted
     }
 }
 
@@ -68,16 +68,16 @@ mod tests {
 
     /// However the stream is cut, only first bytes change.
     #[test]
-    fn only_first_bytes_are_spoilt() {
+    fn only_first_bytes_are_corrupted() {
         let long = [&[0x30, 0x80, 0x01][..], &[7; 128]].concat();
         let stream = [&[0x10, 2, 9, 9][..], &[0xC0, 0], &long, &[0x30, 1, 5]].concat();
         let firsts = [0, 4, 6, stream.len() - 3];
         for size in 1..stream.len() {
-            let (mut framing, mut out) = (Framing::default(), Vec::new());
-            for piece in stream.chunks(size) {
-                let mut piece = piece.to_vec();
-                framing.spoil(&mut piece, || true);
-                out.extend(piece);
+            let (mut framing, mut out) = (PacketBoundaryTracker::default(), Vec::new());
+            for chunk in stream.chunks(size) {
+                let mut chunk = chunk.to_vec();
+                framing.corrupt(&mut chunk, || true);
+                out.extend(chunk);
             }
             for (at, (before, after)) in stream.iter().zip(&out).enumerate() {
                 assert_eq!(before != after, firsts.contains(&at), "byte {at} in pieces of {size}");

@@ -5,7 +5,7 @@
 //! connection; beyond, the sender is not read.
 
 mod framing;
-mod greeting;
+mod identity;
 #[cfg(test)]
 mod tests;
 
@@ -25,12 +25,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, Notify};
 use tokio::time::Instant;
 
-use framing::Framing;
-pub use greeting::Only;
-use greeting::{Greeting, Listening};
+use framing::PacketBoundaryTracker;
+pub use identity::DeviceFilter;
+use identity::{ClientIdentity, ConnectSniffer};
 
-const PIECE: usize = 16 * 1024;
-const PIECES: usize = 64;
+const CHUNK_BYTES: usize = 16 * 1024;
+const BUFFERED_CHUNKS_MAX: usize = 64;
 
 /// What the proxy does to connections. Lengths of time in ms, shares in percent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,23 +47,23 @@ pub enum Toxic {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum StreamDirection {
     /// From the client.
     Up,
     Down,
 }
 
 /// One proxy; `listen` stands for `upstream`.
-pub struct Front {
+pub struct NodeProxy {
     pub listen: SocketAddr,
     upstream: SocketAddr,
-    toxics: Mutex<BTreeMap<String, (Acting, Option<Only>)>>,
+    toxics: Mutex<BTreeMap<String, (ActiveToxic, Option<DeviceFilter>)>>,
     seed: AtomicU64,
 }
 
 /// A toxic, and how often it did something.
 #[derive(Clone)]
-struct Acting {
+struct ActiveToxic {
     toxic: Toxic,
     hits: Arc<AtomicU64>,
 }
@@ -71,7 +71,7 @@ struct Acting {
 /// All proxies of a warden; they end with it.
 pub struct Proxies {
     runtime: tokio::runtime::Runtime,
-    fronts: Mutex<BTreeMap<u64, Arc<Front>>>,
+    by_node: Mutex<BTreeMap<u64, Arc<NodeProxy>>>,
 }
 
 impl Proxies {
@@ -84,7 +84,7 @@ impl Proxies {
             .build()?;
         Ok(Self {
             runtime,
-            fronts: Mutex::default(),
+            by_node: Mutex::default(),
         })
     }
 
@@ -95,136 +95,136 @@ impl Proxies {
     pub fn open(&self, node: u64, upstream: &str) -> io::Result<SocketAddr> {
         let upstream: SocketAddr = upstream.parse().map_err(io::Error::other)?;
         let listener = self.runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;
-        let front = Arc::new(Front {
+        let proxy = Arc::new(NodeProxy {
             listen: listener.local_addr()?,
             upstream,
             toxics: Mutex::default(),
             seed: AtomicU64::new(node << 32),
         });
-        let listen = front.listen;
-        self.runtime.spawn(accept(listener, front.clone()));
-        self.lock().insert(node, front);
+        let listen = proxy.listen;
+        self.runtime.spawn(accept(listener, proxy.clone()));
+        self.lock().insert(node, proxy);
         Ok(listen)
     }
 
     /// For all devices, or `only` for some. `false`: there is no proxy in front of this node.
-    pub fn set(&self, node: u64, name: &str, toxic: Toxic, only: Option<Only>) -> bool {
-        let front = self.lock().get(&node).cloned();
-        let acting = Acting {
+    pub fn set(&self, node: u64, name: &str, toxic: Toxic, only: Option<DeviceFilter>) -> bool {
+        let proxy = self.lock().get(&node).cloned();
+        let active = ActiveToxic {
             toxic,
             hits: Arc::default(),
         };
-        front.is_some_and(|front| {
-            front.toxics().insert(name.to_owned(), (acting, only));
+        proxy.is_some_and(|proxy| {
+            proxy.toxics().insert(name.to_owned(), (active, only));
             true
         })
     }
 
     pub fn clear(&self, name: &str) {
-        for front in self.lock().values() {
-            front.toxics().remove(name);
+        for proxy in self.lock().values() {
+            proxy.toxics().remove(name);
         }
     }
 
     /// How often the toxic of this name did something, over all proxies; 0 once it is cleared.
     pub fn hits(&self, name: &str) -> u64 {
-        let of = |front: &Arc<Front>| {
-            let toxics = front.toxics();
+        let hits_on = |proxy: &Arc<NodeProxy>| {
+            let toxics = proxy.toxics();
             toxics
                 .get(name)
-                .map_or(0, |(acting, _)| acting.hits.load(Ordering::Relaxed))
+                .map_or(0, |(active, _)| active.hits.load(Ordering::Relaxed))
         };
-        self.lock().values().map(of).sum()
+        self.lock().values().map(hits_on).sum()
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Arc<Front>>> {
-        self.fronts.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Arc<NodeProxy>>> {
+        self.by_node.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
-impl Front {
-    fn toxics(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (Acting, Option<Only>)>> {
+impl NodeProxy {
+    fn toxics(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (ActiveToxic, Option<DeviceFilter>)>> {
         self.toxics.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// What acts on a client now. Who has not said who it is, is met by what meets everybody.
-    fn now(&self, client: Option<&Greeting>) -> Vec<Acting> {
+    fn toxics_for(&self, client: Option<&ClientIdentity>) -> Vec<ActiveToxic> {
         let toxics = self.toxics();
-        let meant = |only: &Option<Only>| match (only, client) {
+        let applies = |only: &Option<DeviceFilter>| match (only, client) {
             (None, _) => true,
-            (Some(only), Some(client)) => only.means(client),
+            (Some(only), Some(client)) => only.matches(client),
             (Some(_), None) => false,
         };
-        let acting = toxics.values().filter(|(_, only)| meant(only));
-        acting.map(|(acting, _)| acting.clone()).collect()
+        let active = toxics.values().filter(|(_, only)| applies(only));
+        active.map(|(active, _)| active.clone()).collect()
     }
 }
 
-impl Acting {
+impl ActiveToxic {
     /// Counts it if it `acts` this time, and says so.
-    fn counted(&self, acts: bool) -> bool {
-        self.hits.fetch_add(u64::from(acts), Ordering::Relaxed);
-        acts
+    fn record_hit(&self, triggered: bool) -> bool {
+        self.hits.fetch_add(u64::from(triggered), Ordering::Relaxed);
+        triggered
     }
 
     fn delay_ms(&self, rng: &mut SeededRng) -> u64 {
         let ms = self.toxic.delay_ms(rng);
-        self.counted(ms > 0);
+        self.record_hit(ms > 0);
         ms
     }
 
-    fn rate(&self, way: Way) -> Option<u64> {
-        let rate = self.toxic.rate(way);
-        self.counted(rate.is_some());
+    fn rate(&self, direction: StreamDirection) -> Option<u64> {
+        let rate = self.toxic.rate(direction);
+        self.record_hit(rate.is_some());
         rate
     }
 }
 
-async fn accept(listener: TcpListener, front: Arc<Front>) {
+async fn accept(listener: TcpListener, proxy: Arc<NodeProxy>) {
     loop {
         match listener.accept().await {
-            Ok((client, _)) => drop(tokio::spawn(connection(client, front.clone()))),
+            Ok((client, _)) => drop(tokio::spawn(connection(client, proxy.clone()))),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
 }
 
 /// What both directions of a connection share.
-struct Pair {
-    front: Arc<Front>,
+struct ProxiedConnection {
+    proxy: Arc<NodeProxy>,
     /// Something was swallowed: the connection cannot go on as if nothing were.
-    has_hole: AtomicBool,
+    has_gap: AtomicBool,
     cut: Notify,
-    client: OnceLock<Greeting>,
+    client: OnceLock<ClientIdentity>,
 }
 
-impl Pair {
-    fn toxics(&self) -> Vec<Acting> {
-        self.front.now(self.client.get())
+impl ProxiedConnection {
+    fn toxics(&self) -> Vec<ActiveToxic> {
+        self.proxy.toxics_for(self.client.get())
     }
 }
 
-async fn connection(client: TcpStream, front: Arc<Front>) {
+async fn connection(client: TcpStream, proxy: Arc<NodeProxy>) {
     // A client sees a node that does not listen as it would without the proxy.
-    let Ok(server) = TcpStream::connect(front.upstream).await else {
+    let Ok(server) = TcpStream::connect(proxy.upstream).await else {
         reset(&client);
         return;
     };
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
-    let pair = Arc::new(Pair {
-        front,
-        has_hole: AtomicBool::new(false),
+    let shared = Arc::new(ProxiedConnection {
+        proxy,
+        has_gap: AtomicBool::new(false),
         cut: Notify::new(),
         client: OnceLock::new(),
     });
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
-    let up = pump(Way::Up, from_client, to_server, pair.clone());
-    let down = pump(Way::Down, from_server, to_client, pair.clone());
+    let up = pump(StreamDirection::Up, from_client, to_server, shared.clone());
+    let down = pump(StreamDirection::Down, from_server, to_client, shared.clone());
     let both = async { tokio::join!(up, down) };
     tokio::select! {
         _ = both => {}
-        () = pair.cut.notified() => {}
+        () = shared.cut.notified() => {}
     }
 }
 
@@ -233,28 +233,33 @@ fn reset(stream: &TcpStream) {
     let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }
 
-struct Piece {
+struct StreamChunk {
     due: Instant,
     bytes: Vec<u8>,
     /// Only half of it is sent, then both ends are reset.
     last: bool,
 }
 
-async fn pump(way: Way, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, pair: Arc<Pair>) {
-    let (send, mut pieces) = mpsc::channel::<Piece>(PIECES);
-    let reading = read(way, &mut from, send, &pair);
+async fn pump(
+    direction: StreamDirection,
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    shared: Arc<ProxiedConnection>,
+) {
+    let (send, mut chunks) = mpsc::channel::<StreamChunk>(BUFFERED_CHUNKS_MAX);
+    let reading = read(direction, &mut from, send, &shared);
     let writing = async {
-        while let Some(piece) = pieces.recv().await {
-            tokio::time::sleep_until(piece.due).await;
-            let rate = pair.toxics().iter().filter_map(|acting| acting.rate(way)).min();
-            let part = if piece.last {
-                piece.bytes.len() / 2
+        while let Some(chunk) = chunks.recv().await {
+            tokio::time::sleep_until(chunk.due).await;
+            let rate = shared.toxics().iter().filter_map(|active| active.rate(direction)).min();
+            let part = if chunk.last {
+                chunk.bytes.len() / 2
             } else {
-                piece.bytes.len()
+                chunk.bytes.len()
             };
-            if write(&mut to, &piece.bytes[..part], rate).await.is_err() || piece.last {
+            if write(&mut to, &chunk.bytes[..part], rate).await.is_err() || chunk.last {
                 reset(to.as_ref());
-                pair.cut.notify_one();
+                shared.cut.notify_one();
                 return;
             }
         }
@@ -276,55 +281,61 @@ async fn write(to: &mut OwnedWriteHalf, bytes: &[u8], rate: Option<u64>) -> io::
     Ok(())
 }
 
-async fn read(way: Way, from: &mut OwnedReadHalf, send: mpsc::Sender<Piece>, pair: &Pair) {
-    let mut rng = SeededRng::new(pair.front.seed.fetch_add(2, Ordering::Relaxed) + (way == Way::Up) as u64);
-    let (mut framing, mut listening) = (Framing::default(), Listening::default());
-    let mut buffer = vec![0; PIECE];
+async fn read(
+    direction: StreamDirection,
+    from: &mut OwnedReadHalf,
+    send: mpsc::Sender<StreamChunk>,
+    shared: &ProxiedConnection,
+) {
+    let mut rng =
+        SeededRng::new(shared.proxy.seed.fetch_add(2, Ordering::Relaxed) + (direction == StreamDirection::Up) as u64);
+    let (mut framing, mut sniffer) = (PacketBoundaryTracker::default(), ConnectSniffer::default());
+    let mut buffer = vec![0; CHUNK_BYTES];
     // Pieces keep their order, however their delays fall.
     let mut due = Instant::now();
     loop {
         let ready = tokio::time::timeout(Duration::from_millis(200), from.read(&mut buffer)).await;
-        if let (Way::Up, Ok(Ok(got))) = (way, &ready) {
-            if let Some(greeting) = listening.hear(&buffer[..*got]) {
-                let _ = pair.client.set(greeting);
+        if let (StreamDirection::Up, Ok(Ok(length))) = (direction, &ready) {
+            if let Some(identity) = sniffer.feed(&buffer[..*length]) {
+                let _ = shared.client.set(identity);
             }
         }
-        let toxics = pair.toxics();
-        let swallows = |acting: &Acting| acting.toxic.swallows(way);
-        let is_swallowed = toxics.iter().any(swallows);
-        let has_hole = pair.has_hole.load(Ordering::Relaxed);
-        if has_hole && !is_swallowed && !toxics.iter().any(|acting| acting.toxic.is_hole()) {
+        let toxics = shared.toxics();
+        let discards = |active: &ActiveToxic| active.toxic.discards(direction);
+        let is_discarded = toxics.iter().any(discards);
+        let has_gap = shared.has_gap.load(Ordering::Relaxed);
+        if has_gap && !is_discarded && !toxics.iter().any(|active| active.toxic.is_black_hole()) {
             reset(from.as_ref());
-            pair.cut.notify_one();
+            shared.cut.notify_one();
             return;
         }
-        let got = match ready {
+        let length = match ready {
             Err(_) => continue,
             Ok(Ok(0) | Err(_)) => return,
-            Ok(Ok(got)) => got,
+            Ok(Ok(length)) => length,
         };
-        if is_swallowed {
-            pair.has_hole.store(true, Ordering::Relaxed);
-            for acting in &toxics {
-                acting.counted(swallows(acting));
+        if is_discarded {
+            shared.has_gap.store(true, Ordering::Relaxed);
+            for active in &toxics {
+                active.record_hit(discards(active));
             }
             continue;
         }
-        let mut bytes = buffer[..got].to_vec();
-        if way == Way::Up {
-            let percents = toxics.iter().filter_map(|acting| acting.toxic.corrupts());
+        let mut bytes = buffer[..length].to_vec();
+        if direction == StreamDirection::Up {
+            let percents = toxics.iter().filter_map(|active| active.toxic.corrupt_percent());
             let percent = percents.max().unwrap_or(0);
-            let is_spoilt = framing.spoil(&mut bytes, || rng.hit(f64::from(percent) / 100.0));
-            for acting in &toxics {
-                acting.counted(is_spoilt && acting.toxic.corrupts().is_some());
+            let is_corrupted = framing.corrupt(&mut bytes, || rng.hit(f64::from(percent) / 100.0));
+            for active in &toxics {
+                active.record_hit(is_corrupted && active.toxic.corrupt_percent().is_some());
             }
         }
-        let delay: u64 = toxics.iter().map(|acting| acting.delay_ms(&mut rng)).sum();
+        let delay: u64 = toxics.iter().map(|active| active.delay_ms(&mut rng)).sum();
         due = due.max(Instant::now() + Duration::from_millis(delay));
         let last = toxics
             .iter()
-            .any(|acting| acting.counted(acting.toxic.resets(&mut rng)));
-        if send.send(Piece { due, bytes, last }).await.is_err() {
+            .any(|active| active.record_hit(active.toxic.resets(&mut rng)));
+        if send.send(StreamChunk { due, bytes, last }).await.is_err() {
             return;
         }
     }
@@ -343,25 +354,25 @@ impl Toxic {
         matches!(self, Self::Reset { percent } if rng.hit(f64::from(percent) / 100.0))
     }
 
-    fn corrupts(self) -> Option<u8> {
+    fn corrupt_percent(self) -> Option<u8> {
         match self {
             Self::Corrupt { percent } => Some(percent),
             _ => None,
         }
     }
 
-    fn is_hole(self) -> bool {
+    fn is_black_hole(self) -> bool {
         matches!(self, Self::BlackHole | Self::HalfOpen)
     }
 
-    fn swallows(self, way: Way) -> bool {
-        self == Self::BlackHole || (self == Self::HalfOpen && way == Way::Up)
+    fn discards(self, direction: StreamDirection) -> bool {
+        self == Self::BlackHole || (self == Self::HalfOpen && direction == StreamDirection::Up)
     }
 
-    fn rate(self, way: Way) -> Option<u64> {
+    fn rate(self, direction: StreamDirection) -> Option<u64> {
         match self {
             Self::Bandwidth { bytes_per_second } => Some(bytes_per_second),
-            Self::SlowReader { bytes_per_second } if way == Way::Down => Some(bytes_per_second),
+            Self::SlowReader { bytes_per_second } if direction == StreamDirection::Down => Some(bytes_per_second),
             _ => None,
         }
     }

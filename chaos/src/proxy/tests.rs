@@ -26,12 +26,12 @@ fn echo() -> SocketAddr {
     address
 }
 
-struct Bench {
+struct ProxyFixture {
     proxies: Proxies,
     listen: SocketAddr,
 }
 
-impl Bench {
+impl ProxyFixture {
     fn new() -> Self {
         let proxies = Proxies::new().unwrap();
         let listen = proxies.open(1, &echo().to_string()).unwrap();
@@ -45,52 +45,52 @@ impl Bench {
     }
 
     /// How long an echo takes.
-    fn ask(&self, stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<(Duration, Vec<u8>)> {
-        let began = Instant::now();
+    fn round_trip(&self, stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<(Duration, Vec<u8>)> {
+        let started = Instant::now();
         stream.write_all(bytes)?;
-        let mut back = vec![0; bytes.len()];
-        stream.read_exact(&mut back)?;
-        Ok((began.elapsed(), back))
+        let mut echoed = vec![0; bytes.len()];
+        stream.read_exact(&mut echoed)?;
+        Ok((started.elapsed(), echoed))
     }
 }
 
 const PACKET: &[u8] = &[0x30, 4, 1, 2, 3, 4];
 
 #[test]
-fn slowness_bites_and_lets_go() {
+fn delay_toxics_apply_and_clear() {
     for toxic in [
         Toxic::Latency { ms: 150, jitter_ms: 0 },
         Toxic::Loss { percent: 100, ms: 150 },
         Toxic::Bandwidth { bytes_per_second: 20 },
         Toxic::SlowReader { bytes_per_second: 20 },
     ] {
-        let bench = Bench::new();
-        let mut stream = bench.connect();
-        assert!(bench.proxies.set(1, "x", toxic, None));
-        let (slow, back) = bench.ask(&mut stream, PACKET).unwrap();
-        assert_eq!(back, PACKET, "{toxic:?} changes nothing");
+        let fixture = ProxyFixture::new();
+        let mut stream = fixture.connect();
+        assert!(fixture.proxies.set(1, "x", toxic, None));
+        let (slow, echoed) = fixture.round_trip(&mut stream, PACKET).unwrap();
+        assert_eq!(echoed, PACKET, "{toxic:?} changes nothing");
         assert!(slow >= Duration::from_millis(100), "{toxic:?}: {slow:?}");
-        assert!(bench.proxies.hits("x") > 0, "{toxic:?} is not counted");
-        bench.proxies.clear("x");
-        assert_eq!(bench.ask(&mut stream, PACKET).unwrap().1, PACKET, "{toxic:?}");
+        assert!(fixture.proxies.hits("x") > 0, "{toxic:?} is not counted");
+        fixture.proxies.clear("x");
+        assert_eq!(fixture.round_trip(&mut stream, PACKET).unwrap().1, PACKET, "{toxic:?}");
     }
 }
 
 /// A connection that lost bytes does not go on after the heal: it is reset, and a new one works.
 #[test]
-fn holes_are_never_papered_over() {
+fn connection_with_lost_bytes_is_reset() {
     for toxic in [Toxic::BlackHole, Toxic::HalfOpen] {
-        let bench = Bench::new();
-        let mut stream = bench.connect();
-        bench.ask(&mut stream, PACKET).unwrap();
-        bench.proxies.set(1, "x", toxic, None);
+        let fixture = ProxyFixture::new();
+        let mut stream = fixture.connect();
+        fixture.round_trip(&mut stream, PACKET).unwrap();
+        fixture.proxies.set(1, "x", toxic, None);
         stream.write_all(PACKET).unwrap();
         let end = Instant::now() + Duration::from_secs(20);
-        while bench.proxies.hits("x") == 0 {
+        while fixture.proxies.hits("x") == 0 {
             assert!(Instant::now() < end, "{toxic:?} swallowed nothing");
             std::thread::sleep(Duration::from_millis(5));
         }
-        bench.proxies.clear("x");
+        fixture.proxies.clear("x");
         let mut rest = Vec::new();
         let ended = stream.read_to_end(&mut rest);
         assert!(rest.is_empty(), "{toxic:?}: {rest:?}");
@@ -98,54 +98,62 @@ fn holes_are_never_papered_over() {
             !matches!(&ended, Err(error) if error.kind() == ErrorKind::WouldBlock),
             "{toxic:?}: {ended:?}"
         );
-        assert_eq!(bench.ask(&mut bench.connect(), PACKET).unwrap().1, PACKET);
+        assert_eq!(fixture.round_trip(&mut fixture.connect(), PACKET).unwrap().1, PACKET);
     }
 }
 
 #[test]
-fn a_reset_comes_in_the_middle_of_a_packet() {
-    let bench = Bench::new();
-    let mut stream = bench.connect();
-    bench.ask(&mut stream, PACKET).unwrap();
-    bench.proxies.set(1, "x", Toxic::Reset { percent: 100 }, None);
+fn reset_truncates_a_packet() {
+    let fixture = ProxyFixture::new();
+    let mut stream = fixture.connect();
+    fixture.round_trip(&mut stream, PACKET).unwrap();
+    fixture.proxies.set(1, "x", Toxic::Reset { percent: 100 }, None);
     stream.write_all(PACKET).unwrap();
     let mut rest = Vec::new();
     let _ = stream.read_to_end(&mut rest);
     assert!(rest.len() < PACKET.len(), "{rest:?}");
-    bench.proxies.clear("x");
-    assert_eq!(bench.ask(&mut bench.connect(), PACKET).unwrap().1, PACKET);
+    fixture.proxies.clear("x");
+    assert_eq!(fixture.round_trip(&mut fixture.connect(), PACKET).unwrap().1, PACKET);
 }
 
 #[test]
-fn corruption_falls_on_the_first_byte_only() {
-    let bench = Bench::new();
-    bench.proxies.set(1, "x", Toxic::Corrupt { percent: 100 }, None);
-    let (_, back) = bench.ask(&mut bench.connect(), PACKET).unwrap();
-    assert_eq!((back[0], &back[1..]), (0x0F, &PACKET[1..]));
-    assert!(bench.proxies.hits("x") > 0);
+fn corruption_affects_only_first_byte() {
+    let fixture = ProxyFixture::new();
+    fixture.proxies.set(1, "x", Toxic::Corrupt { percent: 100 }, None);
+    let (_, echoed) = fixture.round_trip(&mut fixture.connect(), PACKET).unwrap();
+    assert_eq!((echoed[0], &echoed[1..]), (0x0F, &PACKET[1..]));
+    assert!(fixture.proxies.hits("x") > 0);
 }
 
 /// Of two clients only the one that is meant is held up.
 #[test]
-fn a_fault_of_one_tenant_leaves_the_others_alone() {
-    let bench = Bench::new();
+fn tenant_filter_leaves_other_tenants_unaffected() {
+    let fixture = ProxyFixture::new();
     let connect = |id: &str, tenant: &str| {
         let username = format!("{id}@{tenant}");
         let text = |text: &str| [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat();
         let body = [text("MQTT"), vec![4, 0x82, 0, 30], text(id), text(&username)].concat();
-        let mut stream = bench.connect();
-        bench
-            .ask(&mut stream, &[vec![0x10, body.len() as u8], body].concat())
+        let mut stream = fixture.connect();
+        fixture
+            .round_trip(&mut stream, &[vec![0x10, body.len() as u8], body].concat())
             .unwrap();
         stream
     };
     let (mut acme, mut other) = (connect("a", "acme"), connect("b", "other"));
     let toxic = Toxic::Latency { ms: 400, jitter_ms: 0 };
-    assert!(bench.proxies.set(1, "x", toxic, Some(Only::Tenant("acme".into()))));
-    assert!(bench.proxies.set(1, "y", toxic, Some(Only::Fleet("nobody".into()))));
-    assert!(bench.ask(&mut acme, PACKET).unwrap().0 >= Duration::from_millis(300));
-    let before = bench.proxies.hits("x");
-    bench.ask(&mut other, PACKET).unwrap();
-    assert_eq!(bench.proxies.hits("x"), before, "nothing was done to the other tenant");
-    assert_eq!(bench.proxies.hits("y"), 0, "there is no such fleet");
+    assert!(fixture
+        .proxies
+        .set(1, "x", toxic, Some(DeviceFilter::Tenant("acme".into()))));
+    assert!(fixture
+        .proxies
+        .set(1, "y", toxic, Some(DeviceFilter::Fleet("nobody".into()))));
+    assert!(fixture.round_trip(&mut acme, PACKET).unwrap().0 >= Duration::from_millis(300));
+    let before = fixture.proxies.hits("x");
+    fixture.round_trip(&mut other, PACKET).unwrap();
+    assert_eq!(
+        fixture.proxies.hits("x"),
+        before,
+        "nothing was done to the other tenant"
+    );
+    assert_eq!(fixture.proxies.hits("y"), 0, "there is no such fleet");
 }

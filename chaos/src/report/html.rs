@@ -3,36 +3,36 @@
 
 use std::fmt::Write;
 
-use simulator::report::charts::{chart, Band, Chart, Line};
+use simulator::report::charts::{chart, Chart, ChartBand, ChartLine};
 use simulator::report::junit::escape;
-use simulator::report::numbers::{grouped, millis, rate, stretch};
+use simulator::report::numbers::{format_duration, grouped, millis, rate};
 use simulator::report::page::STYLE;
-use simulator::run::window::Window;
+use simulator::run::window::StatsWindow;
 
-use super::TimeLine;
-use crate::check::{Breach, Bucket, Holds, Ruling, BUCKET_US};
-use crate::drill::Impact;
-use crate::run::{DrillResult, FaultRecord, Phase, Verdict};
+use super::ShardTimeline;
+use crate::check::{InvariantResult, InvariantStatus, InvariantViolation, TrafficBucket, BUCKET_US};
+use crate::drill::FaultImpact;
+use crate::run::{DrillResult, DrillVerdict, FaultRecord, PhaseRecord};
 
-const OWN_STYLE: &str = ".strip{position:relative;margin:0 .4rem 0 4.6rem}.strip svg{width:100%;height:auto;display:block}.strip .name{position:absolute;right:calc(100% + .5rem);font-size:.7rem;line-height:1;color:var(--soft);white-space:nowrap;transform:translateY(-10%)}.lane .name{right:auto;transform:translateY(-50%);color:inherit}.fixed{white-space:nowrap}.lane rect.fault{fill:var(--bad);opacity:.75}.lane rect.phase{fill:var(--soft);opacity:.12}.a0{fill:var(--rule)}.a1{fill:var(--bad)}.a2{fill:#e08a3c}.a3{fill:#d9c64a}.a4{fill:var(--good);opacity:.75}code{font-size:.9em;overflow-wrap:anywhere}.fixed code{overflow-wrap:normal}.wide,td:last-child{min-width:12rem}details summary{margin:.6rem 0;cursor:pointer;color:var(--soft)}.story li{margin:.15rem 0}";
+const DRILL_STYLE: &str = ".strip{position:relative;margin:0 .4rem 0 4.6rem}.strip svg{width:100%;height:auto;display:block}.strip .name{position:absolute;right:calc(100% + .5rem);font-size:.7rem;line-height:1;color:var(--soft);white-space:nowrap;transform:translateY(-10%)}.lane .name{right:auto;transform:translateY(-50%);color:inherit}.fixed{white-space:nowrap}.lane rect.fault{fill:var(--bad);opacity:.75}.lane rect.phase{fill:var(--soft);opacity:.12}.a0{fill:var(--rule)}.a1{fill:var(--bad)}.a2{fill:#e08a3c}.a3{fill:#d9c64a}.a4{fill:var(--good);opacity:.75}code{font-size:.9em;overflow-wrap:anywhere}.fixed code{overflow-wrap:normal}.wide,td:last-child{min-width:12rem}details summary{margin:.6rem 0;cursor:pointer;color:var(--soft)}.story li{margin:.15rem 0}";
 /// A shard whose slowest message took longer is not green. µs.
 const LATE_US: u64 = 500_000;
 /// Height of a fault's lane, px.
-const LANE: usize = 16;
+const FAULT_ROW_HEIGHT: usize = 16;
 /// Breaches told on the page; result.json has more.
-const TOLD: usize = 20;
+const SHOWN_VIOLATIONS_MAX: usize = 20;
 /// Of those, what is seen without asking.
-const GLANCE: usize = 4;
+const EXPANDED_VIOLATIONS: usize = 4;
 
-pub fn page(result: &DrillResult, line: &TimeLine, windows: &[Window]) -> String {
+pub fn page(result: &DrillResult, timeline: &ShardTimeline, windows: &[StatsWindow]) -> String {
     let mut out = format!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>{} – drill report</title><style>{STYLE}{OWN_STYLE}</style></head><body>\n",
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>{} – drill report</title><style>{STYLE}{DRILL_STYLE}</style></head><body>\n",
         escape(&result.name)
     );
     banner(result, &mut out);
-    tiles(result, line, &mut out);
-    result.broken().for_each(|ruling| breaches(ruling, &mut out));
-    time_line(result, line, windows, &mut out);
+    tiles(result, timeline, &mut out);
+    result.violated().for_each(|invariant| violations(invariant, &mut out));
+    timeline_section(result, timeline, windows, &mut out);
     faults(result, &mut out);
     impact(result, &mut out);
     invariants(result, &mut out);
@@ -51,46 +51,46 @@ pub fn page(result: &DrillResult, line: &TimeLine, windows: &[Window]) -> String
 }
 
 fn banner(result: &DrillResult, out: &mut String) {
-    let (class, word) = match result.verdict {
-        Verdict::Pass => ("pass", "Passed"),
-        Verdict::Violation => ("fail", "Violation"),
-        Verdict::HarnessFailure => ("none", "Harness failure"),
+    let (class, label) = match result.verdict {
+        DrillVerdict::Pass => ("pass", "Passed"),
+        DrillVerdict::Violation => ("fail", "Violation"),
+        DrillVerdict::HarnessFailure => ("none", "Harness failure"),
     };
     let reasons: String = result
         .reasons
         .iter()
         .map(|reason| format!("<li>{}</li>", escape(reason)))
         .collect();
-    let said = match result.verdict {
-        Verdict::HarnessFailure => {
+    let disclaimer = match result.verdict {
+        DrillVerdict::HarnessFailure => {
             "<p class=\"meta\">The bench broke. This says nothing about the product, in either direction.</p>"
         }
         _ => "",
     };
     let _ = write!(
         out,
-        "<header class=\"{class}\"><div><p class=\"kicker\">Failure drill</p><h1>{}</h1><p>{}</p><p class=\"meta\">{} nodes · {} shards · {} devices · {} · seed {} · {}</p></div><div class=\"verdict\"><strong>{word}</strong><ul>{reasons}</ul>{said}</div></header>\n<main>\n",
+        "<header class=\"{class}\"><div><p class=\"kicker\">Failure drill</p><h1>{}</h1><p>{}</p><p class=\"meta\">{} nodes · {} shards · {} devices · {} · seed {} · {}</p></div><div class=\"verdict\"><strong>{label}</strong><ul>{reasons}</ul>{disclaimer}</div></header>\n<main>\n",
         escape(&result.name),
         escape(&result.title),
         result.nodes.len(),
         result.shards,
         grouped(u64::from(result.devices)),
-        escape(&when(result.began_unix_us)),
+        escape(&format_utc(result.began_unix_us)),
         result.seed,
         escape(&result.version),
     );
 }
 
-fn when(unix_us: u64) -> String {
-    let moment = time::OffsetDateTime::from_unix_timestamp((unix_us / 1_000_000) as i64);
-    moment.map_or(String::new(), |moment| {
-        let (date, time) = (moment.date(), moment.time());
+fn format_utc(unix_us: u64) -> String {
+    let timestamp = time::OffsetDateTime::from_unix_timestamp((unix_us / 1_000_000) as i64);
+    timestamp.map_or(String::new(), |timestamp| {
+        let (date, time) = (timestamp.date(), timestamp.time());
         format!("{date} {:02}:{:02} UTC", time.hour(), time.minute())
     })
 }
 
-fn tiles(result: &DrillResult, line: &TimeLine, out: &mut String) {
-    use simulator::audit::Fact;
+fn tiles(result: &DrillResult, timeline: &ShardTimeline, out: &mut String) {
+    use simulator::audit::AuditInvariant;
     let count = |fact| {
         result
             .findings
@@ -102,7 +102,7 @@ fn tiles(result: &DrillResult, line: &TimeLine, out: &mut String) {
         .iter()
         .filter(|fault| fault.outcome == "installed")
         .count();
-    let worst = |of: fn(&crate::run::Measured) -> Option<u64>| {
+    let worst = |of: fn(&crate::run::FaultMeasurement) -> Option<u64>| {
         let all = result.faults.iter().filter_map(|fault| of(fault.measured.as_ref()?));
         all.max().map_or("–".to_owned(), |us| millis(us as f64 / 1e3))
     };
@@ -112,8 +112,16 @@ fn tiles(result: &DrillResult, line: &TimeLine, out: &mut String) {
             grouped(result.acknowledged),
             format!("of {} sent", grouped(result.sent)),
         ),
-        ("lost", count(Fact::AckedSurvive), "acknowledged and not stored".into()),
-        ("stored twice", count(Fact::StoredOnce), "under one message id".into()),
+        (
+            "lost",
+            count(AuditInvariant::AckedSurvive),
+            "acknowledged and not stored".into(),
+        ),
+        (
+            "stored twice",
+            count(AuditInvariant::StoredOnce),
+            "under one message id".into(),
+        ),
         (
             "faults",
             installed.to_string(),
@@ -135,7 +143,7 @@ fn tiles(result: &DrillResult, line: &TimeLine, out: &mut String) {
             format!(
                 "after a heal of {}; availability {}",
                 millis(result.times.heal_us as f64 / 1e3),
-                percent(whole(line, judged(result)))
+                percent(overall_availability(timeline, evaluated_seconds(result)))
             ),
         ),
     ];
@@ -153,28 +161,31 @@ fn tiles(result: &DrillResult, line: &TimeLine, out: &mut String) {
     out.push_str("</section>\n");
 }
 
-fn percent(share: Option<f64>) -> String {
-    share.map_or("–".to_owned(), |share| format!("{:.2} %", share * 100.0))
+fn percent(fraction: Option<f64>) -> String {
+    fraction.map_or("–".to_owned(), |fraction| format!("{:.2} %", fraction * 100.0))
 }
 
 /// Seconds that are judged: in the last ones devices leave, and wait for no answer.
-fn judged(result: &DrillResult) -> usize {
+fn evaluated_seconds(result: &DrillResult) -> usize {
     let audit = result.phases.iter().find(|phase| phase.name == "audit");
     audit.map_or(usize::MAX, |audit| {
         (audit.from_us / BUCKET_US).saturating_sub(1) as usize
     })
 }
 
-fn whole(line: &TimeLine, seconds: usize) -> Option<f64> {
-    let all = line.shards.values().flat_map(|buckets| buckets.iter().take(seconds));
+fn overall_availability(timeline: &ShardTimeline, seconds: usize) -> Option<f64> {
+    let all = timeline
+        .shards
+        .values()
+        .flat_map(|buckets| buckets.iter().take(seconds));
     let (intended, served) = all.fold((0u64, 0u64), |(i, s), b| {
         (i + u64::from(b.intended), s + u64::from(b.served))
     });
     (intended > 0).then(|| served as f64 / intended as f64)
 }
 
-fn bands(result: &DrillResult) -> Vec<Band> {
-    let phases = result.phases.iter().enumerate().map(|(at, phase)| Band {
+fn bands(result: &DrillResult) -> Vec<ChartBand> {
+    let phases = result.phases.iter().enumerate().map(|(at, phase)| ChartBand {
         from_us: phase.from_us,
         to_us: phase.to_us,
         class: if at % 2 == 0 { "b0" } else { "b1" },
@@ -184,7 +195,7 @@ fn bands(result: &DrillResult) -> Vec<Band> {
         .faults
         .iter()
         .filter(|fault| fault.outcome != "skipped")
-        .map(|fault| Band {
+        .map(|fault| ChartBand {
             from_us: fault.from_us,
             to_us: fault.to_us,
             class: "fault",
@@ -202,12 +213,12 @@ fn describe(fault: &FaultRecord) -> String {
 }
 
 /// One time line: faults, throughput, latency, availability of every shard, on the same axis.
-fn time_line(result: &DrillResult, line: &TimeLine, windows: &[Window], out: &mut String) {
-    let end_us = result.phases.last().map_or(1, |phase: &Phase| phase.to_us).max(1);
+fn timeline_section(result: &DrillResult, timeline: &ShardTimeline, windows: &[StatsWindow], out: &mut String) {
+    let end_us = result.phases.last().map_or(1, |phase: &PhaseRecord| phase.to_us).max(1);
     let bands = bands(result);
     out.push_str("<h2>What happened</h2>\n");
-    lanes(result, end_us, out);
-    let middle = |window: &Window| (window.from_us + window.to_us) / 2;
+    fault_rows(result, end_us, out);
+    let middle = |window: &StatsWindow| (window.from_us + window.to_us) / 2;
     let throughput = windows
         .iter()
         .map(|w| (middle(w), Some(w.counts.acked as f64 / w.seconds().max(0.001))));
@@ -217,13 +228,13 @@ fn time_line(result: &DrillResult, line: &TimeLine, windows: &[Window], out: &mu
         hint: "acknowledged messages a second, and connected devices",
         end_us,
         lines: vec![
-            Line {
+            ChartLine {
                 name: "acknowledged a second".into(),
                 class: "c1",
                 points: throughput.collect(),
                 fill: true,
             },
-            Line {
+            ChartLine {
                 name: "devices connected".into(),
                 class: "c3",
                 points: connected.collect(),
@@ -235,7 +246,7 @@ fn time_line(result: &DrillResult, line: &TimeLine, windows: &[Window], out: &mu
         logarithmic: false,
         unit: rate,
     }));
-    let quantile = |window: &Window, q: f64| {
+    let quantile = |window: &StatsWindow, q: f64| {
         let histogram = window.latency.histogram();
         (!histogram.is_empty()).then(|| histogram.value_at_quantile(q) as f64 / 1e3)
     };
@@ -250,13 +261,13 @@ fn time_line(result: &DrillResult, line: &TimeLine, windows: &[Window], out: &mu
         hint: "of acknowledged messages, from their intended time",
         end_us,
         lines: vec![
-            Line {
+            ChartLine {
                 name: "p50".into(),
                 class: "c2",
                 points: latency(0.5),
                 fill: false,
             },
-            Line {
+            ChartLine {
                 name: "p99".into(),
                 class: "c4",
                 points: latency(0.99),
@@ -268,18 +279,18 @@ fn time_line(result: &DrillResult, line: &TimeLine, windows: &[Window], out: &mu
         logarithmic: true,
         unit: millis,
     }));
-    availability(line, end_us, judged(result), out);
+    availability(timeline, end_us, evaluated_seconds(result), out);
 }
 
 /// A lane per fault, below each other.
-fn lanes(result: &DrillResult, end_us: u64, out: &mut String) {
+fn fault_rows(result: &DrillResult, end_us: u64, out: &mut String) {
     let x = |at: u64| at as f64 / end_us as f64 * 1_000.0;
     let active: Vec<&FaultRecord> = result
         .faults
         .iter()
         .filter(|fault| fault.outcome != "skipped")
         .collect();
-    let height = active.len().max(1) * LANE;
+    let height = active.len().max(1) * FAULT_ROW_HEIGHT;
     out.push_str("<figure class=\"chart\"><figcaption><b>Faults</b> <span class=\"hint\">when each was active; grey are the phases</span></figcaption><div class=\"strip lane\">");
     for (at, fault) in active.iter().enumerate() {
         let (left, right) = (x(fault.from_us) / 10.0, 100.0 - x(fault.to_us) / 10.0);
@@ -313,9 +324,9 @@ fn lanes(result: &DrillResult, end_us: u64, out: &mut String) {
             out,
             "<rect class=\"fault\" x=\"{:.1}\" y=\"{}\" width=\"{:.1}\" height=\"{}\"><title>{}: {}</title></rect>",
             x(fault.from_us),
-            at * LANE + 2,
+            at * FAULT_ROW_HEIGHT + 2,
             (x(fault.to_us) - x(fault.from_us)).max(2.0),
-            LANE - 4,
+            FAULT_ROW_HEIGHT - 4,
             escape(&describe(fault)),
             escape(&fault.why)
         );
@@ -324,20 +335,20 @@ fn lanes(result: &DrillResult, end_us: u64, out: &mut String) {
 }
 
 /// A row per shard, a cell per second.
-fn availability(line: &TimeLine, end_us: u64, seconds: usize, out: &mut String) {
+fn availability(timeline: &ShardTimeline, end_us: u64, seconds: usize, out: &mut String) {
     const ROW: usize = 10;
     let columns = (end_us / 1_000_000 + 1) as usize;
-    let (wide, height) = (1_000.0 / columns as f64, line.shards.len().max(1) * ROW);
+    let (cell_width, height) = (1_000.0 / columns as f64, timeline.shards.len().max(1) * ROW);
     out.push_str("<figure class=\"chart\"><figcaption><b>Availability of every shard</b> <span class=\"hint\">share of the messages intended in each second that were acknowledged within two</span></figcaption><div class=\"strip\">");
-    for (row, shard) in line.shards.keys().enumerate() {
-        let top = row as f64 / line.shards.len() as f64 * 100.0;
+    for (row, shard) in timeline.shards.keys().enumerate() {
+        let top = row as f64 / timeline.shards.len() as f64 * 100.0;
         let _ = write!(out, "<span class=\"name\" style=\"top:{top:.2}%\">shard {shard}</span>");
     }
     let _ = write!(
         out,
         "<svg viewBox=\"0 0 1000 {height}\" preserveAspectRatio=\"none\" style=\"height:{height}px\">"
     );
-    for (row, (shard, buckets)) in line.shards.iter().enumerate() {
+    for (row, (shard, buckets)) in timeline.shards.iter().enumerate() {
         for (at, bucket) in buckets.iter().enumerate().take(columns.min(seconds)) {
             if bucket.intended == 0 {
                 continue;
@@ -346,9 +357,9 @@ fn availability(line: &TimeLine, end_us: u64, seconds: usize, out: &mut String) 
                 out,
                 "<rect class=\"{}\" x=\"{:.2}\" y=\"{}\" width=\"{:.2}\" height=\"{}\"><title>shard {shard}, {at} s: {} of {} served, worst {}</title></rect>",
                 class(bucket),
-                at as f64 * wide,
+                at as f64 * cell_width,
                 row * ROW,
-                wide,
+                cell_width,
                 ROW - 1,
                 bucket.served,
                 bucket.intended,
@@ -359,11 +370,11 @@ fn availability(line: &TimeLine, end_us: u64, seconds: usize, out: &mut String) 
     out.push_str("</svg></div><div class=\"legend\"><span>green: all served within half a second</span><span>yellow: most, or later</span><span>orange: some</span><span>red: none</span></div></figure>\n");
 }
 
-fn class(bucket: &Bucket) -> &'static str {
+fn class(bucket: &TrafficBucket) -> &'static str {
     match f64::from(bucket.served) / f64::from(bucket.intended.max(1)) {
-        share if share >= 0.999 && bucket.worst_us < LATE_US => "a4",
-        share if share >= 0.5 => "a3",
-        share if share > 0.0 => "a2",
+        fraction if fraction >= 0.999 && bucket.worst_us < LATE_US => "a4",
+        fraction if fraction >= 0.5 => "a3",
+        fraction if fraction > 0.0 => "a2",
         _ => "a1",
     }
 }
@@ -373,7 +384,7 @@ fn span(us: Option<u64>) -> String {
 }
 
 /// Who was meant, and who that was.
-fn whom(fault: &FaultRecord) -> String {
+fn target_label(fault: &FaultRecord) -> String {
     let nodes: Vec<String> = fault.nodes.iter().map(u64::to_string).collect();
     match (fault.on.split_once(':'), nodes.is_empty()) {
         (Some(("node", _)), _) | (_, true) => fault.on.clone(),
@@ -390,16 +401,16 @@ fn faults(result: &DrillResult, out: &mut String) {
             out,
             "<tr><td class=\"fixed\">{}</td><td class=\"fixed\">{}</td><td>{}</td><td class=\"fixed\">{}</td><td class=\"fixed\">{}</td><td class=\"{class}\">{}</td><td class=\"fixed\">{}</td><td class=\"fixed\">{}</td><td class=\"fixed\">{}</td><td>{}{}</td></tr>",
             escape(&fault.id),
-            escape(&whom(fault)),
+            escape(&target_label(fault)),
             escape(&fault.mechanism),
-            stretch(fault.from_us),
-            stretch(fault.to_us.saturating_sub(fault.from_us)),
+            format_duration(fault.from_us),
+            format_duration(fault.to_us.saturating_sub(fault.from_us)),
             escape(&fault.outcome),
             span(measured.detect_us),
             span(measured.elect_us),
             span(measured.recover_us),
             escape(&fault.why),
-            fault.problem.as_ref().map_or(String::new(), |why| format!(" <span class=\"no\">not undone: {}</span>", escape(why))),
+            fault.problem.as_ref().map_or(String::new(), |reason| format!(" <span class=\"no\">not undone: {}</span>", escape(reason))),
         );
     }
     out.push_str("</tbody></table></div>\n");
@@ -408,7 +419,7 @@ fn faults(result: &DrillResult, out: &mut String) {
 fn impact(result: &DrillResult, out: &mut String) {
     out.push_str("<h2>Predicted and measured</h2><div class=\"scroll\"><table><thead><tr><th>fault</th><th>shards that lose their leader</th><th>devices that reconnect</th><th>a majority goes on</th></tr></thead><tbody>");
     let yes = |is: bool| if is { "yes" } else { "no" };
-    let mut row = |name: &str, predicted: &Impact, measured: &Impact, went_on: &str| {
+    let mut row = |name: &str, predicted: &FaultImpact, measured: &FaultImpact, quorum_label: &str| {
         let _ = write!(
             out,
             "<tr><td class=\"fixed\">{}</td><td>{} → {}</td><td>{} → {}</td><td>{} → {}</td></tr>",
@@ -418,16 +429,16 @@ fn impact(result: &DrillResult, out: &mut String) {
             predicted.devices_reconnect,
             measured.devices_reconnect,
             yes(predicted.majority_survives),
-            went_on
+            quorum_label
         );
     };
     for fault in &result.faults {
         if let Some(measured) = &fault.measured {
-            let went_on = match measured.is_majority_seen {
+            let quorum_label = match measured.is_majority_seen {
                 true => yes(measured.impact.majority_survives),
                 false => "–",
             };
-            row(&fault.id, &fault.predicted, &measured.impact, went_on);
+            row(&fault.id, &fault.predicted, &measured.impact, quorum_label);
         }
     }
     let worst = &result.impacts.measured;
@@ -449,31 +460,31 @@ fn impact(result: &DrillResult, out: &mut String) {
 
 fn invariants(result: &DrillResult, out: &mut String) {
     out.push_str("<h2>What had to hold</h2><div class=\"scroll\"><table><thead><tr><th>invariant</th><th></th><th>says</th><th>judged from</th></tr></thead><tbody>");
-    for ruling in &result.rulings {
-        let (class, word) = match ruling.holds {
-            Holds::Yes => ("ok", "holds".to_owned()),
-            Holds::No => ("no", format!("broken {} times", ruling.count)),
-            Holds::NotJudged => ("soft", "not judged".to_owned()),
+    for invariant in &result.rulings {
+        let (class, label) = match invariant.holds {
+            InvariantStatus::Yes => ("ok", "holds".to_owned()),
+            InvariantStatus::No => ("no", format!("broken {} times", invariant.count)),
+            InvariantStatus::NotJudged => ("soft", "not judged".to_owned()),
         };
         let _ = write!(
             out,
-            "<tr><td class=\"fixed\"><code>{}</code></td><td class=\"fixed {class}\">{word}</td><td class=\"wide\">{}</td><td>{}</td></tr>",
-            escape(&ruling.invariant),
-            escape(&ruling.sentence),
-            escape(&ruling.evidence)
+            "<tr><td class=\"fixed\"><code>{}</code></td><td class=\"fixed {class}\">{label}</td><td class=\"wide\">{}</td><td>{}</td></tr>",
+            escape(&invariant.invariant),
+            escape(&invariant.sentence),
+            escape(&invariant.evidence)
         );
     }
     out.push_str("</tbody></table></div>\n");
 }
 
 /// The first ones at a glance, and others for who asks.
-fn breaches(ruling: &Ruling, out: &mut String) {
-    let told = &ruling.breaches[..ruling.breaches.len().min(TOLD)];
-    let (first, more) = told.split_at(told.len().min(GLANCE));
-    let _ = writeln!(out, "<h2>Broken: {}</h2>", escape(&ruling.invariant));
-    breach_rows(first, out);
+fn violations(invariant: &InvariantResult, out: &mut String) {
+    let listed = &invariant.breaches[..invariant.breaches.len().min(SHOWN_VIOLATIONS_MAX)];
+    let (first, more) = listed.split_at(listed.len().min(EXPANDED_VIOLATIONS));
+    let _ = writeln!(out, "<h2>Broken: {}</h2>", escape(&invariant.invariant));
+    violation_rows(first, out);
     if !more.is_empty() {
-        let (shown, count) = (told.len(), ruling.count);
+        let (shown, count) = (listed.len(), invariant.count);
         let _ = write!(
             out,
             "<details><summary>{} more of {count}{}</summary>",
@@ -483,26 +494,26 @@ fn breaches(ruling: &Ruling, out: &mut String) {
                 false => "",
             }
         );
-        breach_rows(more, out);
+        violation_rows(more, out);
         out.push_str("</details>\n");
     }
 }
 
-fn breach_rows(breaches: &[Breach], out: &mut String) {
+fn violation_rows(violations: &[InvariantViolation], out: &mut String) {
     out.push_str("<div class=\"scroll\"><table><thead><tr><th>at</th><th>what</th><th>receipt</th><th>active then</th><th>look at</th></tr></thead><tbody>");
-    for breach in breaches {
+    for violation in violations {
         let _ = write!(
             out,
             "<tr><td class=\"fixed\">{}</td><td class=\"wide\">{}</td><td class=\"fixed\">{}</td><td class=\"wide\">{}</td><td><code>{}</code></td></tr>",
-            if breach.at_us > 0 {
-                stretch(breach.at_us)
+            if violation.at_us > 0 {
+                format_duration(violation.at_us)
             } else {
                 String::new()
             },
-            escape(&breach.what),
-            escape(breach.receipt.as_deref().unwrap_or("")),
-            escape(breach.during.as_deref().unwrap_or("")),
-            escape(&breach.file)
+            escape(&violation.what),
+            escape(violation.receipt.as_deref().unwrap_or("")),
+            escape(violation.during.as_deref().unwrap_or("")),
+            escape(&violation.file)
         );
     }
     out.push_str("</tbody></table></div>\n");

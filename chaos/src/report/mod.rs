@@ -20,40 +20,40 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use simulator::run::directory::{read_lines, RunDir, RunFile};
-use simulator::run::window::Window;
+use simulator::run::window::StatsWindow;
 
-use crate::check::{Bounds, Bucket, Evidence, Facts};
+use crate::check::{DrillEvidence, HistoryStats, InvariantLimits, TrafficBucket};
 use crate::run::DrillResult;
 
 /// What charts are drawn from.
 #[derive(Default, Serialize, Deserialize)]
-pub struct TimeLine {
-    pub shards: BTreeMap<u16, Vec<Bucket>>,
+pub struct ShardTimeline {
+    pub shards: BTreeMap<u16, Vec<TrafficBucket>>,
 }
 
 /// Writes `result.json`, `timeline.json` and `report.html`.
 ///
 /// # Errors
 /// The disk refuses.
-pub fn write(out: &Path, result: &DrillResult, facts: &Facts) -> io::Result<()> {
+pub fn write(out: &Path, result: &DrillResult, facts: &HistoryStats) -> io::Result<()> {
     let dir = RunDir(out.to_owned());
-    let line = TimeLine {
+    let timeline = ShardTimeline {
         shards: facts.buckets.clone(),
     };
     dir.write_json("result.json", result)?;
-    dir.write_json("timeline.json", &line)?;
-    page(&dir, result, &line)
+    dir.write_json("timeline.json", &timeline)?;
+    write_page(&dir, result, &timeline)
 }
 
 /// Makes `report.html` again from what lies in the directory, and returns what was found.
 ///
 /// # Errors
 /// It is no verdict's directory, or the disk refuses.
-pub fn again(out: &Path) -> io::Result<DrillResult> {
+pub fn regenerate(out: &Path) -> io::Result<DrillResult> {
     let dir = RunDir(out.to_owned());
     let result: DrillResult = dir.read_json("result.json")?;
-    let line = dir.read_json("timeline.json").unwrap_or_default();
-    page(&dir, &result, &line)?;
+    let timeline = dir.read_json("timeline.json").unwrap_or_default();
+    write_page(&dir, &result, &timeline)?;
     Ok(result)
 }
 
@@ -62,32 +62,34 @@ pub fn again(out: &Path) -> io::Result<DrillResult> {
 ///
 /// # Errors
 /// There is no history.
-pub fn evidence(dir: &Path) -> io::Result<Evidence> {
+pub fn evidence(dir: &Path) -> io::Result<DrillEvidence> {
     let verdict = RunDir(dir.to_owned());
     let run = match dir.join("run/history").is_dir() {
         true => RunDir(dir.join("run")),
         false => verdict.clone(),
     };
-    let facts = Facts::read(&run.history()).map_err(io::Error::other)?;
-    let about: Option<RunFile> = run.read_json("run.json").ok();
+    let facts = HistoryStats::read(&run.history()).map_err(io::Error::other)?;
+    let run_file: Option<RunFile> = run.read_json("run.json").ok();
     let result: Option<DrillResult> = verdict.read_json("result.json").ok();
-    Ok(Evidence {
+    Ok(DrillEvidence {
         facts,
         findings: run.read_json("audit.json").ok(),
-        not_audited: "nobody has read the cluster back".into(),
-        sightings: read_lines(&verdict.file("sightings.jsonl"))?,
-        faults: result.map_or_else(Vec::new, |result| crate::run::active(&result.faults)),
+        audit_skip_reason: "nobody has read the cluster back".into(),
+        leader_observations: read_lines(&verdict.file("sightings.jsonl"))?,
+        faults: result.map_or_else(Vec::new, |result| crate::run::fault_intervals(&result.faults)),
         restored: read_lines(&run.file("restored.jsonl"))?,
         digests: verdict.read_json("digests.json").unwrap_or_default(),
-        bounds: Bounds {
-            sending_ended_us: about.and_then(|about| about.sending_ended_us).unwrap_or(u64::MAX),
+        limits: InvariantLimits {
+            sending_ended_us: run_file
+                .and_then(|run_file| run_file.sending_ended_us)
+                .unwrap_or(u64::MAX),
             ..Default::default()
         },
         ..Default::default()
     })
 }
 
-fn page(dir: &RunDir, result: &DrillResult, line: &TimeLine) -> io::Result<()> {
-    let windows: Vec<Window> = RunDir(dir.file("run")).windows().unwrap_or_default();
-    dir.write("report.html", html::page(result, line, &windows).as_bytes())
+fn write_page(dir: &RunDir, result: &DrillResult, timeline: &ShardTimeline) -> io::Result<()> {
+    let windows: Vec<StatsWindow> = RunDir(dir.file("run")).windows().unwrap_or_default();
+    dir.write("report.html", html::page(result, timeline, &windows).as_bytes())
 }

@@ -2,54 +2,62 @@
 
 use std::path::Path;
 
-use simulator::drive::tally::histogram;
-use simulator::history::{self, Kind, Outcome, Record};
-use simulator::report::numbers::{millis, Latency};
-use simulator::report::Report;
+use simulator::drive::stats::histogram;
+use simulator::history::{self, HistoryRecord, SimOpKind, SimOpOutcome};
+use simulator::report::numbers::{millis, LatencyPercentiles};
+use simulator::report::SimulatorReport;
 use simulator::run::directory::RunDir;
-use simulator::run::window::Window;
+use simulator::run::window::StatsWindow;
 
-use super::course::Course;
-use super::result::Phase;
-use crate::check::{Breach, Evidence, Ruling};
+use super::result::PhaseRecord;
+use super::runner::DrillRunner;
+use crate::check::{DrillEvidence, InvariantResult, InvariantViolation};
 use crate::drill::model::Hypothesis;
 
-const NOTHING: &str = "nothing was sent then";
+const NO_TRAFFIC: &str = "nothing was sent then";
 
 /// One ruling for each hypothesis that the drill has.
-pub(super) fn rulings(course: &Course<'_>, evidence: &Evidence, report: Option<&Report>) -> Vec<Ruling> {
-    let thresholds = &course.drill.thresholds;
+pub(super) fn evaluate_all(
+    runner: &DrillRunner<'_>,
+    evidence: &DrillEvidence,
+    report: Option<&SimulatorReport>,
+) -> Vec<InvariantResult> {
+    let thresholds = &runner.drill.thresholds;
     let all = [
         ("hypothesis_before", "steady", &thresholds.before),
         ("hypothesis_during", "faults", &thresholds.during),
         ("hypothesis_after", "liveness", &thresholds.after),
     ];
     all.into_iter()
-        .filter_map(|(name, phase, hypothesis)| ruling(course, evidence, report, name, phase, hypothesis))
+        .filter_map(|(name, phase, hypothesis)| evaluate(runner, evidence, report, name, phase, hypothesis))
         .collect()
 }
 
-fn ruling(
-    course: &Course<'_>,
-    evidence: &Evidence,
-    report: Option<&Report>,
+fn evaluate(
+    runner: &DrillRunner<'_>,
+    evidence: &DrillEvidence,
+    report: Option<&SimulatorReport>,
     name: &str,
     phase: &str,
     hypothesis: &Hypothesis,
-) -> Option<Ruling> {
+) -> Option<InvariantResult> {
     if *hypothesis == Hypothesis::default() {
         return None;
     }
-    let sentence = format!("the hypothesis holds in the phase {phase}");
-    let span = course.phases.iter().find(|span| span.name == phase);
+    let description = format!("the hypothesis holds in the phase {phase}");
+    let span = runner.phases.iter().find(|span| span.name == phase);
     let Some(span) = span else {
-        return Some(Ruling::not_judged(name, &sentence, "the drill ended before"));
+        return Some(InvariantResult::not_checked(
+            name,
+            &description,
+            "the drill ended before",
+        ));
     };
-    let (from, to) = stretch(span);
-    let (mut evidence_text, mut breaches) = (Vec::new(), Vec::new());
-    let mut hold = |is_held: bool, text: String| {
-        if !is_held {
-            breaches.push(Breach {
+    let (from, to) = evaluation_interval(span);
+    let (mut evidence_text, mut violations) = (Vec::new(), Vec::new());
+    let mut record_check = |is_met: bool, text: String| {
+        if !is_met {
+            violations.push(InvariantViolation {
                 what: text.clone(),
                 at_us: from,
                 file: "report.html".into(),
@@ -59,54 +67,54 @@ fn ruling(
         evidence_text.push(text);
     };
     let mut is_unmeasured = false;
-    if let Some(least) = hypothesis.availability_min {
+    if let Some(min) = hypothesis.availability_min {
         match evidence.facts.availability(from, to) {
-            Some(is) => hold(
-                is >= least,
-                format!("availability {:.2} %, at least {:.2} %", is * 100.0, least * 100.0),
+            Some(actual) => record_check(
+                actual >= min,
+                format!("availability {:.2} %, at least {:.2} %", actual * 100.0, min * 100.0),
             ),
             None => is_unmeasured = true,
         }
     }
-    if let Some(most) = hypothesis.latency_p99_max {
-        match p99_ms(&RunDir(course.options.out.join("run")), from, to) {
-            Some(p99) => hold(
-                p99 <= most.as_secs_f64() * 1e3,
-                format!("latency p99 {}, at most {most}", millis(p99)),
+    if let Some(max) = hypothesis.latency_p99_max {
+        match p99_ms(&RunDir(runner.options.out.join("run")), from, to) {
+            Some(p99) => record_check(
+                p99 <= max.as_secs_f64() * 1e3,
+                format!("latency p99 {}, at most {max}", millis(p99)),
             ),
             // What was sent and never answered took longer than anybody allows.
-            None if evidence.facts.availability(from, to).is_some() => hold(
+            None if evidence.facts.availability(from, to).is_some() => record_check(
                 false,
-                format!("nothing was acknowledged then; latency p99 at most {most}"),
+                format!("nothing was acknowledged then; latency p99 at most {max}"),
             ),
             None => is_unmeasured = true,
         }
     }
-    if let Some(least) = hypothesis.connected_share_min {
-        let share = connected_share(course, report, span);
-        hold(
-            share >= least,
+    if let Some(min) = hypothesis.connected_share_min {
+        let fraction = connected_fraction(runner, report, span);
+        record_check(
+            fraction >= min,
             format!(
                 "{:.1} % of the devices connected, at least {:.1} %",
-                share * 100.0,
-                least * 100.0
+                fraction * 100.0,
+                min * 100.0
             ),
         );
     }
-    if is_unmeasured && breaches.is_empty() {
-        return Some(Ruling::not_judged(name, &sentence, NOTHING));
+    if is_unmeasured && violations.is_empty() {
+        return Some(InvariantResult::not_checked(name, &description, NO_TRAFFIC));
     }
-    Some(Ruling::of(
+    Some(InvariantResult::of(
         name,
-        &sentence,
+        &description,
         evidence_text.join("; "),
-        breaches.len() as u64,
-        breaches,
+        violations.len() as u64,
+        violations,
     ))
 }
 
 /// "After" is how it is in the end, not on the way there; its last second is not answered yet.
-fn stretch(span: &Phase) -> (u64, u64) {
+fn evaluation_interval(span: &PhaseRecord) -> (u64, u64) {
     match span.name.as_str() {
         "liveness" => (
             span.to_us.saturating_sub(4_000_000),
@@ -116,12 +124,12 @@ fn stretch(span: &Phase) -> (u64, u64) {
     }
 }
 
-fn connected_share(course: &Course<'_>, report: Option<&Report>, span: &Phase) -> f64 {
+fn connected_fraction(runner: &DrillRunner<'_>, report: Option<&SimulatorReport>, span: &PhaseRecord) -> f64 {
     // Who comes only to misbehave is gone by then, or not there yet.
-    let guests = crate::drill::guests(&course.plan);
+    let temporary = crate::drill::temporary_device_count(&runner.plan);
     let devices = report
         .map_or(0, |report| report.run.devices)
-        .saturating_sub(guests)
+        .saturating_sub(temporary)
         .max(1);
     let connected = match span.name.as_str() {
         "liveness" => report.map_or(0, |report| report.run.connected_at_end),
@@ -133,54 +141,54 @@ fn connected_share(course: &Course<'_>, report: Option<&Report>, span: &Phase) -
 /// The 99th percentile of what was acknowledged in a stretch; `None`: nothing was.
 fn p99_ms(run: &RunDir, from_us: u64, to_us: u64) -> Option<f64> {
     let windows = run.windows().unwrap_or_default();
-    of_windows(&windows, from_us, to_us).or_else(|| of_history(&run.history(), from_us, to_us))
+    p99_from_windows(&windows, from_us, to_us).or_else(|| p99_from_history(&run.history(), from_us, to_us))
 }
 
-fn of_windows(windows: &[Window], from_us: u64, to_us: u64) -> Option<f64> {
-    let mut whole = histogram();
+fn p99_from_windows(windows: &[StatsWindow], from_us: u64, to_us: u64) -> Option<f64> {
+    let mut combined = histogram();
     for window in windows {
         let middle = (window.from_us + window.to_us) / 2;
         if (from_us..to_us).contains(&middle) {
-            window.latency.add_to(&mut whole);
+            window.latency.add_to(&mut combined);
         }
     }
-    (!whole.is_empty()).then(|| Latency::from(&whole).p99)
+    (!combined.is_empty()).then(|| LatencyPercentiles::from(&combined).p99)
 }
 
 /// In a drill of many hours a window is longer than the last stretch, and holds what was on the way there as well;
 /// the history knows each operation.
-fn of_history(dir: &Path, from_us: u64, to_us: u64) -> Option<f64> {
-    let mut whole = histogram();
+fn p99_from_history(dir: &Path, from_us: u64, to_us: u64) -> Option<f64> {
+    let mut combined = histogram();
     let read = history::read(dir, |record| {
-        let Record::Op(op) = record else { return };
-        let is_acked = op.kind == Kind::Telemetry && op.outcome == Outcome::Ok;
+        let HistoryRecord::HistoryOp(op) = record else { return };
+        let is_acked = op.kind == SimOpKind::Telemetry && op.outcome == SimOpOutcome::Ok;
         if is_acked && (from_us..to_us).contains(&op.done_us) {
-            whole.saturating_record(op.latency_us().max(1));
+            combined.saturating_record(op.latency_us().max(1));
         }
     });
     read.ok()?;
-    (!whole.is_empty()).then(|| Latency::from(&whole).p99)
+    (!combined.is_empty()).then(|| LatencyPercentiles::from(&combined).p99)
 }
 
 #[cfg(test)]
 mod tests {
-    use simulator::history::{Header, Op, Writer};
-    use simulator::run::directory::Lines;
-    use simulator::run::window::Pairs;
+    use simulator::history::{HistoryOp, HistorySegmentHeader, HistoryWriter};
+    use simulator::run::directory::JsonLinesWriter;
+    use simulator::run::window::HistogramPairs;
 
     use super::*;
 
     /// A second of faults between two that are quiet: each stretch has its own latency.
     #[test]
-    fn latency_is_that_of_the_stretch_and_no_other() {
-        let window = |second: u64, ms: u64| Window {
+    fn p99_covers_only_the_interval() {
+        let window = |second: u64, ms: u64| StatsWindow {
             from_us: second * 1_000_000,
             to_us: (second + 1) * 1_000_000,
-            latency: Pairs(vec![(ms * 1_000, 100)]),
+            latency: HistogramPairs(vec![(ms * 1_000, 100)]),
             ..Default::default()
         };
         let windows = [window(0, 5), window(1, 900), window(2, 5)];
-        let p99 = |from: u64, to: u64| of_windows(&windows, from * 100_000, to * 100_000).map(f64::round);
+        let p99 = |from: u64, to: u64| p99_from_windows(&windows, from * 100_000, to * 100_000).map(f64::round);
         // Half a window belongs to whoever has its middle.
         assert_eq!((p99(0, 14), p99(16, 30)), (Some(5.0), Some(5.0)));
         assert_eq!((p99(0, 30), p99(30, 50)), (Some(900.0), None));
@@ -188,22 +196,26 @@ mod tests {
 
     /// One window of ten seconds, which begins with what the faults have held up.
     #[test]
-    fn a_stretch_within_a_window_is_judged_by_what_was_in_it() {
+    fn interval_shorter_than_a_window_uses_history() {
         let dir = tempfile::tempdir().unwrap();
         let run = RunDir(dir.path().to_owned());
-        let window = Window {
+        let window = StatsWindow {
             to_us: 10_000_000,
-            latency: Pairs(vec![(900_000, 100)]),
+            latency: HistogramPairs(vec![(900_000, 100)]),
             ..Default::default()
         };
-        Lines::append(&run.file("windows.jsonl")).unwrap().put(&window).unwrap();
-        let mut history = Writer::create(&run.history(), Header::new(1, "r0-w0-t0", "t", 1), None).unwrap();
+        JsonLinesWriter::append(&run.file("windows.jsonl"))
+            .unwrap()
+            .write_line(&window)
+            .unwrap();
+        let mut history =
+            HistoryWriter::create(&run.history(), HistorySegmentHeader::new(1, "r0-w0-t0", "t", 1), None).unwrap();
         for (second, ms) in [(1, 900), (7, 5), (8, 5), (9, 700)] {
-            let mut op = Op::new(0, Kind::Telemetry, second);
+            let mut op = HistoryOp::new(0, SimOpKind::Telemetry, second);
             op.done_us = second * 1_000_000;
             op.sent_us = op.done_us - ms * 1_000;
             op.intended_us = op.sent_us;
-            history.record(&Record::Op(op));
+            history.record(&HistoryRecord::HistoryOp(op));
         }
         history.close().unwrap();
         let p99 = |from: u64, to: u64| p99_ms(&run, from * 1_000_000, to * 1_000_000).map(f64::round);

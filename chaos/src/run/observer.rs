@@ -6,60 +6,69 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use simulator::run::directory::Lines;
+use simulator::run::directory::JsonLinesWriter;
 
-use super::observe::ask;
-use super::stage::Stage;
-use crate::check::Sighting;
-use crate::drill::View;
-use crate::site::{Http, Site, SiteError};
+use super::load_monitor::LoadMonitor;
+use super::observe::fetch_view;
+use crate::check::LeaderObservation;
+use crate::drill::ObservedCluster;
+use crate::site::{NodeHttpClient, TargetCluster, TargetClusterError};
 
 /// How exact detection and election are measured.
-pub const EVERY: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Sightings remembered; far above what a drill sees.
-const SIGHTINGS_MAX: usize = 2_000_000;
+const OBSERVATIONS_MAX: usize = 2_000_000;
 
-type Seen = Arc<Mutex<Vec<Sighting>>>;
+type SharedObservations = Arc<Mutex<Vec<LeaderObservation>>>;
 
 /// Observers at work, one per node; dropping it ends them.
-pub struct Observer {
+pub struct LeaderObserver {
     stop: Arc<AtomicBool>,
-    seen: Seen,
+    observations: SharedObservations,
     threads: Vec<std::thread::JoinHandle<()>>,
 }
 
-impl Observer {
+impl LeaderObserver {
     /// # Errors
     /// The file or a thread cannot be made.
-    pub fn start(site: &Site, stage: &Stage, file: &Path) -> Result<Self, SiteError> {
-        let lines = Lines::append(file).map_err(|error| SiteError::file(file, error))?;
+    pub fn start(site: &TargetCluster, monitor: &LoadMonitor, file: &Path) -> Result<Self, TargetClusterError> {
+        let lines = JsonLinesWriter::append(file).map_err(|error| TargetClusterError::file(file, error))?;
         let lines = Arc::new(Mutex::new(lines));
-        let (stop, seen): (Arc<AtomicBool>, Seen) = Default::default();
+        let (stop, observations): (Arc<AtomicBool>, SharedObservations) = Default::default();
         let mut threads = Vec::new();
         for node in &site.nodes {
-            let http = Http::new(&site.token)?;
-            let (stop, seen, lines, stage, node) =
-                (stop.clone(), seen.clone(), lines.clone(), stage.clone(), node.clone());
+            let http = NodeHttpClient::new(&site.token)?;
+            let (stop, observations, lines, monitor, node) = (
+                stop.clone(),
+                observations.clone(),
+                lines.clone(),
+                monitor.clone(),
+                node.clone(),
+            );
             threads.push(std::thread::spawn(move || {
                 let mut last: BTreeMap<u16, (Option<u64>, u64)> = BTreeMap::new();
                 while !stop.load(Ordering::Relaxed) {
-                    if let (Some(at_us), Some(view)) = (stage.now_us(), ask(&http, &node.http)) {
-                        note(node.id, at_us, &view, &mut last, &seen, &lines);
+                    if let (Some(at_us), Some(view)) = (monitor.now_us(), fetch_view(&http, &node.http)) {
+                        record_changes(node.id, at_us, &view, &mut last, &observations, &lines);
                     }
-                    std::thread::sleep(EVERY);
+                    std::thread::sleep(POLL_INTERVAL);
                 }
             }));
         }
-        Ok(Self { stop, seen, threads })
+        Ok(Self {
+            stop,
+            observations,
+            threads,
+        })
     }
 
     /// Ends, and tells what was seen.
-    pub fn finish(mut self) -> Vec<Sighting> {
-        self.end();
-        std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner))
+    pub fn finish(mut self) -> Vec<LeaderObservation> {
+        self.shut_down();
+        std::mem::take(&mut *self.observations.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn end(&mut self) {
+    fn shut_down(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
@@ -67,25 +76,25 @@ impl Observer {
     }
 }
 
-impl Drop for Observer {
+impl Drop for LeaderObserver {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }
 
-fn note(
+fn record_changes(
     node: u64,
     at_us: u64,
-    view: &View,
+    view: &ObservedCluster,
     last: &mut BTreeMap<u16, (Option<u64>, u64)>,
-    seen: &Seen,
-    lines: &Mutex<Lines>,
+    observations: &SharedObservations,
+    lines: &Mutex<JsonLinesWriter>,
 ) {
     let mut changed = Vec::new();
     for shard in &view.shards {
         let now = (shard.leader, shard.term);
         if last.insert(shard.id, now) != Some(now) {
-            changed.push(Sighting {
+            changed.push(LeaderObservation {
                 at_us,
                 node,
                 shard: shard.id,
@@ -95,11 +104,11 @@ fn note(
         }
     }
     let mut lines = lines.lock().unwrap_or_else(PoisonError::into_inner);
-    for sighting in &changed {
-        let _ = lines.put(sighting);
+    for observation in &changed {
+        let _ = lines.write_line(observation);
     }
-    let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-    if seen.len() < SIGHTINGS_MAX {
-        seen.extend(changed);
+    let mut observations = observations.lock().unwrap_or_else(PoisonError::into_inner);
+    if observations.len() < OBSERVATIONS_MAX {
+        observations.extend(changed);
     }
 }

@@ -8,31 +8,32 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::site::{cluster_file, Site, SiteError};
+use crate::site::{cluster_file, TargetCluster, TargetClusterError};
 
 /// What the drill's rule calls it.
 pub const DESTINATION: &str = "drill";
 const CONNECTIONS_MAX: usize = 256;
 const REQUEST_BYTES_MAX: u64 = 4 << 20;
 /// A connection over which nothing comes is closed.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Ids of notices, by device.
-type Heard = Mutex<BTreeMap<String, BTreeSet<String>>>;
+type ReceivedNotifications = Mutex<BTreeMap<String, BTreeSet<String>>>;
 
 /// Listens until it is dropped.
-pub struct Receiver {
+pub struct WebhookReceiver {
     address: SocketAddr,
-    heard: Arc<Heard>,
+    received: Arc<ReceivedNotifications>,
 }
 
-impl Receiver {
+impl WebhookReceiver {
     /// Listens, and becomes a destination of every node of a local cluster.
     ///
     /// # Errors
     /// There is no port, or the nodes do not take it.
-    pub fn of(site: &Site) -> Result<Self, SiteError> {
-        let receiver = Self::listen().map_err(|error| SiteError::Unknown(format!("no port for notices: {error}")))?;
+    pub fn start_for(site: &TargetCluster) -> Result<Self, TargetClusterError> {
+        let receiver =
+            Self::listen().map_err(|error| TargetClusterError::Unknown(format!("no port for notices: {error}")))?;
         let lines = format!(
             "\n[destinations.{DESTINATION}]\nurl = \"http://{}/\"\n",
             receiver.address
@@ -41,7 +42,7 @@ impl Receiver {
         for node in cluster_file(&dir)?.nodes {
             let file = std::fs::File::options().append(true).open(&node.config);
             let written = file.and_then(|mut file| file.write_all(lines.as_bytes()));
-            written.map_err(|error| SiteError::file(&node.config, error))?;
+            written.map_err(|error| TargetClusterError::file(&node.config, error))?;
         }
         site.command(&["cluster", "reload"])?;
         Ok(receiver)
@@ -49,47 +50,49 @@ impl Receiver {
 
     fn listen() -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let (address, heard) = (listener.local_addr()?, Arc::<Heard>::default());
-        let kept = Arc::downgrade(&heard);
+        let (address, received) = (listener.local_addr()?, Arc::<ReceivedNotifications>::default());
+        let weak = Arc::downgrade(&received);
         std::thread::Builder::new().name("receiver".into()).spawn(move || {
-            for stream in listener.incoming().take_while(|_| kept.strong_count() > 0).flatten() {
-                if kept.weak_count() <= CONNECTIONS_MAX {
-                    let kept = kept.clone();
-                    let _ = std::thread::Builder::new().spawn(move || serve(&stream, &kept));
+            for stream in listener.incoming().take_while(|_| weak.strong_count() > 0).flatten() {
+                if weak.weak_count() <= CONNECTIONS_MAX {
+                    let weak = weak.clone();
+                    let _ = std::thread::Builder::new().spawn(move || serve(&stream, &weak));
                 }
             }
         })?;
-        Ok(Self { address, heard })
+        Ok(Self { address, received })
     }
 
     /// How many different notices have come, by device.
-    pub fn heard(&self) -> BTreeMap<String, u64> {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let counts = heard.iter().map(|(device, ids)| (device.clone(), ids.len() as u64));
+    pub fn received(&self) -> BTreeMap<String, u64> {
+        let received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = received.iter().map(|(device, ids)| (device.clone(), ids.len() as u64));
         counts.collect()
     }
 }
 
-impl Drop for Receiver {
+impl Drop for WebhookReceiver {
     fn drop(&mut self) {
         // The listener sees that nobody wants to know any more.
-        drop(std::mem::take(&mut self.heard));
+        drop(std::mem::take(&mut self.received));
         let _ = TcpStream::connect(self.address);
     }
 }
 
-fn serve(mut stream: &TcpStream, heard: &Weak<Heard>) -> io::Result<()> {
-    stream.set_read_timeout(Some(IDLE))?;
+fn serve(mut stream: &TcpStream, received: &Weak<ReceivedNotifications>) -> io::Result<()> {
+    stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     let mut reader = BufReader::new(stream);
     loop {
-        let told: Value = serde_json::from_slice(&body(&mut reader)?)?;
-        let Some(heard) = heard.upgrade() else { return Ok(()) };
-        let data = &told["data"];
-        let notices = data["alarms"].as_array();
-        for notice in notices.map_or(std::slice::from_ref(data), Vec::as_slice) {
-            let text = |name: &str| notice[name].as_str().unwrap_or_default().to_owned();
-            let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
-            heard.entry(text("device")).or_default().insert(text("notice"));
+        let payload: Value = serde_json::from_slice(&body(&mut reader)?)?;
+        let Some(received) = received.upgrade() else {
+            return Ok(());
+        };
+        let data = &payload["data"];
+        let notifications = data["alarms"].as_array();
+        for notification in notifications.map_or(std::slice::from_ref(data), Vec::as_slice) {
+            let text = |name: &str| notification[name].as_str().unwrap_or_default().to_owned();
+            let mut received = received.lock().unwrap_or_else(PoisonError::into_inner);
+            received.entry(text("device")).or_default().insert(text("notice"));
         }
         stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
     }
@@ -107,8 +110,8 @@ fn body(reader: &mut BufReader<&TcpStream>) -> io::Result<Vec<u8>> {
         match line.to_ascii_lowercase().trim_end() {
             "" => break,
             line => {
-                let said = line.strip_prefix("content-length:");
-                length = said.and_then(|said| said.trim().parse().ok()).unwrap_or(length);
+                let value = line.strip_prefix("content-length:");
+                length = value.and_then(|value| value.trim().parse().ok()).unwrap_or(length);
             }
         }
     }

@@ -3,15 +3,15 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use simulator::audit::Findings;
+use simulator::audit::AuditFindings;
 
-use super::others::Cause;
-use crate::check::{Holds, Ruling};
-use crate::drill::Impact;
+use super::interference::VerdictCause;
+use crate::check::{InvariantResult, InvariantStatus};
+use crate::drill::FaultImpact;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verdict {
+pub enum DrillVerdict {
     Pass,
     /// The product broke a promise, or the drill's hypothesis.
     Violation,
@@ -19,7 +19,7 @@ pub enum Verdict {
     HarnessFailure,
 }
 
-impl Verdict {
+impl DrillVerdict {
     /// 0 pass, 1 violation, 75 harness failure.
     pub fn exit_code(self) -> u8 {
         match self {
@@ -30,7 +30,7 @@ impl Verdict {
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for DrillVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Pass => "pass",
@@ -42,7 +42,7 @@ impl fmt::Display for Verdict {
 
 /// Times are real µs since the run began.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Phase {
+pub struct PhaseRecord {
     pub name: String,
     pub from_us: u64,
     pub to_us: u64,
@@ -79,26 +79,26 @@ pub struct FaultRecord {
     pub hits: Option<u64>,
     /// Shards that its nodes led.
     pub shards: Vec<u16>,
-    pub predicted: Impact,
-    pub measured: Option<Measured>,
+    pub predicted: FaultImpact,
+    pub measured: Option<FaultMeasurement>,
 }
 
 impl FaultRecord {
     /// Whether this is the record of `fault`, which bites now.
-    pub fn is_on(&self, fault: &str) -> bool {
+    pub fn is_active(&self, fault: &str) -> bool {
         self.id == fault && self.outcome == "installed" && self.healed_by.is_none()
     }
 
     /// Whether it was there and, as far as somebody counts, did something.
-    pub fn has_acted(&self) -> bool {
+    pub fn had_effect(&self) -> bool {
         self.outcome == "installed" && self.hits != Some(0)
     }
 }
 
 /// What a fault did to the cluster, from outside.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Measured {
-    pub impact: Impact,
+pub struct FaultMeasurement {
+    pub impact: FaultImpact,
     /// Whether it lasted long enough to tell if a majority went on.
     #[serde(default)]
     pub is_majority_seen: bool,
@@ -112,9 +112,9 @@ pub struct Measured {
 
 /// Of the whole drill: the worst of its faults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Impacts {
-    pub predicted: Impact,
-    pub measured: Impact,
+pub struct ImpactSummary {
+    pub predicted: FaultImpact,
+    pub measured: FaultImpact,
     /// Of all figures of all faults, the share that was predicted rightly: within a quarter, or two.
     pub score: Option<f64>,
     /// What whoever wrote the drill expected.
@@ -122,7 +122,7 @@ pub struct Impacts {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Times {
+pub struct RecoveryTimes {
     /// From the order to heal everything until all was healed …
     pub heal_us: u64,
     /// … and from then until everything served again; `None`: it did not.
@@ -132,12 +132,12 @@ pub struct Times {
 /// The longest stretch of the phase of faults in which nothing was acknowledged to anybody, though
 /// something was sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Silence {
+pub struct TotalOutage {
     pub from_us: u64,
     pub to_us: u64,
 }
 
-impl Silence {
+impl TotalOutage {
     pub fn secs(self) -> f64 {
         self.to_us.saturating_sub(self.from_us) as f64 / 1e6
     }
@@ -145,13 +145,13 @@ impl Silence {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DrillResult {
-    pub verdict: Verdict,
+    pub verdict: DrillVerdict,
     pub reasons: Vec<String>,
     /// The same, and what else happened, with whose doing it was.
     #[serde(default)]
-    pub causes: Vec<Cause>,
+    pub causes: Vec<VerdictCause>,
     #[serde(default)]
-    pub silence: Option<Silence>,
+    pub silence: Option<TotalOutage>,
     pub notes: Vec<String>,
     pub name: String,
     pub title: String,
@@ -163,19 +163,19 @@ pub struct DrillResult {
     pub devices: u32,
     pub nodes: Vec<u64>,
     pub shards: usize,
-    pub phases: Vec<Phase>,
+    pub phases: Vec<PhaseRecord>,
     pub faults: Vec<FaultRecord>,
-    pub impacts: Impacts,
-    pub times: Times,
-    pub rulings: Vec<Ruling>,
+    pub impacts: ImpactSummary,
+    pub times: RecoveryTimes,
+    pub rulings: Vec<InvariantResult>,
     pub sent: u64,
     pub acknowledged: u64,
-    pub findings: Option<Findings>,
+    pub findings: Option<AuditFindings>,
 }
 
 impl DrillResult {
     /// Rulings that say no, the weightiest first as they were judged.
-    pub fn broken(&self) -> impl Iterator<Item = &Ruling> {
-        self.rulings.iter().filter(|ruling| ruling.holds == Holds::No)
+    pub fn violated(&self) -> impl Iterator<Item = &InvariantResult> {
+        self.rulings.iter().filter(|result| result.holds == InvariantStatus::No)
     }
 }

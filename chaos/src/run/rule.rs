@@ -5,24 +5,24 @@ use std::time::{Duration, Instant};
 
 use serde_json::{json, Value};
 
-use super::receiver::{Receiver, DESTINATION};
-use crate::check::{Alarms, Effects};
-use crate::site::{Http, SiteNode};
+use super::receiver::{WebhookReceiver, DESTINATION};
+use crate::check::{AlarmEffects, AlarmEvidence};
+use crate::site::{NodeHttpClient, TargetNode};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 /// A trial may read a million messages.
-const TRIAL_DEADLINE: Duration = Duration::from_secs(70);
+const BACKTEST_DEADLINE: Duration = Duration::from_secs(70);
 /// Devices of one trial, while it can tell all of their alarms.
-const TRIED_MAX: usize = 400;
+const BACKTEST_DEVICES_MAX: usize = 400;
 /// Twins that are read at once.
 const READERS: usize = 16;
 /// Ended alarms that a node tells of one device.
 const ENDED_MAX: usize = 32;
 /// Notices are waited for until none has come for so long.
-const NOTICES_PATIENCE: Duration = Duration::from_secs(70);
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(70);
 const POLL: Duration = Duration::from_millis(300);
 
-pub struct Watch {
+pub struct DrillRuleMonitor {
     name: String,
     prefix: String,
     rule: Value,
@@ -32,40 +32,40 @@ pub struct Watch {
 type Crossings = BTreeMap<String, (u64, u64)>;
 
 /// Whether a drill's rule tells the drill's own webhook.
-pub fn tells_drill(rule: &toml::Table) -> bool {
+pub fn notifies_drill(rule: &toml::Table) -> bool {
     let rule = json!(rule);
-    count(&rule["then"], is_drills) + count(&rule["after"], is_drills) > 0
+    count(&rule["then"], is_drill_webhook) + count(&rule["after"], is_drill_webhook) > 0
 }
 
-impl Watch {
+impl DrillRuleMonitor {
     /// `prefix`: of the drill's devices. Without a receiver the rule does not tell it.
     ///
     /// # Errors
     /// Nobody takes the rule.
-    pub fn begin(
-        (http, nodes): (&Http, &[SiteNode]),
+    pub fn install(
+        (http, nodes): (&NodeHttpClient, &[TargetNode]),
         rule: &toml::Table,
         prefix: &str,
-        receiver: Option<&Receiver>,
+        receiver: Option<&WebhookReceiver>,
     ) -> Result<Self, String> {
         let mut rule = json!(rule);
-        rule["where"] = narrowed(&rule, &format!("id LIKE '{prefix}%'"));
+        rule["where"] = restricted_where(&rule, &format!("id LIKE '{prefix}%'"));
         for key in ["then", "after"] {
             if let Some(actions) = rule.get_mut(key).and_then(Value::as_array_mut) {
-                actions.retain(|action| receiver.is_some() || !is_drills(action));
+                actions.retain(|action| receiver.is_some() || !is_drill_webhook(action));
             }
         }
-        let watch = Self {
+        let monitor = Self {
             name: format!("{prefix}-watch"),
             prefix: prefix.to_owned(),
             rule,
         };
-        ask(http, nodes, ("PUT", &watch.path("")), Some(&watch.rule))?;
+        request(http, nodes, ("PUT", &monitor.path("")), Some(&monitor.rule))?;
         // Every node has to know the rule before the first message comes.
         for node in nodes.chunks(1) {
-            ask(http, node, ("GET", &watch.path("")), None)?;
+            request(http, node, ("GET", &monitor.path("")), None)?;
         }
-        Ok(watch)
+        Ok(monitor)
     }
 
     fn path(&self, rest: &str) -> String {
@@ -76,29 +76,37 @@ impl Watch {
     ///
     /// # Errors
     /// It cannot be told.
-    pub fn end(self, (http, nodes): (&Http, &[SiteNode]), receiver: Option<&Receiver>) -> Result<Alarms, String> {
+    pub fn finish(
+        self,
+        (http, nodes): (&NodeHttpClient, &[TargetNode]),
+        receiver: Option<&WebhookReceiver>,
+    ) -> Result<AlarmEvidence, String> {
         let compared = self.compare((http, nodes), receiver);
-        ask(http, nodes, ("DELETE", &self.path("")), None)?;
+        request(http, nodes, ("DELETE", &self.path("")), None)?;
         compared
     }
 
-    fn compare(&self, (http, nodes): (&Http, &[SiteNode]), receiver: Option<&Receiver>) -> Result<Alarms, String> {
+    fn compare(
+        &self,
+        (http, nodes): (&NodeHttpClient, &[TargetNode]),
+        receiver: Option<&WebhookReceiver>,
+    ) -> Result<AlarmEvidence, String> {
         let path = format!("/api/v1/devices?where=id LIKE '{}%25'", self.prefix);
         let devices = pages(http, nodes, &path)?;
         let mut devices: Vec<&str> = devices.iter().filter_map(|device| device["id"].as_str()).collect();
         devices.sort_unstable();
-        let (mut alarms, mut crossings) = (Alarms::default(), Crossings::new());
-        for alarm in self.tried(http, nodes, &devices)? {
-            let Some(at) = raised(&alarm) else { continue };
-            let (begun, ended) = crossings.entry(at.0.clone()).or_default();
-            *begun += 1;
+        let (mut alarms, mut crossings) = (AlarmEvidence::default(), Crossings::new());
+        for alarm in self.backtest(http, nodes, &devices)? {
+            let Some(at) = alarm_key(&alarm) else { continue };
+            let (raised_count, ended) = crossings.entry(at.0.clone()).or_default();
+            *raised_count += 1;
             *ended += u64::from(!alarm["ended_at"].is_null());
-            *alarms.owed.entry(at).or_default() += 1;
+            *alarms.expected.entry(at).or_default() += 1;
         }
         let mut ended: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for state in ["pending,active,acknowledged,snoozed,latched", "cleared"] {
             let path = format!("/api/v1/alarms?rule={}&state={state}", self.name);
-            for (device, at) in pages(http, nodes, &path)?.iter().filter_map(raised) {
+            for (device, at) in pages(http, nodes, &path)?.iter().filter_map(alarm_key) {
                 if state == "cleared" {
                     ended.entry(device.clone()).or_default().push(at.clone());
                 }
@@ -108,32 +116,37 @@ impl Watch {
         // Older ones are forgotten.
         ended.retain(|_, all| all.len() >= ENDED_MAX);
         let oldest = |device: &String| ended.get(device).and_then(|all| all.iter().min());
-        alarms.owed.retain(|(device, at), _| Some(at) >= oldest(device));
+        alarms.expected.retain(|(device, at), _| Some(at) >= oldest(device));
         alarms.patches = self.patches((http, nodes), &devices, &crossings)?;
-        alarms.notices = receiver.map(|receiver| self.notices(receiver, &crossings));
+        alarms.notifications = receiver.map(|receiver| self.notifications(receiver, &crossings));
         Ok(alarms)
     }
 
     /// The alarms that the rule finds in the stored messages of these devices, which are in order.
-    fn tried(&self, http: &Http, nodes: &[SiteNode], mut devices: &[&str]) -> Result<Vec<Value>, String> {
+    fn backtest(
+        &self,
+        http: &NodeHttpClient,
+        nodes: &[TargetNode],
+        mut devices: &[&str],
+    ) -> Result<Vec<Value>, String> {
         if self.rule.get("per").is_some() {
             return Err("alarms of groups are not compared".to_owned());
         }
-        let (mut found, mut most) = (Vec::new(), TRIED_MAX);
+        let (mut found, mut batch_size) = (Vec::new(), BACKTEST_DEVICES_MAX);
         while !devices.is_empty() {
-            let (some, rest) = devices.split_at(most.min(devices.len()));
+            let (batch, rest) = devices.split_at(batch_size.min(devices.len()));
             let mut rule = self.rule.clone();
-            rule["where"] = narrowed(
+            rule["where"] = restricted_where(
                 &rule,
-                &format!("id >= '{}' AND id <= '{}'", some[0], some[some.len() - 1]),
+                &format!("id >= '{}' AND id <= '{}'", batch[0], batch[batch.len() - 1]),
             );
             let path = self.path("/test?from=-1d&timeout_ms=60000");
-            let trial = ask(http, nodes, ("POST", &path), Some(&rule))?;
-            if trial["is_complete"] == true && trial["alarms"] == items(&trial).len() {
-                found.extend_from_slice(items(&trial));
+            let response = request(http, nodes, ("POST", &path), Some(&rule))?;
+            if response["is_complete"] == true && response["alarms"] == items(&response).len() {
+                found.extend_from_slice(items(&response));
                 devices = rest;
-            } else if some.len() > 1 {
-                most = some.len() / 2;
+            } else if batch.len() > 1 {
+                batch_size = batch.len() / 2;
             } else {
                 return Err("there were too many messages or alarms to look at all".to_owned());
             }
@@ -144,24 +157,24 @@ impl Watch {
     /// Each patch raises the version of the tags by one. `None`: the rule patches no tags.
     fn patches(
         &self,
-        (http, nodes): (&Http, &[SiteNode]),
+        (http, nodes): (&NodeHttpClient, &[TargetNode]),
         devices: &[&str],
         crossings: &Crossings,
-    ) -> Result<Option<Effects>, String> {
+    ) -> Result<Option<AlarmEffects>, String> {
         let [then, after] = ["then", "after"].map(|key| count(&self.rule[key], |it| it["twin"]["tags"].is_object()));
         if then + after == 0 {
             return Ok(None);
         }
-        let mut effects = Effects::of(crossings, then, after);
+        let mut effects = AlarmEffects::new(crossings, then, after);
         std::thread::scope(|scope| {
             let mut readers = Vec::new();
-            for some in devices.chunks(devices.len().div_ceil(READERS).max(1)) {
-                let http = http.again().map_err(|error| error.to_string())?;
-                readers.push(scope.spawn(move || tag_versions(&http, nodes, some)));
+            for batch in devices.chunks(devices.len().div_ceil(READERS).max(1)) {
+                let http = http.try_clone().map_err(|error| error.to_string())?;
+                readers.push(scope.spawn(move || tag_versions(&http, nodes, batch)));
             }
             for reader in readers {
                 effects
-                    .done
+                    .observed
                     .extend(reader.join().map_err(|_| "a reader of twins panicked")??);
             }
             Ok(Some(effects))
@@ -169,31 +182,31 @@ impl Watch {
     }
 
     /// Waits for those that are still on their way.
-    fn notices(&self, receiver: &Receiver, crossings: &Crossings) -> Effects {
-        let [then, after] = ["then", "after"].map(|key| count(&self.rule[key], is_drills));
-        let mut effects = Effects::of(crossings, then, then + after);
-        let mut heard_at = Instant::now();
-        while effects.is_short() && heard_at.elapsed() < NOTICES_PATIENCE {
+    fn notifications(&self, receiver: &WebhookReceiver, crossings: &Crossings) -> AlarmEffects {
+        let [then, after] = ["then", "after"].map(|key| count(&self.rule[key], is_drill_webhook));
+        let mut effects = AlarmEffects::new(crossings, then, then + after);
+        let mut last_received_at = Instant::now();
+        while effects.has_missing() && last_received_at.elapsed() < NOTIFICATION_TIMEOUT {
             std::thread::sleep(POLL);
-            let heard = receiver.heard();
-            if heard != effects.done {
-                (effects.done, heard_at) = (heard, Instant::now());
+            let received = receiver.received();
+            if received != effects.observed {
+                (effects.observed, last_received_at) = (received, Instant::now());
             }
         }
         effects
     }
 }
 
-fn tag_versions(http: &Http, nodes: &[SiteNode], devices: &[&str]) -> Result<Vec<(String, u64)>, String> {
+fn tag_versions(http: &NodeHttpClient, nodes: &[TargetNode], devices: &[&str]) -> Result<Vec<(String, u64)>, String> {
     let read = devices.iter().map(|device| {
-        let twin = ask(http, nodes, ("GET", &format!("/api/v1/devices/{device}/twin")), None)?;
+        let twin = request(http, nodes, ("GET", &format!("/api/v1/devices/{device}/twin")), None)?;
         let version = twin["versions"]["tags"].as_u64().unwrap_or_default();
         Ok(((*device).to_owned(), version))
     });
     read.collect()
 }
 
-fn is_drills(action: &Value) -> bool {
+fn is_drill_webhook(action: &Value) -> bool {
     action["webhook"] == DESTINATION
 }
 
@@ -203,16 +216,16 @@ fn count(actions: &Value, is: impl Fn(&Value) -> bool) -> u64 {
 }
 
 /// The rule's `where`, for fewer devices.
-fn narrowed(rule: &Value, condition: &str) -> Value {
+fn restricted_where(rule: &Value, condition: &str) -> Value {
     let own = rule["where"].as_str().map(|own| format!(" AND ({own})"));
     format!("{condition}{}", own.unwrap_or_default()).into()
 }
 
 /// The items of all pages of a list.
-fn pages(http: &Http, nodes: &[SiteNode], path: &str) -> Result<Vec<Value>, String> {
+fn pages(http: &NodeHttpClient, nodes: &[TargetNode], path: &str) -> Result<Vec<Value>, String> {
     let (mut all, mut cursor) = (Vec::new(), String::new());
     loop {
-        let page = ask(http, nodes, ("GET", &format!("{path}&limit=1000{cursor}")), None)?;
+        let page = request(http, nodes, ("GET", &format!("{path}&limit=1000{cursor}")), None)?;
         all.extend_from_slice(items(&page));
         match page["next"].as_str() {
             Some(next) => cursor = format!("&cursor={next}"),
@@ -221,30 +234,35 @@ fn pages(http: &Http, nodes: &[SiteNode], path: &str) -> Result<Vec<Value>, Stri
     }
 }
 
-fn items(answer: &Value) -> &[Value] {
-    answer["items"].as_array().map_or(&[][..], Vec::as_slice)
+fn items(reply: &Value) -> &[Value] {
+    reply["items"].as_array().map_or(&[][..], Vec::as_slice)
 }
 
 /// By what alarms of both sides are compared.
-fn raised(alarm: &Value) -> Option<(String, String)> {
+fn alarm_key(alarm: &Value) -> Option<(String, String)> {
     let text = |name: &str| alarm[name].as_str().map(str::to_owned);
     Some((text("device")?, text("raised_at")?))
 }
 
 /// Of whichever node answers.
-fn ask(http: &Http, nodes: &[SiteNode], (method, path): (&str, &str), body: Option<&Value>) -> Result<Value, String> {
-    let end = Instant::now() + DEADLINE;
-    let within = if method == "POST" { TRIAL_DEADLINE } else { DEADLINE };
-    let mut why = "there is no node".to_owned();
+fn request(
+    http: &NodeHttpClient,
+    nodes: &[TargetNode],
+    (method, path): (&str, &str),
+    body: Option<&Value>,
+) -> Result<Value, String> {
+    let deadline = Instant::now() + DEADLINE;
+    let timeout = if method == "POST" { BACKTEST_DEADLINE } else { DEADLINE };
+    let mut reason = "there is no node".to_owned();
     for node in nodes.iter().cycle() {
-        match http.call(method, &node.http, path, body, within) {
-            Ok(answer) => return Ok(answer),
-            Err(error) => why = error.to_string(),
+        match http.call(method, &node.http, path, body, timeout) {
+            Ok(reply) => return Ok(reply),
+            Err(error) => reason = error.to_string(),
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             break;
         }
         std::thread::sleep(POLL);
     }
-    Err(format!("the drill's rule: {why}"))
+    Err(format!("the drill's rule: {reason}"))
 }

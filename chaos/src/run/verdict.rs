@@ -1,15 +1,15 @@
 //! From rulings and everything that happened to a verdict that a sceptic accepts: nothing passes that
 //! could not be judged, the product answers for nobody else's doing, and each reason says whose it is.
 
-use super::acted;
-use super::others::{By, Cause};
-use super::result::{FaultRecord, Phase, Silence, Verdict};
-use crate::check::{self, Evidence, Facts, Holds, Ruling};
+use super::effectiveness;
+use super::interference::{Attribution, VerdictCause};
+use super::result::{DrillVerdict, FaultRecord, PhaseRecord, TotalOutage};
+use crate::check::{self, DrillEvidence, HistoryStats, InvariantResult, InvariantStatus};
 
 /// Shorter ones are elections, and told as such.
-const SILENCE_US: u64 = 2_000_000;
+const OUTAGE_MIN_US: u64 = 2_000_000;
 /// Without these a drill has judged nothing that matters. Others may have had no occasion.
-const MUST: [&str; 5] = [
+const REQUIRED_INVARIANTS: [&str; 5] = [
     "acked_survive",
     "stored_once",
     "replicas_agree",
@@ -17,88 +17,92 @@ const MUST: [&str; 5] = [
     "serves_again",
 ];
 /// Invariants that whoever stops a node breaks, without any promise being broken.
-const OF_LIVENESS: [&str; 4] = [
+const LIVENESS_INVARIANTS: [&str; 4] = [
     "desired_arrives",
     "presence_converges",
     "no_hang",
     "unaffected_undisturbed",
 ];
 
-pub struct Found<'a> {
+pub struct VerdictInput<'a> {
     /// What happened beside the rulings; each is a reason why there may be no verdict.
-    pub causes: Vec<Cause>,
+    pub causes: Vec<VerdictCause>,
     pub records: &'a [FaultRecord],
-    pub rulings: &'a [Ruling],
-    pub evidence: &'a Evidence,
-    pub silence: Option<Silence>,
+    pub results: &'a [InvariantResult],
+    pub evidence: &'a DrillEvidence,
+    pub outage: Option<TotalOutage>,
 }
 
 /// A cause, and whether it is among the reasons of this verdict.
 #[derive(Debug)]
-pub struct Weighed {
-    pub cause: Cause,
-    pub counts: bool,
+pub struct RankedCause {
+    pub cause: VerdictCause,
+    pub is_reason: bool,
 }
 
-impl Weighed {
+impl RankedCause {
     /// Of a pass nobody has to answer for anything.
-    pub fn told(&self, verdict: Verdict) -> String {
+    pub fn to_reason(&self, verdict: DrillVerdict) -> String {
         match verdict {
-            Verdict::Pass => self.cause.what.clone(),
+            DrillVerdict::Pass => self.cause.what.clone(),
             _ => self.cause.to_string(),
         }
     }
 }
 
-fn cause(by: By, what: String) -> Cause {
-    Cause {
+fn cause(by: Attribution, message: String) -> VerdictCause {
+    VerdictCause {
         by,
-        what,
+        what: message,
         ..Default::default()
     }
 }
 
 /// Whether it is the promises that were tested, or how well things went on meanwhile.
-fn is_liveness(ruling: &Ruling) -> bool {
-    let name = ruling.invariant.as_str();
-    !check::names().contains(&name) || OF_LIVENESS.contains(&name)
+fn is_liveness(result: &InvariantResult) -> bool {
+    let name = result.invariant.as_str();
+    !check::names().contains(&name) || LIVENESS_INVARIANTS.contains(&name)
 }
 
-impl Found<'_> {
-    fn no(&self) -> impl Iterator<Item = &Ruling> {
-        self.rulings.iter().filter(|ruling| ruling.holds == Holds::No)
+impl VerdictInput<'_> {
+    fn violations(&self) -> impl Iterator<Item = &InvariantResult> {
+        self.results.iter().filter(|result| result.holds == InvariantStatus::No)
     }
 
     /// Why the drill says nothing about the product, as far as the rulings and the faults tell.
-    fn without_verdict(&self) -> Vec<Cause> {
+    fn inconclusive_causes(&self) -> Vec<VerdictCause> {
         let mut found = Vec::new();
-        for ruling in self.no().filter(|ruling| ruling.invariant == "hypothesis_before") {
-            let what = format!(
+        for result in self
+            .violations()
+            .filter(|result| result.invariant == "hypothesis_before")
+        {
+            let message = format!(
                 "the cluster was not well before anything was broken: {}",
-                ruling.evidence
+                result.evidence
             );
-            found.push(cause(By::Unknown, what));
+            found.push(cause(Attribution::Unknown, message));
         }
         if found.is_empty() && self.causes.is_empty() {
-            found.extend(acted::untested(self.records).map(|why| cause(By::Bench, why)));
+            found.extend(effectiveness::untested_reason(self.records).map(|reason| cause(Attribution::Bench, reason)));
         }
         if self.evidence.findings.is_none() {
-            let what = format!("nothing could be audited: {}", self.evidence.not_audited);
-            found.push(cause(By::Bench, what));
+            let message = format!("nothing could be audited: {}", self.evidence.audit_skip_reason);
+            found.push(cause(Attribution::Bench, message));
         } else if self.evidence.facts.acked == 0 {
             found.push(cause(
-                By::Unknown,
+                Attribution::Unknown,
                 "nothing was acknowledged, so nothing was tested".into(),
             ));
         } else {
-            let is_blind = |ruling: &&Ruling| {
-                let name = ruling.invariant.as_str();
-                ruling.holds == Holds::NotJudged && (MUST.contains(&name) || name.starts_with("hypothesis_"))
+            let is_unchecked = |result: &&InvariantResult| {
+                let name = result.invariant.as_str();
+                result.holds == InvariantStatus::NotJudged
+                    && (REQUIRED_INVARIANTS.contains(&name) || name.starts_with("hypothesis_"))
             };
-            let blind = self.rulings.iter().filter(is_blind);
-            found.extend(blind.map(|ruling| {
-                let what = format!("{} could not be judged: {}", ruling.invariant, ruling.evidence);
-                cause(By::Unknown, what)
+            let unchecked = self.results.iter().filter(is_unchecked);
+            found.extend(unchecked.map(|result| {
+                let message = format!("{} could not be judged: {}", result.invariant, result.evidence);
+                cause(Attribution::Unknown, message)
             }));
         }
         found
@@ -106,107 +110,117 @@ impl Found<'_> {
 
     /// Nodes that came to harm by somebody else's hand, or nobody knows whose.
     fn is_disturbed(&self) -> bool {
-        let foreign = |cause: &Cause| cause.node.is_some() && cause.by != By::Product;
-        self.causes.iter().any(foreign)
+        let external = |cause: &VerdictCause| cause.node.is_some() && cause.by != Attribution::Product;
+        self.causes.iter().any(external)
     }
 
-    pub fn verdict(&self) -> (Verdict, Vec<Weighed>) {
-        let (disturbed, without) = (self.is_disturbed(), self.without_verdict());
-        let broken: Vec<&Ruling> = self
-            .no()
-            .filter(|ruling| ruling.invariant != "hypothesis_before")
+    pub fn verdict(&self) -> (DrillVerdict, Vec<RankedCause>) {
+        let (disturbed, inconclusive) = (self.is_disturbed(), self.inconclusive_causes());
+        let violated: Vec<&InvariantResult> = self
+            .violations()
+            .filter(|result| result.invariant != "hypothesis_before")
             .collect();
-        let (liveness, promises): (Vec<&Ruling>, Vec<&Ruling>) = broken.iter().partition(|ruling| is_liveness(ruling));
-        let told = |ruling: &Ruling| {
-            let example = ruling.breaches.first();
-            let example = example.map_or(String::new(), |breach| format!(", e.g. {}", breach.what));
-            format!("{} is broken {} times{example}", ruling.invariant, ruling.count)
+        let (liveness, safety): (Vec<&InvariantResult>, Vec<&InvariantResult>) =
+            violated.iter().partition(|result| is_liveness(result));
+        let describe = |result: &InvariantResult| {
+            let example = result.breaches.first();
+            let example = example.map_or(String::new(), |violation| format!(", e.g. {}", violation.what));
+            format!("{} is broken {} times{example}", result.invariant, result.count)
         };
-        let weigh = |causes: Vec<Cause>, counts: bool| causes.into_iter().map(move |cause| Weighed { cause, counts });
-        let broken_by = |rulings: &[&Ruling], by: By| -> Vec<Cause> {
-            rulings.iter().map(|ruling| cause(by, told(ruling))).collect()
+        let rank = |causes: Vec<VerdictCause>, is_reason: bool| {
+            causes.into_iter().map(move |cause| RankedCause { cause, is_reason })
+        };
+        let attributed_to = |results: &[&InvariantResult], by: Attribution| -> Vec<VerdictCause> {
+            results.iter().map(|result| cause(by, describe(result))).collect()
         };
         // What others do to a node is told in any case, and spoils a verdict only where it shows.
-        let (foreign, failures): (Vec<Cause>, Vec<Cause>) =
+        let (external, failures): (Vec<VerdictCause>, Vec<VerdictCause>) =
             self.causes.iter().cloned().partition(|cause| cause.node.is_some());
-        let is_whole = without.is_empty() && failures.is_empty();
+        let is_conclusive = inconclusive.is_empty() && failures.is_empty();
         // A promise that was seen broken is broken, whatever became of the bench.
-        if !promises.is_empty() || (!liveness.is_empty() && is_whole && !disturbed) {
-            let mut all: Vec<Weighed> = weigh(broken_by(&promises, By::Product), true).collect();
-            let by = if disturbed { By::Unknown } else { By::Product };
-            all.extend(weigh(broken_by(&liveness, by), !disturbed));
-            all.extend(weigh(foreign, disturbed).chain(weigh(failures, false)));
-            all.extend(self.quiet().map(|cause| Weighed { cause, counts: true }));
-            return (Verdict::Violation, all);
+        if !safety.is_empty() || (!liveness.is_empty() && is_conclusive && !disturbed) {
+            let mut all: Vec<RankedCause> = rank(attributed_to(&safety, Attribution::Product), true).collect();
+            let by = if disturbed {
+                Attribution::Unknown
+            } else {
+                Attribution::Product
+            };
+            all.extend(rank(attributed_to(&liveness, by), !disturbed));
+            all.extend(rank(external, disturbed).chain(rank(failures, false)));
+            all.extend(self.outage_cause().map(|cause| RankedCause { cause, is_reason: true }));
+            return (DrillVerdict::Violation, all);
         }
-        if liveness.is_empty() && is_whole {
-            let acted = self.records.iter().filter(|record| record.has_acted()).count();
-            let mut all: Vec<Weighed> = self
-                .quiet()
-                .map(|cause| Weighed { cause, counts: true })
+        if liveness.is_empty() && is_conclusive {
+            let effective_faults = self.records.iter().filter(|record| record.had_effect()).count();
+            let mut all: Vec<RankedCause> = self
+                .outage_cause()
+                .map(|cause| RankedCause { cause, is_reason: true })
                 .into_iter()
                 .collect();
-            all.extend(weigh(vec![cause(By::Product, self.held(acted))], true));
-            all.extend(weigh(foreign, true));
-            return (Verdict::Pass, all);
+            all.extend(rank(
+                vec![cause(Attribution::Product, self.pass_summary(effective_faults))],
+                true,
+            ));
+            all.extend(rank(external, true));
+            return (DrillVerdict::Pass, all);
         }
-        let mut all: Vec<Weighed> = weigh(failures, true).chain(weigh(without, true)).collect();
-        all.extend(weigh(foreign, true));
-        all.extend(weigh(broken_by(&liveness, By::Unknown), true));
-        all.extend(self.quiet().map(|cause| Weighed { cause, counts: true }));
-        (Verdict::HarnessFailure, all)
+        let mut all: Vec<RankedCause> = rank(failures, true).chain(rank(inconclusive, true)).collect();
+        all.extend(rank(external, true));
+        all.extend(rank(attributed_to(&liveness, Attribution::Unknown), true));
+        all.extend(self.outage_cause().map(|cause| RankedCause { cause, is_reason: true }));
+        (DrillVerdict::HarnessFailure, all)
     }
 
-    fn held(&self, acted: usize) -> String {
-        let of = |holds: Holds| self.rulings.iter().filter(move |ruling| ruling.holds == holds).count();
-        match of(Holds::NotJudged) {
-            0 => format!("{acted} faults, and every invariant held"),
-            some => format!(
-                "{acted} faults, and every invariant that was judged held ({}; {some} had no occasion)",
-                of(Holds::Yes)
+    fn pass_summary(&self, effective_faults: usize) -> String {
+        let of = |holds: InvariantStatus| self.results.iter().filter(move |result| result.holds == holds).count();
+        match of(InvariantStatus::NotJudged) {
+            0 => format!("{effective_faults} faults, and every invariant held"),
+            skipped => format!(
+                "{effective_faults} faults, and every invariant that was judged held ({}; {skipped} had no occasion)",
+                of(InvariantStatus::Yes)
             ),
         }
     }
 
     /// A fault during which nobody was served is told first, whatever held.
-    fn quiet(&self) -> Option<Cause> {
-        let silence = self.silence?;
-        let meets = |record: &&FaultRecord| record.from_us < silence.to_us && silence.from_us < record.to_us;
+    fn outage_cause(&self) -> Option<VerdictCause> {
+        let outage = self.outage?;
+        let overlaps = |record: &&FaultRecord| record.from_us < outage.to_us && outage.from_us < record.to_us;
         let during: Vec<&str> = self
             .records
             .iter()
-            .filter(meets)
+            .filter(overlaps)
             .map(|record| record.id.as_str())
             .collect();
         let during = match during.is_empty() {
             true => String::new(),
             false => format!(" ({})", during.join(", ")),
         };
-        Some(Cause {
-            by: By::Unknown,
-            what: format!("nobody was served for {:.1} s{during}", silence.secs()),
-            at_us: silence.from_us,
+        Some(VerdictCause {
+            by: Attribution::Unknown,
+            what: format!("nobody was served for {:.1} s{during}", outage.secs()),
+            at_us: outage.from_us,
             node: None,
         })
     }
 }
 
 /// The longest one that is no election.
-pub fn silence(phases: &[Phase], facts: &Facts) -> Option<Silence> {
+pub fn outage(phases: &[PhaseRecord], facts: &HistoryStats) -> Option<TotalOutage> {
     let faults = phases.iter().find(|phase| phase.name == "faults")?;
     let inside = |at: &u64| (faults.from_us..faults.to_us).contains(at);
     let mut acks: Vec<u64> = facts.acks.values().flatten().copied().filter(inside).collect();
     acks.push(faults.to_us);
     acks.sort_unstable();
-    let mut longest = Silence::default();
+    let mut longest = TotalOutage::default();
     let mut from_us = faults.from_us;
     for to_us in acks {
         if to_us - from_us > longest.to_us - longest.from_us {
-            longest = Silence { from_us, to_us };
+            longest = TotalOutage { from_us, to_us };
         }
         from_us = to_us;
     }
-    let is_long = longest.to_us - longest.from_us >= SILENCE_US;
+    let is_long = longest.to_us - longest.from_us >= OUTAGE_MIN_US;
     // Where nobody sends, nobody is missed.
     (is_long && facts.availability(longest.from_us, longest.to_us).is_some()).then_some(longest)
 }

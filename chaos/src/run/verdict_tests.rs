@@ -1,27 +1,27 @@
 //! What a verdict says of rulings and of what others did.
 
 use super::*;
-use simulator::audit::Findings;
+use simulator::audit::AuditFindings;
 
-fn ruling(name: &str, holds: Holds) -> Ruling {
-    Ruling {
+fn invariant_result(name: &str, holds: InvariantStatus) -> InvariantResult {
+    InvariantResult {
         holds,
-        count: u64::from(holds == Holds::No),
-        ..Ruling::of(name, "", "seen".into(), 0, Vec::new())
+        count: u64::from(holds == InvariantStatus::No),
+        ..InvariantResult::of(name, "", "seen".into(), 0, Vec::new())
     }
 }
 
-fn evidence() -> Evidence {
-    let mut evidence = Evidence {
-        findings: Some(Findings::default()),
+fn evidence() -> DrillEvidence {
+    let mut evidence = DrillEvidence {
+        findings: Some(AuditFindings::default()),
         ..Default::default()
     };
     evidence.facts.acked = 7;
     evidence
 }
 
-fn foreign(by: By) -> Cause {
-    Cause {
+fn node_stopped_by(by: Attribution) -> VerdictCause {
+    VerdictCause {
         by,
         what: "node 3 was stopped".into(),
         at_us: 1,
@@ -31,111 +31,111 @@ fn foreign(by: By) -> Cause {
 
 /// Rows: what was ruled, what happened beside it, the verdict, and a word of its first reason.
 #[test]
-fn a_verdict_names_whose_doing_it_was() {
-    let (yes, no, blind) = (Holds::Yes, Holds::No, Holds::NotJudged);
-    let killed = cause(By::SomebodyElse, "the warden has ended".into());
-    for (name, holds, causes, verdict, word) in [
-        ("acked_survive", yes, vec![], Verdict::Pass, "every invariant held"),
+fn verdict_attributes_its_reasons() {
+    let (yes, no, unchecked) = (InvariantStatus::Yes, InvariantStatus::No, InvariantStatus::NotJudged);
+    let killed = cause(Attribution::SomebodyElse, "the warden has ended".into());
+    for (name, holds, causes, verdict, expected) in [
+        ("acked_survive", yes, vec![], DrillVerdict::Pass, "every invariant held"),
         (
             "acked_survive",
             no,
             vec![],
-            Verdict::Violation,
+            DrillVerdict::Violation,
             "the product: acked_survive",
         ),
         (
             "acked_survive",
-            blind,
+            unchecked,
             vec![],
-            Verdict::HarnessFailure,
+            DrillVerdict::HarnessFailure,
             "acked_survive could not be judged",
         ),
         (
             "hypothesis_during",
-            blind,
+            unchecked,
             vec![],
-            Verdict::HarnessFailure,
+            DrillVerdict::HarnessFailure,
             "could not be judged",
         ),
         // There was no occasion.
         (
             "one_method_answer",
-            blind,
+            unchecked,
             vec![],
-            Verdict::Pass,
+            DrillVerdict::Pass,
             "that was judged held",
         ),
         (
             "serves_again",
             no,
             vec![],
-            Verdict::Violation,
+            DrillVerdict::Violation,
             "the product: serves_again",
         ),
         (
             "serves_again",
             no,
-            vec![foreign(By::SomebodyElse)],
-            Verdict::HarnessFailure,
+            vec![node_stopped_by(Attribution::SomebodyElse)],
+            DrillVerdict::HarnessFailure,
             "somebody else: node 3",
         ),
         (
             "serves_again",
             no,
-            vec![foreign(By::Unknown)],
-            Verdict::HarnessFailure,
+            vec![node_stopped_by(Attribution::Unknown)],
+            DrillVerdict::HarnessFailure,
             "cannot be told: node 3",
         ),
         (
             "serves_again",
             no,
-            vec![foreign(By::Product)],
-            Verdict::Violation,
+            vec![node_stopped_by(Attribution::Product)],
+            DrillVerdict::Violation,
             "the product: serves_again",
         ),
         // A promise is broken, whoever stopped whom.
         (
             "acked_survive",
             no,
-            vec![foreign(By::SomebodyElse)],
-            Verdict::Violation,
+            vec![node_stopped_by(Attribution::SomebodyElse)],
+            DrillVerdict::Violation,
             "the product: acked_survive",
         ),
         (
             "acked_survive",
             yes,
             vec![killed],
-            Verdict::HarnessFailure,
+            DrillVerdict::HarnessFailure,
             "somebody else: the warden",
         ),
     ] {
-        let (evidence, rulings) = (evidence(), [ruling(name, holds)]);
+        let (evidence, results) = (evidence(), [invariant_result(name, holds)]);
         let records = [FaultRecord {
             outcome: "installed".into(),
             ..Default::default()
         }];
-        let found = Found {
+        let input = VerdictInput {
             causes,
             records: &records,
-            rulings: &rulings,
+            results: &results,
             evidence: &evidence,
-            silence: None,
+            outage: None,
         };
-        let (is, causes) = found.verdict();
+        let (actual, causes) = input.verdict();
         let reasons: Vec<String> = causes
             .iter()
-            .filter(|cause| cause.counts)
-            .map(|cause| cause.told(is))
+            .filter(|cause| cause.is_reason)
+            .map(|cause| cause.to_reason(actual))
             .collect();
-        assert_eq!(is, verdict, "{name}: {reasons:?}");
-        assert!(reasons[0].contains(word), "{name}: {reasons:?}");
+        assert_eq!(actual, verdict, "{name}: {reasons:?}");
+        assert!(reasons[0].contains(expected), "{name}: {reasons:?}");
     }
 }
 
 /// Rows: when something was acknowledged in ten seconds of faults, and how long nobody was served.
 #[test]
-fn a_headline_tells_that_nobody_was_served() {
-    let phases = [Phase {
+fn total_outage_is_reported_first() {
+    let phases = [PhaseRecord {
         name: "faults".into(),
         from_us: 10_000_000,
         to_us: 20_000_000,
@@ -146,17 +146,21 @@ fn a_headline_tells_that_nobody_was_served() {
         (vec![11, 12, 18, 19], Some(6.0)),
         ((11..20).collect(), None),
     ] {
-        let mut facts = Facts::default();
-        let bucket = crate::check::Bucket {
+        let mut facts = HistoryStats::default();
+        let bucket = crate::check::TrafficBucket {
             intended: 5,
             ..Default::default()
         };
         facts.buckets.insert(0, vec![bucket; 30]);
         facts.acks.insert(0, acks.iter().map(|at| at * 1_000_000).collect());
-        let told = silence(&phases, &facts);
-        assert_eq!(told.map(Silence::secs), secs.filter(|secs| *secs >= 2.0), "{acks:?}");
-        let (evidence, rulings) = (evidence(), [ruling("acked_survive", Holds::Yes)]);
-        let found = Found {
+        let detected = outage(&phases, &facts);
+        assert_eq!(
+            detected.map(TotalOutage::secs),
+            secs.filter(|secs| *secs >= 2.0),
+            "{acks:?}"
+        );
+        let (evidence, results) = (evidence(), [invariant_result("acked_survive", InvariantStatus::Yes)]);
+        let input = VerdictInput {
             causes: Vec::new(),
             records: &[FaultRecord {
                 id: "1-process.pause".into(),
@@ -165,11 +169,11 @@ fn a_headline_tells_that_nobody_was_served() {
                 to_us: 19_000_000,
                 ..Default::default()
             }],
-            rulings: &rulings,
+            results: &results,
             evidence: &evidence,
-            silence: told,
+            outage: detected,
         };
-        let first = found.verdict().1.remove(0).cause.what;
+        let first = input.verdict().1.remove(0).cause.what;
         assert_eq!(first.starts_with("nobody was served for"), secs.is_some(), "{first}");
     }
 }

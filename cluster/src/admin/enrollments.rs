@@ -3,8 +3,8 @@
 use actors::id::TenantId;
 use serde::{Deserialize, Serialize};
 
-use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
-use crate::catalog::enrollment::{GROUPS_MAX, GROUPS_OF_ALL_MAX};
+use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
+use crate::catalog::enrollment::{GROUPS_MAX, GROUPS_TOTAL_MAX};
 use crate::catalog::{CatalogCommand, EnrollmentGroup};
 
 /// By their ids.
@@ -20,19 +20,25 @@ pub struct PutEnrollment {
 }
 
 impl AdminRequest for PutEnrollment {
-    type Done = Enrollments;
+    type Response = Enrollments;
 
-    async fn decide(self, admin: &Admin) -> Result<Enrollments, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<Enrollments, AdminError> {
         let Self {
             tenant,
             id,
             mut group,
             if_version,
         } = self;
-        group.check(&id).map_err(|reason| denied(DeniedKind::Invalid, reason))?;
+        group
+            .check(&id)
+            .map_err(|reason| rejected(AdminRejectionKind::Invalid, reason))?;
         (group.created, group.updated) = (admin.clock.now(), admin.clock.now());
         let key = (tenant, id.clone());
-        let known = admin.now().enrollments.get(&key).map(|known| known.version);
+        let existing = admin
+            .current_catalog()
+            .enrollments
+            .get(&key)
+            .map(|existing| existing.version);
         let command = CatalogCommand::PutEnrollment {
             tenant,
             id: id.clone(),
@@ -42,37 +48,37 @@ impl AdminRequest for PutEnrollment {
         if admin.write(command).await? {
             return admin.enrollments(tenant, Some(id));
         }
-        if known.is_none() && !admin.now().has_room_for_group(tenant) {
+        if existing.is_none() && !admin.current_catalog().has_capacity_for_group(tenant) {
             let reason = format!(
-                "there are {GROUPS_MAX} enrollment groups of the tenant already, or {GROUPS_OF_ALL_MAX} of all; delete some"
+                "there are {GROUPS_MAX} enrollment groups of the tenant already, or {GROUPS_TOTAL_MAX} of all; delete some"
             );
-            return Err(denied(DeniedKind::Conflict, reason));
+            return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         let reason = format!("enrollment group {id} is not as the condition says; read it again");
-        Err(denied(DeniedKind::Stale, reason))
+        Err(rejected(AdminRejectionKind::Stale, reason))
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DropEnrollment {
+pub struct DeleteEnrollment {
     pub tenant: TenantId,
     pub id: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EnrollmentDropped;
+pub struct EnrollmentDeleted;
 
-impl AdminRequest for DropEnrollment {
-    type Done = EnrollmentDropped;
+impl AdminRequest for DeleteEnrollment {
+    type Response = EnrollmentDeleted;
 
-    async fn decide(self, admin: &Admin) -> Result<EnrollmentDropped, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<EnrollmentDeleted, AdminError> {
         let Self { tenant, id } = self;
         let command = CatalogCommand::DropEnrollment { tenant, id: id.clone() };
         if admin.write(command).await? {
-            return Ok(EnrollmentDropped);
+            return Ok(EnrollmentDeleted);
         }
-        Err(denied(
-            DeniedKind::NotFound,
+        Err(rejected(
+            AdminRejectionKind::NotFound,
             format!("there is no enrollment group {id}"),
         ))
     }
@@ -86,28 +92,28 @@ pub struct ReadEnrollments {
 }
 
 impl AdminRequest for ReadEnrollments {
-    type Done = Enrollments;
+    type Response = Enrollments;
 
-    async fn decide(self, admin: &Admin) -> Result<Enrollments, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<Enrollments, AdminError> {
         let Self { tenant, id } = self;
         let object = id
             .as_ref()
             .map_or("enrollments".to_owned(), |id| format!("enrollment {id}"));
         let found = admin.enrollments(tenant, id)?;
-        admin.note_shown(tenant, object).await?;
+        admin.audit_secret_read(tenant, object).await?;
         Ok(found)
     }
 }
 
-impl Admin {
+impl CatalogAdmin {
     fn enrollments(&self, tenant: TenantId, id: Option<String>) -> Result<Enrollments, AdminError> {
-        let catalog = self.now();
-        let wanted = |known: &str| id.as_deref().is_none_or(|id| id == known);
-        let found = catalog.groups_of(tenant).filter(|(known, _)| wanted(known));
+        let catalog = self.current_catalog();
+        let is_requested = |existing: &str| id.as_deref().is_none_or(|id| id == existing);
+        let found = catalog.groups_of(tenant).filter(|(existing, _)| is_requested(existing));
         let found: Vec<_> = found.map(|(id, group)| (id.to_owned(), group.clone())).collect();
         match (&id, found.is_empty()) {
-            (Some(id), true) => Err(denied(
-                DeniedKind::NotFound,
+            (Some(id), true) => Err(rejected(
+                AdminRejectionKind::NotFound,
                 format!("there is no enrollment group {id}"),
             )),
             _ => Ok(found),

@@ -3,18 +3,21 @@
 use actors::level::Level;
 use serde::{Deserialize, Serialize};
 
-use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
+use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
 use crate::catalog::{CatalogCommand, ErasureChange};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasuresChanged;
 
 impl AdminRequest for ErasureChange {
-    type Done = ErasuresChanged;
+    type Response = ErasuresChanged;
 
-    async fn decide(self, admin: &Admin) -> Result<ErasuresChanged, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<ErasuresChanged, AdminError> {
         if *admin.level.borrow() < Level::ERASURES {
-            return Err(denied(DeniedKind::Conflict, "the cluster's feature level is too low"));
+            return Err(rejected(
+                AdminRejectionKind::Conflict,
+                "the cluster's feature level is too low",
+            ));
         }
         admin.write(CatalogCommand::Erasures(self)).await?;
         Ok(ErasuresChanged)

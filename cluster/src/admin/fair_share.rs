@@ -5,15 +5,15 @@
 
 use actors::id::TenantId;
 
-use super::{denied, Admin, AdminAsk, AdminError, DeniedKind};
-use crate::catalog::access::TOKENS_OF_TENANTS_MAX;
-use crate::catalog::enrollment::GROUPS_OF_ALL_MAX;
+use super::{rejected, AdminError, AdminRejectionKind, AnyAdminRequest, CatalogAdmin};
+use crate::catalog::access::TENANT_TOKENS_TOTAL_MAX;
+use crate::catalog::enrollment::GROUPS_TOTAL_MAX;
 use crate::catalog::images::IMAGES_MAX;
-use crate::catalog::policy::POLICIES_OF_ALL_MAX;
-use crate::catalog::{ImageChange, Images, PolicyChange, Tenants};
+use crate::catalog::policy::POLICIES_TOTAL_MAX;
+use crate::catalog::{ImageChange, ImageRegistry, PolicyChange, Tenants};
 use crate::quota::{Resource, ShareExceeded, SharedLimit};
 
-impl AdminAsk {
+impl AnyAdminRequest {
     /// Whether the request may add to a limit that all tenants share.
     pub(super) fn uses_shared_limit(&self) -> bool {
         matches!(
@@ -26,48 +26,48 @@ impl AdminAsk {
     }
 
     /// Replacing or repeating an existing entry needs no capacity and always passes.
-    pub(super) fn check_share(&self, admin: &Admin) -> Result<(), AdminError> {
+    pub(super) fn check_share(&self, admin: &CatalogAdmin) -> Result<(), AdminError> {
         let tenants = admin.tenants.borrow().clone();
         let access = admin.access.borrow().clone();
-        let catalog = admin.now();
+        let catalog = admin.current_catalog();
         let checked = match self {
             Self::AddApiToken(add) if !access.tokens.contains_key(&add.id) => {
                 let now = admin.clock.now();
                 let valid = access.tokens.values().filter(|token| token.expires > now);
                 let owners = valid.filter_map(|token| token.tenant);
-                let limit = (Resource::ApiTokens, TOKENS_OF_TENANTS_MAX, "the cluster's API tokens");
+                let limit = (Resource::ApiTokens, TENANT_TOKENS_TOTAL_MAX, "the cluster's API tokens");
                 let tenant = add.token.tenant;
-                tenant.map_or(Ok(()), |tenant| one_more(&tenants, tenant, limit, owners))
+                tenant.map_or(Ok(()), |tenant| check_one_more(&tenants, tenant, limit, owners))
             }
             Self::PutEnrollment(put) if !catalog.enrollments.contains_key(&(put.tenant, put.id.clone())) => {
                 let owners = catalog.enrollments.keys().map(|(tenant, _)| *tenant);
                 let limit = (
                     Resource::EnrollmentGroups,
-                    GROUPS_OF_ALL_MAX,
+                    GROUPS_TOTAL_MAX,
                     "the cluster's enrollment groups",
                 );
-                one_more(&tenants, put.tenant, limit, owners)
+                check_one_more(&tenants, put.tenant, limit, owners)
             }
             Self::ChangePolicy(PolicyChange::Create { tenant, name, .. }) if access.policy(*tenant, name).is_none() => {
                 let owners = access.policies.keys().map(|(tenant, _)| *tenant);
                 let limit = (
                     Resource::AccessPolicies,
-                    POLICIES_OF_ALL_MAX,
+                    POLICIES_TOTAL_MAX,
                     "the cluster's shared access policies",
                 );
-                one_more(&tenants, *tenant, limit, owners)
+                check_one_more(&tenants, *tenant, limit, owners)
             }
             Self::ChangeImage(change) => {
                 let images = admin.images.borrow().clone();
                 // An invalid image is refused for that reason instead.
-                match images.judge(change) {
+                match images.validate(change) {
                     Ok(()) => check_image_share(&images, &tenants, change),
                     Err(_) => Ok(()),
                 }
             }
             _ => Ok(()),
         };
-        checked.map_err(|exceeded| denied(DeniedKind::Conflict, format!("{exceeded}; remove some")))
+        checked.map_err(|exceeded| rejected(AdminRejectionKind::Conflict, format!("{exceeded}; remove some")))
     }
 }
 
@@ -75,7 +75,7 @@ impl AdminAsk {
 ///
 /// # Errors
 /// The image needs capacity that is reserved for other tenants.
-pub fn check_image_share(images: &Images, tenants: &Tenants, change: &ImageChange) -> Result<(), ShareExceeded> {
+pub fn check_image_share(images: &ImageRegistry, tenants: &Tenants, change: &ImageChange) -> Result<(), ShareExceeded> {
     let ImageChange::Add {
         tenant,
         id,
@@ -90,7 +90,7 @@ pub fn check_image_share(images: &Images, tenants: &Tenants, change: &ImageChang
     }
     let owners = images.by_id.keys().map(|(tenant, _)| *tenant);
     let limit = (Resource::Images, IMAGES_MAX, "the cluster's firmware images");
-    one_more(tenants, *tenant, limit, owners)?;
+    check_one_more(tenants, *tenant, limit, owners)?;
     // A file of several tenants is stored once, and is charged to the tenant that added it first.
     let mut entries: Vec<_> = images.by_id.iter().collect();
     entries.sort_by_key(|((_, id), image)| (*id, image.added));
@@ -105,15 +105,15 @@ pub fn check_image_share(images: &Images, tenants: &Tenants, change: &ImageChang
 }
 
 /// `owners` names the tenant of each existing entry.
-fn one_more(
+fn check_one_more(
     tenants: &Tenants,
     tenant: TenantId,
-    (resource, limit, what): (Resource, usize, &'static str),
+    (resource, limit, description): (Resource, usize, &'static str),
     owners: impl Iterator<Item = TenantId>,
 ) -> Result<(), ShareExceeded> {
     let usage = owners.map(|owner| (owner, 1));
     match SharedLimit::new(limit as u64).admit(resource, tenants, (tenant, 1), usage) {
         true => Ok(()),
-        false => Err(ShareExceeded(what)),
+        false => Err(ShareExceeded(description)),
     }
 }

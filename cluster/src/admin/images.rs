@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
+use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
 use crate::catalog::images::ImageRefusal;
 use crate::catalog::{CatalogCommand, Image, ImageChange};
 
@@ -12,53 +12,56 @@ pub struct ImageChanged {
     /// As it is stored, or as it was before it was removed.
     pub image: Image,
     /// It was there already.
-    pub was_known: bool,
+    pub existed: bool,
 }
 
 /// Time and author are set here.
 impl AdminRequest for ImageChange {
-    type Done = ImageChanged;
+    type Response = ImageChanged;
 
-    async fn decide(mut self, admin: &Admin) -> Result<ImageChanged, AdminError> {
+    async fn decide(mut self, admin: &CatalogAdmin) -> Result<ImageChanged, AdminError> {
         if let Self::Add { image, .. } = &mut self {
             image.added = admin.clock.now();
             image.added_by = admin.by.as_ref().map_or_else(String::new, |by| by.who.clone());
         }
-        let (tenant, id) = self.about();
+        let (tenant, id) = self.key();
         let images = admin.images.borrow().clone();
-        images.judge(&self).map_err(refused)?;
+        images.validate(&self).map_err(to_admin_error)?;
         if matches!(self, Self::Remove { .. }) {
             let jobs = admin.jobs.borrow().clone();
             let link = format!("/artifacts/{}?", id.digits());
-            let mut active = jobs.of(tenant).filter(|(_, job)| job.stage.is_active());
+            let mut active = jobs.for_tenant(tenant).filter(|(_, job)| job.stage.is_active());
             if let Some((job, _)) = active.find(|(_, job)| job.plan.firmware_order_contains(&link)) {
                 let reason =
                     format!("job {job} is installing this image; wait for it, or run `holdfast job stop {job}`");
-                return Err(denied(DeniedKind::Conflict, reason));
+                return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
         }
-        let known = images.get(tenant, id);
+        let existing = images.get(tenant, id);
         let added = match &self {
             Self::Add { image, .. } => Some(image.clone()),
             Self::Remove { .. } => None,
         };
-        let image = known.cloned().or(added);
+        let image = existing.cloned().or(added);
         let changed = ImageChanged {
-            image: image.ok_or_else(|| refused(ImageRefusal::Missing))?,
-            was_known: known.is_some(),
+            image: image.ok_or_else(|| to_admin_error(ImageRefusal::Missing))?,
+            existed: existing.is_some(),
         };
         match admin.write(CatalogCommand::Images(self)).await? {
             true => Ok(changed),
-            false => Err(denied(DeniedKind::Stale, "somebody else changed the images; try again")),
+            false => Err(rejected(
+                AdminRejectionKind::Stale,
+                "somebody else changed the images; try again",
+            )),
         }
     }
 }
 
-fn refused(refusal: ImageRefusal) -> AdminError {
+fn to_admin_error(refusal: ImageRefusal) -> AdminError {
     let kind = match refusal {
-        ImageRefusal::Missing => DeniedKind::NotFound,
-        ImageRefusal::Many | ImageRefusal::Large { .. } => DeniedKind::Conflict,
-        ImageRefusal::Name | ImageRefusal::Size => DeniedKind::Invalid,
+        ImageRefusal::Missing => AdminRejectionKind::NotFound,
+        ImageRefusal::TooMany | ImageRefusal::TotalTooLarge { .. } => AdminRejectionKind::Conflict,
+        ImageRefusal::InvalidName | ImageRefusal::InvalidSize => AdminRejectionKind::Invalid,
     };
-    denied(kind, refusal.to_string())
+    rejected(kind, refusal.to_string())
 }

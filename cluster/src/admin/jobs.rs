@@ -1,27 +1,27 @@
 //! Jobs and standing configurations, as operators ask for them and steer them.
 
-use actors::device::jobs::EVERYBODY;
-use actors::device::{JobId, Why};
+use actors::device::jobs::POSITIONS_END;
+use actors::device::{ExecutionReason, JobId};
 use actors::id::{DeviceId, TenantId};
 use actors::level::Level;
 use serde::{Deserialize, Serialize};
 
-use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
-use crate::catalog::jobs::{ConfigurationRecord, Job, JobChange, Stage, CONFIGURATIONS_MAX, RUNNING_MAX};
-use crate::catalog::plan::{Plan, Rate, SettingsText, Target};
-use crate::catalog::{CatalogCommand, Jobs};
+use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
+use crate::catalog::jobs::{ConfigurationRecord, JobChange, JobRecord, JobStage, CONFIGURATIONS_MAX, RUNNING_MAX};
+use crate::catalog::plan::{JobPlan, JobTarget, Rate, SettingsText};
+use crate::catalog::{CatalogCommand, JobRegistry};
 
 /// Attempts at the next free id.
-const ATTEMPTS: usize = 20;
+const ATTEMPTS_MAX: usize = 20;
 
 /// A plan that was checked.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CreateJob {
     pub tenant: TenantId,
     pub name: String,
-    pub plan: Plan,
+    pub plan: JobPlan,
     /// What was asked for, as JSON, for people.
-    pub told: String,
+    pub spec_json: String,
     /// Those that the plan's target counts.
     pub devices: Vec<DeviceId>,
     /// What the job brings.
@@ -42,16 +42,16 @@ pub struct PutConfiguration {
 pub struct JobCreated(pub JobId);
 
 impl AdminRequest for Box<CreateJob> {
-    type Done = JobCreated;
+    type Response = JobCreated;
 
-    async fn decide(self, admin: &Admin) -> Result<JobCreated, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<JobCreated, AdminError> {
         if *admin.level.borrow() < Level::JOBS {
             let reason =
                 "a node of an older version is in the cluster, which knows no jobs; `holdfast cluster status` names it";
-            return Err(denied(DeniedKind::Conflict, reason));
+            return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         if *admin.level.borrow() < self.expression_level() {
-            return Err(denied(DeniedKind::Conflict, actors::expr::UPGRADE_NEEDED));
+            return Err(rejected(AdminRejectionKind::Conflict, actors::expr::UPGRADE_NEEDED));
         }
         let is_hourly = self
             .plan
@@ -62,34 +62,40 @@ impl AdminRequest for Box<CreateJob> {
             let reason =
                 "a rate that is no whole number per minute needs feature level 2; upgrade all nodes, then run \
                  `holdfast cluster upgrade --finish`";
-            return Err(denied(DeniedKind::Conflict, reason));
+            return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         let by = admin.by.as_ref().map(|by| by.who.clone()).unwrap_or_default();
         let now = admin.clock.now();
-        for _ in 0..ATTEMPTS {
+        for _ in 0..ATTEMPTS_MAX {
             let jobs = admin.jobs.borrow().clone();
-            if let Some(made) = self.made_before(&jobs).or_else(|| self.unchanged_configuration(&jobs)) {
-                return Ok(JobCreated(made));
+            if let Some(existing_id) = self
+                .existing_job_for_notification(&jobs)
+                .or_else(|| self.unchanged_configuration(&jobs))
+            {
+                return Ok(JobCreated(existing_id));
             }
-            if self.plan.target.is_of_rule() && !jobs.has_room_for_rules(self.tenant) {
-                return Err(denied(DeniedKind::Conflict, "as many jobs run as rules may have"));
+            if self.plan.target.is_from_rule() && !jobs.has_capacity_for_rule_job(self.tenant) {
+                return Err(rejected(
+                    AdminRejectionKind::Conflict,
+                    "as many jobs run as rules may have",
+                ));
             }
-            if !jobs.has_room(self.tenant) {
+            if !jobs.has_capacity(self.tenant) {
                 let reason = format!("{RUNNING_MAX} jobs of the tenant run already; stop one, or wait");
-                return Err(denied(DeniedKind::Conflict, reason));
+                return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
             let id = JobId(jobs.last.0 + 1);
             let configuration = match &self.configuration {
-                Some(wanted) => Some(self.configure(wanted, &jobs, (id, &by, now))?),
+                Some(requested) => Some(self.configuration_record(requested, &jobs, (id, &by, now))?),
                 None => None,
             };
-            let job = Job {
+            let job = JobRecord {
                 name: self.name.clone(),
                 by: by.clone(),
                 created: now,
                 plan: self.plan.clone(),
-                told: self.told.clone(),
-                stage: Stage::Addressing,
+                request_json: self.spec_json.clone(),
+                stage: JobStage::Addressing,
                 addressed: Default::default(),
                 unknown: 0,
                 opened: 0,
@@ -107,7 +113,10 @@ impl AdminRequest for Box<CreateJob> {
                 return Ok(JobCreated(id));
             }
         }
-        Err(denied(DeniedKind::Conflict, "others kept creating jobs; try again"))
+        Err(rejected(
+            AdminRejectionKind::Conflict,
+            "others kept creating jobs; try again",
+        ))
     }
 }
 
@@ -115,7 +124,7 @@ impl CreateJob {
     /// The feature level from which every node can parse its conditions.
     pub fn expression_level(&self) -> Level {
         let target = match &self.plan.target {
-            Target::Where(condition) | Target::Group { condition, .. } => Some(condition),
+            JobTarget::Where(condition) | JobTarget::Group { condition, .. } => Some(condition),
             _ => None,
         };
         let settings = self.configuration.as_ref().and_then(|put| put.settings.as_ref());
@@ -126,84 +135,87 @@ impl CreateJob {
     }
 
     /// The job of the same notice. A job is written only as the next one after those that were looked at here.
-    fn made_before(&self, jobs: &Jobs) -> Option<JobId> {
-        let notice = |plan: &Plan| match &plan.target {
-            Target::Group { notice, .. } => Some(notice.clone()),
+    fn existing_job_for_notification(&self, jobs: &JobRegistry) -> Option<JobId> {
+        let notification = |plan: &JobPlan| match &plan.target {
+            JobTarget::Group { notification, .. } => Some(notification.clone()),
             _ => None,
         };
-        let own = notice(&self.plan)?;
-        let mut all = jobs.of(self.tenant);
-        all.find_map(|(id, job)| (notice(&job.plan)? == own).then_some(id))
+        let own = notification(&self.plan)?;
+        let mut all = jobs.for_tenant(self.tenant);
+        all.find_map(|(id, job)| (notification(&job.plan)? == own).then_some(id))
     }
 
     /// The job of the stored configuration, if this request would store the same again. A rollout that was stopped,
     /// that is running with other waves, or whose job is no longer kept, is replaced: the response needs a job.
-    fn unchanged_configuration(&self, jobs: &Jobs) -> Option<JobId> {
-        let wanted = self.configuration.as_ref().filter(|wanted| wanted.settings.is_some())?;
-        let known = jobs.configuration(self.tenant, &wanted.id)?;
-        let is_same =
-            (&known.current, known.priority, &known.more) == (&wanted.settings, wanted.priority, &wanted.more);
-        let job = jobs.job((self.tenant, known.job))?;
+    fn unchanged_configuration(&self, jobs: &JobRegistry) -> Option<JobId> {
+        let requested = self
+            .configuration
+            .as_ref()
+            .filter(|requested| requested.settings.is_some())?;
+        let existing = jobs.configuration(self.tenant, &requested.id)?;
+        let is_same = (&existing.current, existing.priority, &existing.more)
+            == (&requested.settings, requested.priority, &requested.more);
+        let job = jobs.job((self.tenant, existing.job))?;
         let is_rolled_out = match job.stage.is_active() {
             true => job.plan.waves == self.plan.waves,
-            false => job.stage == Stage::Ended,
+            false => job.stage == JobStage::Ended,
         };
-        (is_same && is_rolled_out).then_some(known.job)
+        (is_same && is_rolled_out).then_some(existing.job)
     }
 
-    fn configure(
+    fn configuration_record(
         &self,
-        wanted: &PutConfiguration,
-        jobs: &Jobs,
+        requested: &PutConfiguration,
+        jobs: &JobRegistry,
         (job, by, now): (JobId, &str, actors::time::Timestamp),
     ) -> Result<(String, Box<ConfigurationRecord>), AdminError> {
-        let known = jobs.configuration(self.tenant, &wanted.id);
-        let full = jobs.configurations(self.tenant).count() >= CONFIGURATIONS_MAX;
-        let under_way = known.and_then(|known| jobs.job((self.tenant, known.job)));
-        match known {
-            None if wanted.settings.is_none() => {
-                let reason = format!("there is no configuration {}", wanted.id);
-                return Err(denied(DeniedKind::NotFound, reason));
+        let existing = jobs.configuration(self.tenant, &requested.id);
+        let is_full = jobs.configurations(self.tenant).count() >= CONFIGURATIONS_MAX;
+        let rollout = existing.and_then(|existing| jobs.job((self.tenant, existing.job)));
+        match existing {
+            None if requested.settings.is_none() => {
+                let reason = format!("there is no configuration {}", requested.id);
+                return Err(rejected(AdminRejectionKind::NotFound, reason));
             }
-            None if full => {
+            None if is_full => {
                 let reason = format!("there are {CONFIGURATIONS_MAX} configurations already; remove one");
-                return Err(denied(DeniedKind::Conflict, reason));
+                return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
             // What goes to everybody at once may be replaced on its way.
-            Some(known) if under_way.is_some_and(|job| !job.stage.is_over() && job.plan.waves.len() > 1) => {
+            Some(existing) if rollout.is_some_and(|job| !job.stage.is_finished() && job.plan.waves.len() > 1) => {
                 let reason = format!(
                     "the last change of {} is still on its way to devices; wait for job {}, or stop it",
-                    wanted.id, known.job
+                    requested.id, existing.job
                 );
-                return Err(denied(DeniedKind::Conflict, reason));
+                return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
             _ => {}
         }
         // The settings of a stopped rollout must not reach the other devices as the former ones of the next.
-        let was_stopped = |known: &ConfigurationRecord| match under_way {
-            Some(job) => matches!(job.stage, Stage::Stopping(_) | Stage::Stopped(_)),
-            None => known.opened < EVERYBODY || known.former.is_some(),
+        let was_stopped = |existing: &ConfigurationRecord| match rollout {
+            Some(job) => matches!(job.stage, JobStage::Stopping(_) | JobStage::Stopped(_)),
+            None => existing.opened < POSITIONS_END || existing.former.is_some(),
         };
-        let former = known.and_then(|known| match was_stopped(known) {
-            true => known.former.clone(),
-            false => known.current.clone(),
+        let previous = existing.and_then(|existing| match was_stopped(existing) {
+            true => existing.former.clone(),
+            false => existing.current.clone(),
         });
         let record = ConfigurationRecord {
-            priority: wanted.priority,
-            current: wanted.settings.clone(),
-            former,
+            priority: requested.priority,
+            current: requested.settings.clone(),
+            former: previous,
             job,
             opened: 0,
             updated: now,
             by: by.to_owned(),
-            more: wanted.more.clone(),
+            more: requested.more.clone(),
         };
-        Ok((wanted.id.clone(), Box::new(record)))
+        Ok((requested.id.clone(), Box::new(record)))
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Steering {
+pub enum JobControlAction {
     Pause,
     Resume,
     /// Opens the next wave whatever the last one has come to.
@@ -212,50 +224,50 @@ pub enum Steering {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SteerJob {
+pub struct ControlJob {
     pub tenant: TenantId,
     pub job: JobId,
-    pub steering: Steering,
+    pub action: JobControlAction,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobSteered;
+pub struct JobControlled;
 
-impl AdminRequest for SteerJob {
-    type Done = JobSteered;
+impl AdminRequest for ControlJob {
+    type Response = JobControlled;
 
-    async fn decide(self, admin: &Admin) -> Result<JobSteered, AdminError> {
-        let at = (self.tenant, self.job);
+    async fn decide(self, admin: &CatalogAdmin) -> Result<JobControlled, AdminError> {
+        let key = (self.tenant, self.job);
         let jobs = admin.jobs.borrow().clone();
         let job = jobs
-            .job(at)
-            .ok_or_else(|| denied(DeniedKind::NotFound, format!("there is no job {}", self.job)))?;
-        match (self.steering, job.stage) {
+            .job(key)
+            .ok_or_else(|| rejected(AdminRejectionKind::NotFound, format!("there is no job {}", self.job)))?;
+        match (self.action, job.stage) {
             // As it is wanted, perhaps because this was asked before.
-            (Steering::Pause, Stage::Paused)
-            | (Steering::Resume, Stage::Running)
-            | (Steering::Stop, Stage::Stopping(_) | Stage::Stopped(_)) => return Ok(JobSteered),
+            (JobControlAction::Pause, JobStage::Paused)
+            | (JobControlAction::Resume, JobStage::Running)
+            | (JobControlAction::Stop, JobStage::Stopping(_) | JobStage::Stopped(_)) => return Ok(JobControlled),
             _ => {}
         }
         let now = admin.clock.now();
-        let steer = |to| JobChange::Steer { at, to, now };
-        let change = match self.steering {
-            Steering::Pause => steer(Stage::Paused),
-            Steering::Resume => steer(Stage::Running),
-            Steering::Stop => steer(Stage::Stopping(Why::ByPerson)),
-            Steering::Advance if job.opened >= EVERYBODY => {
-                return Err(denied(DeniedKind::Conflict, "its last wave is open already"));
+        let transition = |to| JobChange::SetStage { at: key, to, now };
+        let change = match self.action {
+            JobControlAction::Pause => transition(JobStage::Paused),
+            JobControlAction::Resume => transition(JobStage::Running),
+            JobControlAction::Stop => transition(JobStage::Stopping(ExecutionReason::ByOperator)),
+            JobControlAction::Advance if job.opened >= POSITIONS_END => {
+                return Err(rejected(AdminRejectionKind::Conflict, "its last wave is open already"));
             }
-            Steering::Advance => JobChange::Proven {
-                at,
-                since: Some(Job::ADVANCED),
+            JobControlAction::Advance => JobChange::SetThresholdMet {
+                at: key,
+                since: Some(JobRecord::ADVANCED),
             },
         };
         if admin.write(CatalogCommand::Jobs(Box::new(change))).await? {
-            return Ok(JobSteered);
+            return Ok(JobControlled);
         }
-        let stage = admin.jobs.borrow().job(at).map(|job| job.stage.told());
+        let stage = admin.jobs.borrow().job(key).map(|job| job.stage.as_str());
         let reason = format!("the job is {}", stage.unwrap_or("gone"));
-        Err(denied(DeniedKind::Conflict, reason))
+        Err(rejected(AdminRejectionKind::Conflict, reason))
     }
 }

@@ -8,14 +8,14 @@ use actors::ports::CallError;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{denied, Admin, AdminError, AdminRequest, Denied, DeniedKind, ATTEMPTS};
-use crate::address::Address;
-use crate::catalog::placement::{self, Site};
-use crate::catalog::{Catalog, CatalogCommand, NodeRecord, Stage};
+use super::{rejected, AdminError, AdminRejection, AdminRejectionKind, AdminRequest, CatalogAdmin, ATTEMPTS_MAX};
+use crate::address::NodeAddress;
+use crate::catalog::placement::{self, NodeZone};
+use crate::catalog::{Catalog, CatalogCommand, NodeRecord, NodeStage};
 
 /// A node that wants to join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Newcomer {
+pub struct NodeJoinRequest {
     pub uuid: u128,
     /// The only id it will take.
     pub wanted: Option<NodeId>,
@@ -29,31 +29,31 @@ pub struct Newcomer {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admitted {
+pub struct NodeAdmitted {
     pub node: NodeId,
     pub shards: u16,
     /// Everybody's id and peer address.
     pub peers: Vec<(NodeId, String)>,
 }
 
-impl AdminRequest for Newcomer {
-    type Done = Admitted;
+impl AdminRequest for NodeJoinRequest {
+    type Response = NodeAdmitted;
 
-    async fn decide(self, admin: &Admin) -> Result<Admitted, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<NodeAdmitted, AdminError> {
         if let Some(text) = &self.token {
             admin.check_token(text)?;
         }
-        check_newcomer(&self)?;
-        let (version, speaks) = Level::read(&self.version);
+        validate_join_request(&self)?;
+        let (version, supported_level) = Level::split_version(&self.version);
         let level = *admin.level.borrow();
-        if speaks < level {
+        if supported_level < level {
             let reason = format!(
                 "the new node runs version {version}, which cannot read what this cluster writes (it speaks feature \
-                 level {speaks}, the cluster uses {level}): install the version of the other nodes"
+                 level {supported_level}, the cluster uses {level}): install the version of the other nodes"
             );
-            return Err(denied(DeniedKind::Conflict, reason));
+            return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
-        let (uuid, wanted) = (self.uuid, self.wanted);
+        let (uuid, requested) = (self.uuid, self.wanted);
         let command = CatalogCommand::Admit {
             wanted: self.wanted,
             vacant: admin.vacant(),
@@ -66,27 +66,27 @@ impl AdminRequest for Newcomer {
                 http: self.http,
                 peer: self.peer,
                 draining: false,
-                stage: Stage::Joining,
+                stage: NodeStage::Joining,
             },
         };
         if !admin.write(command).await? {
-            let catalog = admin.now();
+            let catalog = admin.current_catalog();
             let next = catalog.next_node;
-            let other = wanted.filter(|id| catalog.nodes.get(id).is_some_and(|known| known.uuid != uuid));
+            let other = requested.filter(|id| catalog.nodes.get(id).is_some_and(|existing| existing.uuid != uuid));
             if let Some(id) = other {
                 let reason = format!(
                     "node {id} is registered with a different data directory; this one lacks its Raft log, so it cannot \
                      rejoin under this id: replace the node (`holdfast cluster repair {id} --replace`)"
                 );
-                return Err(denied(DeniedKind::Conflict, reason));
+                return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
             let reason = format!(
                 "its id or one of its addresses belongs to another node, it was removed before, or the cluster is \
                  full; the next free id is {next}"
             );
-            return Err(denied(DeniedKind::Conflict, reason));
+            return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
-        let catalog = admin.now();
+        let catalog = admin.current_catalog();
         let node = catalog
             .present()
             .find(|(_, record)| record.uuid == uuid)
@@ -96,7 +96,7 @@ impl AdminRequest for Newcomer {
             .present()
             .map(|(id, record)| (id, record.peer.clone()))
             .collect();
-        Ok(Admitted {
+        Ok(NodeAdmitted {
             node,
             shards: u16::try_from(catalog.shards.len()).unwrap_or(u16::MAX),
             peers,
@@ -104,10 +104,10 @@ impl AdminRequest for Newcomer {
     }
 }
 
-impl Admin {
+impl CatalogAdmin {
     /// Nodes that do not run, or take no part: another one may run where they did.
     fn vacant(&self) -> BTreeSet<NodeId> {
-        let catalog = self.now();
+        let catalog = self.current_catalog();
         let nodes = catalog.present().map(|(id, _)| id);
         nodes.filter(|id| !(self.is_connected)(*id)).collect()
     }
@@ -115,36 +115,36 @@ impl Admin {
 
 /// Its replicas move away, or are made anew from the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remove {
+pub struct RemoveNode {
     pub node: NodeId,
     /// It does not run and never will.
     pub dead: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removing {
+pub struct NodeRemovalStarted {
     pub node: NodeId,
 }
 
-impl AdminRequest for Remove {
-    type Done = Removing;
+impl AdminRequest for RemoveNode {
+    type Response = NodeRemovalStarted;
 
-    async fn decide(self, admin: &Admin) -> Result<Removing, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<NodeRemovalStarted, AdminError> {
         let Self { node, dead } = self;
-        for _ in 0..ATTEMPTS {
-            let catalog = admin.now();
+        for _ in 0..ATTEMPTS_MAX {
+            let catalog = admin.current_catalog();
             let alive = |id: NodeId| (admin.is_connected)(id);
-            if let Some(done) = may_remove(&catalog, node, dead, &alive)? {
-                return Ok(done);
+            if let Some(in_progress) = check_removal(&catalog, node, dead, &alive)? {
+                return Ok(in_progress);
             }
-            let command = aim(
+            let command = target_placement(
                 &catalog,
                 catalog.replication_wanted,
                 Some((node, dead)),
                 admin.clock.now(),
             );
             if admin.write(command).await? {
-                return Ok(Removing { node });
+                return Ok(NodeRemovalStarted { node });
             }
         }
         Err(AdminError::Call(CallError::Overloaded {
@@ -155,31 +155,34 @@ impl AdminRequest for Remove {
 
 /// Replicas move until they are even.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rebalance {
+pub struct RebalanceReplicas {
     /// Voters each shard shall have, from now on.
     pub replication: Option<u8>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rebalancing {
+pub struct RebalanceStarted {
     pub replicas: u32,
     pub replication: u8,
 }
 
-impl AdminRequest for Rebalance {
-    type Done = Rebalancing;
+impl AdminRequest for RebalanceReplicas {
+    type Response = RebalanceStarted;
 
-    async fn decide(self, admin: &Admin) -> Result<Rebalancing, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<RebalanceStarted, AdminError> {
         let replication = self.replication;
-        if replication.is_some_and(|wanted| !(1..=7).contains(&wanted)) {
-            return Err(denied(DeniedKind::Invalid, "replication must be 1 to 7"));
+        if replication.is_some_and(|requested| !(1..=7).contains(&requested)) {
+            return Err(rejected(AdminRejectionKind::Invalid, "replication must be 1 to 7"));
         }
-        for _ in 0..ATTEMPTS {
-            let catalog = admin.now();
-            let wanted = replication.unwrap_or(catalog.replication_wanted);
-            if admin.write(aim(&catalog, wanted, None, admin.clock.now())).await? {
-                let catalog = admin.now();
-                return Ok(Rebalancing {
+        for _ in 0..ATTEMPTS_MAX {
+            let catalog = admin.current_catalog();
+            let requested = replication.unwrap_or(catalog.replication_wanted);
+            if admin
+                .write(target_placement(&catalog, requested, None, admin.clock.now()))
+                .await?
+            {
+                let catalog = admin.current_catalog();
+                return Ok(RebalanceStarted {
                     replicas: catalog.replicas_missing(),
                     replication: catalog.replication,
                 });
@@ -191,22 +194,26 @@ impl AdminRequest for Rebalance {
     }
 }
 
-fn check_newcomer(newcomer: &Newcomer) -> Result<(), AdminError> {
-    let address = |text: &str| text.parse::<Address>().is_ok_and(|at| at.port() != 0);
-    let zone = &newcomer.zone;
-    let fine = (1..=64).contains(&zone.len()) && zone.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    if newcomer.uuid == 0 || newcomer.version.len() > 64 || newcomer.wanted == Some(0) {
-        return Err(denied(DeniedKind::Invalid, "invalid uuid, version or node id"));
+fn validate_join_request(request: &NodeJoinRequest) -> Result<(), AdminError> {
+    let address = |text: &str| text.parse::<NodeAddress>().is_ok_and(|at| at.port() != 0);
+    let zone = &request.zone;
+    let is_valid_zone =
+        (1..=64).contains(&zone.len()) && zone.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if request.uuid == 0 || request.version.len() > 64 || request.wanted == Some(0) {
+        return Err(rejected(
+            AdminRejectionKind::Invalid,
+            "invalid uuid, version or node id",
+        ));
     }
-    if !fine {
-        return Err(denied(DeniedKind::Invalid, format!("{zone:?} is no zone")));
+    if !is_valid_zone {
+        return Err(rejected(AdminRejectionKind::Invalid, format!("{zone:?} is no zone")));
     }
-    match [&newcomer.mqtt, &newcomer.http, &newcomer.peer]
+    match [&request.mqtt, &request.http, &request.peer]
         .into_iter()
         .find(|text| !address(text))
     {
-        Some(text) => Err(denied(
-            DeniedKind::Invalid,
+        Some(text) => Err(rejected(
+            AdminRejectionKind::Invalid,
             format!("{text:?} is no address; write HOST:PORT"),
         )),
         None => Ok(()),
@@ -215,46 +222,49 @@ fn check_newcomer(newcomer: &Newcomer) -> Result<(), AdminError> {
 
 /// Why the catalog cannot decide who belongs to the cluster and where replicas shall be, if too few of its `voters` are
 /// alive.
-pub fn lacks_majority(voters: &[NodeId], alive: &dyn Fn(NodeId) -> bool) -> Option<Denied> {
-    let (living, silent): (Vec<_>, Vec<_>) = voters.iter().copied().partition(|id| alive(*id));
-    if voters.is_empty() || 2 * living.len() > voters.len() {
+pub fn lacks_majority(voters: &[NodeId], alive: &dyn Fn(NodeId) -> bool) -> Option<AdminRejection> {
+    let (live, unreachable): (Vec<_>, Vec<_>) = voters.iter().copied().partition(|id| alive(*id));
+    if voters.is_empty() || 2 * live.len() > voters.len() {
         return None;
     }
-    let silent: Vec<String> = silent.iter().map(ToString::to_string).collect();
+    let unreachable: Vec<String> = unreachable.iter().map(ToString::to_string).collect();
     let reason = format!(
         "the catalog has {} of {} replicas up, which is no majority, and nothing can be decided without one; bring \
          back some of nodes {} first",
-        living.len(),
+        live.len(),
         voters.len(),
-        silent.join(", ")
+        unreachable.join(", ")
     );
-    Some(Denied {
-        kind: DeniedKind::Conflict,
+    Some(AdminRejection {
+        kind: AdminRejectionKind::Conflict,
         reason,
     })
 }
 
 /// `Some`: there is nothing left to do.
-fn may_remove(
+fn check_removal(
     catalog: &Catalog,
     node: NodeId,
     dead: bool,
     alive: &dyn Fn(NodeId) -> bool,
-) -> Result<Option<Removing>, AdminError> {
-    let conflict = |reason: String| Err(denied(DeniedKind::Conflict, reason));
+) -> Result<Option<NodeRemovalStarted>, AdminError> {
+    let conflict = |reason: String| Err(rejected(AdminRejectionKind::Conflict, reason));
     match catalog.stage(node) {
-        None | Some(Stage::Removed) => {
-            return Err(denied(DeniedKind::NotFound, format!("there is no node {node}")));
+        None | Some(NodeStage::Removed) => {
+            return Err(rejected(
+                AdminRejectionKind::NotFound,
+                format!("there is no node {node}"),
+            ));
         }
-        Some(Stage::Lost) => return Ok(Some(Removing { node })),
-        Some(Stage::Leaving) if !dead => return Ok(Some(Removing { node })),
-        Some(Stage::Joining) => return Ok(None),
-        Some(Stage::Member | Stage::Leaving) => {}
+        Some(NodeStage::Lost) => return Ok(Some(NodeRemovalStarted { node })),
+        Some(NodeStage::Leaving) if !dead => return Ok(Some(NodeRemovalStarted { node })),
+        Some(NodeStage::Joining) => return Ok(None),
+        Some(NodeStage::Member | NodeStage::Leaving) => {}
     }
-    let left = catalog.members().filter(|(id, _)| *id != node).count();
-    if left < usize::from(catalog.replication) {
+    let remaining = catalog.members().filter(|(id, _)| *id != node).count();
+    if remaining < usize::from(catalog.replication) {
         return conflict(format!(
-            "{left} nodes would be left for {} replicas of each shard; add a node first",
+            "{remaining} nodes would be left for {} replicas of each shard; add a node first",
             catalog.replication
         ));
     }
@@ -276,10 +286,10 @@ fn may_remove(
             .map(|(shard, placement)| (format!("shard {shard}"), placement));
         let groups = groups.chain([("the catalog".to_owned(), &catalog.group)]);
         for (name, placement) in groups.filter(|(_, placement)| placement.voters.contains(&node)) {
-            let living = placement.voters.iter().filter(|id| **id != node && alive(**id)).count();
-            if living <= placement.voters.len() / 2 {
+            let live = placement.voters.iter().filter(|id| **id != node && alive(**id)).count();
+            if live <= placement.voters.len() / 2 {
                 return conflict(format!(
-                    "{name} has {living} of {} replicas up without node {node}, which is no majority; bring the \
+                    "{name} has {live} of {} replicas up without node {node}, which is no majority; bring the \
                      others back first",
                     placement.voters.len()
                 ));
@@ -290,9 +300,14 @@ fn may_remove(
 }
 
 /// Where everything shall be, given who is a member.
-fn aim(catalog: &Catalog, replication_wanted: u8, leaving: Option<(NodeId, bool)>, at: Timestamp) -> CatalogCommand {
-    let stays = |id: NodeId| leaving.is_none_or(|(gone, _)| gone != id);
-    let sites: Vec<Site<'_>> = catalog
+fn target_placement(
+    catalog: &Catalog,
+    replication_wanted: u8,
+    leaving: Option<(NodeId, bool)>,
+    at: Timestamp,
+) -> CatalogCommand {
+    let stays = |id: NodeId| leaving.is_none_or(|(removed, _)| removed != id);
+    let sites: Vec<NodeZone<'_>> = catalog
         .members()
         .filter(|(id, _)| stays(*id))
         .map(|(id, record)| (id, record.zone.as_str()))
@@ -308,7 +323,7 @@ fn aim(catalog: &Catalog, replication_wanted: u8, leaving: Option<(NodeId, bool)
         std::slice::from_ref(&catalog.group.target),
         placement::catalog_voters(&sites),
     );
-    CatalogCommand::Aim {
+    CatalogCommand::SetTargets {
         epoch: catalog.epoch,
         at,
         replication,
@@ -324,11 +339,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_decided_without_a_majority_and_the_missing_are_named() {
-        let asked = |alive: &[NodeId]| lacks_majority(&[1, 2, 3], &|id| alive.contains(&id));
-        assert_eq!(asked(&[1, 3]), None);
-        let denied = asked(&[1]).expect("one of three is none");
-        assert_eq!(denied.kind, DeniedKind::Conflict);
+    fn missing_majority_is_rejected_and_names_down_nodes() {
+        let check = |alive: &[NodeId]| lacks_majority(&[1, 2, 3], &|id| alive.contains(&id));
+        assert_eq!(check(&[1, 3]), None);
+        let denied = check(&[1]).expect("one of three is none");
+        assert_eq!(denied.kind, AdminRejectionKind::Conflict);
         assert!(
             denied.reason.contains("1 of 3 replicas") && denied.reason.contains("nodes 2, 3"),
             "{denied}"

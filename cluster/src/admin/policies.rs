@@ -3,8 +3,8 @@
 use actors::id::TenantId;
 use serde::{Deserialize, Serialize};
 
-use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
-use crate::catalog::policy::{is_name, POLICIES_MAX, POLICIES_OF_ALL_MAX};
+use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
+use crate::catalog::policy::{is_valid_name, POLICIES_MAX, POLICIES_TOTAL_MAX};
 use crate::catalog::{AccessChange, AccessPolicy, CatalogCommand, PolicyChange};
 
 /// As it is stored; `None`: it is no more.
@@ -12,26 +12,26 @@ pub type StoredPolicy = Option<Box<AccessPolicy>>;
 
 /// Its time is set here.
 impl AdminRequest for PolicyChange {
-    type Done = StoredPolicy;
+    type Response = StoredPolicy;
 
-    async fn decide(self, admin: &Admin) -> Result<StoredPolicy, AdminError> {
-        let change = self.stamped(admin.clock.now(), admin.by.as_ref());
-        let (tenant, name) = change.about();
+    async fn decide(self, admin: &CatalogAdmin) -> Result<StoredPolicy, AdminError> {
+        let change = self.with_requester(admin.clock.now(), admin.by.as_ref());
+        let (tenant, name) = change.target();
         let name = name.to_owned();
         let access = admin.access.borrow().clone();
-        let known = access.policy(tenant, &name);
-        match (&change, known) {
-            (PolicyChange::Create { .. }, _) if !is_name(&name) => {
+        let existing = access.policy(tenant, &name);
+        match (&change, existing) {
+            (PolicyChange::Create { .. }, _) if !is_valid_name(&name) => {
                 let rule = "a policy's name has 1 to 64 letters, digits and -._";
-                return Err(denied(DeniedKind::Invalid, rule));
+                return Err(rejected(AdminRejectionKind::Invalid, rule));
             }
-            (PolicyChange::Create { .. }, None) if !access.has_room_for_policy(tenant) => {
+            (PolicyChange::Create { .. }, None) if !access.has_capacity_for_policy(tenant) => {
                 let reason = format!(
-                    "there are {POLICIES_MAX} policies of the tenant already, or {POLICIES_OF_ALL_MAX} of all; delete some"
+                    "there are {POLICIES_MAX} policies of the tenant already, or {POLICIES_TOTAL_MAX} of all; delete some"
                 );
-                return Err(denied(DeniedKind::Conflict, reason));
+                return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
-            (PolicyChange::Renew { .. } | PolicyChange::Delete { .. }, None) => return Err(missing(&name)),
+            (PolicyChange::Renew { .. } | PolicyChange::Delete { .. }, None) => return Err(not_found(&name)),
             _ => {}
         }
         let creates = matches!(change, PolicyChange::Create { .. });
@@ -42,11 +42,11 @@ impl AdminRequest for PolicyChange {
             return Ok(admin.policy(tenant, &name).map(Box::new));
         }
         match creates {
-            true => Err(denied(
-                DeniedKind::Conflict,
+            true => Err(rejected(
+                AdminRejectionKind::Conflict,
                 format!("there is a policy {name} already; renew its keys, or delete it first"),
             )),
-            false => Err(missing(&name)),
+            false => Err(not_found(&name)),
         }
     }
 }
@@ -59,22 +59,22 @@ pub struct ReadPolicy {
 }
 
 impl AdminRequest for ReadPolicy {
-    type Done = StoredPolicy;
+    type Response = StoredPolicy;
 
-    async fn decide(self, admin: &Admin) -> Result<StoredPolicy, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<StoredPolicy, AdminError> {
         let Self { tenant, name } = self;
-        let policy = admin.policy(tenant, &name).ok_or_else(|| missing(&name))?;
-        admin.note_shown(tenant, format!("policy {name}")).await?;
+        let policy = admin.policy(tenant, &name).ok_or_else(|| not_found(&name))?;
+        admin.audit_secret_read(tenant, format!("policy {name}")).await?;
         Ok(Some(Box::new(policy)))
     }
 }
 
-impl Admin {
+impl CatalogAdmin {
     fn policy(&self, tenant: TenantId, name: &str) -> Option<AccessPolicy> {
         self.access.borrow().policy(tenant, name).cloned()
     }
 }
 
-fn missing(name: &str) -> AdminError {
-    denied(DeniedKind::NotFound, format!("there is no policy {name}"))
+fn not_found(name: &str) -> AdminError {
+    rejected(AdminRejectionKind::NotFound, format!("there is no policy {name}"))
 }

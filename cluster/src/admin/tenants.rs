@@ -2,38 +2,38 @@
 
 use actors::ports::CallError;
 
-use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
+use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
 use crate::catalog::tenants::TenantRefusal;
-use crate::catalog::{CatalogCommand, Tenant, TenantChange};
+use crate::catalog::{CatalogCommand, TenantChange, TenantRecord};
 
 /// Its time is set here; answered with the tenant as it is stored.
 impl AdminRequest for TenantChange {
-    type Done = Box<Tenant>;
+    type Response = Box<TenantRecord>;
 
-    async fn decide(self, admin: &Admin) -> Result<Box<Tenant>, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<Box<TenantRecord>, AdminError> {
         let mut change = self;
         let (TenantChange::Create { name, at, .. } | TenantChange::Set { name, at, .. }) = &mut change;
         *at = admin.clock.now();
         let name = name.clone();
         // Judged first, because a refusal of the log does not say why.
         let tenants = admin.tenants.borrow().clone();
-        tenants.changed(&change).map_err(refused_tenant)?;
+        tenants.with_change(&change).map_err(to_admin_error)?;
         if !admin.write(CatalogCommand::Tenants(change)).await? {
             let reason = format!("somebody else changed tenant {name}, or took one of its names; read it again");
-            return Err(denied(DeniedKind::Stale, reason));
+            return Err(rejected(AdminRejectionKind::Stale, reason));
         }
-        let changed = admin.tenants.borrow().named(&name).cloned();
+        let changed = admin.tenants.borrow().by_name(&name).cloned();
         let changed = changed.ok_or(AdminError::Call(CallError::Unknown))?;
         Ok(Box::new(changed))
     }
 }
 
-fn refused_tenant(refusal: TenantRefusal) -> AdminError {
+fn to_admin_error(refusal: TenantRefusal) -> AdminError {
     let kind = match refusal {
-        TenantRefusal::Missing(_) => DeniedKind::NotFound,
-        TenantRefusal::Stale(_) => DeniedKind::Stale,
-        TenantRefusal::Taken(_) => DeniedKind::Conflict,
-        TenantRefusal::Invalid(_) => DeniedKind::Invalid,
+        TenantRefusal::Missing(_) => AdminRejectionKind::NotFound,
+        TenantRefusal::Stale(_) => AdminRejectionKind::Stale,
+        TenantRefusal::Taken(_) => AdminRejectionKind::Conflict,
+        TenantRefusal::Invalid(_) => AdminRejectionKind::Invalid,
     };
-    denied(kind, refusal.to_string())
+    rejected(kind, refusal.to_string())
 }

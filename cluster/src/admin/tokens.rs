@@ -4,11 +4,11 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{denied, Admin, AdminError, AdminRequest, DeniedKind};
+use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
 use crate::catalog::{access, token, AccessChange, ApiToken, CatalogCommand, JoinToken};
 
 /// Shortest and longest life of a join token.
-pub const TOKEN_LIFE_MS: std::ops::RangeInclusive<u64> = 60_000..=7 * 24 * 3_600_000;
+pub const JOIN_TOKEN_LIFETIME_MS: std::ops::RangeInclusive<u64> = 60_000..=7 * 24 * 3_600_000;
 
 /// A token that lets nodes join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,18 +24,18 @@ pub struct TokenCreated {
 }
 
 impl AdminRequest for CreateToken {
-    type Done = TokenCreated;
+    type Response = TokenCreated;
 
-    async fn decide(self, admin: &Admin) -> Result<TokenCreated, AdminError> {
-        if !TOKEN_LIFE_MS.contains(&self.life_ms) {
-            return Err(denied(
-                DeniedKind::Invalid,
+    async fn decide(self, admin: &CatalogAdmin) -> Result<TokenCreated, AdminError> {
+        if !JOIN_TOKEN_LIFETIME_MS.contains(&self.life_ms) {
+            return Err(rejected(
+                AdminRejectionKind::Invalid,
                 "a join token lives from a minute to seven days",
             ));
         }
-        let chance = [(admin.nonces)(), (admin.nonces)(), (admin.nonces)()].concat();
-        let id = token::hex(&chance[..6]);
-        let secret = token::hex(&chance[8..8 + token::SECRET_BYTES]);
+        let random = [(admin.nonces)(), (admin.nonces)(), (admin.nonces)()].concat();
+        let id = token::hex(&random[..6]);
+        let secret = token::hex(&random[8..8 + token::SECRET_BYTES]);
         let created = admin.clock.now();
         let expires = created.plus_millis(self.life_ms);
         let command = CatalogCommand::AddToken {
@@ -48,7 +48,7 @@ impl AdminRequest for CreateToken {
         };
         if !admin.write(command).await? {
             let reason = format!("{} join tokens are valid already; revoke some", token::TOKENS_MAX);
-            return Err(denied(DeniedKind::Conflict, reason));
+            return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         Ok(TokenCreated {
             token: token::compose(&id, &secret),
@@ -67,14 +67,17 @@ pub struct RevokeToken {
 pub struct TokenRevoked;
 
 impl AdminRequest for RevokeToken {
-    type Done = TokenRevoked;
+    type Response = TokenRevoked;
 
-    async fn decide(self, admin: &Admin) -> Result<TokenRevoked, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<TokenRevoked, AdminError> {
         let Self { id } = self;
         if admin.write(CatalogCommand::RevokeToken { id: id.clone() }).await? {
             return Ok(TokenRevoked);
         }
-        Err(denied(DeniedKind::NotFound, format!("there is no join token {id}")))
+        Err(rejected(
+            AdminRejectionKind::NotFound,
+            format!("there is no join token {id}"),
+        ))
     }
 }
 
@@ -94,11 +97,11 @@ pub struct ApiTokenAdded {
 }
 
 impl AdminRequest for AddApiToken {
-    type Done = ApiTokenAdded;
+    type Response = ApiTokenAdded;
 
-    async fn decide(self, admin: &Admin) -> Result<ApiTokenAdded, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<ApiTokenAdded, AdminError> {
         let Self { id, life_ms, token } = self;
-        let token = admin.timed(life_ms, token)?;
+        let token = admin.with_lifetime(life_ms, token)?;
         let change = AccessChange::AddToken {
             id,
             token: token.clone(),
@@ -109,12 +112,12 @@ impl AdminRequest for AddApiToken {
         let reason = match token.tenant {
             Some(_) => format!(
                 "{} tokens of the tenant are valid already, or {} of all tenants; revoke some",
-                access::TOKENS_OF_TENANT_MAX,
-                access::TOKENS_OF_TENANTS_MAX
+                access::TOKENS_PER_TENANT_MAX,
+                access::TENANT_TOKENS_TOTAL_MAX
             ),
             None => format!("{} tokens are valid already; revoke some", access::TOKENS_MAX),
         };
-        Err(denied(DeniedKind::Conflict, reason))
+        Err(rejected(AdminRejectionKind::Conflict, reason))
     }
 }
 
@@ -127,11 +130,11 @@ pub struct AddFirstApiToken {
 }
 
 impl AdminRequest for AddFirstApiToken {
-    type Done = ApiTokenAdded;
+    type Response = ApiTokenAdded;
 
-    async fn decide(self, admin: &Admin) -> Result<ApiTokenAdded, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<ApiTokenAdded, AdminError> {
         let Self { id, life_ms, token } = self;
-        let token = admin.timed(life_ms, token)?;
+        let token = admin.with_lifetime(life_ms, token)?;
         let change = AccessChange::AddFirst {
             id,
             token: token.clone(),
@@ -139,27 +142,34 @@ impl AdminRequest for AddFirstApiToken {
         if admin.write(CatalogCommand::Access(change)).await? {
             return Ok(ApiTokenAdded { token });
         }
-        Err(denied(DeniedKind::Conflict, "there is or was a token already"))
+        Err(rejected(
+            AdminRejectionKind::Conflict,
+            "there is or was a token already",
+        ))
     }
 }
 
-impl Admin {
+impl CatalogAdmin {
     pub(super) fn check_token(&self, text: &str) -> Result<(), AdminError> {
-        let known = token::parse(text).and_then(|(id, secret)| Some((self.now().tokens.get(id)?.clone(), secret)));
-        let admits = known.is_some_and(|(token, secret)| token.admits(secret, self.clock.now()));
+        let existing =
+            token::parse(text).and_then(|(id, secret)| Some((self.current_catalog().tokens.get(id)?.clone(), secret)));
+        let admits = existing.is_some_and(|(token, secret)| token.accepts(secret, self.clock.now()));
         if admits {
             return Ok(());
         }
-        Err(denied(
-            DeniedKind::Forbidden,
+        Err(rejected(
+            AdminRejectionKind::Forbidden,
             "the join token is unknown, revoked or expired; make another with `holdfast cluster token create`",
         ))
     }
 
     /// With its times, which are this node's to say.
-    fn timed(&self, life_ms: u64, token: ApiToken) -> Result<ApiToken, AdminError> {
-        if !access::LIFE_MS.contains(&life_ms) {
-            return Err(denied(DeniedKind::Invalid, "a token lives from a minute to 366 days"));
+    fn with_lifetime(&self, life_ms: u64, token: ApiToken) -> Result<ApiToken, AdminError> {
+        if !access::LIFETIME_MS.contains(&life_ms) {
+            return Err(rejected(
+                AdminRejectionKind::Invalid,
+                "a token lives from a minute to 366 days",
+            ));
         }
         let created = self.clock.now();
         Ok(ApiToken {
@@ -178,16 +188,19 @@ pub struct RevokeApiToken {
 }
 
 impl AdminRequest for RevokeApiToken {
-    type Done = TokenRevoked;
+    type Response = TokenRevoked;
 
-    async fn decide(self, admin: &Admin) -> Result<TokenRevoked, AdminError> {
+    async fn decide(self, admin: &CatalogAdmin) -> Result<TokenRevoked, AdminError> {
         let Self { id, tenant } = self;
-        let known = admin.access.borrow().tokens.get(&id).map(|token| token.tenant);
+        let existing = admin.access.borrow().tokens.get(&id).map(|token| token.tenant);
         let change = AccessChange::RevokeToken { id: id.clone() };
-        let mine = known.is_some_and(|known| tenant.is_none() || known == tenant);
-        if mine && admin.write(CatalogCommand::Access(change)).await? {
+        let is_owned = existing.is_some_and(|existing| tenant.is_none() || existing == tenant);
+        if is_owned && admin.write(CatalogCommand::Access(change)).await? {
             return Ok(TokenRevoked);
         }
-        Err(denied(DeniedKind::NotFound, format!("there is no token {id}")))
+        Err(rejected(
+            AdminRejectionKind::NotFound,
+            format!("there is no token {id}"),
+        ))
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
-use actors::rules::{Alarm, AlarmState, Dead, Owed, Severity};
-use actors::sums::Sums;
+use actors::rules::{Alarm, AlarmState, DeadNotification, PendingNotification, Severity};
+use actors::sums::RunningStats;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub struct AlarmQuery {
     pub tenant: TenantId,
     /// Only of this device.
-    pub of: Option<DeviceId>,
+    pub device: Option<DeviceId>,
     /// Exclusive.
     pub after: Option<DeviceId>,
     /// Devices; 1..=1000
@@ -32,10 +32,10 @@ pub struct AlarmQuery {
 }
 
 impl AlarmQuery {
-    pub fn wants(&self, rule: &str, alarm: &Alarm) -> bool {
+    pub fn matches(&self, rule: &str, alarm: &Alarm) -> bool {
         (self.states.is_empty() || self.states.contains(&alarm.state()))
             && (self.severities.is_empty() || self.severities.contains(&alarm.severity))
-            && self.rule.as_deref().is_none_or(|wanted| wanted == rule)
+            && self.rule.as_deref().is_none_or(|expected| expected == rule)
             && self
                 .since
                 .is_none_or(|since| alarm.raised_at.unwrap_or(alarm.since) >= since)
@@ -43,7 +43,7 @@ impl AlarmQuery {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AlarmTold {
+pub struct AlarmEntry {
     pub rule: String,
     /// Of the rule's definition by which it changed last.
     pub revision: u64,
@@ -54,7 +54,7 @@ pub struct AlarmTold {
 pub struct DeviceAlarms {
     pub device: DeviceId,
     /// At least one.
-    pub alarms: Vec<AlarmTold>,
+    pub alarms: Vec<AlarmEntry>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,46 +64,46 @@ pub struct AlarmPage {
 }
 
 /// Where a list of notices goes on: shard, when the device's were due, and the device.
-pub type NoticePlace = (ShardId, Timestamp, DeviceKey);
+pub type NotificationCursor = (ShardId, Timestamp, DeviceKey);
 
 /// Notices of the shards that one node leads, the longest waiting first within each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoticeQuery {
+pub struct NotificationQuery {
     /// `None`: of all tenants.
     pub tenant: Option<TenantId>,
     /// Those that nobody took, too.
     pub with_dead: bool,
     /// Exclusive.
-    pub after: Option<NoticePlace>,
+    pub after: Option<NotificationCursor>,
     /// Devices; 1..=1000
     pub limit: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeviceNotices {
+pub struct DeviceNotifications {
     pub device: DeviceKey,
-    pub owed: Vec<Owed>,
-    pub dead: Vec<Dead>,
+    pub pending: Vec<PendingNotification>,
+    pub dead: Vec<DeadNotification>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoticePage {
-    pub devices: Vec<DeviceNotices>,
-    pub next: Option<NoticePlace>,
+pub struct NotificationPage {
+    pub devices: Vec<DeviceNotifications>,
+    pub next: Option<NotificationCursor>,
 }
 
 /// How one node goes by a rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RuleWatch {
+pub struct RuleNodeStats {
     /// Open ones.
     pub alarms: u64,
     /// Messages that came too late for their window.
     pub late: u64,
     /// It has failed there, and nobody goes by it.
-    pub is_aside: bool,
+    pub is_quarantined: bool,
     /// Messages whose time lay too far ahead.
     pub early: u64,
-    /// As [`actors::rules::Doubts::undecided`].
+    /// As [`actors::rules::UndecidedCounter::undecided`].
     pub undecided: Option<u64>,
 }
 
@@ -112,9 +112,9 @@ pub const RULE_GROUPS_MAX: usize = 10_000;
 
 /// What devices say of a rule's window.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct GroupSums {
+pub struct GroupAggregates {
     /// Every group that has devices; nothing: none of them was heard.
-    pub groups: BTreeMap<String, Vec<Option<Sums>>>,
+    pub groups: BTreeMap<String, Vec<Option<RunningStats>>>,
     /// Groups that have an alarm now.
     pub alarmed: BTreeSet<String>,
 }

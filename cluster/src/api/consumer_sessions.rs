@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FeedCursor, FeedPart};
+use super::{FeedCursor, FeedPartition};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerSession {
@@ -35,5 +35,5 @@ pub struct SessionCommit {
     pub owner: String,
     pub connection: u64,
     pub ttl_secs: Option<u64>,
-    pub cursors: BTreeMap<FeedPart, FeedCursor>,
+    pub cursors: BTreeMap<FeedPartition, FeedCursor>,
 }

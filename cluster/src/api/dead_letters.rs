@@ -2,7 +2,7 @@
 //!
 //! These types are stored and exchanged from [`actors::level::Level::DEAD_LETTERS`] on: append variants only.
 
-use actors::feed::Topic;
+use actors::feed::FeedTopic;
 use actors::id::{DeviceId, ShardId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub const DEAD_LETTER_BYTES_MAX: u64 = 4 << 20;
 /// A route, by tenant and name.
 pub type RouteKey = (TenantId, String);
 /// The feed and number of the skipped record. Unique within one route and shard.
-pub type DeadLetterId = (Topic, u64);
+pub type DeadLetterId = (FeedTopic, u64);
 
 /// A dead letter without its record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct DeadLetterHeader {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeadLetter {
+pub struct DeadLetterRecord {
     pub id: DeadLetterId,
     pub header: DeadLetterHeader,
     /// As the feed stored it; see [`actors::feed::Record::read`]. Empty unless the query asked for records.
@@ -45,7 +45,7 @@ pub struct DeadLetter {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeadLetterChange {
     /// `revision`: of the route's definition.
-    Add { revision: u64, letter: DeadLetter },
+    Add { revision: u64, letter: DeadLetterRecord },
     /// Marks one dead letter, or all of them, for replay.
     Replay(Option<DeadLetterId>),
     /// The destination rejected a replayed record again.
@@ -89,4 +89,4 @@ pub struct DeadLetterQuery {
 
 /// Ordered by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeadLetterPage(pub Vec<DeadLetter>);
+pub struct DeadLetterPage(pub Vec<DeadLetterRecord>);

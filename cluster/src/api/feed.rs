@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use actors::feed::{self, FeedId, Topic};
+use actors::feed::{self, FeedId, FeedTopic};
 use actors::id::{ShardId, TenantId};
 use actors::time::Timestamp;
 use actors::wire::codec;
@@ -15,14 +15,14 @@ pub const ROUTE_GROUP_PREFIX: &str = "route/";
 /// A group's name.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
 /// What a consumer may keep with its place.
-pub const CURSOR_NOTE_BYTES_MAX: usize = 1024;
+pub const CURSOR_METADATA_BYTES_MAX: usize = 1024;
 
 /// The smallest gap that a restore leaves in the numbers of a feed. A shorter distance is an exact count of records.
 pub const FEED_GAP_MIN: u64 = 1 << 16;
 
 /// Where to begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FeedFrom {
+pub enum FeedStart {
     /// The record of this number, or the next one that is there.
     Number(u64),
     /// The first record that is not older.
@@ -39,7 +39,7 @@ pub enum FeedFrom {
 pub struct FeedQuery {
     pub shard: ShardId,
     pub feed: FeedId,
-    pub from: FeedFrom,
+    pub from: FeedStart,
     /// 0: only says where the feed begins and ends. Otherwise at least one record is told, if there is any.
     pub bytes_max: u64,
     /// How long to wait for a record, at most some seconds.
@@ -93,18 +93,18 @@ impl FeedPage {
 pub async fn partition_lag<E, F: std::future::Future<Output = Result<FeedPage, E>>>(
     (next, end): (u64, u64),
     has_gaps: bool,
-    read: impl FnOnce(FeedFrom) -> F,
+    read: impl FnOnce(FeedStart) -> F,
 ) -> Option<u64> {
     let distance = end.saturating_sub(next);
     if !has_gaps || distance < FEED_GAP_MIN {
         return Some(distance);
     }
-    let page = read(FeedFrom::Backlog(next)).await.ok()?;
+    let page = read(FeedStart::Backlog(next)).await.ok()?;
     Some(page.end.saturating_sub(page.from))
 }
 
 /// One shard's feed of the group's tenant.
-pub type FeedPart = (Topic, ShardId);
+pub type FeedPartition = (FeedTopic, ShardId);
 
 /// How far a consumer group has come with one part.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +112,7 @@ pub struct FeedCursor {
     /// The record that it wants next.
     pub next: u64,
     /// Its own words.
-    pub note: String,
+    pub metadata: String,
 }
 
 impl FeedCursor {
@@ -125,7 +125,7 @@ impl FeedCursor {
 pub struct FeedGroup {
     /// When it last told.
     pub at: Timestamp,
-    pub cursors: BTreeMap<FeedPart, FeedCursor>,
+    pub cursors: BTreeMap<FeedPartition, FeedCursor>,
 }
 
 impl FeedGroup {

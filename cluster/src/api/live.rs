@@ -12,7 +12,7 @@ const PATTERNS_MAX: usize = 256;
 
 /// Whose events somebody watches, so that no others are sent between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Interest {
+pub struct WatchFilter {
     /// Every device of every tenant.
     everything: bool,
     devices: BTreeSet<DeviceKey>,
@@ -20,18 +20,18 @@ pub struct Interest {
     prefixes: BTreeSet<(TenantId, String)>,
 }
 
-impl Interest {
+impl WatchFilter {
     pub fn add_device(&mut self, key: DeviceKey) {
         self.devices.insert(key);
-        self.bound();
+        self.enforce_limit();
     }
 
     pub fn add_prefix(&mut self, tenant: TenantId, prefix: String) {
         self.prefixes.insert((tenant, prefix));
-        self.bound();
+        self.enforce_limit();
     }
 
-    fn bound(&mut self) {
+    fn enforce_limit(&mut self) {
         if self.devices.len() + self.prefixes.len() > PATTERNS_MAX {
             *self = Self {
                 everything: true,
@@ -40,7 +40,7 @@ impl Interest {
         }
     }
 
-    pub fn wants(&self, key: &DeviceKey) -> bool {
+    pub fn matches(&self, key: &DeviceKey) -> bool {
         let id = key.device.as_str();
         self.everything
             || self.devices.contains(key)
@@ -60,7 +60,7 @@ pub struct LiveQuery {
     pub through: u64,
     /// How long to wait for something new, at most [`WAIT_MAX`].
     pub wait_ms: u64,
-    pub interest: Interest,
+    pub interest: WatchFilter,
 }
 
 /// A stretch of one shard's log, as far as it is applied.

@@ -1,7 +1,7 @@
 //! Calls to connected devices: what goes to the gateway that holds the connection, and what comes back.
 
 use actors::device::Refusal;
-use actors::id::{DeviceKey, Gateway};
+use actors::id::{DeviceKey, GatewayId};
 use serde::{Deserialize, Serialize};
 
 /// Bytes of a call's payload, and of its answer's.
@@ -10,7 +10,7 @@ pub const METHOD_BYTES_MAX: usize = 128 * 1024;
 /// A call on its way to the gateway that holds the device's connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MethodCall {
-    pub gateway: Gateway,
+    pub gateway: GatewayId,
     pub key: DeviceKey,
     /// Of the session; a connection of another one does not take it.
     pub generation: u64,
@@ -25,13 +25,13 @@ pub struct MethodCall {
 
 /// What the device said.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MethodAnswer {
+pub struct DeviceMethodResponse {
     pub status: i32,
     /// JSON.
     pub payload: String,
 }
 
-/// Why there is no answer. Only `Unknown` and `BadAnswer` may have reached the device.
+/// Why there is no answer. Only `Unknown` and `InvalidResponse` may have reached the device.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum MethodError {
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub enum MethodError {
     Unknown,
     /// The device answered with something that is no answer.
     #[error("{reason}")]
-    BadAnswer { reason: String },
+    InvalidResponse { reason: String },
 }
 
 impl MethodError {
@@ -65,23 +65,23 @@ impl MethodError {
             Self::Overloaded { .. } => "overloaded",
             Self::NotHere | Self::NotDelivered { .. } => "not_delivered",
             Self::Unknown => "unknown",
-            Self::BadAnswer { .. } => "bad_answer",
+            Self::InvalidResponse { .. } => "bad_answer",
         }
     }
 }
 
-pub type MethodResult = Result<MethodAnswer, MethodError>;
+pub type MethodResult = Result<DeviceMethodResponse, MethodError>;
 
 /// Answers a call exactly once. Dropped, it says `Unknown` if the call was sent, else `NotHere`.
 pub struct MethodReply {
-    answer: Option<Box<dyn FnOnce(MethodResult) + Send>>,
+    callback: Option<Box<dyn FnOnce(MethodResult) + Send>>,
     sent: bool,
 }
 
 impl MethodReply {
-    pub fn new(answer: impl FnOnce(MethodResult) + Send + 'static) -> Self {
+    pub fn new(callback: impl FnOnce(MethodResult) + Send + 'static) -> Self {
         Self {
-            answer: Some(Box::new(answer)),
+            callback: Some(Box::new(callback)),
             sent: false,
         }
     }
@@ -92,16 +92,16 @@ impl MethodReply {
     }
 
     pub fn send(mut self, result: MethodResult) {
-        if let Some(answer) = self.answer.take() {
-            answer(result);
+        if let Some(callback) = self.callback.take() {
+            callback(result);
         }
     }
 }
 
 impl Drop for MethodReply {
     fn drop(&mut self) {
-        if let Some(answer) = self.answer.take() {
-            answer(Err(if self.sent {
+        if let Some(callback) = self.callback.take() {
+            callback(Err(if self.sent {
                 MethodError::Unknown
             } else {
                 MethodError::NotHere
@@ -120,7 +120,7 @@ impl std::fmt::Debug for MethodReply {
 mod tests {
     use super::*;
 
-    fn told(sent: bool) -> MethodError {
+    fn error_on_drop(sent: bool) -> MethodError {
         let (tx, rx) = std::sync::mpsc::channel();
         let mut reply = MethodReply::new(move |result| tx.send(result).unwrap());
         if sent {
@@ -132,8 +132,8 @@ mod tests {
 
     /// What was not sent may be tried again; what was sent may not.
     #[test]
-    fn a_call_that_is_dropped_tells_whether_it_was_sent() {
-        assert_eq!(told(false), MethodError::NotHere);
-        assert_eq!(told(true), MethodError::Unknown);
+    fn dropped_call_reports_whether_it_was_sent() {
+        assert_eq!(error_on_drop(false), MethodError::NotHere);
+        assert_eq!(error_on_drop(true), MethodError::Unknown);
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use actors::device::{DeviceView, Status, TwinView};
-use actors::expr::{Expr, Name, Terms, Words};
+use actors::device::{DeviceView, RegistrationStatus, TwinView};
+use actors::expr::{DeviceFilters, Expr, ExprDialect, FieldPath};
 use actors::id::{DeviceId, TenantId};
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ const COUNT_WORK: u32 = 50_000;
 /// Bytes of twins of one page, over all shards.
 const TWIN_BYTES_MAX: u32 = 4 * 1024 * 1024;
 /// Names by which devices are counted at once.
-pub const COUNTED_BY_MAX: usize = 3;
+pub const GROUP_BY_MAX: usize = 3;
 /// Groups that are told when devices are counted.
 pub const GROUPS_MAX: usize = 1000;
 /// Bytes of a value that has a group of its own, as JSON.
@@ -45,7 +45,7 @@ pub struct ListQuery {
     /// 1..=1000
     pub limit: u32,
     pub id_prefix: Option<String>,
-    pub status: Option<Status>,
+    pub status: Option<RegistrationStatus>,
     pub connected: Option<bool>,
     /// The gateway device that may act for them.
     pub gateway: Option<DeviceId>,
@@ -69,7 +69,7 @@ pub struct FindQuery {
 
 /// A device that was found, with its twin if that was asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "SentDevice", into = "SentDevice")]
+#[serde(from = "WireFoundDevice", into = "WireFoundDevice")]
 pub struct FoundDevice {
     pub view: DeviceView,
     pub twin: Option<TwinView>,
@@ -77,7 +77,7 @@ pub struct FoundDevice {
 
 /// With what views do not say of themselves when they travel.
 #[derive(Serialize, Deserialize)]
-struct SentDevice {
+struct WireFoundDevice {
     view: DeviceView,
     messages: u32,
     twin: Option<TwinView>,
@@ -101,13 +101,13 @@ pub struct CountQuery {
     pub after: Option<DeviceId>,
     /// `None`: all of them.
     pub filter: Option<Expr>,
-    /// Names whose values make the groups, at most [`COUNTED_BY_MAX`].
-    pub by: Vec<Name>,
+    /// Names whose values make the groups, at most [`GROUP_BY_MAX`].
+    pub by: Vec<FieldPath>,
 }
 
 /// As [`CountQuery`] travels; from [`actors::level::Level::EXPRESSIONS`] on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SentCountQuery {
+pub struct WireCountQuery {
     pub tenant: TenantId,
     pub after: Option<DeviceId>,
     /// An [`Expr`] as it writes itself.
@@ -122,7 +122,7 @@ pub struct SentCountQuery {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceCount {
     pub total: u64,
-    /// By the values of [`CountQuery::by`] as [`Name::label`] tells them: the first [`GROUPS_MAX`] in their order, so
+    /// By the values of [`CountQuery::by`] as [`FieldPath::label`] tells them: the first [`GROUPS_MAX`] in their order, so
     /// that each group that is told is whole. Others, and those of very long values, are in the total only.
     pub groups: BTreeMap<Vec<String>, u64>,
     pub next: Option<DeviceId>,
@@ -133,19 +133,19 @@ pub struct DeviceCount {
 impl DeviceQuery {
     /// `None`: it says more than every version reads.
     pub fn to_list(&self) -> Option<ListQuery> {
-        let terms = self
+        let filters = self
             .filter
             .as_ref()
-            .map_or_else(|| Some(Terms::default()), Expr::terms)?;
+            .map_or_else(|| Some(DeviceFilters::default()), Expr::terms)?;
         Some(ListQuery {
             tenant: self.tenant,
             after: self.after.clone(),
             limit: self.limit,
-            id_prefix: terms.id_prefix,
-            status: terms.status,
-            connected: terms.connected,
-            gateway: terms.gateway,
-            enrollment: terms.enrolled,
+            id_prefix: filters.id_prefix,
+            status: filters.status,
+            connected: filters.connected,
+            gateway: filters.gateway,
+            enrollment: filters.enrolled,
         })
     }
 
@@ -156,22 +156,22 @@ impl DeviceQuery {
             tenant: self.tenant,
             after: self.after.clone(),
             limit: self.limit,
-            filter: written(self.filter.as_ref()),
+            filter: format_filter(self.filter.as_ref()),
             work: (WORK_MAX / shards).max(WORK_MIN),
             twin_bytes: with_twins.then_some(TWIN_BYTES_MAX / shards),
         }
     }
 }
 
-fn written(filter: Option<&Expr>) -> String {
+fn format_filter(filter: Option<&Expr>) -> String {
     filter.map(ToString::to_string).unwrap_or_default()
 }
 
 /// `None`: the filter says something that this version does not know.
-fn read(filter: &str) -> Option<Option<Expr>> {
+fn parse_filter(filter: &str) -> Option<Option<Expr>> {
     match filter {
         "" => Some(None),
-        text => Expr::received(text, Words::Device).ok().map(Some),
+        text => Expr::parse_from_peer(text, ExprDialect::Device).ok().map(Some),
     }
 }
 
@@ -183,7 +183,7 @@ impl FoundDevice {
     }
 }
 
-impl From<FoundDevice> for SentDevice {
+impl From<FoundDevice> for WireFoundDevice {
     fn from(FoundDevice { view, twin }: FoundDevice) -> Self {
         Self {
             messages: view.messages,
@@ -194,14 +194,14 @@ impl From<FoundDevice> for SentDevice {
     }
 }
 
-impl From<SentDevice> for FoundDevice {
-    fn from(sent: SentDevice) -> Self {
-        let SentDevice {
+impl From<WireFoundDevice> for FoundDevice {
+    fn from(wire: WireFoundDevice) -> Self {
+        let WireFoundDevice {
             mut view,
             messages,
             mut twin,
             model,
-        } = sent;
+        } = wire;
         view.messages = messages;
         if let Some(twin) = &mut twin {
             twin.model = model;
@@ -231,29 +231,29 @@ impl From<DevicePage> for FoundPage {
 }
 
 impl CountQuery {
-    pub fn to_tally(&self) -> SentCountQuery {
+    pub fn to_wire(&self) -> WireCountQuery {
         let by: Vec<String> = self.by.iter().map(ToString::to_string).collect();
-        SentCountQuery {
+        WireCountQuery {
             tenant: self.tenant,
             after: self.after.clone(),
-            filter: written(self.filter.as_ref()),
+            filter: format_filter(self.filter.as_ref()),
             by: by.join(", "),
             work: COUNT_WORK,
         }
     }
 }
 
-impl SentCountQuery {
+impl WireCountQuery {
     /// `None`: it says something that this version does not know.
-    pub fn read(self) -> Option<CountQuery> {
+    pub fn parse(self) -> Option<CountQuery> {
         let by = match self.by.as_str() {
             "" => Vec::new(),
-            text => Name::parse_list(text, Words::Device).ok()?,
+            text => FieldPath::parse_list(text, ExprDialect::Device).ok()?,
         };
         Some(CountQuery {
             tenant: self.tenant,
             after: self.after,
-            filter: read(&self.filter)?,
+            filter: parse_filter(&self.filter)?,
             by,
         })
     }
@@ -273,7 +273,7 @@ impl DeviceCount {
     }
 
     /// Adds the devices of another part; places in logs follow one another.
-    pub fn join(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         let grouped: u64 = other.groups.values().sum();
         self.total += other.total - grouped;
         other
@@ -286,7 +286,7 @@ impl DeviceCount {
 
 impl From<ListQuery> for DeviceQuery {
     fn from(query: ListQuery) -> Self {
-        let terms = Terms {
+        let filters = DeviceFilters {
             id_prefix: query.id_prefix,
             status: query.status,
             connected: query.connected,
@@ -297,19 +297,19 @@ impl From<ListQuery> for DeviceQuery {
             tenant: query.tenant,
             after: query.after,
             limit: query.limit,
-            filter: terms.expr(),
+            filter: filters.expr(),
         }
     }
 }
 
 impl FindQuery {
     /// `None`: the filter says something that this version does not know.
-    pub fn read(self) -> Option<DeviceQuery> {
+    pub fn parse(self) -> Option<DeviceQuery> {
         Some(DeviceQuery {
             tenant: self.tenant,
             after: self.after,
             limit: self.limit,
-            filter: read(&self.filter)?,
+            filter: parse_filter(&self.filter)?,
         })
     }
 }

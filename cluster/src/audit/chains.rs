@@ -7,55 +7,55 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use actors::audit::Keep;
+use actors::audit::AuditRetention;
 use actors::id::{ShardId, TenantId};
 use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
-use super::{ChainId, Hash, Head, Lane, Record, GENESIS};
-use crate::raft::machine::Rows;
-use crate::storage::keys::Space;
+use super::{AuditChainHead, AuditChainKind, AuditHash, AuditRecord, ChainId, GENESIS};
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::KeySpace;
 use crate::storage::StateStore;
 
 /// Records of one chain that go because of their age when one is added.
-const AGED_MAX: usize = 64;
+const EXPIRED_PER_APPEND_MAX: usize = 64;
 
 /// A head, and what is needed to add to it and to trim it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
-    pub head: Head,
+pub struct AuditChainState {
+    pub head: AuditChainHead,
     /// Time of the newest record.
     last_at: Timestamp,
     /// Time and hash of the oldest one that is kept.
     first_at: Timestamp,
-    first_hash: Hash,
+    first_hash: AuditHash,
 }
 
 /// What a record's row holds.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Row {
-    pub record: Record,
-    pub hash: Hash,
+pub struct AuditRow {
+    pub record: AuditRecord,
+    pub hash: AuditHash,
 }
 
-type Key = (TenantId, u8);
+type AuditChainKey = (TenantId, u8);
 
-pub struct Chains {
+pub struct AuditChains {
     store: Arc<dyn StateStore>,
     shard: ShardId,
-    kept: BTreeMap<Key, (Kept, bool)>,
+    states: BTreeMap<AuditChainKey, (AuditChainState, bool)>,
     /// Time and hash of records that the store does not hold yet.
-    unsettled: BTreeMap<(Key, u64), (Timestamp, Hash)>,
+    unflushed: BTreeMap<(AuditChainKey, u64), (Timestamp, AuditHash)>,
 }
 
-impl Chains {
+impl AuditChains {
     pub fn new(store: Arc<dyn StateStore>, shard: ShardId) -> Self {
         Self {
             store,
             shard,
-            kept: BTreeMap::new(),
-            unsettled: BTreeMap::new(),
+            states: BTreeMap::new(),
+            unflushed: BTreeMap::new(),
         }
     }
 
@@ -65,106 +65,112 @@ impl Chains {
     /// The disk failed or holds damaged bytes.
     pub fn append(
         &mut self,
-        (tenant, lane): (TenantId, Lane),
-        mut record: Record,
-        keep: Keep,
-        rows: &mut Rows<'_>,
+        (tenant, lane): (TenantId, AuditChainKind),
+        mut record: AuditRecord,
+        retention: AuditRetention,
+        rows: &mut RowWriter<'_>,
     ) -> io::Result<()> {
         let key = (tenant, lane.number());
-        let mut kept = self.load(key, rows.space)?;
-        record.seq = kept.head.last + 1;
+        let mut state = self.load(key, rows.space)?;
+        record.seq = state.head.last + 1;
         // Leaders' clocks differ; the order of a chain does not.
-        record.at = record.at.max(kept.last_at);
+        record.at = record.at.max(state.last_at);
         let chain = ChainId {
             tenant,
             shard: self.shard,
             lane,
         };
         let (seq, at) = (record.seq, record.at);
-        let hash = record.hash(chain, &kept.head.hash);
-        if kept.head.first > kept.head.last {
-            (kept.first_at, kept.first_hash) = (at, hash);
+        let hash = record.hash(chain, &state.head.hash);
+        if state.head.first > state.head.last {
+            (state.first_at, state.first_hash) = (at, hash);
         }
-        (kept.head.last, kept.head.hash, kept.last_at) = (seq, hash, at);
+        (state.head.last, state.head.hash, state.last_at) = (seq, hash, at);
         rows.put(
             rows.space.audit(tenant, key.1, seq),
-            codec::encode(&Row { record, hash }),
+            codec::encode(&AuditRow { record, hash }),
         );
-        self.unsettled.insert((key, seq), (at, hash));
-        self.trim(key, &mut kept, keep, rows)?;
-        self.kept.insert(key, (kept, true));
+        self.unflushed.insert((key, seq), (at, hash));
+        self.trim(key, &mut state, retention, rows)?;
+        self.states.insert(key, (state, true));
         Ok(())
     }
 
-    fn trim(&mut self, key: Key, kept: &mut Kept, keep: Keep, rows: &mut Rows<'_>) -> io::Result<()> {
-        let from = kept.head.first;
-        let records_max = u64::from(keep.records_max.max(1));
+    fn trim(
+        &mut self,
+        key: AuditChainKey,
+        state: &mut AuditChainState,
+        retention: AuditRetention,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<()> {
+        let from = state.head.first;
+        let records_max = u64::from(retention.records_max.max(1));
         // Not one by one: a range that is deleted costs more than a row.
-        if kept.head.last + 1 - kept.head.first > records_max + records_max / 16 {
-            let first = kept.head.last + 1 - records_max;
-            (_, kept.head.anchor) = self.look(key, first - 1, rows.space)?;
-            (kept.first_at, kept.first_hash) = self.look(key, first, rows.space)?;
-            kept.head.first = first;
+        if state.head.last + 1 - state.head.first > records_max + records_max / 16 {
+            let first = state.head.last + 1 - records_max;
+            (_, state.head.anchor) = self.time_and_hash(key, first - 1, rows.space)?;
+            (state.first_at, state.first_hash) = self.time_and_hash(key, first, rows.space)?;
+            state.head.first = first;
         }
-        let age_ms = u64::from(keep.age_secs) * 1000;
-        for _ in 0..AGED_MAX {
-            let old = kept.first_at.0.saturating_add(age_ms) < kept.last_at.0;
-            if !old || kept.head.first == kept.head.last {
+        let age_ms = u64::from(retention.age_secs) * 1000;
+        for _ in 0..EXPIRED_PER_APPEND_MAX {
+            let is_expired = state.first_at.0.saturating_add(age_ms) < state.last_at.0;
+            if !is_expired || state.head.first == state.head.last {
                 break;
             }
-            kept.head.anchor = kept.first_hash;
-            kept.head.first += 1;
-            (kept.first_at, kept.first_hash) = self.look(key, kept.head.first, rows.space)?;
+            state.head.anchor = state.first_hash;
+            state.head.first += 1;
+            (state.first_at, state.first_hash) = self.time_and_hash(key, state.head.first, rows.space)?;
         }
-        if kept.head.first > from {
-            rows.delete_range(rows.space.audit_range(key.0, key.1, (from, kept.head.first)));
+        if state.head.first > from {
+            rows.delete_range(rows.space.audit_range(key.0, key.1, (from, state.head.first)));
         }
         Ok(())
     }
 
     /// Time and hash of a record that is there.
-    fn look(&self, key: Key, seq: u64, space: Space) -> io::Result<(Timestamp, Hash)> {
-        if let Some(known) = self.unsettled.get(&(key, seq)) {
-            return Ok(*known);
+    fn time_and_hash(&self, key: AuditChainKey, seq: u64, space: KeySpace) -> io::Result<(Timestamp, AuditHash)> {
+        if let Some(buffered) = self.unflushed.get(&(key, seq)) {
+            return Ok(*buffered);
         }
         let bytes = self.store.get(&space.audit(key.0, key.1, seq))?;
         let bytes = bytes.ok_or_else(|| invalid(format!("audit record {seq} is missing")))?;
-        let row: Row = codec::decode(&bytes).map_err(invalid)?;
+        let row: AuditRow = codec::decode(&bytes).map_err(invalid)?;
         Ok((row.record.at, row.hash))
     }
 
-    fn load(&self, key: Key, space: Space) -> io::Result<Kept> {
-        if let Some((kept, _)) = self.kept.get(&key) {
-            return Ok(*kept);
+    fn load(&self, key: AuditChainKey, space: KeySpace) -> io::Result<AuditChainState> {
+        if let Some((state, _)) = self.states.get(&key) {
+            return Ok(*state);
         }
         match self.store.get(&space.audit_head(key.0, key.1))? {
             Some(bytes) => codec::decode(&bytes).map_err(invalid),
-            None => Ok(Kept {
-                head: Head {
+            None => Ok(AuditChainState {
+                head: AuditChainHead {
                     first: 1,
                     anchor: GENESIS,
                     last: 0,
                     hash: GENESIS,
                 },
-                ..Kept::default()
+                ..AuditChainState::default()
             }),
         }
     }
 
     /// Turns changed heads into rows.
-    pub fn drain(&mut self, rows: &mut Rows<'_>) {
-        for (key, (kept, changed)) in &mut self.kept {
+    pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
+        for (key, (state, changed)) in &mut self.states {
             if std::mem::take(changed) {
-                rows.put(rows.space.audit_head(key.0, key.1), codec::encode(kept));
+                rows.put(rows.space.audit_head(key.0, key.1), codec::encode(state));
             }
         }
-        self.unsettled.clear();
+        self.unflushed.clear();
     }
 
     /// The state was replaced by another.
     pub fn clear(&mut self) {
-        self.kept.clear();
-        self.unsettled.clear();
+        self.states.clear();
+        self.unflushed.clear();
     }
 }
 

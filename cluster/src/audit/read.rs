@@ -7,10 +7,12 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use actors::wire::codec;
 
-use super::chains::{invalid, Kept, Row};
-use super::{ChainId, Found, Head, Lane, Page, Place, Record, Search};
+use super::chains::{invalid, AuditChainState, AuditRow};
+use super::{
+    AuditChainHead, AuditChainKind, AuditChainPage, AuditCursor, AuditRecord, AuditSearch, AuditSearchResult, ChainId,
+};
 use crate::raft::machine::GroupShared;
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Rows one search looks at per chain.
@@ -22,51 +24,52 @@ const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn heads(shared: &GroupShared, tenants: &[TenantId]) -> io::Result<Vec<(ChainId, Head)>> {
+pub fn heads(shared: &GroupShared, tenants: &[TenantId]) -> io::Result<Vec<(ChainId, AuditChainHead)>> {
     let (space, view) = shared.pinned()?;
     heads_in(&*view, space, tenants)
 }
 
-fn heads_in(view: &dyn StateView, space: Space, tenants: &[TenantId]) -> io::Result<Vec<(ChainId, Head)>> {
+fn heads_in(view: &dyn StateView, space: KeySpace, tenants: &[TenantId]) -> io::Result<Vec<(ChainId, AuditChainHead)>> {
     let KeyRange { from, to } = space.audit_heads();
     let mut found = Vec::new();
-    let mut damaged = None;
+    let mut corruption = None;
     view.scan(&from, &to, &mut |key, value| {
-        let named = keys::parse_audit_head(key).and_then(|(tenant, lane)| Some((tenant, Lane::of(lane)?)));
-        let Some((tenant, lane)) = named else {
-            damaged = Some(invalid("the name of a chain cannot be read"));
+        let parsed =
+            keys::parse_audit_head(key).and_then(|(tenant, lane)| Some((tenant, AuditChainKind::from_number(lane)?)));
+        let Some((tenant, lane)) = parsed else {
+            corruption = Some(invalid("the name of a chain cannot be read"));
             return false;
         };
-        match codec::decode::<Kept>(value) {
-            Ok(kept) => {
+        match codec::decode::<AuditChainState>(value) {
+            Ok(state) => {
                 let shard = space.shard;
                 if tenants.contains(&tenant) {
-                    found.push((ChainId { tenant, shard, lane }, kept.head));
+                    found.push((ChainId { tenant, shard, lane }, state.head));
                 }
                 true
             }
             Err(error) => {
-                damaged = Some(invalid(error));
+                corruption = Some(invalid(error));
                 false
             }
         }
     })?;
-    damaged.map_or(Ok(found), Err)
+    corruption.map_or(Ok(found), Err)
 }
 
 /// Records after `after`, as they lie.
 ///
 /// # Errors
 /// As [`heads`].
-pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io::Result<Page> {
+pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io::Result<AuditChainPage> {
     let (space, view) = shared.pinned()?;
     let lane = chain.lane.number();
     let Some(bytes) = view.get(&space.audit_head(chain.tenant, lane))? else {
-        return Ok(Page::default());
+        return Ok(AuditChainPage::default());
     };
-    let head = codec::decode::<Kept>(&bytes).map_err(invalid)?.head;
+    let head = codec::decode::<AuditChainState>(&bytes).map_err(invalid)?.head;
     let from = after.saturating_add(1).max(head.first);
-    let mut page = Page {
+    let mut page = AuditChainPage {
         before: head.anchor,
         head,
         records: Vec::new(),
@@ -74,13 +77,13 @@ pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io:
     if from > head.first {
         let bytes = view.get(&space.audit(chain.tenant, lane, from - 1))?;
         let row = bytes
-            .map(|bytes| codec::decode::<Row>(&bytes).map_err(invalid))
+            .map(|bytes| codec::decode::<AuditRow>(&bytes).map_err(invalid))
             .transpose()?;
         page.before = row.map_or(head.hash, |row| row.hash);
     }
     let limit = limit.clamp(1, 1000) as usize;
     let mut bytes = 0;
-    rows(&*view, space, chain, (from, head.last), &mut |row, size| {
+    scan_rows(&*view, space, chain, (from, head.last), &mut |row, size| {
         bytes += size;
         page.records.push((row.record, row.hash));
         page.records.len() < limit && bytes < PAGE_BYTES_MAX
@@ -92,9 +95,9 @@ pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io:
 ///
 /// # Errors
 /// As [`heads`].
-pub fn find(shared: &GroupShared, search: &Search) -> io::Result<Found> {
+pub fn find(shared: &GroupShared, search: &AuditSearch) -> io::Result<AuditSearchResult> {
     let (space, view) = shared.pinned()?;
-    let mut found = Found::default();
+    let mut found = AuditSearchResult::default();
     // Any number of tenants has chains; what is kept at a time is two pages.
     for (chain, head) in heads_in(&*view, space, &search.tenants)? {
         let more = find_in(&*view, space, (chain, head), search)?;
@@ -103,14 +106,19 @@ pub fn find(shared: &GroupShared, search: &Search) -> io::Result<Found> {
     Ok(found)
 }
 
-fn find_in(view: &dyn StateView, space: Space, (chain, head): (ChainId, Head), search: &Search) -> io::Result<Found> {
-    let from = begin(view, space, (chain, head), search)?;
+fn find_in(
+    view: &dyn StateView,
+    space: KeySpace,
+    (chain, head): (ChainId, AuditChainHead),
+    search: &AuditSearch,
+) -> io::Result<AuditSearchResult> {
+    let from = start_seq(view, space, (chain, head), search)?;
     let limit = search.limit.clamp(1, 1000) as usize;
-    let mut found = Found::default();
-    let (mut seen, mut bytes) = (0, 0);
-    rows(view, space, chain, (from, head.last), &mut |row, size| {
-        let Row { record, hash } = row;
-        let place = Place {
+    let mut found = AuditSearchResult::default();
+    let (mut scanned, mut bytes) = (0, 0);
+    scan_rows(view, space, chain, (from, head.last), &mut |row, size| {
+        let AuditRow { record, hash } = row;
+        let cursor = AuditCursor {
             at: record.at,
             chain,
             seq: record.seq,
@@ -118,12 +126,12 @@ fn find_in(view: &dyn StateView, space: Space, (chain, head): (ChainId, Head), s
         if search.until.is_some_and(|until| record.at >= until) {
             return false;
         }
-        (seen, bytes) = (seen + 1, bytes + size);
-        if fits(search, &record) {
+        (scanned, bytes) = (scanned + 1, bytes + size);
+        if matches_search(search, &record) {
             found.records.push((chain, record, hash));
         }
-        if found.records.len() >= limit || seen >= SCAN_ROWS_MAX || bytes >= PAGE_BYTES_MAX {
-            found.next = Some(place);
+        if found.records.len() >= limit || scanned >= SCAN_ROWS_MAX || bytes >= PAGE_BYTES_MAX {
+            found.next = Some(cursor);
             return false;
         }
         true
@@ -131,19 +139,24 @@ fn find_in(view: &dyn StateView, space: Space, (chain, head): (ChainId, Head), s
     Ok(found)
 }
 
-fn fits(search: &Search, record: &Record) -> bool {
-    let is = |wanted: &str, text: &str| wanted.is_empty() || wanted == text;
+fn matches_search(search: &AuditSearch, record: &AuditRecord) -> bool {
+    let matches_exactly = |expected: &str, text: &str| expected.is_empty() || expected == text;
     search.kind.is_none_or(|kind| kind == record.kind)
-        && is(&search.who, &record.who)
-        && is(&search.object, &record.object)
+        && matches_exactly(&search.who, &record.who)
+        && matches_exactly(&search.object, &record.object)
         && record.what.contains(&search.what)
 }
 
 /// Seq of the first record that the search is about. A cursor names one record, and not only its time:
 /// any number of them may have the same.
-fn begin(view: &dyn StateView, space: Space, (chain, head): (ChainId, Head), search: &Search) -> io::Result<u64> {
+fn start_seq(
+    view: &dyn StateView,
+    space: KeySpace,
+    (chain, head): (ChainId, AuditChainHead),
+    search: &AuditSearch,
+) -> io::Result<u64> {
     let since = |at| first_since(view, space, (chain, head), at);
-    let wanted = search.since.map_or(Ok(head.first), since)?;
+    let first_in_range = search.since.map_or(Ok(head.first), since)?;
     let after = match search.after {
         None => head.first,
         Some(after) if after.chain == chain => after.seq.saturating_add(1),
@@ -151,14 +164,14 @@ fn begin(view: &dyn StateView, space: Space, (chain, head): (ChainId, Head), sea
         Some(after) if chain < after.chain => since(after.at.plus_millis(1))?,
         Some(after) => since(after.at)?,
     };
-    Ok(wanted.max(after))
+    Ok(first_in_range.max(after))
 }
 
 /// Seq of the first record not older than `since`. Times of a chain never fall.
 fn first_since(
     view: &dyn StateView,
-    space: Space,
-    (chain, head): (ChainId, Head),
+    space: KeySpace,
+    (chain, head): (ChainId, AuditChainHead),
     since: Timestamp,
 ) -> io::Result<u64> {
     let (mut low, mut high) = (head.first, head.last + 1);
@@ -166,7 +179,7 @@ fn first_since(
         let middle = low + (high - low) / 2;
         let bytes = view.get(&space.audit(chain.tenant, chain.lane.number(), middle))?;
         let older = match bytes {
-            Some(bytes) => codec::decode::<Row>(&bytes).map_err(invalid)?.record.at < since,
+            Some(bytes) => codec::decode::<AuditRow>(&bytes).map_err(invalid)?.record.at < since,
             // A hole is for `verify` to tell of.
             None => false,
         };
@@ -176,48 +189,48 @@ fn first_since(
 }
 
 /// Calls `each` with the records `from..=last` and the sizes of their rows, until it returns `false`.
-fn rows(
+fn scan_rows(
     view: &dyn StateView,
-    space: Space,
+    space: KeySpace,
     chain: ChainId,
     (from, last): (u64, u64),
-    each: &mut dyn FnMut(Row, usize) -> bool,
+    each: &mut dyn FnMut(AuditRow, usize) -> bool,
 ) -> io::Result<()> {
     let range = space.audit_range(chain.tenant, chain.lane.number(), (from, last.saturating_add(1)));
-    let mut damaged = None;
+    let mut corruption = None;
     view.scan(
         &range.from,
         &range.to,
-        &mut |_, value| match codec::decode::<Row>(value) {
+        &mut |_, value| match codec::decode::<AuditRow>(value) {
             Ok(row) => each(row, value.len()),
             Err(error) => {
-                damaged = Some(invalid(error));
+                corruption = Some(invalid(error));
                 false
             }
         },
     )?;
-    damaged.map_or(Ok(()), Err)
+    corruption.map_or(Ok(()), Err)
 }
 
 /// One page of several; nothing beyond the place where one of them stopped early.
-pub fn merge(parts: Vec<Found>, limit: u32) -> Found {
-    let bound = parts.iter().filter_map(|part| part.next).min();
+pub fn merge(parts: Vec<AuditSearchResult>, limit: u32) -> AuditSearchResult {
+    let stop_at = parts.iter().filter_map(|part| part.next).min();
     let mut records: Vec<_> = parts.into_iter().flat_map(|part| part.records).collect();
-    let place = |(chain, record, _): &(ChainId, Record, super::Hash)| Place {
+    let cursor = |(chain, record, _): &(ChainId, AuditRecord, super::AuditHash)| AuditCursor {
         at: record.at,
         chain: *chain,
         seq: record.seq,
     };
-    records.sort_by_key(place);
-    if let Some(bound) = bound {
-        records.retain(|record| place(record) <= bound);
+    records.sort_by_key(cursor);
+    if let Some(stop_at) = stop_at {
+        records.retain(|record| cursor(record) <= stop_at);
     }
     let limit = limit.clamp(1, 1000) as usize;
     let next = if records.len() > limit {
         records.truncate(limit);
-        records.last().map(place)
+        records.last().map(cursor)
     } else {
-        bound
+        stop_at
     };
-    Found { records, next }
+    AuditSearchResult { records, next }
 }

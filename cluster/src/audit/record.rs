@@ -1,6 +1,6 @@
 //! One record, and the hash that ties it to the one before it.
 
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::id::NodeId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -9,25 +9,29 @@ use sha2::{Digest, Sha256};
 use super::ChainId;
 
 /// SHA-256.
-pub type Hash = [u8; 32];
+pub type AuditHash = [u8; 32];
 
 /// What stands for the hash before the first record.
-pub const GENESIS: Hash = [0; 32];
+pub const GENESIS: AuditHash = [0; 32];
 
 /// What every hashed record begins with; another form would get another name.
-const FORM: &[u8] = b"holdfast audit 1\n";
+const HASH_DOMAIN: &[u8] = b"holdfast audit 1\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum AuditRecordKind {
     Changed,
     /// Somebody was shown a secret, or called a device.
     Read,
     Refused,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Changed, Kind::Read, Kind::Refused];
+impl AuditRecordKind {
+    pub const ALL: [AuditRecordKind; 3] = [
+        AuditRecordKind::Changed,
+        AuditRecordKind::Read,
+        AuditRecordKind::Refused,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -44,12 +48,12 @@ impl Kind {
 
 /// Who did what, from where, and what there was before and after.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct AuditRecord {
     /// From 1, without gaps.
     pub seq: u64,
     /// By the clock of the group's leader; never earlier than the record before it.
     pub at: Timestamp,
-    pub kind: Kind,
+    pub kind: AuditRecordKind,
     pub who: String,
     pub name: String,
     pub from: String,
@@ -66,9 +70,14 @@ pub struct Record {
     pub until: Timestamp,
 }
 
-impl Record {
+impl AuditRecord {
     /// Of one thing that happened at `at`; seq and order are the chain's to give.
-    pub fn of(kind: Kind, by: By, at: Timestamp, (object, before, after): (String, String, String)) -> Self {
+    pub fn of(
+        kind: AuditRecordKind,
+        by: AuditOrigin,
+        at: Timestamp,
+        (object, before, after): (String, String, String),
+    ) -> Self {
         Self {
             seq: 0,
             at,
@@ -89,9 +98,9 @@ impl Record {
 
     /// SHA-256 over the hash of the record before this one and everything this one says, the name
     /// of its chain included. Numbers are 64 bits, big-endian; texts follow their length in bytes.
-    pub fn hash(&self, chain: ChainId, before: &Hash) -> Hash {
+    pub fn hash(&self, chain: ChainId, before: &AuditHash) -> AuditHash {
         let mut hasher = Sha256::new();
-        hasher.update(FORM);
+        hasher.update(HASH_DOMAIN);
         hasher.update(before);
         let number = |hasher: &mut Sha256, number: u64| hasher.update(number.to_be_bytes());
         let text = |hasher: &mut Sha256, text: &str| {

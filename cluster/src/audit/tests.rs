@@ -3,22 +3,22 @@
 
 use std::sync::Arc;
 
-use actors::audit::{By, Keep};
+use actors::audit::{AuditOrigin, AuditRetention};
 use actors::id::{ShardId, TenantId};
 use actors::time::Timestamp;
 use proptest::prelude::*;
 
-use super::verify::{Checker, Fault, Given, Wrong};
+use super::verify::{AuditChainVerifier, ChainViolation, ChainViolationKind, HashedAuditRecord};
 use super::*;
 
 const CHAIN: ChainId = ChainId {
     tenant: TenantId::DEFAULT,
     shard: ShardId(7),
-    lane: Lane::Changes,
+    lane: AuditChainKind::Changes,
 };
 
-fn record(seq: u64, text: &str) -> Record {
-    let by = By {
+fn record(seq: u64, text: &str) -> AuditRecord {
+    let by = AuditOrigin {
         who: "token:0123456789ab".into(),
         name: "ci".into(),
         from: "127.0.0.1".into(),
@@ -26,124 +26,143 @@ fn record(seq: u64, text: &str) -> Record {
         what: "PATCH /api/v1/devices/{id}/twin".into(),
         detail: String::new(),
     };
-    let told = ("device lamp".to_owned(), String::new(), text.to_owned());
-    Record {
+    let details = ("device lamp".to_owned(), String::new(), text.to_owned());
+    AuditRecord {
         seq,
-        ..Record::of(Kind::Changed, by, Timestamp(1_000 + seq), told)
+        ..AuditRecord::of(AuditRecordKind::Changed, by, Timestamp(1_000 + seq), details)
     }
 }
 
 /// A sound chain of records `first..=last`.
-fn chain(first: u64, last: u64) -> (Head, Vec<Given>) {
+fn chain(first: u64, last: u64) -> (AuditChainHead, Vec<HashedAuditRecord>) {
     let anchor = if first == 1 { GENESIS } else { [9; 32] };
     let mut before = anchor;
     let records = (first..=last).map(|seq| {
         let record = record(seq, &format!("{{\"n\":{seq}}}"));
         let hash = record.hash(CHAIN, &before);
-        let given = Given { record, before, hash };
+        let entry = HashedAuditRecord { record, before, hash };
         before = hash;
-        given
+        entry
     });
-    let records: Vec<Given> = records.collect();
-    let head = Head {
+    let records: Vec<HashedAuditRecord> = records.collect();
+    let head = AuditChainHead {
         first,
         anchor,
         last,
-        hash: records.last().map_or(anchor, |given| given.hash),
+        hash: records.last().map_or(anchor, |entry| entry.hash),
     };
     (head, records)
 }
 
-fn check(head: Head, records: &[Given], remembered: &[(u64, Hash)]) -> Result<(), Fault> {
-    let mut checker = Checker::new(CHAIN, head, remembered.to_vec());
-    for given in records {
-        checker.take(given);
+fn check(
+    head: AuditChainHead,
+    records: &[HashedAuditRecord],
+    checkpoints: &[(u64, AuditHash)],
+) -> Result<(), ChainViolation> {
+    let mut checker = AuditChainVerifier::new(CHAIN, head, checkpoints.to_vec());
+    for entry in records {
+        checker.verify_next(entry);
     }
-    checker.end()
+    checker.finish()
 }
 
-fn wrong(head: Head, records: &[Given]) -> (u64, Wrong) {
+fn first_violation(head: AuditChainHead, records: &[HashedAuditRecord]) -> (u64, ChainViolationKind) {
     let fault = check(head, records, &[]).unwrap_err();
-    (fault.seq, fault.what)
+    (fault.seq, fault.kind)
 }
 
 #[test]
-fn what_is_wrong_is_named() {
-    let (head, whole) = chain(1, 9);
-    assert_eq!(check(head, &whole, &[]), Ok(()));
+fn violations_are_classified() {
+    let (head, intact) = chain(1, 9);
+    assert_eq!(check(head, &intact, &[]), Ok(()));
 
-    let mut edited = whole.clone();
+    let mut edited = intact.clone();
     edited[3].record.who = "token:ffffffffffff".into();
-    assert_eq!(wrong(head, &edited), (4, Wrong::Edited));
+    assert_eq!(first_violation(head, &edited), (4, ChainViolationKind::Edited));
 
-    let mut dropped = whole.clone();
+    let mut dropped = intact.clone();
     dropped.drain(2..5);
-    assert_eq!(wrong(head, &dropped), (3, Wrong::Dropped { through: 5 }));
+    assert_eq!(
+        first_violation(head, &dropped),
+        (3, ChainViolationKind::Dropped { through: 5 })
+    );
 
-    let mut swapped = whole.clone();
+    let mut swapped = intact.clone();
     swapped.swap(4, 5);
-    assert_eq!(wrong(head, &swapped), (5, Wrong::Reordered { found: 6 }));
+    assert_eq!(
+        first_violation(head, &swapped),
+        (5, ChainViolationKind::Reordered { found: 6 })
+    );
 
-    let mut repeated = whole.clone();
-    repeated.insert(6, whole[2].clone());
-    assert_eq!(wrong(head, &repeated), (3, Wrong::Repeated));
+    let mut repeated = intact.clone();
+    repeated.insert(6, intact[2].clone());
+    assert_eq!(first_violation(head, &repeated), (3, ChainViolationKind::Repeated));
 
-    assert_eq!(wrong(head, &whole[..7]), (7, Wrong::Cut { last: 9 }));
-    assert_eq!(wrong(head, &whole[1..]), (1, Wrong::Dropped { through: 1 }));
+    assert_eq!(
+        first_violation(head, &intact[..7]),
+        (7, ChainViolationKind::Truncated { last: 9 })
+    );
+    assert_eq!(
+        first_violation(head, &intact[1..]),
+        (1, ChainViolationKind::Dropped { through: 1 })
+    );
 
     // With a hash to match, it no longer fits what follows.
-    let mut rewritten = whole.clone();
+    let mut rewritten = intact.clone();
     rewritten[3].record.after = "{}".into();
     rewritten[3].hash = rewritten[3].record.hash(CHAIN, &rewritten[3].before);
-    assert_eq!(wrong(head, &rewritten), (5, Wrong::Rewritten));
+    assert_eq!(first_violation(head, &rewritten), (5, ChainViolationKind::Rewritten));
 
-    let empty = Head {
+    let empty = AuditChainHead {
         first: 1,
-        ..Head::default()
+        ..AuditChainHead::default()
     };
     assert_eq!(check(empty, &[], &[]), Ok(()));
-    assert_eq!(wrong(empty, &whole[..1]), (1, Wrong::Beyond));
+    assert_eq!(first_violation(empty, &intact[..1]), (1, ChainViolationKind::PastHead));
 }
 
 /// Whoever writes the whole chain anew, hashes, head and all, is found by whoever remembers one
 /// hash of it.
 #[test]
-fn a_chain_written_anew_is_found_by_what_is_remembered() {
-    let (_, former) = chain(1, 9);
-    let remembered = [(5, former[4].hash)];
+fn rewritten_chain_is_detected_by_a_checkpoint() {
+    let (_, original) = chain(1, 9);
+    let checkpoints = [(5, original[4].hash)];
     let mut before = GENESIS;
-    let mut records = former;
-    for given in &mut records {
-        if given.record.seq == 2 {
-            given.record.after = "{}".into();
+    let mut records = original;
+    for entry in &mut records {
+        if entry.record.seq == 2 {
+            entry.record.after = "{}".into();
         }
-        given.before = before;
-        given.hash = given.record.hash(CHAIN, &before);
-        before = given.hash;
+        entry.before = before;
+        entry.hash = entry.record.hash(CHAIN, &before);
+        before = entry.hash;
     }
-    let head = Head {
+    let head = AuditChainHead {
         first: 1,
         anchor: GENESIS,
         last: 9,
         hash: before,
     };
     assert_eq!(check(head, &records, &[]), Ok(()), "by itself it is sound");
-    let fault = check(head, &records, &remembered).unwrap_err();
-    assert_eq!((fault.seq, fault.what), (5, Wrong::NotRemembered));
+    let fault = check(head, &records, &checkpoints).unwrap_err();
+    assert_eq!((fault.seq, fault.kind), (5, ChainViolationKind::CheckpointMismatch));
     // Nor can it be made shorter than it was known to be.
     let (head, records) = chain(1, 4);
-    let fault = check(head, &records, &remembered).unwrap_err();
-    assert_eq!((fault.seq, fault.what), (4, Wrong::Cut { last: 5 }));
+    let fault = check(head, &records, &checkpoints).unwrap_err();
+    assert_eq!((fault.seq, fault.kind), (4, ChainViolationKind::Truncated { last: 5 }));
     // Nor may it begin behind what is remembered, as if that had only been trimmed.
-    let (whole, records) = chain(1, 9);
-    let begun_late = Head {
+    let (intact, records) = chain(1, 9);
+    let starts_late = AuditChainHead {
         first: 7,
         anchor: records[5].hash,
-        ..whole
+        ..intact
     };
-    assert_eq!(check(begun_late, &records[6..], &[(6, records[5].hash)]), Ok(()));
-    let fault = check(begun_late, &records[6..], &remembered).unwrap_err();
-    assert_eq!((fault.seq, fault.what), (7, Wrong::Unconnected { remembered: 5 }));
+    assert_eq!(check(starts_late, &records[6..], &[(6, records[5].hash)]), Ok(()));
+    let fault = check(starts_late, &records[6..], &checkpoints).unwrap_err();
+    assert_eq!(
+        (fault.seq, fault.kind),
+        (7, ChainViolationKind::CheckpointTooOld { checkpoint: 5 })
+    );
 }
 
 proptest! {
@@ -151,13 +170,13 @@ proptest! {
 
     /// One change anywhere: of any field, of the order, of the number.
     #[test]
-    fn any_single_change_is_found(
+    fn any_single_change_is_detected(
         first in 1u64..4, len in 1u64..12, at in any::<prop::sample::Index>(), to in any::<prop::sample::Index>(),
         field in 0usize..16, kind in 0usize..4,
     ) {
-        let (head, whole) = chain(first, first + len - 1);
-        prop_assert_eq!(check(head, &whole, &[]), Ok(()));
-        let mut records = whole.clone();
+        let (head, intact) = chain(first, first + len - 1);
+        prop_assert_eq!(check(head, &intact, &[]), Ok(()));
+        let mut records = intact.clone();
         let (at, to) = (at.index(records.len()), to.index(records.len()));
         match kind {
             0 => edit(&mut records[at], field),
@@ -165,7 +184,7 @@ proptest! {
             2 => records.swap(at, to),
             _ => records.truncate(at),
         }
-        if records != whole {
+        if records != intact {
             let fault = check(head, &records, &[]);
             prop_assert!(fault.is_err(), "{records:?}");
         }
@@ -173,39 +192,39 @@ proptest! {
 
     /// So that a search need not hold the pages of all groups.
     #[test]
-    fn pages_merged_one_after_the_other_are_as_if_merged_at_once(
+    fn incremental_merge_equals_single_merge(
         chains in proptest::collection::vec((0u64..8, 1u64..4, any::<bool>()), 1..6),
         limit in 1u32..12,
     ) {
-        let pages = (0..).zip(chains).map(|(shard, (count, apart, goes_on))| {
+        let pages = (0..).zip(chains).map(|(shard, (count, spacing, has_more))| {
             let chain = ChainId { shard: ShardId(shard), ..CHAIN };
-            let records = (1..=count).map(|seq| (chain, record(seq * apart, ""), GENESIS));
+            let records = (1..=count).map(|seq| (chain, record(seq * spacing, ""), GENESIS));
             let records: Vec<_> = records.collect();
-            let last = records.last().filter(|_| goes_on);
-            let next = last.map(|(chain, record, _)| Place { at: record.at, chain: *chain, seq: record.seq });
-            Found { records, next }
+            let last = records.last().filter(|_| has_more);
+            let next = last.map(|(chain, record, _)| AuditCursor { at: record.at, chain: *chain, seq: record.seq });
+            AuditSearchResult { records, next }
         });
-        let pages: Vec<Found> = pages.collect();
-        let at_once = merge(pages.clone(), limit);
-        let found = pages.into_iter().fold(Found::default(), |found, page| merge(vec![found, page], limit));
-        prop_assert_eq!(found, at_once);
+        let pages: Vec<AuditSearchResult> = pages.collect();
+        let merged_together = merge(pages.clone(), limit);
+        let found = pages.into_iter().fold(AuditSearchResult::default(), |found, page| merge(vec![found, page], limit));
+        prop_assert_eq!(found, merged_together);
     }
 
     #[test]
-    fn names_of_chains_are_read_back(tenant in any::<u32>(), shard in any::<u16>(), lane in 0u8..2) {
-        let lane = Lane::of(lane).unwrap();
-        let shard = if lane == Lane::Refusals { ShardId::CATALOG } else { ShardId(shard) };
+    fn chain_names_round_trip(tenant in any::<u32>(), shard in any::<u16>(), lane in 0u8..2) {
+        let lane = AuditChainKind::from_number(lane).unwrap();
+        let shard = if lane == AuditChainKind::Refusals { ShardId::CATALOG } else { ShardId(shard) };
         let chain = ChainId { tenant: TenantId(tenant), shard, lane };
         prop_assert_eq!(chain.to_string().parse(), Ok(chain));
     }
 }
 
-fn edit(given: &mut Given, field: usize) {
-    let record = &mut given.record;
+fn edit(entry: &mut HashedAuditRecord, field: usize) {
+    let record = &mut entry.record;
     match field {
         0 => record.seq += 1,
         1 => record.at.0 += 1,
-        2 => record.kind = Kind::Refused,
+        2 => record.kind = AuditRecordKind::Refused,
         3 => record.who.push('x'),
         4 => record.name.clear(),
         5 => record.from = "10.0.0.1".into(),
@@ -221,61 +240,63 @@ fn edit(given: &mut Given, field: usize) {
         11 => record.count += 1,
         12 => record.since.0 -= 1,
         13 => record.until.0 += 1,
-        14 => given.before[7] ^= 1,
-        _ => given.hash[31] ^= 128,
+        14 => entry.before[7] ^= 1,
+        _ => entry.hash[31] ^= 128,
     }
 }
 
 #[test]
 fn chains_have_one_spelling() {
     for bad in ["", "1", "1-", "-1", "01-1", "1-01", "1-65535", "1-x", "1-1-1", "+1-2"] {
-        assert_eq!(bad.parse::<ChainId>(), Err(BadChain), "{bad}");
+        assert_eq!(bad.parse::<ChainId>(), Err(InvalidChainId), "{bad}");
     }
     assert_eq!("1-7".parse(), Ok(CHAIN));
 }
 
-mod kept {
+mod stored {
     use super::*;
-    use crate::audit::chains::Chains;
-    use crate::background::Background;
-    use crate::raft::machine::{GroupShared, Rows};
+    use crate::audit::chains::AuditChains;
+    use crate::background::BackgroundWorker;
+    use crate::raft::machine::{GroupShared, RowWriter};
     use crate::storage::memory::MemoryState;
     use crate::storage::StateStore;
 
     /// A group's state with chains and nothing else.
-    struct Bench {
+    struct AuditChainFixture {
         shared: GroupShared,
         store: Arc<dyn StateStore>,
-        chains: Chains,
+        chains: AuditChains,
     }
 
-    impl Bench {
+    impl AuditChainFixture {
         fn new() -> Self {
             let store: Arc<dyn StateStore> = Arc::new(MemoryState::new());
-            let background = Arc::new(Background::start("test").unwrap());
+            let background = Arc::new(BackgroundWorker::start("test").unwrap());
             let shared = GroupShared::open(ShardId(7), store.clone(), background.clone(), background).unwrap();
             Self {
-                chains: Chains::new(store.clone(), ShardId(7)),
+                chains: AuditChains::new(store.clone(), ShardId(7)),
                 shared,
                 store,
             }
         }
 
-        fn add(&mut self, at: u64, keep: Keep) {
-            let record = Record {
+        fn add(&mut self, at: u64, retention: AuditRetention) {
+            let record = AuditRecord {
                 at: Timestamp(at),
                 ..record(0, &format!("{{\"at\":{at}}}"))
             };
             let chains = &mut self.chains;
-            let place = (TenantId::DEFAULT, Lane::Changes);
-            Rows::collect(self.shared.space(), |rows| chains.append(place, record, keep, rows))
-                .and_then(|batch| self.store.write(batch))
-                .unwrap();
+            let chain_key = (TenantId::DEFAULT, AuditChainKind::Changes);
+            RowWriter::collect(self.shared.space(), |rows| {
+                chains.append(chain_key, record, retention, rows)
+            })
+            .and_then(|batch| self.store.write(batch))
+            .unwrap();
         }
 
-        fn settle(&mut self) {
+        fn flush(&mut self) {
             let chains = &mut self.chains;
-            Rows::collect(self.shared.space(), |rows| {
+            RowWriter::collect(self.shared.space(), |rows| {
                 chains.drain(rows);
                 Ok(())
             })
@@ -284,8 +305,8 @@ mod kept {
         }
 
         /// The head and all that is kept, found sound.
-        fn whole(&mut self) -> (Head, Vec<u64>) {
-            self.settle();
+        fn verify_all(&mut self) -> (AuditChainHead, Vec<u64>) {
+            self.flush();
             let (mut after, mut records) = (0, Vec::new());
             let head = loop {
                 let page = page(&self.shared, CHAIN, after, 3).unwrap();
@@ -295,91 +316,91 @@ mod kept {
                 };
                 after = last.seq;
                 for (record, hash) in page.records {
-                    records.push(Given { record, before, hash });
+                    records.push(HashedAuditRecord { record, before, hash });
                     before = hash;
                 }
             };
             check(head, &records, &[]).unwrap();
-            (head, records.into_iter().map(|given| given.record.seq).collect())
+            (head, records.into_iter().map(|entry| entry.record.seq).collect())
         }
     }
 
-    const MUCH: Keep = Keep {
+    const LONG_RETENTION: AuditRetention = AuditRetention {
         records_max: 1_000,
         age_secs: 1_000,
     };
 
     #[test]
-    fn a_chain_goes_on_where_it_was_also_after_a_restart() {
-        let mut bench = Bench::new();
+    fn chain_continues_after_restart() {
+        let mut fixture = AuditChainFixture::new();
         for at in 1..=5 {
-            bench.add(at, MUCH);
+            fixture.add(at, LONG_RETENTION);
         }
-        bench.settle();
-        bench.chains = Chains::new(bench.store.clone(), ShardId(7));
-        bench.add(6, MUCH);
-        assert_eq!(bench.whole().1, [1, 2, 3, 4, 5, 6]);
-        assert_eq!(heads(&bench.shared, &[TenantId(2)]).unwrap(), []);
-        let (chain, head) = heads(&bench.shared, &[TenantId::DEFAULT]).unwrap()[0];
+        fixture.flush();
+        fixture.chains = AuditChains::new(fixture.store.clone(), ShardId(7));
+        fixture.add(6, LONG_RETENTION);
+        assert_eq!(fixture.verify_all().1, [1, 2, 3, 4, 5, 6]);
+        assert_eq!(heads(&fixture.shared, &[TenantId(2)]).unwrap(), []);
+        let (chain, head) = heads(&fixture.shared, &[TenantId::DEFAULT]).unwrap()[0];
         assert_eq!((chain, head.first, head.last), (CHAIN, 1, 6));
     }
 
     /// A leader whose clock is behind its predecessor's does not turn the order of times around.
     #[test]
-    fn times_of_a_chain_never_fall() {
-        let mut bench = Bench::new();
+    fn chain_times_never_decrease() {
+        let mut fixture = AuditChainFixture::new();
         for at in [50, 40, 60] {
-            bench.add(at, MUCH);
+            fixture.add(at, LONG_RETENTION);
         }
-        bench.settle();
-        let page = page(&bench.shared, CHAIN, 0, 10).unwrap();
+        fixture.flush();
+        let page = page(&fixture.shared, CHAIN, 0, 10).unwrap();
         let times: Vec<u64> = page.records.iter().map(|(record, _)| record.at.0).collect();
         assert_eq!(times, [50, 50, 60]);
     }
 
     #[test]
-    fn what_is_too_much_or_too_old_goes_and_the_rest_still_checks() {
-        for settled in [false, true] {
-            let few = Keep {
+    fn trimmed_chain_still_verifies() {
+        for flushes in [false, true] {
+            let short_retention = AuditRetention {
                 records_max: 16,
                 age_secs: 1_000,
             };
-            let mut bench = Bench::new();
+            let mut fixture = AuditChainFixture::new();
             for at in 1..=100 {
-                bench.add(at, few);
-                if settled {
-                    bench.settle();
+                fixture.add(at, short_retention);
+                if flushes {
+                    fixture.flush();
                 }
             }
-            let (head, kept) = bench.whole();
-            assert_eq!((head.last, kept.last()), (100, Some(&100)));
-            assert!((16..=17).contains(&kept.len()), "{kept:?}");
+            let (head, retained) = fixture.verify_all();
+            assert_eq!((head.last, retained.last()), (100, Some(&100)));
+            assert!((16..=17).contains(&retained.len()), "{retained:?}");
             assert!(head.anchor != GENESIS);
             // A second later than a thousand after the oldest …
             let oldest = head.first;
-            bench.add((oldest + 2) * 1000 + 1_000_000, few);
-            let (_, kept) = bench.whole();
-            assert_eq!(kept, [101], "all others are a thousand seconds old");
+            fixture.add((oldest + 2) * 1000 + 1_000_000, short_retention);
+            let (_, retained) = fixture.verify_all();
+            assert_eq!(retained, [101], "all others are a thousand seconds old");
         }
     }
 
     #[test]
-    fn searches_pass_over_what_does_not_fit_and_go_on_where_they_were() {
-        let mut bench = Bench::new();
+    fn search_filters_and_paginates() {
+        let mut fixture = AuditChainFixture::new();
         for at in 1..=20 {
-            bench.add(at * 10, MUCH);
+            fixture.add(at * 10, LONG_RETENTION);
         }
-        bench.settle();
-        let mut search = Search {
+        fixture.flush();
+        let mut search = AuditSearch {
             tenants: vec![TenantId::DEFAULT],
             since: Some(Timestamp(45)),
             until: Some(Timestamp(181)),
             limit: 4,
-            ..Search::default()
+            ..AuditSearch::default()
         };
         let mut seqs = Vec::new();
         loop {
-            let found = find(&bench.shared, &search).unwrap();
+            let found = find(&fixture.shared, &search).unwrap();
             assert!(found.records.len() <= 4);
             seqs.extend(found.records.iter().map(|(_, record, _)| record.seq));
             match found.next {
@@ -390,50 +411,50 @@ mod kept {
         assert_eq!(seqs, (5..=18).collect::<Vec<_>>());
         search.after = None;
         for other in [
-            Search {
+            AuditSearch {
                 who: "config".into(),
                 ..search.clone()
             },
-            Search {
+            AuditSearch {
                 object: "device lam".into(),
                 ..search.clone()
             },
-            Search {
+            AuditSearch {
                 what: "DELETE".into(),
                 ..search.clone()
             },
-            Search {
-                kind: Some(Kind::Refused),
+            AuditSearch {
+                kind: Some(AuditRecordKind::Refused),
                 ..search.clone()
             },
-            Search {
+            AuditSearch {
                 tenants: vec![CLUSTER],
                 ..search.clone()
             },
         ] {
-            assert_eq!(find(&bench.shared, &other).unwrap(), Found::default());
+            assert_eq!(find(&fixture.shared, &other).unwrap(), AuditSearchResult::default());
         }
     }
 
     /// More of them than one search looks at: a cursor names a record, not a time.
     #[test]
-    fn records_of_one_moment_are_paged_through() {
+    fn records_with_equal_time_are_paginated() {
         const RECORDS: u64 = 12_000;
-        let mut bench = Bench::new();
-        let much = Keep {
+        let mut fixture = AuditChainFixture::new();
+        let long_retention = AuditRetention {
             records_max: 100_000,
-            ..MUCH
+            ..LONG_RETENTION
         };
-        (0..RECORDS).for_each(|_| bench.add(7, much));
-        bench.settle();
-        let mut search = Search {
+        (0..RECORDS).for_each(|_| fixture.add(7, long_retention));
+        fixture.flush();
+        let mut search = AuditSearch {
             tenants: vec![TenantId::DEFAULT],
             limit: 1000,
-            ..Search::default()
+            ..AuditSearch::default()
         };
         let mut seqs = Vec::new();
         for _ in 0..RECORDS / 100 {
-            let found = find(&bench.shared, &search).unwrap();
+            let found = find(&fixture.shared, &search).unwrap();
             seqs.extend(found.records.iter().map(|(_, record, _)| record.seq));
             let Some(next) = found.next else { break };
             search.after = Some(next);
@@ -443,30 +464,30 @@ mod kept {
 
     /// The record of a row that somebody edited below the log is found.
     #[test]
-    fn an_edited_row_is_found() {
-        let mut bench = Bench::new();
+    fn edited_row_is_detected() {
+        let mut fixture = AuditChainFixture::new();
         for at in 1..=5 {
-            bench.add(at, MUCH);
+            fixture.add(at, LONG_RETENTION);
         }
-        bench.settle();
-        let key = bench.shared.space().audit(TenantId::DEFAULT, 0, 3);
-        let bytes = bench.store.get(&key).unwrap().unwrap();
-        let mut row: crate::audit::chains::Row = actors::wire::codec::decode(&bytes).unwrap();
+        fixture.flush();
+        let key = fixture.shared.space().audit(TenantId::DEFAULT, 0, 3);
+        let bytes = fixture.store.get(&key).unwrap().unwrap();
+        let mut row: crate::audit::chains::AuditRow = actors::wire::codec::decode(&bytes).unwrap();
         row.record.who = "config".into();
-        Rows::collect(bench.shared.space(), |rows| {
+        RowWriter::collect(fixture.shared.space(), |rows| {
             rows.put(key, actors::wire::codec::encode(&row));
             Ok(())
         })
-        .and_then(|batch| bench.store.write(batch))
+        .and_then(|batch| fixture.store.write(batch))
         .unwrap();
-        let page = page(&bench.shared, CHAIN, 0, 10).unwrap();
+        let page = page(&fixture.shared, CHAIN, 0, 10).unwrap();
         let mut before = page.before;
-        let given = page.records.into_iter().map(|(record, hash)| {
-            let given = Given { record, before, hash };
+        let entry = page.records.into_iter().map(|(record, hash)| {
+            let entry = HashedAuditRecord { record, before, hash };
             before = hash;
-            given
+            entry
         });
-        let records: Vec<Given> = given.collect();
-        assert_eq!(wrong(page.head, &records), (3, Wrong::Edited));
+        let records: Vec<HashedAuditRecord> = entry.collect();
+        assert_eq!(first_violation(page.head, &records), (3, ChainViolationKind::Edited));
     }
 }

@@ -4,16 +4,16 @@ use actors::device::Event;
 use actors::id::{DeviceKey, ShardId};
 use actors::wire::receipt::Receipt;
 
-use super::Logged;
+use super::PlainLogEntry;
 use crate::raft::machine::PAYLOAD_APP;
 use crate::shard::batch;
 
 /// The messages that the entry stores, in their order, with what their senders were told.
-pub fn receipts_of(shard: ShardId, entry: &Logged) -> std::vec::IntoIter<(DeviceKey, Receipt)> {
+pub fn receipts_of(shard: ShardId, entry: &PlainLogEntry) -> std::vec::IntoIter<(DeviceKey, Receipt)> {
     let payload = entry.payload.as_deref().unwrap_or_default();
-    let mut found = Vec::new();
+    let mut receipts = Vec::new();
     if shard == ShardId::CATALOG || payload.first() != Some(&PAYLOAD_APP) {
-        return found.into_iter();
+        return receipts.into_iter();
     }
     for item in batch::items(&payload[1..]).flatten() {
         for event in &item.events {
@@ -24,9 +24,9 @@ pub fn receipts_of(shard: ShardId, entry: &Logged) -> std::vec::IntoIter<(Device
                     index: entry.index,
                     seq: recorded.seq,
                 };
-                found.push((item.key.clone(), receipt));
+                receipts.push((item.key.clone(), receipt));
             }
         }
     }
-    found.into_iter()
+    receipts.into_iter()
 }

@@ -3,16 +3,16 @@
 
 use std::io;
 
-use actors::device::{Credentials, DeviceState, Key, Registration, Status};
+use actors::device::{DeviceCredentials, DeviceRegistration, DeviceState, RegistrationStatus, SecretKey};
 use actors::id::{ShardId, TenantId};
 use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::Serialize;
 
-use super::restoration::GENERATION;
-use super::{GroupReplay, Restoration};
+use super::state_restore::GENERATION;
+use super::{GroupReplay, StateRestore};
 use crate::catalog::restore::Grants;
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::storage::keys::{self, KeyRange, KeySpace};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -26,7 +26,7 @@ pub enum RevertedKind {
 
 /// One change that a restore undoes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Reverted {
+pub struct RevertedChange {
     pub kind: RevertedKind,
     /// The tenant's name; `None` for a token of the whole cluster.
     pub tenant: Option<String>,
@@ -40,18 +40,18 @@ pub struct Reverted {
 
 const CREDENTIALS_CHANGED: &str = "credentials changed";
 
-impl Restoration {
+impl StateRestore {
     /// Compares a restored group with `later`, a later state of it. The catalog must be restored already. Tokens that
     /// have expired by `now` are left out.
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn reverted(&self, later: &GroupReplay, now: Timestamp) -> io::Result<Vec<Reverted>> {
+    pub fn reverted(&self, later: &GroupReplay, now: Timestamp) -> io::Result<Vec<RevertedChange>> {
         let restored = Grants::read(&*self.store)?;
         let (later_space, later_view) = later.shared.pinned()?;
         let shard = later.shard();
         if shard == ShardId::CATALOG {
-            return Ok(of_catalog(&restored, &Grants::read(&*later.shared.store)?, now));
+            return Ok(catalog_changes(&restored, &Grants::read(&*later.shared.store)?, now));
         }
         let registration = |core: &[u8]| {
             let state = codec::decode::<DeviceState>(core).map_err(io::Error::other)?;
@@ -64,13 +64,13 @@ impl Restoration {
             };
             let after = later_view.get(&later_space.device(&key))?;
             let after = after.map(|core| registration(&core)).transpose()?.flatten();
-            let changes = of_device(&before, after.as_ref()).into_iter();
+            let changes = device_changes(&before, after.as_ref()).into_iter();
             let id = key.device.as_str();
             found.extend(changes.map(|change| entry(&restored, (RevertedKind::Device, key.tenant, id), change)));
             Ok(())
         };
         let generation = GENERATION;
-        let KeyRange { from, to } = Space { shard, generation }.devices();
+        let KeyRange { from, to } = KeySpace { shard, generation }.devices();
         let mut outcome = Ok(());
         self.store.view().scan(&from, &to, &mut |row, core| {
             outcome = compare(row, core);
@@ -80,8 +80,12 @@ impl Restoration {
     }
 }
 
-fn entry(restored: &Grants, (kind, tenant, id): (RevertedKind, TenantId, &str), change: &'static str) -> Reverted {
-    Reverted {
+fn entry(
+    restored: &Grants,
+    (kind, tenant, id): (RevertedKind, TenantId, &str),
+    change: &'static str,
+) -> RevertedChange {
+    RevertedChange {
         kind,
         tenant: restored.tenants.get(tenant).map(|tenant| tenant.name.clone()),
         id: id.to_owned(),
@@ -90,38 +94,38 @@ fn entry(restored: &Grants, (kind, tenant, id): (RevertedKind, TenantId, &str), 
     }
 }
 
-fn of_device(before: &Registration, after: Option<&Registration>) -> Vec<&'static str> {
-    let is_enabled = before.status == Status::Enabled;
+fn device_changes(before: &DeviceRegistration, after: Option<&DeviceRegistration>) -> Vec<&'static str> {
+    let is_enabled = before.status == RegistrationStatus::Enabled;
     let Some(after) = after else {
         return Vec::from_iter(is_enabled.then_some("deleted"));
     };
     let same_credentials = match (before.credentials.as_deref(), after.credentials.as_deref()) {
         (
-            Some(Credentials::Keys { primary, secondary }),
-            Some(Credentials::Keys {
+            Some(DeviceCredentials::Keys { primary, secondary }),
+            Some(DeviceCredentials::Keys {
                 primary: later_primary,
                 secondary: later_secondary,
             }),
         ) => still_valid([primary, secondary], [later_primary, later_secondary]),
         (before, after) => before == after,
     };
-    let disabled = (is_enabled && after.status == Status::Disabled).then_some("disabled");
+    let disabled = (is_enabled && after.status == RegistrationStatus::Disabled).then_some("disabled");
     let changed = (!same_credentials).then_some(CREDENTIALS_CHANGED);
     disabled.into_iter().chain(changed).collect()
 }
 
 /// Compares digests, because rotating the root key changes the stored bytes of every key.
-fn still_valid(before: [&Key; 2], after: [&Key; 2]) -> bool {
-    let after = after.map(Key::digest);
+fn still_valid(before: [&SecretKey; 2], after: [&SecretKey; 2]) -> bool {
+    let after = after.map(SecretKey::digest);
     before.iter().all(|key| after.contains(&key.digest()))
 }
 
-fn of_catalog(restored: &Grants, later: &Grants, now: Timestamp) -> Vec<Reverted> {
+fn catalog_changes(restored: &Grants, later: &Grants, now: Timestamp) -> Vec<RevertedChange> {
     let mut found = Vec::new();
     for (id, token) in &restored.access.tokens {
         if token.expires > now && !later.access.tokens.contains_key(id) {
             let tenant = token.tenant.unwrap_or(crate::audit::CLUSTER);
-            found.push(Reverted {
+            found.push(RevertedChange {
                 name: Some(format!("{} ({})", token.name, token.role)),
                 ..entry(restored, (RevertedKind::Token, tenant, id), "revoked")
             });

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use actors::device::{Credentials, DeviceState, Key, RootId};
+use actors::device::{DeviceCredentials, DeviceState, RootId, SecretKey};
 use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
-use super::{Logged, Row};
-use crate::catalog::{Access, Catalog, CatalogCommand, ACCESS_ROW, ROOT_ROW, ROW};
+use super::{BackupRow, PlainLogEntry};
+use crate::catalog::{AccessControl, Catalog, CatalogCommand, ACCESS_ROW, ROOT_ROW, ROW};
 use crate::raft::machine::PAYLOAD_APP;
 use crate::storage::keys::{DEVICE, EXTRA};
 
@@ -16,59 +16,59 @@ use crate::storage::keys::{DEVICE, EXTRA};
 ///
 /// # Errors
 /// The row holds damaged bytes.
-pub fn roots_of((key, value): &Row, found: &mut BTreeSet<RootId>) -> io::Result<()> {
+pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::Result<()> {
     let Some((kind, name)) = key.split_first() else {
         return Ok(());
     };
-    let mut keep = |key: &Key| found.extend(key.wrapped().map(|wrapped| wrapped.root));
+    let mut add_root = |key: &SecretKey| roots.extend(key.wrapped().map(|wrapped| wrapped.root));
     match (*kind, name) {
         (DEVICE, _) => {
-            let state: DeviceState = read(value)?;
+            let state: DeviceState = decode(value)?;
             let credentials = state
                 .registration
                 .as_ref()
                 .and_then(|registration| registration.credentials.as_deref());
-            if let Some(Credentials::Keys { primary, secondary }) = credentials {
-                [primary, secondary].into_iter().for_each(keep);
+            if let Some(DeviceCredentials::Keys { primary, secondary }) = credentials {
+                [primary, secondary].into_iter().for_each(add_root);
             }
         }
         (EXTRA, ACCESS_ROW) => {
-            let access: Access = read(value)?;
+            let access: AccessControl = decode(value)?;
             let policies = access.policies.values();
             policies
                 .flat_map(|policy| [&policy.primary, &policy.secondary])
-                .for_each(keep);
+                .for_each(add_root);
         }
         (EXTRA, ROW) => {
-            let catalog: Catalog = read(value)?;
+            let catalog: Catalog = decode(value)?;
             let groups = catalog.enrollments.values();
             groups
                 .flat_map(|group| [&group.primary, &group.secondary])
-                .for_each(&mut keep);
+                .for_each(&mut add_root);
         }
-        (EXTRA, ROOT_ROW) => found.extend(read::<Option<RootId>>(value)?),
+        (EXTRA, ROOT_ROW) => roots.extend(decode::<Option<RootId>>(value)?),
         _ => {}
     }
     Ok(())
 }
 
 /// The root key that wraps new keys, if this row of the catalog names it.
-pub fn active_root_in_row((key, value): &Row) -> Option<RootId> {
+pub fn active_root_in_row((key, value): &BackupRow) -> Option<RootId> {
     match key.split_first()? {
-        (&EXTRA, ROOT_ROW) => read(value).ok()?,
+        (&EXTRA, ROOT_ROW) => decode(value).ok()?,
         _ => None,
     }
 }
 
 /// The root key that wraps new keys from this entry of the catalog's log on, if the entry changes it.
-pub fn active_root_in_entry(entry: &Logged) -> Option<RootId> {
+pub fn active_root_in_entry(entry: &PlainLogEntry) -> Option<RootId> {
     let command = entry.payload.as_ref()?.strip_prefix(&[PAYLOAD_APP])?;
-    match read::<CatalogCommand>(command).ok()? {
+    match decode::<CatalogCommand>(command).ok()? {
         CatalogCommand::UseRoot(root) => Some(root),
         _ => None,
     }
 }
 
-fn read<T: DeserializeOwned>(value: &[u8]) -> io::Result<T> {
+fn decode<T: DeserializeOwned>(value: &[u8]) -> io::Result<T> {
     codec::decode(value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
 }

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use actors::id::ShardId;
 
-use super::{Base, Logged, Position};
+use super::{FullBackup, PlainLogEntry, RaftPosition};
 use crate::catalog::{erasures, ErasedDevice};
 use crate::node::replicas::run_on;
-use crate::node::start::Running;
-use crate::raft::group::{seeded, Group};
+use crate::node::start::RunningNode;
+use crate::raft::group::{seeded, RaftGroup};
 
 /// A node's groups, read for backups. Cheap to clone, usable from any thread.
 #[derive(Clone)]
-pub struct Source {
-    running: Arc<Running>,
+pub struct BackupSource {
+    running: Arc<RunningNode>,
 }
 
-impl Source {
-    pub(crate) fn new(running: Arc<Running>) -> Self {
+impl BackupSource {
+    pub(crate) fn new(running: Arc<RunningNode>) -> Self {
         Self { running }
     }
 
@@ -28,7 +28,7 @@ impl Source {
     }
 
     /// The groups that this node leads, as far as it knows, the catalog's among them.
-    pub fn led(&self) -> Vec<ShardId> {
+    pub fn led_groups(&self) -> Vec<ShardId> {
         let groups = self.running.peers.groups();
         let led = groups.into_iter().filter(|group| group.role().leading);
         led.map(|group| group.shard).collect()
@@ -36,7 +36,7 @@ impl Source {
 
     /// How far the group's log had come when this was asked: everything that was acknowledged before lies at or before
     /// it. `None`: this node does not lead the group.
-    pub async fn reached(&self, shard: ShardId) -> Option<Position> {
+    pub async fn committed_position(&self, shard: ShardId) -> Option<RaftPosition> {
         let group = self.group(shard)?;
         let arbiter = self.running.arbiter_handles.first()?;
         let task = seeded(u64::from(shard.0), async move {
@@ -44,7 +44,7 @@ impl Source {
             Some(group.shared.with_meta(|meta| {
                 let index = meta.applied_index();
                 let term = meta.term_at(index).unwrap_or_default();
-                Position { term, index }
+                RaftPosition { term, index }
             }))
         });
         run_on(arbiter, task).await.ok().flatten()
@@ -55,12 +55,12 @@ impl Source {
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes; `NotConnected`: this node has no replica of the group.
-    pub fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<Logged>> {
+    pub fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<PlainLogEntry>> {
         let group = self.group(shard).ok_or_else(no_replica)?;
-        group.note_follower(after);
+        group.record_log_reader(after);
         let applied = group.applied_index();
         match applied > after {
-            true => group.logged(after + 1, applied + 1, bytes_max),
+            true => group.log_entries(after + 1, applied + 1, bytes_max),
             false => Ok(Vec::new()),
         }
     }
@@ -69,9 +69,9 @@ impl Source {
     ///
     /// # Errors
     /// As [`Self::entries`]; `NotFound` for a group to which nothing has happened yet.
-    pub fn base(&self, shard: ShardId) -> io::Result<Base> {
+    pub fn full_backup(&self, shard: ShardId) -> io::Result<FullBackup> {
         let group = self.group(shard).ok_or_else(no_replica)?;
-        Base::of(&group.shared, *self.running.level.borrow())
+        FullBackup::of(&group.shared, *self.running.level.borrow())
     }
 
     /// The erasures in this node's replica of the catalog. Blocks.
@@ -83,7 +83,7 @@ impl Source {
         erasures::read(&group.shared)
     }
 
-    fn group(&self, shard: ShardId) -> Option<Group> {
+    fn group(&self, shard: ShardId) -> Option<RaftGroup> {
         self.running
             .peers
             .groups()

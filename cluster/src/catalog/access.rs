@@ -17,24 +17,24 @@ use super::policy::{AccessPolicy, PolicyChange};
 /// Tokens that are kept at once; expired ones make room for new ones.
 pub const TOKENS_MAX: usize = 1_000;
 /// … of one tenant.
-pub const TOKENS_OF_TENANT_MAX: usize = 100;
+pub const TOKENS_PER_TENANT_MAX: usize = 100;
 /// … of all tenants together: the rest is kept for the cluster's own.
-pub const TOKENS_OF_TENANTS_MAX: usize = 900;
+pub const TENANT_TOKENS_TOTAL_MAX: usize = 900;
 /// What every token begins with, so that one is recognised in a log or a paste.
 pub const PREFIX: &str = "hft";
 /// Bytes of chance in a token.
 pub const SECRET_BYTES: usize = 32;
 /// Shortest and longest life of a token.
-pub const LIFE_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
+pub const LIFETIME_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
 /// Bytes of a token's id, as 12 hexadecimal digits.
 pub const ID_BYTES: usize = 6;
 /// Bytes of a name, of a role, of a scope, and of who made a token.
-pub const WORD_BYTES_MAX: usize = 64;
+pub const FIELD_BYTES_MAX: usize = 64;
 /// Scopes of a token.
 pub const SCOPES_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct AccessControl {
     /// Raised by every change.
     pub version: u64,
     /// By id.
@@ -78,7 +78,7 @@ pub enum AccessChange {
     Policy(PolicyChange),
 }
 
-impl Access {
+impl AccessControl {
     /// `false` when the change was refused. One that changes nothing is not.
     pub(super) fn apply(&mut self, change: AccessChange) -> bool {
         match change {
@@ -99,12 +99,12 @@ impl Access {
         if let Some(known) = self.tokens.get(&id) {
             return known.hash == token.hash;
         }
-        if !is_id(&id) || !token.is_bounded() {
+        if !is_id(&id) || !token.is_within_limits() {
             return false;
         }
-        if !self.has_room_for(token.tenant, Timestamp(0)) {
+        if !self.has_capacity_for(token.tenant, Timestamp(0)) {
             // Refused, it must not have changed anything.
-            if !self.has_room_for(token.tenant, token.created) {
+            if !self.has_capacity_for(token.tenant, token.created) {
                 return false;
             }
             self.tokens.retain(|_, known| known.expires > token.created);
@@ -115,26 +115,27 @@ impl Access {
     }
 
     /// No tenant takes the others' room, nor the cluster's. Tokens that had expired at `at` take none.
-    fn has_room_for(&self, tenant: Option<TenantId>, at: Timestamp) -> bool {
+    fn has_capacity_for(&self, tenant: Option<TenantId>, at: Timestamp) -> bool {
         let valid = || self.tokens.values().filter(|known| known.expires > at);
         let count = |of: &dyn Fn(Option<TenantId>) -> bool| valid().filter(|known| of(known.tenant)).count();
         let fits = tenant.is_none()
-            || (count(&|of| of == tenant) < TOKENS_OF_TENANT_MAX && count(&|of| of.is_some()) < TOKENS_OF_TENANTS_MAX);
+            || (count(&|of| of == tenant) < TOKENS_PER_TENANT_MAX
+                && count(&|of| of.is_some()) < TENANT_TOKENS_TOTAL_MAX);
         fits && valid().count() < TOKENS_MAX
     }
 }
 
 impl ApiToken {
     /// Whether the secret is this token's. Says nothing of whether it has expired.
-    pub fn is_of(&self, secret: &str) -> bool {
+    pub fn matches_secret(&self, secret: &str) -> bool {
         // Both are hashes: comparing them byte by byte tells nobody anything.
         self.hash == hash(secret)
     }
 
-    fn is_bounded(&self) -> bool {
-        let words = [&self.name, &self.role, &self.created_by];
-        let fits = |word: &String| (1..=WORD_BYTES_MAX).contains(&word.len());
-        words.into_iter().chain(&self.scopes).all(fits) && self.scopes.len() <= SCOPES_MAX
+    fn is_within_limits(&self) -> bool {
+        let fields = [&self.name, &self.role, &self.created_by];
+        let fits = |field: &String| (1..=FIELD_BYTES_MAX).contains(&field.len());
+        fields.into_iter().chain(&self.scopes).all(fits) && self.scopes.len() <= SCOPES_MAX
     }
 }
 
@@ -151,8 +152,8 @@ pub fn hash(secret: &str) -> [u8; 32] {
 pub fn parse(text: &str) -> Option<(&str, &str)> {
     let (prefix, rest) = text.split_once('-')?;
     let (id, secret) = rest.split_once('-')?;
-    let fine = prefix == PREFIX && is_id(id) && is_hex(secret, SECRET_BYTES);
-    fine.then_some((id, secret))
+    let is_valid = prefix == PREFIX && is_id(id) && is_hex(secret, SECRET_BYTES);
+    is_valid.then_some((id, secret))
 }
 
 fn is_id(text: &str) -> bool {
@@ -189,12 +190,16 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_recognised_by_its_secret_and_no_other_text_is_one() {
+    fn token_parses_and_matches_only_its_secret() {
         let secret = "7".repeat(2 * SECRET_BYTES);
         let text = compose("0123456789ab", &secret);
         assert_eq!(parse(&text), Some(("0123456789ab", secret.as_str())));
         let token = token(&secret, 0);
-        assert!(token.is_of(&secret) && !token.is_of(&secret.replace('7', "8")) && !token.is_of(""));
+        assert!(
+            token.matches_secret(&secret)
+                && !token.matches_secret(&secret.replace('7', "8"))
+                && !token.matches_secret("")
+        );
         let upper = text.to_uppercase();
         for bad in [
             "",
@@ -211,16 +216,16 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_addition_changes_nothing_and_another_secret_is_refused() {
-        let mut access = Access::default();
+    fn add_is_idempotent_and_rejects_other_secret() {
+        let mut access = AccessControl::default();
         assert!(access.apply(add(1, 0)) && access.apply(add(1, 5)));
         assert_eq!((access.version, access.tokens.len()), (1, 1));
         assert_eq!(access.tokens["000000000001"].created, Timestamp(0));
-        let stranger = AccessChange::AddToken {
+        let conflicting = AccessChange::AddToken {
             id: "000000000001".into(),
             token: token("other", 0),
         };
-        assert!(!access.apply(stranger));
+        assert!(!access.apply(conflicting));
         assert!(access.apply(AccessChange::RevokeToken {
             id: "000000000001".into()
         }));
@@ -232,7 +237,7 @@ mod tests {
 
     /// Replicas must agree on who is known, whether they saw the refusal or only what came of it.
     #[test]
-    fn a_refused_token_takes_none_of_the_others_with_it() {
+    fn rejected_add_evicts_no_tokens() {
         let of_tenant = |number: u64, created: u64| {
             let tenant = Some(TenantId(7));
             let token = ApiToken {
@@ -244,9 +249,9 @@ mod tests {
                 token,
             }
         };
-        let mut access = Access::default();
+        let mut access = AccessControl::default();
         assert!(access.apply(add(0, 0)), "it expires at 10");
-        for number in 1..=TOKENS_OF_TENANT_MAX as u64 {
+        for number in 1..=TOKENS_PER_TENANT_MAX as u64 {
             assert!(access.apply(of_tenant(number, 5)));
         }
         let before = access.clone();
@@ -259,12 +264,12 @@ mod tests {
     /// Once in the life of a cluster, however many nodes want to make it; also not when all tokens
     /// are gone.
     #[test]
-    fn the_first_token_is_made_once() {
+    fn first_token_is_created_once() {
         let first = |number: u64| AccessChange::AddFirst {
             id: format!("{number:012x}"),
             token: token(&number.to_string(), 0),
         };
-        let mut access = Access::default();
+        let mut access = AccessControl::default();
         assert!(access.apply(first(1)));
         assert!(!access.apply(first(2)) && access.tokens.len() == 1);
         assert!(access.apply(first(1)), "asked again, because the answer was lost");
@@ -272,14 +277,14 @@ mod tests {
             id: "000000000001".into()
         }));
         assert!(!access.apply(first(1)) && !access.apply(first(3)) && access.tokens.is_empty());
-        let mut access = Access::default();
+        let mut access = AccessControl::default();
         assert!(access.apply(add(7, 0)));
         assert!(!access.apply(first(1)), "there was one that somebody made");
     }
 
     #[test]
-    fn no_more_tokens_than_allowed_and_expired_ones_make_room() {
-        let mut access = Access::default();
+    fn token_limit_evicts_expired_tokens() {
+        let mut access = AccessControl::default();
         for number in 0..TOKENS_MAX as u64 {
             assert!(access.apply(add(number, 0)));
         }
@@ -289,8 +294,8 @@ mod tests {
     }
 
     #[test]
-    fn no_tenant_takes_the_room_of_the_others_or_of_the_cluster() {
-        let mut access = Access::default();
+    fn tenant_cannot_exhaust_token_capacity() {
+        let mut access = AccessControl::default();
         let mut number = 0;
         let mut add = |tenant: Option<u32>, created| {
             number += 1;
@@ -303,17 +308,17 @@ mod tests {
             access.apply(AccessChange::AddToken { id, token })
         };
         let mut many = |tenant, count| (0..count).filter(|_| add(tenant, 0)).count();
-        assert_eq!(many(Some(1), TOKENS_OF_TENANT_MAX + 5), TOKENS_OF_TENANT_MAX);
-        let of_others: usize = (2..20).map(|tenant| many(Some(tenant), TOKENS_OF_TENANT_MAX)).sum();
-        assert_eq!(of_others, TOKENS_OF_TENANTS_MAX - TOKENS_OF_TENANT_MAX);
-        assert_eq!(many(None, TOKENS_MAX), TOKENS_MAX - TOKENS_OF_TENANTS_MAX);
+        assert_eq!(many(Some(1), TOKENS_PER_TENANT_MAX + 5), TOKENS_PER_TENANT_MAX);
+        let of_others: usize = (2..20).map(|tenant| many(Some(tenant), TOKENS_PER_TENANT_MAX)).sum();
+        assert_eq!(of_others, TENANT_TOKENS_TOTAL_MAX - TOKENS_PER_TENANT_MAX);
+        assert_eq!(many(None, TOKENS_MAX), TOKENS_MAX - TENANT_TOKENS_TOTAL_MAX);
         assert!(add(Some(1), 10), "all have expired");
     }
 
     /// Whatever a peer may send, a token stays small.
     #[test]
-    fn words_of_a_token_are_bounded() {
-        let long = || "x".repeat(WORD_BYTES_MAX + 1);
+    fn oversized_token_fields_are_rejected() {
+        let long = || "x".repeat(FIELD_BYTES_MAX + 1);
         let changes: [fn(&mut ApiToken, String); 4] = [
             |token, long| token.name = long,
             |token, long| token.role = long,
@@ -321,12 +326,12 @@ mod tests {
             |token, _| token.scopes = vec!["a".into(); SCOPES_MAX + 1],
         ];
         for change in changes {
-            let mut access = Access::default();
+            let mut access = AccessControl::default();
             let mut token = token("s", 0);
             change(&mut token, long());
             let id = "000000000001".to_owned();
             assert!(!access.apply(AccessChange::AddToken { id, token }));
-            assert_eq!(access, Access::default());
+            assert_eq!(access, AccessControl::default());
         }
     }
 }

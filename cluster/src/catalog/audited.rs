@@ -3,7 +3,7 @@
 
 use std::io;
 
-use actors::audit::{bounded_text, digest, Keep};
+use actors::audit::{bounded_text, digest, AuditRetention};
 use actors::id::{ImageId, NodeId, TenantId};
 use actors::time::Timestamp;
 use serde_json::{json, Value};
@@ -11,14 +11,14 @@ use serde_json::{json, Value};
 use super::definitions::LEVEL_1_BYTES_MAX;
 use super::enrollment::EnrollmentGroup;
 use super::{
-    Access, AccessChange, AccessPolicy, Catalog, CatalogApply, CatalogCommand, DefinitionKey, JobChange, JobKey,
+    AccessChange, AccessControl, AccessPolicy, Catalog, CatalogApply, CatalogCommand, DefinitionKey, JobChange, JobKey,
     NodeRecord, TenantChange,
 };
-use crate::audit::{Asked, Kind, Lane, Note, Record, CLUSTER};
-use crate::raft::machine::Rows;
+use crate::audit::{AuditChainKind, AuditContext, AuditEvent, AuditRecord, AuditRecordKind, CLUSTER};
+use crate::raft::machine::RowWriter;
 
 /// What a command changes.
-enum Subject {
+enum AuditSubject {
     /// The map of replicas, and who takes part.
     Placement,
     Node(NodeId),
@@ -38,14 +38,14 @@ enum Subject {
     Nothing,
 }
 
-impl Subject {
-    fn of(command: &CatalogCommand, access: &Access) -> Self {
+impl AuditSubject {
+    fn of(command: &CatalogCommand, access: &AccessControl) -> Self {
         match command {
-            CatalogCommand::Place { .. } | CatalogCommand::Note { .. } => Self::Placement,
-            CatalogCommand::Aim { leaving, .. } => leaving.map_or(Self::Placement, |(node, _)| Self::Node(node)),
+            CatalogCommand::InitPlacement { .. } | CatalogCommand::RecordMembership { .. } => Self::Placement,
+            CatalogCommand::SetTargets { leaving, .. } => leaving.map_or(Self::Placement, |(node, _)| Self::Node(node)),
             CatalogCommand::Register { node, .. }
             | CatalogCommand::SetDraining { node, .. }
-            | CatalogCommand::Gone { node } => Self::Node(*node),
+            | CatalogCommand::MarkRemoved { node } => Self::Node(*node),
             CatalogCommand::Admit { record, .. } => Self::Uuid(record.uuid),
             CatalogCommand::AddToken { id, .. } | CatalogCommand::RevokeToken { id } => Self::JoinToken(id.clone()),
             CatalogCommand::PutEnrollment { tenant, id, .. } | CatalogCommand::DropEnrollment { tenant, id } => {
@@ -62,15 +62,15 @@ impl Subject {
                 Self::ApiToken(id.clone(), tenant.unwrap_or(CLUSTER))
             }
             CatalogCommand::Access(AccessChange::Policy(change)) => {
-                let (tenant, name) = change.about();
+                let (tenant, name) = change.target();
                 Self::Policy(tenant, name.to_owned())
             }
             CatalogCommand::Images(change) => {
-                let (tenant, id) = change.about();
+                let (tenant, id) = change.key();
                 Self::Image(tenant, id)
             }
-            CatalogCommand::Definitions(change) => Self::Definition(change.about().clone()),
-            CatalogCommand::Raise(_) => Self::Level,
+            CatalogCommand::Definitions(change) => Self::Definition(change.key().clone()),
+            CatalogCommand::RaiseLevel(_) => Self::Level,
             CatalogCommand::Jobs(change) => match &**change {
                 JobChange::Create {
                     at,
@@ -80,7 +80,9 @@ impl Subject {
                 change => Self::Job(change.at()),
             },
             CatalogCommand::GroupWindows(_) | CatalogCommand::Erasures(_) => Self::Nothing,
-            CatalogCommand::UseRoot(_) | CatalogCommand::Audited { .. } | CatalogCommand::Noted { .. } => Self::Nothing,
+            CatalogCommand::UseRoot(_) | CatalogCommand::Audited { .. } | CatalogCommand::AuditNotes { .. } => {
+                Self::Nothing
+            }
         }
     }
 
@@ -118,37 +120,37 @@ impl Subject {
     }
 
     /// As it is now; null where there is none.
-    fn told(&self, of: &CatalogApply) -> Value {
-        let (catalog, access, tenants, images) = (&of.catalog, &of.access, &of.tenants, &of.images);
+    fn to_json(&self, state: &CatalogApply) -> Value {
+        let (catalog, access, tenants, images) = (&state.catalog, &state.access, &state.tenants, &state.images);
         match self {
             Self::Placement => json!({
                 "replication": catalog.replication, "replication_wanted": catalog.replication_wanted,
                 "replicas_missing": catalog.replicas_missing(),
             }),
-            Self::Node(node) => node_told(catalog.nodes.get(node)),
-            Self::Uuid(uuid) => node_told(catalog.nodes.values().find(|known| known.uuid == *uuid)),
+            Self::Node(node) => node_json(catalog.nodes.get(node)),
+            Self::Uuid(uuid) => node_json(catalog.nodes.values().find(|known| known.uuid == *uuid)),
             Self::JoinToken(id) => json!(catalog
                 .tokens
                 .get(id)
                 .map(|token| json!({ "expires": token.expires.0 }))),
             Self::Enrollment(tenant, id) => {
                 let group = catalog.enrollments.get(&(*tenant, id.clone()));
-                json!(group.map(enrollment_told))
+                json!(group.map(enrollment_json))
             }
-            Self::Tenant(name) => json!(tenants.named(name).map(|tenant| json!({
+            Self::Tenant(name) => json!(tenants.by_name(name).map(|tenant| json!({
                 "id": tenant.id.0, "hosts": tenant.hosts, "id_scope": tenant.id_scope, "enabled": tenant.enabled,
                 "quota": tenant.quota,
             }))),
             Self::ApiToken(id, _) => json!(access.tokens.get(id).map(|token| json!({
                 "name": token.name, "role": token.role, "scopes": token.scopes, "expires": token.expires.0,
             }))),
-            Self::Policy(tenant, name) => json!(access.policy(*tenant, name).map(AccessPolicy::told)),
-            Self::Level => json!(of.level),
-            Self::Job(at) => json!(of.jobs.job(*at).map(|job| json!({
-                "name": job.name, "state": job.stage.told(), "waves": job.waves.len(),
-                "asked": serde_json::from_str::<Value>(&job.told).unwrap_or_default(),
+            Self::Policy(tenant, name) => json!(access.policy(*tenant, name).map(AccessPolicy::to_audit_json)),
+            Self::Level => json!(state.level),
+            Self::Job(at) => json!(state.jobs.job(*at).map(|job| json!({
+                "name": job.name, "state": job.stage.as_str(), "waves": job.waves.len(),
+                "asked": serde_json::from_str::<Value>(&job.request_json).unwrap_or_default(),
             }))),
-            Self::Configuration(tenant, id) => json!(of.jobs.configuration(*tenant, id).map(|record| json!({
+            Self::Configuration(tenant, id) => json!(state.jobs.configuration(*tenant, id).map(|record| json!({
                 "priority": record.priority, "job": record.job.to_string(),
                 "where": record.current.as_ref().map(|settings| &settings.condition),
                 "desired_sha256": record.current.as_ref().map(|settings| digest(settings.desired.as_bytes())),
@@ -156,7 +158,7 @@ impl Subject {
             Self::Image(tenant, id) => json!(images.get(*tenant, *id).map(|image| json!({
                 "name": image.name, "size": image.size,
             }))),
-            Self::Definition(at) => json!(of.definitions.get(at).map(|definition| json!({
+            Self::Definition(at) => json!(state.definitions.get(at).map(|definition| json!({
                 "revision": definition.revision,
                 "asked": match definition.text.len() {
                     bytes if bytes > LEVEL_1_BYTES_MAX => json!({ "bytes": bytes }),
@@ -168,18 +170,18 @@ impl Subject {
     }
 }
 
-fn node_told(record: Option<&NodeRecord>) -> Value {
+fn node_json(record: Option<&NodeRecord>) -> Value {
     json!(record.map(|node| json!({
         "stage": format!("{:?}", node.stage).to_lowercase(), "draining": node.draining, "zone": node.zone,
         "peer": node.peer,
     })))
 }
 
-fn enrollment_told(group: &EnrollmentGroup) -> Value {
+fn enrollment_json(group: &EnrollmentGroup) -> Value {
     json!({
         "version": group.version, "enabled": group.enabled, "quarantine": group.quarantine,
         "reprovision": format!("{:?}", group.reprovision).to_lowercase(),
-        "primary_sha256": group.primary.told(), "secondary_sha256": group.secondary.told(),
+        "primary_sha256": group.primary.fingerprint(), "secondary_sha256": group.secondary.fingerprint(),
         "authorities_sha256": group.authorities.iter().map(|der| digest(der)).collect::<Vec<_>>(),
         "desired_sha256": digest(group.desired.as_bytes()), "tags_sha256": digest(group.tags.as_bytes()),
     })
@@ -192,37 +194,43 @@ impl CatalogApply {
     /// The disk failed or holds damaged bytes.
     pub(super) fn change_audited(
         &mut self,
-        asked: Asked,
+        request: AuditContext,
         command: CatalogCommand,
-        rows: &mut Rows<'_>,
+        rows: &mut RowWriter<'_>,
     ) -> io::Result<bool> {
-        let subject = Subject::of(&command, &self.access);
-        let before = subject.told(self);
+        let subject = AuditSubject::of(&command, &self.access);
+        let before = subject.to_json(self);
         let accepted = self.change(command, rows);
-        let after = subject.told(self);
+        let after = subject.to_json(self);
         if before != after {
-            let Asked { by, at, keep } = asked;
-            let told = (subject.name(&self.catalog), bounded_text(&before), bounded_text(&after));
-            let record = Record::of(Kind::Changed, by.bounded(), at, told);
+            let AuditContext { by, at, keep } = request;
+            let details = (subject.name(&self.catalog), bounded_text(&before), bounded_text(&after));
+            let record = AuditRecord::of(AuditRecordKind::Changed, by.truncated(), at, details);
             self.chains
-                .append((subject.tenant(), Lane::Changes), record, keep, rows)?;
+                .append((subject.tenant(), AuditChainKind::Changes), record, keep, rows)?;
         }
         Ok(accepted)
     }
 
     /// # Errors
     /// As [`Self::change_audited`].
-    pub(super) fn note(&mut self, at: Timestamp, keep: Keep, notes: Vec<Note>, rows: &mut Rows<'_>) -> io::Result<()> {
-        for note in notes {
-            let place = (note.tenant, note.lane());
-            let told = (note.object, note.before, note.after);
-            let record = Record {
-                count: note.count,
-                since: note.since,
-                until: note.until,
-                ..Record::of(note.kind, note.by.bounded(), at, told)
+    pub(super) fn append_notes(
+        &mut self,
+        at: Timestamp,
+        keep: AuditRetention,
+        notes: Vec<AuditEvent>,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<()> {
+        for append_notes in notes {
+            let chain_key = (append_notes.tenant, append_notes.lane());
+            let details = (append_notes.object, append_notes.before, append_notes.after);
+            let record = AuditRecord {
+                count: append_notes.count,
+                since: append_notes.since,
+                until: append_notes.until,
+                ..AuditRecord::of(append_notes.kind, append_notes.by.truncated(), at, details)
             };
-            self.chains.append(place, record, keep, rows)?;
+            self.chains.append(chain_key, record, keep, rows)?;
         }
         Ok(())
     }

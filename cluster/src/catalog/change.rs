@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use actors::audit::{unnested, Keep};
+use actors::audit::{unnested, AuditRetention};
 use actors::device::RootId;
 use actors::id::{NodeId, ShardId, TenantId};
 use actors::level::Level;
@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::enrollment::EnrollmentGroup;
 use super::{
-    AccessChange, Catalog, DefinitionChange, ImageChange, JobChange, JoinToken, Moving, NodeRecord, Placement, Stage,
-    TenantChange,
+    AccessChange, Catalog, DefinitionChange, ImageChange, JobChange, JoinToken, NodeRecord, NodeStage, Placement,
+    ReplicaMove, TenantChange,
 };
-use crate::audit::{Asked, Note};
-use crate::raft::machine::Position;
+use crate::audit::{AuditContext, AuditEvent};
+use crate::raft::machine::RaftPosition;
 
 /// Nodes a cluster may have at once.
 pub const NODES_MAX: usize = 256;
@@ -28,7 +28,7 @@ pub const NODE_ID_MAX: NodeId = u32::MAX as NodeId;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CatalogCommand {
     /// Once, by whoever leads the catalog first; later ones change nothing.
-    Place {
+    InitPlacement {
         replication: u8,
         replication_wanted: u8,
         nodes: Vec<(NodeId, NodeRecord)>,
@@ -53,7 +53,7 @@ pub enum CatalogCommand {
         vacant: BTreeSet<NodeId>,
     },
     /// Where replicas shall be. Refused unless decided on this very epoch.
-    Aim {
+    SetTargets {
         epoch: u64,
         at: Timestamp,
         replication: u8,
@@ -64,15 +64,15 @@ pub enum CatalogCommand {
         leaving: Option<(NodeId, bool)>,
     },
     /// What a group's leader said of its committed membership. An older one changes nothing.
-    Note {
+    RecordMembership {
         shard: ShardId,
-        at: Position,
+        at: RaftPosition,
         voters: BTreeSet<NodeId>,
         /// Voters and learners.
         members: BTreeSet<NodeId>,
     },
     /// A leaving node holds nothing any more.
-    Gone {
+    MarkRemoved {
         node: NodeId,
     },
     AddToken {
@@ -100,20 +100,20 @@ pub enum CatalogCommand {
     Tenants(TenantChange),
     /// Another change, of which the audit log shall say who asked for it.
     Audited {
-        asked: Box<Asked>,
+        asked: Box<AuditContext>,
         #[serde(deserialize_with = "unnested")]
         command: Box<CatalogCommand>,
     },
     /// For the audit log alone.
-    Noted {
+    AuditNotes {
         at: Timestamp,
-        keep: Keep,
-        notes: Vec<Note>,
+        keep: AuditRetention,
+        notes: Vec<AuditEvent>,
     },
     /// New keys are wrapped by this root key from now on. Of a third document of this group.
     UseRoot(RootId),
     /// From now on this level is used; refused while somebody does not speak it. Of a fourth document of this group.
-    Raise(Level),
+    RaiseLevel(Level),
     /// Of jobs and standing configurations, another document of this group. From
     /// [`Level::JOBS`] on.
     Jobs(Box<JobChange>),
@@ -143,7 +143,7 @@ impl Catalog {
 
     fn change(&mut self, command: CatalogCommand) -> bool {
         match command {
-            CatalogCommand::Place {
+            CatalogCommand::InitPlacement {
                 replication,
                 replication_wanted,
                 nodes,
@@ -153,8 +153,8 @@ impl Catalog {
                 if self.shards.is_empty() {
                     self.replication = replication;
                     self.replication_wanted = replication_wanted;
-                    self.shards = shards.into_iter().map(Placement::founded).collect();
-                    self.group = Placement::founded(group);
+                    self.shards = shards.into_iter().map(Placement::initial).collect();
+                    self.group = Placement::initial(group);
                     self.next_node = nodes.iter().map(|(id, _)| id + 1).max().unwrap_or(1);
                     self.nodes = nodes.into_iter().collect();
                 }
@@ -162,14 +162,14 @@ impl Catalog {
             }
             CatalogCommand::Register { node, record } => self.register(node, record),
             CatalogCommand::SetDraining { node, draining } => match self.nodes.get_mut(&node) {
-                Some(record) if record.stage == Stage::Member => {
+                Some(record) if record.stage == NodeStage::Member => {
                     record.draining = draining;
                     true
                 }
                 _ => false,
             },
             CatalogCommand::Admit { wanted, record, vacant } => self.admit(wanted, record, &vacant),
-            CatalogCommand::Aim {
+            CatalogCommand::SetTargets {
                 epoch,
                 at,
                 replication,
@@ -182,32 +182,32 @@ impl Catalog {
                     return false;
                 }
                 (self.replication, self.replication_wanted) = (replication, replication_wanted);
-                self.aim(shards, group, leaving);
-                self.measure(at);
+                self.set_targets(shards, group, leaving);
+                self.update_rebalance_progress(at);
                 true
             }
-            CatalogCommand::Note {
+            CatalogCommand::RecordMembership {
                 shard,
                 at,
                 voters,
                 members,
-            } => self.note(shard, at, &voters, members),
-            CatalogCommand::Gone { node } => {
-                let leaving = matches!(self.stage(node), Some(Stage::Leaving | Stage::Lost));
+            } => self.record_membership(shard, at, &voters, members),
+            CatalogCommand::MarkRemoved { node } => {
+                let leaving = matches!(self.stage(node), Some(NodeStage::Leaving | NodeStage::Lost));
                 let free = leaving && !self.is_needed(node);
                 if let Some(record) = self.nodes.get_mut(&node).filter(|_| free) {
-                    record.stage = Stage::Removed;
+                    record.stage = NodeStage::Removed;
                     record.draining = false;
                 }
                 free
             }
             CatalogCommand::AddToken { id, token } => {
                 self.tokens.retain(|_, known| known.expires > token.created);
-                let room = self.tokens.len() < super::token::TOKENS_MAX;
-                if room {
+                let has_capacity = self.tokens.len() < super::token::TOKENS_MAX;
+                if has_capacity {
                     self.tokens.insert(id, token);
                 }
-                room
+                has_capacity
             }
             CatalogCommand::RevokeToken { id } => self.tokens.remove(&id).is_some(),
             CatalogCommand::PutEnrollment {
@@ -224,9 +224,9 @@ impl Catalog {
             | CatalogCommand::Erasures(_)
             | CatalogCommand::GroupWindows(_)
             | CatalogCommand::Audited { .. }
-            | CatalogCommand::Noted { .. }
+            | CatalogCommand::AuditNotes { .. }
             | CatalogCommand::Jobs(_)
-            | CatalogCommand::Raise(_)
+            | CatalogCommand::RaiseLevel(_)
             | CatalogCommand::Images(_)
             | CatalogCommand::Definitions(_) => false,
         }
@@ -235,9 +235,9 @@ impl Catalog {
     fn put_enrollment(&mut self, id: (TenantId, String), mut group: EnrollmentGroup, if_version: Option<u64>) -> bool {
         let known = self.enrollments.get(&id);
         let version = known.map_or(0, |known| known.version);
-        let fits = if_version.is_none_or(|expected| expected == version);
-        let room = known.is_some() || self.has_room_for_group(id.0);
-        if !fits || !room {
+        let version_matches = if_version.is_none_or(|expected| expected == version);
+        let has_capacity = known.is_some() || self.has_capacity_for_group(id.0);
+        if !version_matches || !has_capacity {
             return false;
         }
         group.created = known.map_or(group.created, |known| known.created);
@@ -250,13 +250,13 @@ impl Catalog {
         let Some(known) = self.nodes.get_mut(&node) else {
             return false;
         };
-        if (known.uuid != 0 && known.uuid != record.uuid) || known.stage == Stage::Removed {
+        if (known.uuid != 0 && known.uuid != record.uuid) || known.stage == NodeStage::Removed {
             return false;
         }
         let stage = match known.stage {
-            Stage::Joining => Stage::Member,
+            NodeStage::Joining => NodeStage::Member,
             // It lives after all; its replicas go all the same.
-            Stage::Lost => Stage::Leaving,
+            NodeStage::Lost => NodeStage::Leaving,
             stage => stage,
         };
         // A restart does not end a drain.
@@ -269,43 +269,43 @@ impl Catalog {
         true
     }
 
-    fn admit(&mut self, wanted: Option<NodeId>, record: NodeRecord, vacant: &BTreeSet<NodeId>) -> bool {
+    fn admit(&mut self, requested_id: Option<NodeId>, record: NodeRecord, vacant: &BTreeSet<NodeId>) -> bool {
         let known = self.nodes.iter().find(|(_, known)| known.uuid == record.uuid);
         if let Some((id, known)) = known {
-            return wanted.is_none_or(|wanted| wanted == *id) && known.stage != Stage::Removed;
+            return requested_id.is_none_or(|requested_id| requested_id == *id) && known.stage != NodeStage::Removed;
         }
         // One that was given an id and never came leaves its addresses to the next.
         let taken =
             |known: &NodeRecord| known.peer == record.peer || known.mqtt == record.mqtt || known.http == record.http;
-        let rivals = self.present().filter(|(_, known)| taken(known));
-        let (rivals, others): (Vec<_>, Vec<_>) = rivals
+        let conflicts = self.present().filter(|(_, known)| taken(known));
+        let (conflicts, others): (Vec<_>, Vec<_>) = conflicts
             .map(|(id, known)| (id, known.stage))
-            .partition(|(_, stage)| *stage == Stage::Joining);
+            .partition(|(_, stage)| *stage == NodeStage::Joining);
         if others.iter().any(|(id, _)| !vacant.contains(id)) {
             return false;
         }
-        let id = wanted.unwrap_or(self.next_node);
-        let full = self.present().count() >= NODES_MAX + rivals.len() || self.nodes.len() >= NODES_EVER_MAX;
+        let id = requested_id.unwrap_or(self.next_node);
+        let full = self.present().count() >= NODES_MAX + conflicts.len() || self.nodes.len() >= NODES_EVER_MAX;
         if full || id < self.next_node || id > NODE_ID_MAX {
             return false;
         }
-        for (rival, _) in rivals {
+        for (conflict, _) in conflicts {
             self.nodes
-                .entry(rival)
-                .and_modify(|record| record.stage = Stage::Removed);
+                .entry(conflict)
+                .and_modify(|record| record.stage = NodeStage::Removed);
         }
         self.next_node = id + 1;
         let record = NodeRecord {
             boot: 0,
             draining: false,
-            stage: Stage::Joining,
+            stage: NodeStage::Joining,
             ..record
         };
         self.nodes.insert(id, record);
         true
     }
 
-    fn aim(&mut self, shards: Vec<Vec<NodeId>>, group: Vec<NodeId>, leaving: Option<(NodeId, bool)>) {
+    fn set_targets(&mut self, shards: Vec<Vec<NodeId>>, group: Vec<NodeId>, leaving: Option<(NodeId, bool)>) {
         let placements = self.shards.iter_mut().zip(shards);
         for (placement, target) in placements {
             placement.holders.extend(&target);
@@ -314,23 +314,29 @@ impl Catalog {
         self.group.target = group;
         if let Some((node, dead)) = leaving {
             if let Some(record) = self.nodes.get_mut(&node) {
-                record.stage = if dead { Stage::Lost } else { Stage::Leaving };
+                record.stage = if dead { NodeStage::Lost } else { NodeStage::Leaving };
                 record.draining = true;
             }
         }
     }
 
     /// How much there is to move from now on; what is under way counts on.
-    fn measure(&mut self, at: Timestamp) {
+    fn update_rebalance_progress(&mut self, at: Timestamp) {
         let missing = self.replicas_missing();
-        let moving = self.moving.unwrap_or(Moving { since: at, replicas: 0 });
-        self.moving = Some(Moving {
+        let moving = self.moving.unwrap_or(ReplicaMove { since: at, replicas: 0 });
+        self.moving = Some(ReplicaMove {
             since: if moving.replicas == 0 { at } else { moving.since },
             replicas: moving.replicas.max(missing),
         });
     }
 
-    fn note(&mut self, shard: ShardId, at: Position, voters: &BTreeSet<NodeId>, members: BTreeSet<NodeId>) -> bool {
+    fn record_membership(
+        &mut self,
+        shard: ShardId,
+        at: RaftPosition,
+        voters: &BTreeSet<NodeId>,
+        members: BTreeSet<NodeId>,
+    ) -> bool {
         let placement = if shard == ShardId::CATALOG {
             &mut self.group
         } else {

@@ -13,7 +13,7 @@ use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::rows;
-use crate::raft::machine::{GroupShared, Rows};
+use crate::raft::machine::{GroupShared, RowWriter};
 
 /// Nodes of level 1 skip a longer text when they apply it.
 pub const LEVEL_1_BYTES_MAX: usize = 1 << 20;
@@ -55,7 +55,7 @@ impl DefinitionKind {
     pub fn bytes_max(self) -> usize {
         match self {
             Self::Route | Self::Rule => 16 << 10,
-            Self::Table => actors::rules::Table::BYTES_MAX,
+            Self::Table => actors::rules::LookupTable::BYTES_MAX,
             Self::Restore => 1 << 10,
         }
     }
@@ -94,9 +94,9 @@ pub enum DefinitionChange {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DefinitionRefusal {
     #[error("the tenant has {0} of them already; remove some")]
-    Many(usize),
+    TooMany(usize),
     #[error("it has more than {0} bytes")]
-    Long(usize),
+    TooLarge(usize),
     #[error("the tenant has none of this name")]
     Missing,
     #[error("it has changed meanwhile")]
@@ -116,22 +116,24 @@ impl Definitions {
     }
 
     /// Those of one tenant, in the order of their names.
-    pub fn of(&self, tenant: TenantId, kind: DefinitionKind) -> impl Iterator<Item = (&str, &Arc<Definition>)> {
+    pub fn for_tenant(&self, tenant: TenantId, kind: DefinitionKind) -> impl Iterator<Item = (&str, &Arc<Definition>)> {
         let range = self.by_key.range((tenant, kind, String::new())..);
         range
-            .take_while(move |((of, is, _), _)| (*of, *is) == (tenant, kind))
+            .take_while(move |((owner, entry_kind, _), _)| (*owner, *entry_kind) == (tenant, kind))
             .map(|((_, _, name), definition)| (name.as_str(), definition))
     }
 
     /// Those of all tenants.
     pub fn all(&self, kind: DefinitionKind) -> impl Iterator<Item = (&DefinitionKey, &Arc<Definition>)> {
-        self.by_key.iter().filter(move |((_, is, _), _)| *is == kind)
+        self.by_key
+            .iter()
+            .filter(move |((_, entry_kind, _), _)| *entry_kind == kind)
     }
 
     /// # Errors
     /// The change is refused.
-    pub fn judge(&self, change: &DefinitionChange) -> Result<(), DefinitionRefusal> {
-        let known = self.get(change.about());
+    pub fn validate(&self, change: &DefinitionChange) -> Result<(), DefinitionRefusal> {
+        let known = self.get(change.key());
         match change {
             DefinitionChange::Remove { .. } => known.map(drop).ok_or(DefinitionRefusal::Missing),
             DefinitionChange::Put {
@@ -143,10 +145,10 @@ impl Definitions {
                 }
                 let (count_max, bytes_max) = (at.1.count_max(), at.1.bytes_max());
                 if text.len() > bytes_max {
-                    return Err(DefinitionRefusal::Long(bytes_max));
+                    return Err(DefinitionRefusal::TooLarge(bytes_max));
                 }
-                if known.is_none() && self.of(at.0, at.1).count() >= count_max {
-                    return Err(DefinitionRefusal::Many(count_max));
+                if known.is_none() && self.for_tenant(at.0, at.1).count() >= count_max {
+                    return Err(DefinitionRefusal::TooMany(count_max));
                 }
                 Ok(())
             }
@@ -170,7 +172,7 @@ impl Definitions {
 
     /// Says what has to be written; `None`: the change was refused.
     pub(super) fn apply(&mut self, change: DefinitionChange) -> Option<DefinitionKey> {
-        self.judge(&change).ok()?;
+        self.validate(&change).ok()?;
         self.version += 1;
         match change {
             DefinitionChange::Remove { at } => {
@@ -196,7 +198,7 @@ impl Definitions {
         }
     }
 
-    pub(super) fn write(&self, at: &DefinitionKey, rows: &mut Rows<'_>) {
+    pub(super) fn write(&self, at: &DefinitionKey, rows: &mut RowWriter<'_>) {
         rows.put(rows.space.extra(HEAD), codec::encode(&self.version));
         let definition = self.get(at).map(|definition| codec::encode(&**definition));
         rows::put(&[DEFINITIONS, &codec::encode(at)].concat(), definition, rows);
@@ -209,7 +211,7 @@ impl Definitions {
             version: rows::read(shared, HEAD)?,
             ..Self::default()
         };
-        rows::each(shared, DEFINITIONS, |at, definition: Definition| {
+        rows::for_each(shared, DEFINITIONS, |at, definition: Definition| {
             all.by_key.insert(at, Arc::new(definition));
         })?;
         Ok(all)
@@ -220,7 +222,7 @@ const HEAD: &[u8] = b"definitions";
 const DEFINITIONS: &[u8] = b"definition/";
 
 impl DefinitionChange {
-    pub fn about(&self) -> &DefinitionKey {
+    pub fn key(&self) -> &DefinitionKey {
         match self {
             Self::Put { at, .. } | Self::Remove { at } => at,
         }
@@ -246,21 +248,21 @@ mod tests {
     }
 
     #[test]
-    fn whoever_changes_what_others_have_changed_is_refused() {
+    fn stale_revision_is_rejected() {
         let mut all = Definitions::default();
         assert!(all.apply(put(at(1, "a"), Some(0))).is_some());
-        assert_eq!(all.judge(&put(at(1, "a"), Some(0))), Err(DefinitionRefusal::Stale));
+        assert_eq!(all.validate(&put(at(1, "a"), Some(0))), Err(DefinitionRefusal::Stale));
         assert!(all.apply(put(at(1, "a"), Some(1))).is_some());
         assert_eq!(all.get(&at(1, "a")).unwrap().revision, 2);
         let remove = DefinitionChange::Remove { at: at(1, "a") };
         assert!(all.apply(remove.clone()).is_some());
-        assert_eq!(all.judge(&remove), Err(DefinitionRefusal::Missing));
+        assert_eq!(all.validate(&remove), Err(DefinitionRefusal::Missing));
         all.apply(put(at(1, "a"), None)).unwrap();
         assert_eq!(all.get(&at(1, "a")).unwrap().revision, 4, "a number returned");
     }
 
     #[test]
-    fn only_a_put_of_the_same_content_is_no_change() {
+    fn only_identical_put_is_a_no_op() {
         let with = |name: &str, text: &str| DefinitionChange::Put {
             at: at(1, name),
             text: text.into(),
@@ -282,17 +284,20 @@ mod tests {
     }
 
     #[test]
-    fn each_tenant_has_so_many() {
+    fn count_limit_is_per_tenant() {
         let mut all = Definitions::default();
-        let most = DefinitionKind::Route.count_max();
-        for number in 0..most {
+        let limit = DefinitionKind::Route.count_max();
+        for number in 0..limit {
             assert!(all.apply(put(at(1, &number.to_string()), None)).is_some());
         }
-        assert_eq!(all.judge(&put(at(1, "more"), None)), Err(DefinitionRefusal::Many(most)));
-        assert_eq!(all.judge(&put(at(1, "0"), None)), Ok(()));
+        assert_eq!(
+            all.validate(&put(at(1, "more"), None)),
+            Err(DefinitionRefusal::TooMany(limit))
+        );
+        assert_eq!(all.validate(&put(at(1, "0"), None)), Ok(()));
         assert!(all.apply(put(at(2, "0"), None)).is_some());
-        let names = all.of(TenantId(2), DefinitionKind::Route).map(|(name, _)| name);
+        let names = all.for_tenant(TenantId(2), DefinitionKind::Route).map(|(name, _)| name);
         assert_eq!(names.collect::<Vec<_>>(), ["0"]);
-        assert_eq!(all.all(DefinitionKind::Route).count(), most + 1);
+        assert_eq!(all.all(DefinitionKind::Route).count(), limit + 1);
     }
 }

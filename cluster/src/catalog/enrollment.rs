@@ -2,7 +2,7 @@
 //! begins with. Either two keys, for every device whose own key is derived from one of them, or
 //! authorities, for every device whose certificate one of them issued.
 
-use actors::device::{Credentials, Key, KeyCare, Owner, Refusal};
+use actors::device::{DeviceCredentials, KeyOwner, KeyProtection, Refusal, SecretKey};
 use actors::id::{DeviceId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -15,14 +15,14 @@ pub const GROUPS_MAX: usize = 100;
 pub const AUTHORITIES_MAX: usize = 2;
 pub const AUTHORITY_BYTES_MAX: usize = 4096;
 /// Groups of all tenants together: the catalog is written whole.
-pub const GROUPS_OF_ALL_MAX: usize = 500;
+pub const GROUPS_TOTAL_MAX: usize = 500;
 /// Bytes of each initial section.
 pub const SECTION_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrollmentGroup {
-    pub primary: Key,
-    pub secondary: Key,
+    pub primary: SecretKey,
+    pub secondary: SecretKey,
     pub enabled: bool,
     /// What registers is a disabled device, until somebody enables it.
     pub quarantine: bool,
@@ -55,12 +55,12 @@ impl Catalog {
     /// The groups of one tenant, by id.
     pub fn groups_of(&self, tenant: TenantId) -> impl Iterator<Item = (&str, &EnrollmentGroup)> {
         let from = self.enrollments.range((tenant, String::new())..);
-        let mine = from.take_while(move |((of, _), _)| *of == tenant);
-        mine.map(|((_, id), group)| (id.as_str(), group))
+        let of_tenant = from.take_while(move |((of, _), _)| *of == tenant);
+        of_tenant.map(|((_, id), group)| (id.as_str(), group))
     }
 
-    pub(crate) fn has_room_for_group(&self, tenant: TenantId) -> bool {
-        self.enrollments.len() < GROUPS_OF_ALL_MAX && self.groups_of(tenant).count() < GROUPS_MAX
+    pub(crate) fn has_capacity_for_group(&self, tenant: TenantId) -> bool {
+        self.enrollments.len() < GROUPS_TOTAL_MAX && self.groups_of(tenant).count() < GROUPS_MAX
     }
 }
 
@@ -71,9 +71,9 @@ impl EnrollmentGroup {
     }
 
     /// The credentials of a device of a group with keys: HMAC-SHA256 of its registration id.
-    pub fn derive(&self, registration: &str) -> Option<Credentials> {
-        let derived = |key: &Key| Key(key.sign(registration.as_bytes()).to_vec());
-        self.has_keys().then(|| Credentials::Keys {
+    pub fn derive(&self, registration: &str) -> Option<DeviceCredentials> {
+        let derived = |key: &SecretKey| SecretKey(key.sign(registration.as_bytes()).to_vec());
+        self.has_keys().then(|| DeviceCredentials::Keys {
             primary: derived(&self.primary),
             secondary: derived(&self.secondary),
         })
@@ -83,27 +83,27 @@ impl EnrollmentGroup {
     ///
     /// # Errors
     /// One of them is none, or cannot be wrapped.
-    pub fn kept(&self, of: (TenantId, &str), care: KeyCare) -> Result<Self, Refusal> {
-        self.each_key(of, |key, owner| care.taken(key, owner))
+    pub fn with_wrapped_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
+        self.map_keys(of, |key, owner| care.import(key, owner))
     }
 
     /// With the keys themselves.
     ///
     /// # Errors
     /// They are wrapped by a root key that is not here.
-    pub fn plain(&self, of: (TenantId, &str), care: KeyCare) -> Result<Self, Refusal> {
-        self.each_key(of, |key, owner| care.plain(key, owner))
+    pub fn with_plaintext_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
+        self.map_keys(of, |key, owner| care.to_plaintext(key, owner))
     }
 
-    fn each_key(
+    fn map_keys(
         &self,
         (tenant, id): (TenantId, &str),
-        change: impl Fn(&Key, &Owner<'_>) -> Result<Key, Refusal>,
+        change: impl Fn(&SecretKey, &KeyOwner<'_>) -> Result<SecretKey, Refusal>,
     ) -> Result<Self, Refusal> {
         if !self.has_keys() {
             return Ok(self.clone());
         }
-        let owner = Owner::EnrollmentGroup { tenant, id };
+        let owner = KeyOwner::EnrollmentGroup { tenant, id };
         Ok(Self {
             primary: change(&self.primary, &owner)?,
             secondary: change(&self.secondary, &owner)?,
@@ -145,10 +145,10 @@ mod tests {
 
     /// As the cloud's own tools derive it.
     #[test]
-    fn keys_are_derived_as_everywhere() {
+    fn key_derivation_matches_azure() {
         let encoding = base64::engine::general_purpose::STANDARD;
         let text = "8isrFI1sGsIlvvFSSFRiMfCNzv21fjbE/+ah/lSh3lF8e2YG1Te7w1KpZhJFFXJrqYKi9yegxkqIChbqOS9Egw==";
-        let key = Key(encoding.decode(text).unwrap());
+        let key = SecretKey(encoding.decode(text).unwrap());
         let group = EnrollmentGroup {
             primary: key.clone(),
             secondary: key,
@@ -162,7 +162,7 @@ mod tests {
             updated: Timestamp(0),
             authorities: Vec::new(),
         };
-        let Some(Credentials::Keys { primary, .. }) = group.derive("sn-007-888-abc-mac-a1-b2-c3-d4-e5-f6") else {
+        let Some(DeviceCredentials::Keys { primary, .. }) = group.derive("sn-007-888-abc-mac-a1-b2-c3-d4-e5-f6") else {
             unreachable!("groups derive keys")
         };
         assert_eq!(
@@ -178,8 +178,8 @@ mod tests {
         };
         assert!(both.check("meters").is_err());
         let certified = EnrollmentGroup {
-            primary: Key(vec![]),
-            secondary: Key(vec![]),
+            primary: SecretKey(vec![]),
+            secondary: SecretKey(vec![]),
             ..both
         };
         assert_eq!(certified.check("meters"), Ok(()));

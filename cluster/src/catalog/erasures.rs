@@ -10,7 +10,7 @@ use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::rows;
-use crate::raft::machine::{GroupShared, Rows};
+use crate::raft::machine::{GroupShared, RowWriter};
 
 const PREFIX: &[u8] = b"erasure/";
 
@@ -26,7 +26,7 @@ pub struct ErasureChange {
 }
 
 impl ErasureChange {
-    pub(super) fn write(&self, batch: &mut Rows<'_>) {
+    pub(super) fn write(&self, batch: &mut RowWriter<'_>) {
         let name = |erasure: &ErasedDevice| [PREFIX, &codec::encode(erasure)].concat();
         for erasure in &self.added {
             rows::put(&name(erasure), Some(codec::encode(&true)), batch);
@@ -40,13 +40,13 @@ impl ErasureChange {
 /// # Errors
 /// The disk failed or holds damaged bytes.
 pub(crate) fn read(shared: &GroupShared) -> io::Result<Vec<ErasedDevice>> {
-    shared.settle()?;
+    shared.write_back()?;
     let mut all = Vec::new();
-    rows::each(shared, PREFIX, |erasure: ErasedDevice, _: bool| all.push(erasure))?;
+    rows::for_each(shared, PREFIX, |erasure: ErasedDevice, _: bool| all.push(erasure))?;
     Ok(all)
 }
 
 /// For a restored catalog: its erasures belong to the backup that it came from.
-pub(super) fn clear(batch: &mut Rows<'_>) {
+pub(super) fn clear(batch: &mut RowWriter<'_>) {
     batch.delete_range(batch.space.extras(PREFIX));
 }

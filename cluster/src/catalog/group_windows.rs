@@ -16,6 +16,6 @@ pub type GroupWindows = BTreeMap<(TenantId, String), (u64, Timestamp)>;
 /// # Errors
 /// The disk failed or holds damaged bytes.
 pub(crate) fn read(shared: &GroupShared) -> io::Result<GroupWindows> {
-    shared.settle()?;
+    shared.write_back()?;
     super::rows::read(shared, ROW)
 }

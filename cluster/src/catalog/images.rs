@@ -17,7 +17,7 @@ pub const IMAGE_BYTES_MAX: u64 = 2 << 30;
 pub const NAME_CHARS_MAX: usize = 128;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Images {
+pub struct ImageRegistry {
     /// Raised by every change.
     pub version: u64,
     pub by_id: BTreeMap<(TenantId, ImageId), Image>,
@@ -54,25 +54,25 @@ pub enum ImageChange {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImageRefusal {
     #[error("there are {IMAGES_MAX} images already; remove some")]
-    Many,
+    TooMany,
     #[error("the images would have {sum} bytes together, and artifacts.bytes_max allows {max}; remove some")]
-    Large { sum: u64, max: u64 },
+    TotalTooLarge { sum: u64, max: u64 },
     #[error("a name has 1 to {NAME_CHARS_MAX} characters, none of them a control character")]
-    Name,
+    InvalidName,
     #[error("an image has 1 to {IMAGE_BYTES_MAX} bytes")]
-    Size,
+    InvalidSize,
     #[error("the tenant has no such image")]
     Missing,
 }
 
-impl Images {
+impl ImageRegistry {
     pub fn get(&self, tenant: TenantId, id: ImageId) -> Option<&Image> {
         self.by_id.get(&(tenant, id))
     }
 
     /// Those of one tenant, in the order of their ids.
-    pub fn of(&self, tenant: TenantId) -> impl Iterator<Item = (ImageId, &Image)> {
-        let own = self.by_id.iter().filter(move |((of, _), _)| *of == tenant);
+    pub fn for_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (ImageId, &Image)> {
+        let own = self.by_id.iter().filter(move |((owner, _), _)| *owner == tenant);
         own.map(|((_, id), image)| (*id, image))
     }
 
@@ -90,7 +90,7 @@ impl Images {
 
     /// # Errors
     /// The change is refused.
-    pub fn judge(&self, change: &ImageChange) -> Result<(), ImageRefusal> {
+    pub fn validate(&self, change: &ImageChange) -> Result<(), ImageRefusal> {
         let (tenant, id, image, bytes_max) = match change {
             ImageChange::Remove { tenant, id } => {
                 return self.get(*tenant, *id).map(drop).ok_or(ImageRefusal::Missing);
@@ -105,14 +105,14 @@ impl Images {
         if self.get(tenant, id).is_some() {
             return Ok(());
         }
-        if !is_name(&image.name) {
-            return Err(ImageRefusal::Name);
+        if !is_valid_name(&image.name) {
+            return Err(ImageRefusal::InvalidName);
         }
         if !(1..=IMAGE_BYTES_MAX).contains(&image.size) {
-            return Err(ImageRefusal::Size);
+            return Err(ImageRefusal::InvalidSize);
         }
         if self.by_id.len() >= IMAGES_MAX {
-            return Err(ImageRefusal::Many);
+            return Err(ImageRefusal::TooMany);
         }
         let mut files = self.files();
         if files.insert(id, image.size).is_some() {
@@ -120,7 +120,7 @@ impl Images {
         }
         let sum = files.values().sum();
         match sum > bytes_max {
-            true => Err(ImageRefusal::Large { sum, max: bytes_max }),
+            true => Err(ImageRefusal::TotalTooLarge { sum, max: bytes_max }),
             false => Ok(()),
         }
     }
@@ -130,7 +130,7 @@ impl Images {
     /// # Errors
     /// It is refused, and changes nothing.
     pub fn apply(&mut self, change: ImageChange) -> Result<(), ImageRefusal> {
-        self.judge(&change)?;
+        self.validate(&change)?;
         match change {
             ImageChange::Add { tenant, id, .. } if self.get(tenant, id).is_some() => return Ok(()),
             ImageChange::Add { tenant, id, image, .. } => drop(self.by_id.insert((tenant, id), image)),
@@ -142,14 +142,14 @@ impl Images {
 }
 
 impl ImageChange {
-    pub fn about(&self) -> (TenantId, ImageId) {
+    pub fn key(&self) -> (TenantId, ImageId) {
         match self {
             Self::Add { tenant, id, .. } | Self::Remove { tenant, id } => (*tenant, *id),
         }
     }
 }
 
-pub fn is_name(text: &str) -> bool {
+pub fn is_valid_name(text: &str) -> bool {
     let chars = text.chars().count();
     (1..=NAME_CHARS_MAX).contains(&chars) && !text.chars().any(char::is_control)
 }
@@ -180,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_its_tenants_and_its_bytes_count_once() {
-        let mut images = Images::default();
+    fn shared_image_counts_once() {
+        let mut images = ImageRegistry::default();
         images.apply(add(A, id(1), 60)).unwrap();
         images.apply(add(B, id(1), 60)).unwrap();
         assert_eq!(images.files(), BTreeMap::from([(id(1), 60)]));
         assert_eq!(
-            images.judge(&add(A, id(2), 41)),
-            Err(ImageRefusal::Large { sum: 101, max: 100 })
+            images.validate(&add(A, id(2), 41)),
+            Err(ImageRefusal::TotalTooLarge { sum: 101, max: 100 })
         );
         images.apply(add(A, id(2), 40)).unwrap();
         let version = images.version;
@@ -197,11 +197,11 @@ mod tests {
         images.apply(remove.clone()).unwrap();
         assert_eq!(images.apply(remove), Err(ImageRefusal::Missing));
         assert_eq!(images.owners(id(1)).collect::<Vec<_>>(), [B]);
-        assert_eq!(images.of(A).map(|(id, _)| id).collect::<Vec<_>>(), [id(2)]);
+        assert_eq!(images.for_tenant(A).map(|(id, _)| id).collect::<Vec<_>>(), [id(2)]);
     }
 
     #[test]
-    fn what_is_no_image_is_refused() {
+    fn invalid_image_is_rejected() {
         let named = |name: &str| match add(A, id(1), 1) {
             ImageChange::Add { image, .. } => ImageChange::Add {
                 tenant: A,
@@ -214,14 +214,18 @@ mod tests {
             },
             other => other,
         };
-        let images = Images::default();
+        let images = ImageRegistry::default();
         let long = "ä".repeat(NAME_CHARS_MAX);
-        assert_eq!(images.judge(&named(&long)), Ok(()));
+        assert_eq!(images.validate(&named(&long)), Ok(()));
         for name in ["", "a\nb", &format!("{long}x")] {
-            assert_eq!(images.judge(&named(name)), Err(ImageRefusal::Name), "{name:?}");
+            assert_eq!(
+                images.validate(&named(name)),
+                Err(ImageRefusal::InvalidName),
+                "{name:?}"
+            );
         }
         for size in [0, IMAGE_BYTES_MAX + 1] {
-            assert_eq!(images.judge(&add(A, id(1), size)), Err(ImageRefusal::Size));
+            assert_eq!(images.validate(&add(A, id(1), size)), Err(ImageRefusal::InvalidSize));
         }
     }
 }

@@ -6,31 +6,31 @@ use std::io;
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::wire::codec;
 
-use super::jobs::{JobChange, JobKey, Jobs, Touched};
-use super::plan::Listed;
-use super::rows::{self, each, invalid, put};
-use crate::raft::machine::{GroupShared, Rows};
-use crate::storage::keys::Space;
+use super::jobs::{JobChange, JobKey, JobRegistry, ModifiedEntries};
+use super::plan::ShardDeviceList;
+use super::rows::{self, for_each, invalid, put};
+use crate::raft::machine::{GroupShared, RowWriter};
+use crate::storage::keys::KeySpace;
 
 const HEAD: &[u8] = b"jobs";
 const JOBS: &[u8] = b"job/";
 const CONFIGURATIONS: &[u8] = b"configuration/";
 /// Devices that a job names, of one shard each.
-const LISTED: &[u8] = b"listed/";
+const DEVICE_LISTS: &[u8] = b"listed/";
 
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub(super) fn read(shared: &GroupShared) -> io::Result<Jobs> {
-    let mut jobs = Jobs::default();
+pub(super) fn read(shared: &GroupShared) -> io::Result<JobRegistry> {
+    let mut jobs = JobRegistry::default();
     (jobs.version, jobs.last) = rows::read(shared, HEAD)?;
-    each(shared, JOBS, |at: JobKey, job| jobs.put_job(at, job))?;
-    each(shared, CONFIGURATIONS, |at: (TenantId, String), record| {
+    for_each(shared, JOBS, |at: JobKey, job| jobs.put_job(at, job))?;
+    for_each(shared, CONFIGURATIONS, |at: (TenantId, String), record| {
         jobs.put_configuration(at, record);
     })?;
     Ok(jobs)
 }
 
-pub(super) fn write(jobs: &Jobs, touched: &Touched, rows: &mut Rows<'_>) {
+pub(super) fn write(jobs: &JobRegistry, touched: &ModifiedEntries, rows: &mut RowWriter<'_>) {
     rows.put(rows.space.extra(HEAD), codec::encode(&(jobs.version, jobs.last)));
     for at in &touched.jobs {
         let job = jobs.job(*at).map(|job| codec::encode(&**job));
@@ -43,7 +43,7 @@ pub(super) fn write(jobs: &Jobs, touched: &Touched, rows: &mut Rows<'_>) {
 }
 
 /// Keeps the devices that a new job names until all have their shares.
-pub(super) fn write_lists(jobs: &Jobs, change: &JobChange, shards: u16, rows: &mut Rows<'_>) {
+pub(super) fn write_lists(jobs: &JobRegistry, change: &JobChange, shards: u16, rows: &mut RowWriter<'_>) {
     match change {
         JobChange::Create { at, devices, .. } => {
             let mut lists: BTreeMap<ShardId, Vec<&DeviceId>> = BTreeMap::new();
@@ -52,26 +52,28 @@ pub(super) fn write_lists(jobs: &Jobs, change: &JobChange, shards: u16, rows: &m
                 lists.entry(shard).or_default().push(device);
             }
             for (shard, list) in lists {
-                rows.put(listed(rows.space, *at, shard), codec::encode(&list));
+                rows.put(list_key(rows.space, *at, shard), codec::encode(&list));
             }
         }
         JobChange::Addressed { at, .. } if jobs.job(*at).is_some_and(|job| job.is_addressed(shards)) => {
-            rows.delete_range(rows.space.extras(&[LISTED, &codec::encode(at)].concat()));
+            rows.delete_range(rows.space.extras(&[DEVICE_LISTS, &codec::encode(at)].concat()));
         }
         _ => {}
     }
 }
 
-fn listed(space: Space, at: JobKey, shard: ShardId) -> Vec<u8> {
-    space.extra(&[LISTED, &codec::encode(&(at, shard))].concat())
+fn list_key(space: KeySpace, at: JobKey, shard: ShardId) -> Vec<u8> {
+    space.extra(&[DEVICE_LISTS, &codec::encode(&(at, shard))].concat())
 }
 
 /// The devices of one shard that a job names.
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn list(shared: &GroupShared, at: JobKey, shard: ShardId) -> io::Result<Listed> {
+pub fn list(shared: &GroupShared, at: JobKey, shard: ShardId) -> io::Result<ShardDeviceList> {
     let (space, view) = shared.pinned()?;
-    let bytes = view.get(&listed(space, at, shard))?;
-    bytes.map_or(Ok(Listed::new()), |bytes| codec::decode(&bytes).map_err(invalid))
+    let bytes = view.get(&list_key(space, at, shard))?;
+    bytes.map_or(Ok(ShardDeviceList::new()), |bytes| {
+        codec::decode(&bytes).map_err(invalid)
+    })
 }

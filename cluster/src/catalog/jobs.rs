@@ -6,20 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use actors::device::jobs::{Configuration, Counts, Halt, Order, Standing, EVERYBODY};
-use actors::device::{JobId, Why};
+use actors::device::jobs::{ActiveJob, ActiveJobSet, Configuration, ExecutionCounts, JobHalt, POSITIONS_END};
+use actors::device::{ExecutionReason, JobId};
 use actors::id::{DeviceId, ShardId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::plan::{Plan, Rate, SettingsText};
+use super::plan::{JobPlan, Rate, SettingsText};
 
 /// Jobs of one tenant that have not ended.
 pub const RUNNING_MAX: usize = 64;
 /// … of those, jobs that rules have made: people can always make some.
-pub const OF_RULES_MAX: usize = 48;
+pub const RULE_JOBS_MAX: usize = 48;
 /// Jobs of one tenant that are kept; the oldest that have ended give way.
-pub const KEPT_MAX: usize = 1_000;
+pub const RETAINED_MAX: usize = 1_000;
 /// Configurations of one tenant.
 pub const CONFIGURATIONS_MAX: usize = 100;
 /// Devices that a job can name one by one.
@@ -28,15 +28,15 @@ pub const LISTED_MAX: usize = 100_000;
 pub const LISTED_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Job {
+pub struct JobRecord {
     pub name: String,
     /// Who asked for it.
     pub by: String,
     pub created: Timestamp,
-    pub plan: Plan,
+    pub plan: JobPlan,
     /// What was asked for, as JSON, for people.
-    pub told: String,
-    pub stage: Stage,
+    pub request_json: String,
+    pub stage: JobStage,
     /// Shards in which every device that it addresses has its share.
     pub addressed: BTreeSet<ShardId>,
     /// Devices that were named and do not exist.
@@ -51,21 +51,21 @@ pub struct Job {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
+pub enum JobStage {
     Addressing,
     Running,
     /// By a person.
     Paused,
     /// Its shares end, for this reason.
-    Stopping(Why),
+    Stopping(ExecutionReason),
     /// … and have.
-    Stopped(Why),
+    Stopped(ExecutionReason),
     Ended,
 }
 
-impl Stage {
+impl JobStage {
     /// In a word, as `holdfast job show` has it.
-    pub fn told(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Addressing => "addressing",
             Self::Running => "running",
@@ -75,7 +75,7 @@ impl Stage {
         }
     }
 
-    pub fn is_over(self) -> bool {
+    pub fn is_finished(self) -> bool {
         matches!(self, Self::Ended | Self::Stopped(_))
     }
 
@@ -109,7 +109,7 @@ pub enum JobChange {
     /// Refused when the id is not the next one.
     Create {
         at: JobKey,
-        job: Box<Job>,
+        job: Box<JobRecord>,
         devices: Vec<DeviceId>,
         /// The configuration that the job brings.
         configuration: Option<(String, Box<ConfigurationRecord>)>,
@@ -120,20 +120,20 @@ pub enum JobChange {
         unknown: u64,
     },
     /// The next wave may begin.
-    Open {
+    OpenWave {
         at: JobKey,
         opened: u64,
         now: Timestamp,
     },
     /// Enough of the last wave are done, or no more.
-    Proven {
+    SetThresholdMet {
         at: JobKey,
         since: Option<Timestamp>,
     },
     /// Refused when the job is over, or the step makes no sense.
-    Steer {
+    SetStage {
         at: JobKey,
-        to: Stage,
+        to: JobStage,
         now: Timestamp,
     },
     /// Adds devices to the current wave. From [`actors::level::Level::JOB_CONTROL`] on.
@@ -145,11 +145,11 @@ pub enum JobChange {
 
 impl JobChange {
     /// When it was asked for, where it says so.
-    pub(super) fn told_at(&self) -> Option<Timestamp> {
+    pub(super) fn requested_at(&self) -> Option<Timestamp> {
         match self {
             Self::Create { job, .. } => Some(job.created),
-            Self::Open { now, .. } | Self::Steer { now, .. } => Some(*now),
-            Self::Addressed { .. } | Self::Proven { .. } | Self::Extend { .. } => None,
+            Self::OpenWave { now, .. } | Self::SetStage { now, .. } => Some(*now),
+            Self::Addressed { .. } | Self::SetThresholdMet { .. } | Self::Extend { .. } => None,
         }
     }
 
@@ -157,46 +157,46 @@ impl JobChange {
         match self {
             Self::Create { at, .. }
             | Self::Addressed { at, .. }
-            | Self::Open { at, .. }
-            | Self::Proven { at, .. }
+            | Self::OpenWave { at, .. }
+            | Self::SetThresholdMet { at, .. }
             | Self::Extend { at, .. }
-            | Self::Steer { at, .. } => *at,
+            | Self::SetStage { at, .. } => *at,
         }
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Jobs {
+pub struct JobRegistry {
     /// Raised by every change.
     pub version: u64,
     /// The last id that was given out.
     pub last: JobId,
-    jobs: BTreeMap<JobKey, Arc<Job>>,
+    jobs: BTreeMap<JobKey, Arc<JobRecord>>,
     configurations: BTreeMap<(TenantId, String), Arc<ConfigurationRecord>>,
 }
 
 /// Which entries a change has touched.
 #[derive(Debug, Default)]
-pub struct Touched {
+pub struct ModifiedEntries {
     pub jobs: Vec<JobKey>,
     pub configurations: Vec<(TenantId, String)>,
 }
 
-impl Jobs {
-    pub fn job(&self, at: JobKey) -> Option<&Arc<Job>> {
+impl JobRegistry {
+    pub fn job(&self, at: JobKey) -> Option<&Arc<JobRecord>> {
         self.jobs.get(&at)
     }
 
     /// Of one tenant, the newest first.
-    pub fn of(&self, tenant: TenantId) -> impl Iterator<Item = (JobId, &Arc<Job>)> {
+    pub fn for_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (JobId, &Arc<JobRecord>)> {
         let range = self.jobs.range((tenant, JobId(0))..=(tenant, JobId(u64::MAX)));
         range.rev().map(|((_, id), job)| (*id, job))
     }
 
     /// Those of all tenants that are not over.
-    pub fn live(&self) -> impl Iterator<Item = (JobKey, &Arc<Job>)> {
-        let live = self.jobs.iter().filter(|(_, job)| !job.stage.is_over());
-        live.map(|(at, job)| (*at, job))
+    pub fn unfinished(&self) -> impl Iterator<Item = (JobKey, &Arc<JobRecord>)> {
+        let unfinished = self.jobs.iter().filter(|(_, job)| !job.stage.is_finished());
+        unfinished.map(|(at, job)| (*at, job))
     }
 
     /// In the order of their names.
@@ -204,7 +204,7 @@ impl Jobs {
         let from = (tenant, String::new());
         let range = self.configurations.range(from..);
         range
-            .take_while(move |((of, _), _)| *of == tenant)
+            .take_while(move |((owner, _), _)| *owner == tenant)
             .map(|((_, id), record)| (id.as_str(), record))
     }
 
@@ -213,7 +213,7 @@ impl Jobs {
     }
 
     /// Entries as they lie on the disk.
-    pub(super) fn put_job(&mut self, at: JobKey, job: Job) {
+    pub(super) fn put_job(&mut self, at: JobKey, job: JobRecord) {
         self.jobs.insert(at, Arc::new(job));
     }
 
@@ -222,13 +222,13 @@ impl Jobs {
     }
 
     /// What has to be written; `None`: the change was refused.
-    pub(crate) fn apply(&mut self, change: &JobChange) -> Option<Touched> {
-        let mut touched = Touched::default();
+    pub(crate) fn apply(&mut self, change: &JobChange) -> Option<ModifiedEntries> {
+        let mut touched = ModifiedEntries::default();
         match change {
             JobChange::Create {
                 at, job, configuration, ..
             } => {
-                if at.1 .0 != self.last.0 + 1 || !self.has_room(at.0) {
+                if at.1 .0 != self.last.0 + 1 || !self.has_capacity(at.0) {
                     return None;
                 }
                 self.last = at.1;
@@ -238,15 +238,15 @@ impl Jobs {
                     self.configurations.insert(id.clone(), Arc::new((**record).clone()));
                     touched.configurations.push(id);
                 }
-                touched.jobs.extend(self.forget_oldest(at.0));
+                touched.jobs.extend(self.evict_oldest(at.0));
             }
             change => {
                 let at = change.at();
-                let mut job = Job::clone(self.jobs.get(&at)?);
+                let mut job = JobRecord::clone(self.jobs.get(&at)?);
                 if !job.change(change) {
                     return None;
                 }
-                touched.configurations = self.follow(at, &job);
+                touched.configurations = self.sync_configuration(at, &job);
                 self.jobs.insert(at, Arc::new(job));
             }
         }
@@ -257,10 +257,10 @@ impl Jobs {
 
     /// Whether the job driver decided this change before an operator advanced the job, and would overwrite that.
     pub(crate) fn undoes_advance(&self, change: &JobChange) -> bool {
-        let JobChange::Proven { at, since } = change else {
+        let JobChange::SetThresholdMet { at, since } = change else {
             return false;
         };
-        let advanced = Some(Job::ADVANCED);
+        let advanced = Some(JobRecord::ADVANCED);
         *since != advanced && self.job(*at).is_some_and(|job| job.proven_since == advanced)
     }
 
@@ -268,7 +268,7 @@ impl Jobs {
     pub fn link_revoked_by(&self, tenant: TenantId, signature: &str) -> Option<JobId> {
         let mut revoked_by = None;
         for (id, job) in self
-            .of(tenant)
+            .for_tenant(tenant)
             .filter(|(_, job)| job.plan.firmware_order_contains(signature))
         {
             if job.stage.is_active() {
@@ -279,37 +279,42 @@ impl Jobs {
         revoked_by
     }
 
-    pub fn has_room(&self, tenant: TenantId) -> bool {
-        self.of(tenant).filter(|(_, job)| !job.stage.is_over()).count() < RUNNING_MAX
+    pub fn has_capacity(&self, tenant: TenantId) -> bool {
+        self.for_tenant(tenant)
+            .filter(|(_, job)| !job.stage.is_finished())
+            .count()
+            < RUNNING_MAX
     }
 
-    pub fn has_room_for_rules(&self, tenant: TenantId) -> bool {
-        let of_rules = self.of(tenant).filter(|(_, job)| job.plan.target.is_of_rule());
-        self.has_room(tenant) && of_rules.filter(|(_, job)| !job.stage.is_over()).count() < OF_RULES_MAX
+    pub fn has_capacity_for_rule_job(&self, tenant: TenantId) -> bool {
+        let of_rules = self
+            .for_tenant(tenant)
+            .filter(|(_, job)| job.plan.target.is_from_rule());
+        self.has_capacity(tenant) && of_rules.filter(|(_, job)| !job.stage.is_finished()).count() < RULE_JOBS_MAX
     }
 
-    fn forget_oldest(&mut self, tenant: TenantId) -> Option<JobKey> {
-        if self.of(tenant).count() <= KEPT_MAX {
+    fn evict_oldest(&mut self, tenant: TenantId) -> Option<JobKey> {
+        if self.for_tenant(tenant).count() <= RETAINED_MAX {
             return None;
         }
-        let over = self.of(tenant).filter(|(_, job)| job.stage.is_over());
-        let oldest = (tenant, over.map(|(id, _)| id).last()?);
+        let finished = self.for_tenant(tenant).filter(|(_, job)| job.stage.is_finished());
+        let oldest = (tenant, finished.map(|(id, _)| id).last()?);
         self.jobs.remove(&oldest);
         Some(oldest)
     }
 
     /// The configuration that a job brings goes as far as the job.
-    fn follow(&mut self, (tenant, id): JobKey, job: &Job) -> Vec<(TenantId, String)> {
-        let brought = self.configurations(tenant).find(|(_, record)| record.job == id);
-        let Some(name) = brought.map(|(name, _)| (tenant, name.to_owned())) else {
+    fn sync_configuration(&mut self, (tenant, id): JobKey, job: &JobRecord) -> Vec<(TenantId, String)> {
+        let rolled_out = self.configurations(tenant).find(|(_, record)| record.job == id);
+        let Some(name) = rolled_out.map(|(name, _)| (tenant, name.to_owned())) else {
             return Vec::new();
         };
         let mut record = ConfigurationRecord::clone(&self.configurations[&name]);
         record.opened = job.opened;
-        if job.stage == Stage::Ended {
-            (record.opened, record.former) = (EVERYBODY, None);
+        if job.stage == JobStage::Ended {
+            (record.opened, record.former) = (POSITIONS_END, None);
         }
-        match record.current.is_none() && job.stage == Stage::Ended {
+        match record.current.is_none() && job.stage == JobStage::Ended {
             true => drop(self.configurations.remove(&name)),
             false => drop(self.configurations.insert(name.clone(), Arc::new(record))),
         }
@@ -317,8 +322,10 @@ impl Jobs {
     }
 
     /// The same, as devices go by it. What a later version has written and this one cannot read holds for nobody.
-    pub fn standing(&self) -> Standing {
-        let orders = self.live().filter_map(|(at, job)| Some((at, Arc::new(job.order()?))));
+    pub fn standing(&self) -> ActiveJobSet {
+        let orders = self
+            .unfinished()
+            .filter_map(|(at, job)| Some((at, Arc::new(job.order()?))));
         let mut configurations: BTreeMap<TenantId, Vec<Configuration>> = BTreeMap::new();
         for ((tenant, id), record) in &self.configurations {
             let read = |text: &Option<SettingsText>| text.as_ref().and_then(|text| text.read().ok());
@@ -328,27 +335,27 @@ impl Jobs {
                 job: record.job,
                 opened: record.opened,
                 current: read(&record.current),
-                former: read(&record.former),
+                previous: read(&record.former),
             });
         }
         for of_tenant in configurations.values_mut() {
             of_tenant.sort_by(|a, b| b.priority.cmp(&a.priority).then_with(|| a.id.cmp(&b.id)));
         }
-        Standing {
+        ActiveJobSet {
             version: self.version,
-            orders: orders.collect(),
+            jobs: orders.collect(),
             configurations,
-            ..Standing::default()
+            ..ActiveJobSet::default()
         }
     }
 }
 
-impl Job {
-    /// In the place of [`Job::proven_since`]: a person lets the next wave begin.
+impl JobRecord {
+    /// In the place of [`JobRecord::proven_since`]: a person lets the next wave begin.
     pub const ADVANCED: Timestamp = Timestamp(0);
 
     fn change(&mut self, change: &JobChange) -> bool {
-        if self.stage.is_over() {
+        if self.stage.is_finished() {
             return false;
         }
         match change {
@@ -357,14 +364,14 @@ impl Job {
                     self.unknown += unknown;
                 }
             }
-            JobChange::Open { opened, now, .. } => {
+            JobChange::OpenWave { opened, now, .. } => {
                 if *opened <= self.opened {
                     return false;
                 }
                 (self.opened, self.proven_since) = (*opened, None);
                 self.waves.push(*now);
-                if self.stage == Stage::Addressing {
-                    self.stage = Stage::Running;
+                if self.stage == JobStage::Addressing {
+                    self.stage = JobStage::Running;
                 }
             }
             JobChange::Extend { opened, .. } => {
@@ -373,21 +380,21 @@ impl Job {
                 }
                 self.opened = *opened;
             }
-            JobChange::Proven { since, .. } => self.proven_since = *since,
-            JobChange::Steer { to, now, .. } => {
-                let fits = match to {
-                    Stage::Paused => matches!(self.stage, Stage::Running | Stage::Addressing),
-                    Stage::Running => self.stage == Stage::Paused,
-                    Stage::Stopping(_) => !matches!(self.stage, Stage::Stopping(_)),
-                    Stage::Stopped(why) => self.stage == Stage::Stopping(*why),
-                    Stage::Ended => !matches!(self.stage, Stage::Stopping(_)),
-                    Stage::Addressing => false,
+            JobChange::SetThresholdMet { since, .. } => self.proven_since = *since,
+            JobChange::SetStage { to, now, .. } => {
+                let is_valid = match to {
+                    JobStage::Paused => matches!(self.stage, JobStage::Running | JobStage::Addressing),
+                    JobStage::Running => self.stage == JobStage::Paused,
+                    JobStage::Stopping(_) => !matches!(self.stage, JobStage::Stopping(_)),
+                    JobStage::Stopped(reason) => self.stage == JobStage::Stopping(*reason),
+                    JobStage::Ended => !matches!(self.stage, JobStage::Stopping(_)),
+                    JobStage::Addressing => false,
                 };
-                if !fits {
+                if !is_valid {
                     return false;
                 }
                 self.stage = *to;
-                if to.is_over() {
+                if to.is_finished() {
                     self.ended = Some(*now);
                 }
             }
@@ -396,18 +403,18 @@ impl Job {
         true
     }
 
-    fn order(&self) -> Option<Order> {
-        Some(Order {
-            work: self.plan.work.clone(),
+    fn order(&self) -> Option<ActiveJob> {
+        Some(ActiveJob {
+            action: self.plan.work.clone(),
             opened: self.opened,
             halt: match self.stage {
-                Stage::Paused => Some(Halt::Paused),
-                Stage::Stopping(why) | Stage::Stopped(why) => Some(Halt::Stopped(why)),
-                Stage::Addressing | Stage::Running | Stage::Ended => None,
+                JobStage::Paused => Some(JobHalt::Paused),
+                JobStage::Stopping(reason) | JobStage::Stopped(reason) => Some(JobHalt::Stopped(reason)),
+                JobStage::Addressing | JobStage::Running | JobStage::Ended => None,
             },
             until: self.plan.until,
             silence_secs: self.plan.silence_secs,
-            proof: self.plan.proof().ok()?,
+            success: self.plan.proof().ok()?,
             window: self.plan.window().ok()?,
         })
     }
@@ -425,13 +432,13 @@ impl Job {
 
 /// What a job has come to, over all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
-    pub counts: Counts,
+pub struct JobTotals {
+    pub counts: ExecutionCounts,
     /// Shares that may begin and have not, at most a thousand of each shard.
     pub queued: u64,
 }
 
-impl Tally {
+impl JobTotals {
     pub fn add(&mut self, other: &Self) {
         self.counts.add(&other.counts);
         self.queued += other.queued;
@@ -442,7 +449,7 @@ impl Tally {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobTallies {
     /// One for each job, in the order of the request.
-    pub tallies: Vec<Tally>,
+    pub tallies: Vec<JobTotals>,
     /// The shards that did not answer, in ascending order. Their devices are in no count.
     pub missing: Vec<ShardId>,
     pub shard_count: u16,
@@ -451,14 +458,14 @@ pub struct JobTallies {
 impl JobTallies {
     pub fn new(jobs: usize, shard_count: u16) -> Self {
         Self {
-            tallies: vec![Tally::default(); jobs],
+            tallies: vec![JobTotals::default(); jobs],
             missing: Vec::new(),
             shard_count,
         }
     }
 
     /// Adds a shard's answer. `None`: it gave none.
-    pub(crate) fn add(&mut self, shard: ShardId, answer: Option<Vec<Tally>>) {
+    pub(crate) fn add(&mut self, shard: ShardId, answer: Option<Vec<JobTotals>>) {
         match answer {
             Some(counts) => self.tallies.iter_mut().zip(&counts).for_each(|(all, one)| all.add(one)),
             None => self.missing.push(shard),

@@ -39,25 +39,25 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use access::{Access, AccessChange, ApiToken};
+pub use access::{AccessChange, AccessControl, ApiToken};
 pub use change::CatalogCommand;
 pub use definitions::{Definition, DefinitionChange, DefinitionKey, DefinitionKind, Definitions};
 pub use enrollment::{EnrollmentGroup, Reprovision, AUTHORITIES_MAX, AUTHORITY_BYTES_MAX};
 pub use erasures::{ErasedDevice, ErasureChange};
-pub use images::{Image, ImageChange, Images};
-pub use jobs::{Job, JobChange, JobKey, Jobs};
+pub use images::{Image, ImageChange, ImageRegistry};
+pub use jobs::{JobChange, JobKey, JobRecord, JobRegistry};
 pub use policy::{AccessPolicy, PolicyChange};
-pub use tenants::{Quota, QuotaSettings, Tenant, TenantChange, TenantSettings, Tenants};
+pub use tenants::{QuotaSettings, TenantChange, TenantQuota, TenantRecord, TenantSettings, Tenants};
 pub use token::JoinToken;
 pub use write::write_catalog;
 
 use rows::read;
 
-use crate::address::Address;
-use crate::audit::chains::Chains;
-use crate::raft::machine::{Apply, GroupMeta, GroupShared, Position, Rows};
-use crate::raft::types::Applied;
-use crate::storage::keys::{self, Space};
+use crate::address::NodeAddress;
+use crate::audit::chains::AuditChains;
+use crate::raft::machine::{GroupApplication, GroupMeta, GroupShared, RaftPosition, RowWriter};
+use crate::raft::types::ApplyResult;
+use crate::storage::keys::{self, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateStore};
 
 /// The replicated document.
@@ -78,7 +78,7 @@ pub struct Catalog {
     /// By id.
     pub tokens: BTreeMap<String, JoinToken>,
     /// Replicas are being moved.
-    pub moving: Option<Moving>,
+    pub moving: Option<ReplicaMove>,
     /// By tenant and id.
     pub enrollments: BTreeMap<(TenantId, String), EnrollmentGroup>,
 }
@@ -95,11 +95,11 @@ pub struct NodeRecord {
     pub http: String,
     pub peer: String,
     pub draining: bool,
-    pub stage: Stage,
+    pub stage: NodeStage,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
+pub enum NodeStage {
     /// Has an id and has not started yet.
     Joining,
     #[default]
@@ -124,17 +124,17 @@ pub struct Placement {
     /// The first voters, who write the first membership.
     pub founders: Vec<NodeId>,
     /// The membership that `voters` tells of.
-    pub noted: Position,
+    pub noted: RaftPosition,
 }
 
 impl Placement {
-    pub fn founded(voters: Vec<NodeId>) -> Self {
+    pub fn initial(voters: Vec<NodeId>) -> Self {
         Self {
             holders: voters.iter().copied().collect(),
             target: voters.clone(),
             founders: voters.clone(),
             voters,
-            noted: Position::default(),
+            noted: RaftPosition::default(),
         }
     }
 
@@ -152,7 +152,7 @@ impl Placement {
 
 /// Since when replicas are being moved, and how many there were to be moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Moving {
+pub struct ReplicaMove {
     pub since: Timestamp,
     pub replicas: u32,
 }
@@ -171,34 +171,37 @@ impl Catalog {
 
     /// Everybody whose process may take part.
     pub fn present(&self) -> impl Iterator<Item = (NodeId, &NodeRecord)> {
-        let present = self.nodes.iter().filter(|(_, record)| record.stage != Stage::Removed);
+        let present = self
+            .nodes
+            .iter()
+            .filter(|(_, record)| record.stage != NodeStage::Removed);
         present.map(|(id, record)| (*id, record))
     }
 
     /// Those that may be given replicas.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, &NodeRecord)> {
-        self.present().filter(|(_, record)| record.stage == Stage::Member)
+        self.present().filter(|(_, record)| record.stage == NodeStage::Member)
     }
 
     /// The level that all speak who have ever started; `FIRST` while there is nobody.
-    pub fn spoken(&self) -> Level {
+    pub fn common_level(&self) -> Level {
         let levels = self.levels().map(|(_, level)| level);
-        levels.min().unwrap_or_default().min(Level::SPOKEN)
+        levels.min().unwrap_or_default().min(Level::MAX_SUPPORTED)
     }
 
     /// What each speaks who may run.
     pub fn levels(&self) -> impl Iterator<Item = (NodeId, Level)> + '_ {
-        let runs = |record: &&NodeRecord| record.stage != Stage::Lost && !record.version.is_empty();
-        let present = self.present().filter(move |(_, record)| runs(record));
-        present.map(|(id, record)| (id, Level::read(&record.version).1))
+        let may_run = |record: &&NodeRecord| record.stage != NodeStage::Lost && !record.version.is_empty();
+        let present = self.present().filter(move |(_, record)| may_run(record));
+        present.map(|(id, record)| (id, Level::split_version(&record.version).1))
     }
 
-    pub fn stage(&self, node: NodeId) -> Option<Stage> {
+    pub fn stage(&self, node: NodeId) -> Option<NodeStage> {
         self.nodes.get(&node).map(|record| record.stage)
     }
 
     /// Whom to dial, and where.
-    pub fn addresses(&self) -> BTreeMap<NodeId, Address> {
+    pub fn addresses(&self) -> BTreeMap<NodeId, NodeAddress> {
         self.present()
             .filter_map(|(id, record)| Some((id, record.peer.parse().ok()?)))
             .collect()
@@ -212,10 +215,10 @@ impl Catalog {
 
     /// Whether some list of some group names the node as one that has, or shall have, a replica.
     pub fn is_needed(&self, node: NodeId) -> bool {
-        let named = |placement: &Placement| {
+        let lists_node = |placement: &Placement| {
             placement.holders.contains(&node) || placement.voters.contains(&node) || placement.target.contains(&node)
         };
-        self.shards.iter().any(named) || self.group.voters.contains(&node) || self.group.target.contains(&node)
+        self.shards.iter().any(lists_node) || self.group.voters.contains(&node) || self.group.target.contains(&node)
     }
 
     pub fn is_settled(&self) -> bool {
@@ -231,34 +234,34 @@ pub struct CatalogApply {
     shared: Arc<GroupShared>,
     catalog: Catalog,
     published: watch::Sender<Arc<Catalog>>,
-    access: Access,
-    access_published: watch::Sender<Arc<Access>>,
+    access: AccessControl,
+    access_published: watch::Sender<Arc<AccessControl>>,
     tenants: Tenants,
     tenants_published: watch::Sender<Arc<Tenants>>,
-    images: Images,
-    images_published: watch::Sender<Arc<Images>>,
-    chains: Chains,
+    images: ImageRegistry,
+    images_published: watch::Sender<Arc<ImageRegistry>>,
+    chains: AuditChains,
     root: Option<RootId>,
     root_published: watch::Sender<Option<RootId>>,
     level: Level,
     level_published: watch::Sender<Level>,
-    jobs: Jobs,
-    jobs_published: watch::Sender<Arc<Jobs>>,
+    jobs: JobRegistry,
+    jobs_published: watch::Sender<Arc<JobRegistry>>,
     definitions: Definitions,
     definitions_published: watch::Sender<Arc<Definitions>>,
 }
 
 /// What this node has applied of the catalog's group.
-pub struct Watched {
+pub struct CatalogWatches {
     pub catalog: watch::Receiver<Arc<Catalog>>,
-    pub access: watch::Receiver<Arc<Access>>,
+    pub access: watch::Receiver<Arc<AccessControl>>,
     pub tenants: watch::Receiver<Arc<Tenants>>,
-    pub images: watch::Receiver<Arc<Images>>,
+    pub images: watch::Receiver<Arc<ImageRegistry>>,
     /// The root key that wraps, by its check value; `None`: keys are kept as they are.
     pub root: watch::Receiver<Option<RootId>>,
     /// The feature level that is used.
     pub level: watch::Receiver<Level>,
-    pub jobs: watch::Receiver<Arc<Jobs>>,
+    pub jobs: watch::Receiver<Arc<JobRegistry>>,
     pub definitions: watch::Receiver<Arc<Definitions>>,
 }
 
@@ -272,11 +275,11 @@ const LEVEL_ROW: &[u8] = b"level";
 impl CatalogApply {
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn open(shared: Arc<GroupShared>) -> io::Result<(Self, Watched)> {
+    pub fn open(shared: Arc<GroupShared>) -> io::Result<(Self, CatalogWatches)> {
         let catalog: Catalog = read(&shared, ROW)?;
-        let access: Access = read(&shared, ACCESS_ROW)?;
+        let access: AccessControl = read(&shared, ACCESS_ROW)?;
         let tenants: Tenants = read(&shared, TENANTS_ROW)?;
-        let images: Images = read(&shared, IMAGES_ROW)?;
+        let images: ImageRegistry = read(&shared, IMAGES_ROW)?;
         let (published, watched) = watch::channel(Arc::new(catalog.clone()));
         let (access_published, access_watched) = watch::channel(Arc::new(access.clone()));
         let (tenants_published, tenants_watched) = watch::channel(Arc::new(tenants.clone()));
@@ -291,7 +294,7 @@ impl CatalogApply {
         let (definitions_published, definitions_watched) = watch::channel(Arc::new(definitions.clone()));
         Ok((
             Self {
-                chains: Chains::new(shared.store.clone(), shared.shard),
+                chains: AuditChains::new(shared.store.clone(), shared.shard),
                 shared,
                 catalog,
                 published,
@@ -310,7 +313,7 @@ impl CatalogApply {
                 definitions,
                 definitions_published,
             },
-            Watched {
+            CatalogWatches {
                 catalog: watched,
                 access: access_watched,
                 tenants: tenants_watched,
@@ -330,7 +333,7 @@ impl CatalogApply {
     }
 
     /// Whether the command was accepted by the document it is for.
-    fn change(&mut self, command: CatalogCommand, rows: &mut Rows<'_>) -> bool {
+    fn change(&mut self, command: CatalogCommand, rows: &mut RowWriter<'_>) -> bool {
         let (epoch, version) = (self.catalog.epoch, self.access.version);
         let (tenants, images) = (self.tenants.version, self.images.version);
         let accepted = match command {
@@ -342,13 +345,13 @@ impl CatalogApply {
                 rows.put(rows.space.extra(ROOT_ROW), codec::encode(&self.root));
                 true
             }
-            CatalogCommand::Raise(level) => {
-                let is_spoken = self.catalog.levels().all(|(_, speaks)| speaks >= level);
-                if is_spoken && level > self.level {
+            CatalogCommand::RaiseLevel(level) => {
+                let is_supported = self.catalog.levels().all(|(_, supported)| supported >= level);
+                if is_supported && level > self.level {
                     self.level = level;
                     rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&self.level));
                 }
-                is_spoken
+                is_supported
             }
             CatalogCommand::GroupWindows(windows) => {
                 rows.put(rows.space.extra(group_windows::ROW), codec::encode(&windows));
@@ -368,7 +371,7 @@ impl CatalogApply {
                 None => false,
             },
             CatalogCommand::Register { record, .. } | CatalogCommand::Admit { record, .. }
-                if Level::read(&record.version).1 < self.level =>
+                if Level::split_version(&record.version).1 < self.level =>
             {
                 false
             }
@@ -391,7 +394,7 @@ impl CatalogApply {
 }
 
 impl CatalogApply {
-    fn change_jobs(&mut self, change: &JobChange, rows: &mut Rows<'_>) -> bool {
+    fn change_jobs(&mut self, change: &JobChange, rows: &mut RowWriter<'_>) -> bool {
         let shards = u16::try_from(self.catalog.shards.len()).unwrap_or(u16::MAX);
         if self.level >= Level::JOB_ADVANCE_KEPT && self.jobs.undoes_advance(change) {
             return false;
@@ -420,7 +423,7 @@ fn row_on_disk<T: DeserializeOwned + Default>(store: &dyn StateStore, row: &[u8]
         return Ok(T::default());
     };
     let generation = codec::decode::<GroupMeta>(&meta).map_err(invalid)?.generation;
-    match store.get(&Space { shard, generation }.extra(row))? {
+    match store.get(&KeySpace { shard, generation }.extra(row))? {
         Some(bytes) => codec::decode(&bytes).map_err(invalid),
         None => Ok(T::default()),
     }
@@ -446,7 +449,7 @@ pub fn replace_on_disk(store: &dyn StateStore, catalog: &Catalog, keeps_root: bo
     let meta: GroupMeta =
         codec::decode(&meta).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?;
     let generation = meta.generation;
-    let space = Space { shard, generation };
+    let space = KeySpace { shard, generation };
     let mut ops = vec![StateOp::Put {
         key: space.extra(ROW),
         value: codec::encode(catalog),
@@ -460,31 +463,34 @@ pub fn replace_on_disk(store: &dyn StateStore, catalog: &Catalog, keeps_root: bo
 }
 
 /// When a change of the catalog was asked for, where it says so.
-pub fn told_at(payload: &[u8]) -> Option<Timestamp> {
+pub fn command_time(payload: &[u8]) -> Option<Timestamp> {
     match codec::decode::<CatalogCommand>(payload).ok()? {
-        CatalogCommand::Audited { asked, .. } => Some(asked.at),
-        CatalogCommand::Noted { at, .. } | CatalogCommand::Aim { at, .. } => Some(at),
-        CatalogCommand::Jobs(change) => change.told_at(),
+        CatalogCommand::Audited { asked: context, .. } => Some(context.at),
+        CatalogCommand::AuditNotes { at, .. } | CatalogCommand::SetTargets { at, .. } => Some(at),
+        CatalogCommand::Jobs(change) => change.requested_at(),
         _ => None,
     }
 }
 
 /// What an entry answers that changed nothing, because it was refused.
-const REFUSED: u32 = 0;
+const REJECTED: u32 = 0;
 
-impl Apply for CatalogApply {
-    fn apply(&mut self, at: Position, payload: &Bytes, rows: &mut Rows<'_>) -> io::Result<Applied> {
-        let mut applied = Applied::default();
+impl GroupApplication for CatalogApply {
+    fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
+        let mut applied = ApplyResult::default();
         match codec::decode::<CatalogCommand>(payload) {
-            Ok(CatalogCommand::Audited { asked, command }) => {
-                if !self.change_audited(*asked, *command, rows)? {
-                    applied.mismatched.push(REFUSED);
+            Ok(CatalogCommand::Audited {
+                asked: context,
+                command,
+            }) => {
+                if !self.change_audited(*context, *command, rows)? {
+                    applied.mismatched.push(REJECTED);
                 }
             }
-            Ok(CatalogCommand::Noted { at, keep, notes }) => self.note(at, keep, notes, rows)?,
+            Ok(CatalogCommand::AuditNotes { at, keep, notes }) => self.append_notes(at, keep, notes, rows)?,
             Ok(command) => {
                 if !self.change(command, rows) {
-                    applied.mismatched.push(REFUSED);
+                    applied.mismatched.push(REJECTED);
                 }
             }
             Err(error) => tracing::error!(index = at.index, %error, "catalog command cannot be read"),
@@ -492,7 +498,7 @@ impl Apply for CatalogApply {
         Ok(applied)
     }
 
-    fn drain(&mut self, rows: &mut Rows<'_>) {
+    fn drain(&mut self, rows: &mut RowWriter<'_>) {
         self.chains.drain(rows);
     }
 
@@ -530,7 +536,7 @@ impl Apply for CatalogApply {
         }
     }
 
-    fn replaced(&mut self, _generation: u32) -> io::Result<()> {
+    fn on_snapshot_installed(&mut self, _generation: u32) -> io::Result<()> {
         self.catalog = read(&self.shared, ROW)?;
         self.access = read(&self.shared, ACCESS_ROW)?;
         self.tenants = read(&self.shared, TENANTS_ROW)?;

@@ -4,29 +4,29 @@ use actors::id::ShardId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::raft::machine::Position;
+use crate::raft::machine::RaftPosition;
 
 /// A group that does what it is told, as openraft would.
 #[derive(Clone, Debug)]
-struct World {
-    seen: Membership,
+struct SimulatedGroup {
+    membership: GroupMembership,
     dead: BTreeSet<NodeId>,
     target: Vec<NodeId>,
-    audience: BTreeSet<NodeId>,
+    required_members: BTreeSet<NodeId>,
 }
 
 fn set(ids: &[NodeId]) -> BTreeSet<NodeId> {
     ids.iter().copied().collect()
 }
 
-impl World {
+impl SimulatedGroup {
     fn new(voters: &[NodeId], leader: NodeId, target: &[NodeId]) -> Self {
         Self {
-            seen: Membership {
+            membership: GroupMembership {
                 shard: ShardId(0),
                 leader,
                 term: 1,
-                at: Position { term: 1, index: 1 },
+                at: RaftPosition { term: 1, index: 1 },
                 committed: true,
                 voters: vec![set(voters)],
                 learners: BTreeSet::new(),
@@ -34,53 +34,53 @@ impl World {
             },
             dead: BTreeSet::new(),
             target: target.to_vec(),
-            audience: BTreeSet::new(),
+            required_members: BTreeSet::new(),
         }
     }
 
-    fn next(&self) -> Next {
+    fn next(&self) -> RebalanceAction {
         self.next_where(&|_| true)
     }
 
-    fn next_where(&self, may_receive: &dyn Fn(NodeId) -> bool) -> Next {
+    fn next_where(&self, may_receive: &dyn Fn(NodeId) -> bool) -> RebalanceAction {
         next(
-            &self.seen,
-            &Around {
+            &self.membership,
+            &RebalanceContext {
                 target: &self.target,
-                audience: &self.audience,
+                required_members: &self.required_members,
                 alive: &|id| !self.dead.contains(&id),
                 may_receive,
             },
         )
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply_step(&mut self, step: MembershipStep) {
         match step {
-            Step::AddLearner(id) => {
-                self.seen.learners.insert(id);
-                self.seen.lag.insert(id, 10_000);
+            MembershipStep::AddLearner(id) => {
+                self.membership.learners.insert(id);
+                self.membership.lag.insert(id, 10_000);
             }
-            Step::RemoveLearner(id) => {
-                self.seen.learners.remove(&id);
+            MembershipStep::RemoveLearner(id) => {
+                self.membership.learners.remove(&id);
             }
-            Step::Voters(voters) => {
-                let former = self.seen.voters.last().unwrap().clone();
-                self.seen.learners.retain(|id| !voters.contains(id));
-                self.seen.voters = vec![former, voters];
+            MembershipStep::Voters(voters) => {
+                let former = self.membership.voters.last().unwrap().clone();
+                self.membership.learners.retain(|id| !voters.contains(id));
+                self.membership.voters = vec![former, voters];
             }
-            Step::Finish => self.seen.voters = vec![self.seen.voters.last().unwrap().clone()],
+            MembershipStep::Finish => self.membership.voters = vec![self.membership.voters.last().unwrap().clone()],
         }
-        self.seen.at.index += 1;
+        self.membership.at.index += 1;
         self.check();
     }
 
     /// A leader can go on: a majority of each set of voters lives.
     fn check(&self) {
-        for voters in &self.seen.voters {
+        for voters in &self.membership.voters {
             let living = voters.iter().filter(|id| !self.dead.contains(id)).count();
             assert!(living > voters.len() / 2, "{self:?}");
             assert!(
-                self.seen.voters.len() > 1 || voters.contains(&self.seen.leader),
+                self.membership.voters.len() > 1 || voters.contains(&self.membership.leader),
                 "{self:?}"
             );
         }
@@ -89,34 +89,34 @@ impl World {
     /// What others do while the rebalancer waits: copies arrive, the leader balancer hands leads over.
     fn wait(&mut self) -> bool {
         let mut moved = false;
-        for (id, lag) in &mut self.seen.lag {
+        for (id, lag) in &mut self.membership.lag {
             moved |= *lag != 0 && !self.dead.contains(id);
             if !self.dead.contains(id) {
                 *lag = 0;
             }
         }
-        let voters = self.seen.voters.last().unwrap();
-        if !self.target.contains(&self.seen.leader) {
-            let heir = self
+        let voters = self.membership.voters.last().unwrap();
+        if !self.target.contains(&self.membership.leader) {
+            let successor = self
                 .target
                 .iter()
                 .find(|id| voters.contains(id) && !self.dead.contains(id));
-            moved |= heir.is_some();
-            self.seen.leader = heir.copied().unwrap_or(self.seen.leader);
+            moved |= successor.is_some();
+            self.membership.leader = successor.copied().unwrap_or(self.membership.leader);
         }
         moved
     }
 
-    fn run(&mut self) -> Vec<Step> {
+    fn run(&mut self) -> Vec<MembershipStep> {
         let mut steps = Vec::new();
         for _ in 0..200 {
             match self.next() {
-                Next::Settled => return steps,
-                Next::Step(step) => {
+                RebalanceAction::Settled => return steps,
+                RebalanceAction::Step(step) => {
                     steps.push(step.clone());
-                    self.take(step);
+                    self.apply_step(step);
                 }
-                Next::Wait => assert!(self.wait(), "nothing will ever happen: {self:?}"),
+                RebalanceAction::Wait => assert!(self.wait(), "nothing will ever happen: {self:?}"),
             }
         }
         panic!("does not settle: {self:?}");
@@ -124,132 +124,149 @@ impl World {
 }
 
 #[test]
-fn a_replacement_is_copied_before_it_votes() {
-    let mut world = World::new(&[1, 2, 3], 1, &[1, 2, 4]);
+fn replacement_catches_up_before_voting() {
+    let mut world = SimulatedGroup::new(&[1, 2, 3], 1, &[1, 2, 4]);
     let steps = world.run();
     assert_eq!(
         steps,
-        [Step::AddLearner(4), Step::Voters(set(&[1, 2, 4])), Step::Finish]
+        [
+            MembershipStep::AddLearner(4),
+            MembershipStep::Voters(set(&[1, 2, 4])),
+            MembershipStep::Finish
+        ]
     );
 }
 
 #[test]
-fn a_group_never_grows_through_an_even_number() {
-    let mut world = World::new(&[1], 1, &[1, 2, 3]);
+fn group_grows_without_even_voter_count() {
+    let mut world = SimulatedGroup::new(&[1], 1, &[1, 2, 3]);
     let steps = world.run();
-    let changes: Vec<_> = steps.iter().filter(|step| matches!(step, Step::Voters(_))).collect();
-    assert_eq!(changes, [&Step::Voters(set(&[1, 2, 3]))]);
+    let changes: Vec<_> = steps
+        .iter()
+        .filter(|step| matches!(step, MembershipStep::Voters(_)))
+        .collect();
+    assert_eq!(changes, [&MembershipStep::Voters(set(&[1, 2, 3]))]);
 }
 
 /// Each needs a place on both nodes, and places are few: none may keep one while it waits for the
 /// other, or nobody ever gets both.
 #[test]
-fn many_groups_grow_at_once_a_few_copies_at_a_time() {
-    let mut groups: Vec<World> = (0..16).map(|_| World::new(&[1], 1, &[1, 2, 3])).collect();
+fn concurrent_growth_respects_transfer_limit() {
+    let mut groups: Vec<SimulatedGroup> = (0..16).map(|_| SimulatedGroup::new(&[1], 1, &[1, 2, 3])).collect();
     for _ in 0..200 {
-        let mut copies = Copies::default();
+        let mut copies = IncomingTransfers::default();
         for group in &groups {
-            copies.count(&group.seen, &group.target);
+            copies.count(&group.membership, &group.target);
         }
         for group in &mut groups {
-            let next = group.next_where(&|id| copies.may_begin(id));
-            let Next::Step(step) = next else { continue };
-            if let Step::AddLearner(id) = &step {
-                copies.begin(*id);
+            let next = group.next_where(&|id| copies.can_start(id));
+            let RebalanceAction::Step(step) = next else { continue };
+            if let MembershipStep::AddLearner(id) = &step {
+                copies.start(*id);
             }
-            group.take(step);
+            group.apply_step(step);
         }
         for node in [2, 3] {
-            let being_copied = |group: &&World| group.seen.lag.get(&node).is_some_and(|lag| *lag > LAG_MAX);
-            assert!(groups.iter().filter(being_copied).count() <= COPIES_PER_NODE_MAX);
+            let being_copied =
+                |group: &&SimulatedGroup| group.membership.lag.get(&node).is_some_and(|lag| *lag > LAG_MAX);
+            assert!(groups.iter().filter(being_copied).count() <= TRANSFERS_PER_NODE_MAX);
         }
         for group in &mut groups {
             group.wait();
         }
     }
     for group in &groups {
-        assert_eq!(group.seen.voters, [set(&[1, 2, 3])], "{group:?}");
+        assert_eq!(group.membership.voters, [set(&[1, 2, 3])], "{group:?}");
     }
 }
 
 /// Nothing is known of it yet: that is not the same as being close.
 #[test]
-fn a_learner_of_which_nothing_is_known_does_not_vote() {
-    let mut world = World::new(&[1], 1, &[1, 2, 3]);
-    world.take(Step::AddLearner(2));
-    world.take(Step::AddLearner(3));
-    world.seen.lag = BTreeMap::from([(2, 0)]);
-    assert_eq!(world.next(), Next::Wait);
-    let mut copies = Copies::default();
-    copies.count(&world.seen, &world.target);
-    copies.begin(3);
-    assert!(copies.may_begin(2) && !copies.may_begin(3));
+fn learner_with_unknown_lag_is_not_promoted() {
+    let mut world = SimulatedGroup::new(&[1], 1, &[1, 2, 3]);
+    world.apply_step(MembershipStep::AddLearner(2));
+    world.apply_step(MembershipStep::AddLearner(3));
+    world.membership.lag = BTreeMap::from([(2, 0)]);
+    assert_eq!(world.next(), RebalanceAction::Wait);
+    let mut copies = IncomingTransfers::default();
+    copies.count(&world.membership, &world.target);
+    copies.start(3);
+    assert!(copies.can_start(2) && !copies.can_start(3));
 }
 
 #[test]
-fn a_leader_that_goes_hands_over_first() {
-    let mut world = World::new(&[1, 2, 3], 1, &[2, 3, 4]);
-    world.take(Step::AddLearner(4));
-    world.seen.lag.insert(4, 0);
-    assert_eq!(world.next(), Next::Wait, "1 still leads");
-    world.seen.leader = 2;
-    assert_eq!(world.next(), Next::Step(Step::Voters(set(&[2, 3, 4]))));
+fn leader_transfers_leadership_before_removal() {
+    let mut world = SimulatedGroup::new(&[1, 2, 3], 1, &[2, 3, 4]);
+    world.apply_step(MembershipStep::AddLearner(4));
+    world.membership.lag.insert(4, 0);
+    assert_eq!(world.next(), RebalanceAction::Wait, "1 still leads");
+    world.membership.leader = 2;
+    assert_eq!(
+        world.next(),
+        RebalanceAction::Step(MembershipStep::Voters(set(&[2, 3, 4])))
+    );
 }
 
 #[test]
-fn the_only_replica_moves_by_voting_side_by_side_for_a_moment() {
-    let mut world = World::new(&[1], 1, &[2]);
+fn single_replica_moves_via_two_voters() {
+    let mut world = SimulatedGroup::new(&[1], 1, &[2]);
     let changes: Vec<_> = world
         .run()
         .into_iter()
-        .filter(|s| matches!(s, Step::Voters(_)))
+        .filter(|s| matches!(s, MembershipStep::Voters(_)))
         .collect();
-    assert_eq!(changes, [Step::Voters(set(&[1, 2])), Step::Voters(set(&[2]))]);
+    assert_eq!(
+        changes,
+        [MembershipStep::Voters(set(&[1, 2])), MembershipStep::Voters(set(&[2]))]
+    );
 }
 
 #[test]
-fn what_somebody_else_left_half_done_is_finished() {
-    let mut world = World::new(&[1, 2, 3], 1, &[1, 2, 3]);
-    world.seen.voters = vec![set(&[1, 2, 3]), set(&[1, 2, 4])];
-    assert_eq!(world.next(), Next::Step(Step::Finish));
-    world.seen.committed = false;
-    assert_eq!(world.next(), Next::Wait);
-    let mut stray = World::new(&[1, 2, 3], 1, &[1, 2, 3]);
-    stray.take(Step::AddLearner(5));
+fn interrupted_change_is_completed() {
+    let mut world = SimulatedGroup::new(&[1, 2, 3], 1, &[1, 2, 3]);
+    world.membership.voters = vec![set(&[1, 2, 3]), set(&[1, 2, 4])];
+    assert_eq!(world.next(), RebalanceAction::Step(MembershipStep::Finish));
+    world.membership.committed = false;
+    assert_eq!(world.next(), RebalanceAction::Wait);
+    let mut stray = SimulatedGroup::new(&[1, 2, 3], 1, &[1, 2, 3]);
+    stray.apply_step(MembershipStep::AddLearner(5));
     assert_eq!(
         stray.next(),
-        Next::Step(Step::RemoveLearner(5)),
+        RebalanceAction::Step(MembershipStep::RemoveLearner(5)),
         "its target has changed since"
     );
 }
 
 #[test]
-fn a_learner_that_lags_or_died_does_not_vote() {
-    let mut world = World::new(&[1, 2, 3], 1, &[1, 2, 4]);
-    world.take(Step::AddLearner(4));
-    world.seen.lag.insert(4, LAG_MAX + 1);
-    assert_eq!(world.next(), Next::Wait);
-    world.seen.lag.insert(4, LAG_MAX);
+fn lagging_or_dead_learner_is_not_promoted() {
+    let mut world = SimulatedGroup::new(&[1, 2, 3], 1, &[1, 2, 4]);
+    world.apply_step(MembershipStep::AddLearner(4));
+    world.membership.lag.insert(4, LAG_MAX + 1);
+    assert_eq!(world.next(), RebalanceAction::Wait);
+    world.membership.lag.insert(4, LAG_MAX);
     world.dead.insert(4);
-    assert_eq!(world.next(), Next::Wait);
+    assert_eq!(world.next(), RebalanceAction::Wait);
     world.dead.clear();
-    assert_eq!(world.next(), Next::Step(Step::Voters(set(&[1, 2, 4]))));
+    assert_eq!(
+        world.next(),
+        RebalanceAction::Step(MembershipStep::Voters(set(&[1, 2, 4])))
+    );
 }
 
 #[test]
-fn the_catalog_keeps_everybody_else_as_learner() {
-    let mut world = World::new(&[1, 2, 3], 1, &[1, 2, 3]);
-    world.audience = set(&[1, 2, 3, 4, 5]);
+fn catalog_keeps_non_voters_as_learners() {
+    let mut world = SimulatedGroup::new(&[1, 2, 3], 1, &[1, 2, 3]);
+    world.required_members = set(&[1, 2, 3, 4, 5]);
     world.run();
-    assert_eq!(world.seen.learners, set(&[4, 5]));
+    assert_eq!(world.membership.learners, set(&[4, 5]));
     world.target = vec![1, 2, 3, 4, 5];
     world.run();
-    assert_eq!(world.seen.voters, [set(&[1, 2, 3, 4, 5])]);
+    assert_eq!(world.membership.voters, [set(&[1, 2, 3, 4, 5])]);
     world.target = vec![3, 4, 5];
-    world.audience = set(&[3, 4, 5]);
+    world.required_members = set(&[3, 4, 5]);
     world.run();
     assert_eq!(
-        (world.seen.voters[0].clone(), world.seen.learners.len()),
+        (world.membership.voters[0].clone(), world.membership.learners.len()),
         (set(&[3, 4, 5]), 0)
     );
 }
@@ -264,26 +281,26 @@ proptest! {
             (prop::sample::subsequence((1..=7u64).collect::<Vec<_>>(), 1..=5), 0usize..12), 1..4),
         dead in prop::option::of(1..=7u64),
     ) {
-        let mut world = World::new(&voters, voters[0], &targets[0].0);
+        let mut world = SimulatedGroup::new(&voters, voters[0], &targets[0].0);
         for (target, after) in targets {
             for _ in 0..after {
                 match world.next() {
-                    Next::Step(step) => world.take(step),
-                    Next::Wait => { world.wait(); }
-                    Next::Settled => break,
+                    RebalanceAction::Step(step) => world.apply_step(step),
+                    RebalanceAction::Wait => { world.wait(); }
+                    RebalanceAction::Settled => break,
                 }
             }
             world.target = target;
         }
         // One that the group can do without, and nobody wants.
         if let Some(dead) = dead {
-            let spare = world.seen.voters.iter().all(|set| !set.contains(&dead) || set.len() >= 3);
-            if spare && dead != world.seen.leader && !world.target.contains(&dead) {
+            let spare = world.membership.voters.iter().all(|set| !set.contains(&dead) || set.len() >= 3);
+            if spare && dead != world.membership.leader && !world.target.contains(&dead) {
                 world.dead.insert(dead);
             }
         }
         world.run();
-        prop_assert_eq!(&world.seen.voters, &vec![set(&world.target)]);
-        prop_assert!(world.seen.learners.is_empty());
+        prop_assert_eq!(&world.membership.voters, &vec![set(&world.target)]);
+        prop_assert!(world.membership.learners.is_empty());
     }
 }

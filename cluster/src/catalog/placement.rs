@@ -4,27 +4,27 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use actors::id::NodeId;
 
-use crate::config::Member;
+use crate::config::ClusterMember;
 
 /// A node that may have replicas, and its zone.
-pub type Site<'a> = (NodeId, &'a str);
+pub type NodeZone<'a> = (NodeId, &'a str);
 
 /// The largest number of voters that is worth having: no more than wanted, no more than nodes, and
 /// rather odd, because an even number survives no more failures than one fewer.
 pub fn replication(wanted: u8, nodes: usize) -> u8 {
-    let most = usize::from(wanted).min(nodes.max(1));
-    let rather = if most < usize::from(wanted) && most.is_multiple_of(2) {
-        most - 1
+    let limit = usize::from(wanted).min(nodes.max(1));
+    let preferred = if limit < usize::from(wanted) && limit.is_multiple_of(2) {
+        limit - 1
     } else {
-        most
+        limit
     };
-    u8::try_from(rather).unwrap_or(wanted)
+    u8::try_from(preferred).unwrap_or(wanted)
 }
 
 /// What a founder means by a number of replicas: below three nodes it could not ask for more, so
 /// the cluster grows into three; with three or more it is what it wants.
-pub fn wanted(replication: u8, founders: usize) -> u8 {
-    if founders < 3 {
+pub fn wanted(replication: u8, initial_nodes: usize) -> u8 {
+    if initial_nodes < 3 {
         replication.max(3)
     } else {
         replication
@@ -33,7 +33,7 @@ pub fn wanted(replication: u8, founders: usize) -> u8 {
 
 /// Voters of the catalog: one, three or five. Of three zones or more, five only where the loss of any one
 /// leaves three of them.
-pub fn catalog_voters(sites: &[Site<'_>]) -> u8 {
+pub fn catalog_voters(sites: &[NodeZone<'_>]) -> u8 {
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     for (_, zone) in sites {
         *zones.entry(zone).or_default() += 1;
@@ -48,34 +48,34 @@ pub fn catalog_voters(sites: &[Site<'_>]) -> u8 {
 }
 
 /// Each member's id and zone.
-pub fn sites_of(members: &[Member]) -> Vec<Site<'_>> {
+pub fn sites_of(members: &[ClusterMember]) -> Vec<NodeZone<'_>> {
     members.iter().map(|member| (member.id, &*member.zone)).collect()
 }
 
 /// Where the voters of each shard shall be, the preferred leader first, given where they are.
 /// Nodes that are not among `sites` are left.
-pub fn targets(sites: &[Site<'_>], present: &[Vec<NodeId>], replication: u8) -> Vec<Vec<NodeId>> {
-    let mut plan = Plan::new(sites, present, replication);
+pub fn targets(sites: &[NodeZone<'_>], current: &[Vec<NodeId>], replication: u8) -> Vec<Vec<NodeId>> {
+    let mut plan = PlacementPlanner::new(sites, current, replication);
     plan.spread_zones();
     plan.fill();
-    plan.level();
-    plan.with_leaders(present)
+    plan.balance_replicas();
+    plan.with_leaders(current)
 }
 
-struct Plan<'a> {
+struct PlacementPlanner<'a> {
     zones: BTreeMap<NodeId, &'a str>,
     load: BTreeMap<NodeId, usize>,
     shards: Vec<BTreeSet<NodeId>>,
     /// Where they were: of equal moves the one back is better.
-    former: Vec<BTreeSet<NodeId>>,
+    previous: Vec<BTreeSet<NodeId>>,
     replicas: usize,
     /// Replicas of one shard in one zone. With three zones or more the loss of any one leaves a
     /// majority.
     zone_max: usize,
 }
 
-impl<'a> Plan<'a> {
-    fn new(sites: &[Site<'a>], present: &[Vec<NodeId>], replication: u8) -> Self {
+impl<'a> PlacementPlanner<'a> {
+    fn new(sites: &[NodeZone<'a>], current: &[Vec<NodeId>], replication: u8) -> Self {
         let zones: BTreeMap<NodeId, &str> = sites.iter().copied().collect();
         let names: BTreeSet<&str> = zones.values().copied().collect();
         let replicas = usize::from(replication).min(zones.len());
@@ -86,39 +86,39 @@ impl<'a> Plan<'a> {
         let mut plan = Self {
             load: zones.keys().map(|id| (*id, 0)).collect(),
             shards: Vec::new(),
-            former: present.iter().map(|voters| voters.iter().copied().collect()).collect(),
+            previous: current.iter().map(|voters| voters.iter().copied().collect()).collect(),
             zones,
             replicas,
             zone_max,
         };
-        for voters in present {
-            let kept: BTreeSet<NodeId> = voters
+        for voters in current {
+            let retained: BTreeSet<NodeId> = voters
                 .iter()
                 .copied()
                 .filter(|id| plan.zones.contains_key(id))
                 .collect();
-            for id in &kept {
-                plan.count(*id, 1);
+            for id in &retained {
+                plan.adjust_load(*id, 1);
             }
-            plan.shards.push(kept);
+            plan.shards.push(retained);
         }
         plan
     }
 
-    fn count(&mut self, node: NodeId, by: isize) {
+    fn adjust_load(&mut self, node: NodeId, by: isize) {
         let load = self.load.entry(node).or_default();
         *load = load.saturating_add_signed(by);
     }
 
-    fn put(&mut self, shard: usize, node: NodeId) {
+    fn add_replica(&mut self, shard: usize, node: NodeId) {
         if self.shards[shard].insert(node) {
-            self.count(node, 1);
+            self.adjust_load(node, 1);
         }
     }
 
-    fn take(&mut self, shard: usize, node: NodeId) {
+    fn remove_replica(&mut self, shard: usize, node: NodeId) {
         if self.shards[shard].remove(&node) {
-            self.count(node, -1);
+            self.adjust_load(node, -1);
         }
     }
 
@@ -131,7 +131,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether `node` may join the shard, once `leaving` has left.
-    fn may_take(&self, shard: usize, node: NodeId, leaving: Option<NodeId>) -> bool {
+    fn can_place(&self, shard: usize, node: NodeId, leaving: Option<NodeId>) -> bool {
         let same = leaving.is_some_and(|id| self.zones.get(&id) == self.zones.get(&node));
         !self.shards[shard].contains(&node) && self.in_zone(shard, node) < self.zone_max + usize::from(same)
     }
@@ -140,7 +140,7 @@ impl<'a> Plan<'a> {
     fn spread_zones(&mut self) {
         for shard in 0..self.shards.len() {
             while let Some(node) = self.surplus(shard) {
-                self.take(shard, node);
+                self.remove_replica(shard, node);
             }
         }
     }
@@ -156,26 +156,27 @@ impl<'a> Plan<'a> {
     fn fill(&mut self) {
         for shard in 0..self.shards.len() {
             while self.shards[shard].len() < self.replicas {
-                let fits = |id: &NodeId| self.may_take(shard, *id, None);
+                let fits = |id: &NodeId| self.can_place(shard, *id, None);
                 // A zone without enough nodes must not leave a shard short.
                 let any = |id: &NodeId| !self.shards[shard].contains(id);
-                let idlest = |ids: Vec<NodeId>| {
+                let least_loaded = |ids: Vec<NodeId>| {
                     ids.into_iter()
-                        .min_by_key(|id| (self.load[id], !self.former[shard].contains(id), *id))
+                        .min_by_key(|id| (self.load[id], !self.previous[shard].contains(id), *id))
                 };
                 let all = || self.zones.keys().copied();
-                let Some(node) = idlest(all().filter(fits).collect()).or_else(|| idlest(all().filter(any).collect()))
+                let Some(node) =
+                    least_loaded(all().filter(fits).collect()).or_else(|| least_loaded(all().filter(any).collect()))
                 else {
                     return;
                 };
-                self.put(shard, node);
+                self.add_replica(shard, node);
             }
         }
     }
 
     /// Moves single replicas, along a chain of nodes where need be, from the busiest to the idlest
     /// until they differ by one at most, or zones forbid more.
-    fn level(&mut self) {
+    fn balance_replicas(&mut self) {
         let mut nodes: Vec<NodeId> = self.zones.keys().copied().collect();
         loop {
             nodes.sort_by_key(|id| (std::cmp::Reverse(self.load[id]), *id));
@@ -183,8 +184,8 @@ impl<'a> Plan<'a> {
                 return;
             };
             for (shard, from, to) in chain {
-                self.take(shard, from);
-                self.put(shard, to);
+                self.remove_replica(shard, from);
+                self.add_replica(shard, to);
             }
         }
     }
@@ -193,19 +194,19 @@ impl<'a> Plan<'a> {
     /// at least two fewer.
     fn chain(&self, from: NodeId) -> Option<Vec<(usize, NodeId, NodeId)>> {
         let goal = self.load[&from].checked_sub(2)?;
-        let mut came: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
+        let mut predecessors: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
         let mut queue = VecDeque::from([from]);
         while let Some(node) = queue.pop_front() {
             let mut next: Vec<NodeId> = self.zones.keys().copied().filter(|id| *id != from).collect();
             next.sort_by_key(|id| (self.load[id], *id));
             for to in next {
-                if came.contains_key(&to) {
+                if predecessors.contains_key(&to) {
                     continue;
                 }
                 let Some(shard) = self.movable(node, to) else { continue };
-                came.insert(to, (shard, node));
+                predecessors.insert(to, (shard, node));
                 if self.load[&to] <= goal {
-                    return Some(walk_back(&came, from, to));
+                    return Some(walk_back(&predecessors, from, to));
                 }
                 queue.push_back(to);
             }
@@ -217,19 +218,19 @@ impl<'a> Plan<'a> {
     /// only now, or that was on `to` before: then nothing more is moved.
     fn movable(&self, from: NodeId, to: NodeId) -> Option<usize> {
         (0..self.shards.len())
-            .filter(|shard| self.shards[*shard].contains(&from) && self.may_take(*shard, to, Some(from)))
+            .filter(|shard| self.shards[*shard].contains(&from) && self.can_place(*shard, to, Some(from)))
             .min_by_key(|shard| {
-                let moved = self.shards[*shard].difference(&self.former[*shard]).count();
-                let news = !self.former[*shard].contains(&from) || self.former[*shard].contains(&to);
-                (!news, moved, *shard)
+                let moved = self.shards[*shard].difference(&self.previous[*shard]).count();
+                let is_free_move = !self.previous[*shard].contains(&from) || self.previous[*shard].contains(&to);
+                (!is_free_move, moved, *shard)
             })
     }
 
     /// Puts each shard's preferred leader first: who is it now, as far as leads stay even.
-    fn with_leaders(&self, present: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
+    fn with_leaders(&self, current: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
         let mut leads: BTreeMap<NodeId, usize> = self.zones.keys().map(|id| (*id, 0)).collect();
         let mut leaders: Vec<Option<NodeId>> = vec![None; self.shards.len()];
-        for (shard, voters) in present.iter().enumerate() {
+        for (shard, voters) in current.iter().enumerate() {
             let first = voters.first().filter(|id| self.shards[shard].contains(id));
             if let Some(first) = first {
                 leaders[shard] = Some(*first);
@@ -244,21 +245,21 @@ impl<'a> Plan<'a> {
                 }
             }
         }
-        self.even_leads(&mut leaders, &mut leads);
+        self.balance_leaders(&mut leaders, &mut leads);
         let with_first = leaders.iter().zip(&self.shards).enumerate();
         with_first
             .map(|(number, (leader, voters))| {
-                let former = &present[number];
+                let previous = &current[number];
                 // What is good stays, down to its order.
-                if former.first().copied() == *leader && self.former[number] == *voters {
-                    return former.clone();
+                if previous.first().copied() == *leader && self.previous[number] == *voters {
+                    return previous.clone();
                 }
                 in_order(number, self.zones.len(), *leader, voters)
             })
             .collect()
     }
 
-    fn even_leads(&self, leaders: &mut [Option<NodeId>], leads: &mut BTreeMap<NodeId, usize>) {
+    fn balance_leaders(&self, leaders: &mut [Option<NodeId>], leads: &mut BTreeMap<NodeId, usize>) {
         loop {
             let mut nodes: Vec<NodeId> = leads.keys().copied().collect();
             nodes.sort_by_key(|id| (std::cmp::Reverse(leads[id]), *id));
@@ -279,7 +280,7 @@ impl<'a> Plan<'a> {
         leads: &BTreeMap<NodeId, usize>,
     ) -> Option<Vec<(usize, NodeId, NodeId)>> {
         let goal = leads[&from].checked_sub(2)?;
-        let mut came: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
+        let mut predecessors: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
         let mut queue = VecDeque::from([from]);
         while let Some(node) = queue.pop_front() {
             for (shard, voters) in self.shards.iter().enumerate() {
@@ -287,12 +288,12 @@ impl<'a> Plan<'a> {
                     continue;
                 }
                 for to in voters {
-                    if *to == from || came.contains_key(to) {
+                    if *to == from || predecessors.contains_key(to) {
                         continue;
                     }
-                    came.insert(*to, (shard, node));
+                    predecessors.insert(*to, (shard, node));
                     if leads[to] <= goal {
-                        return Some(walk_back(&came, from, *to));
+                        return Some(walk_back(&predecessors, from, *to));
                     }
                     queue.push_back(*to);
                 }
@@ -303,11 +304,15 @@ impl<'a> Plan<'a> {
 }
 
 /// The moves of a chain, the last first, so that no node is overfull in between.
-fn walk_back(came: &BTreeMap<NodeId, (usize, NodeId)>, from: NodeId, to: NodeId) -> Vec<(usize, NodeId, NodeId)> {
+fn walk_back(
+    predecessors: &BTreeMap<NodeId, (usize, NodeId)>,
+    from: NodeId,
+    to: NodeId,
+) -> Vec<(usize, NodeId, NodeId)> {
     let mut chain = Vec::new();
     let mut at = to;
     while at != from {
-        let (shard, before) = came[&at];
+        let (shard, before) = predecessors[&at];
         chain.push((shard, before, at));
         at = before;
     }
@@ -328,7 +333,7 @@ fn in_order(shard: usize, nodes: usize, leader: Option<NodeId>, voters: &BTreeSe
 /// The placement of a new cluster: shard *s* takes `replication` nodes in a row from a ring in
 /// which neighbours are in different zones; the first of them should lead. Where zones differ in
 /// size the ring closes badly, and what lies across its end is moved.
-pub fn initial(members: &[Member], shards: u16, replication: u8) -> Vec<Vec<NodeId>> {
+pub fn initial(members: &[ClusterMember], shards: u16, replication: u8) -> Vec<Vec<NodeId>> {
     targets(
         &sites_of(members),
         &along_ring(members, shards, replication),
@@ -336,7 +341,7 @@ pub fn initial(members: &[Member], shards: u16, replication: u8) -> Vec<Vec<Node
     )
 }
 
-fn along_ring(members: &[Member], shards: u16, replication: u8) -> Vec<Vec<NodeId>> {
+fn along_ring(members: &[ClusterMember], shards: u16, replication: u8) -> Vec<Vec<NodeId>> {
     let ring = ring(members);
     let replicas = usize::from(replication).min(ring.len());
     (0..usize::from(shards))
@@ -354,9 +359,9 @@ fn along_ring(members: &[Member], shards: u16, replication: u8) -> Vec<Vec<NodeI
         .collect()
 }
 
-fn ring(members: &[Member]) -> Vec<NodeId> {
+fn ring(members: &[ClusterMember]) -> Vec<NodeId> {
     let mut zones: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    let mut sorted: Vec<&Member> = members.iter().collect();
+    let mut sorted: Vec<&ClusterMember> = members.iter().collect();
     sorted.sort_by_key(|m| m.id);
     for member in sorted {
         zones.entry(&member.zone).or_default().push(member.id);

@@ -4,9 +4,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn members(zones: &[&str]) -> Vec<Member> {
-    let addr: crate::Address = "127.0.0.1:1".parse().expect("an address");
-    let member = |(i, zone): (usize, &&str)| Member {
+fn members(zones: &[&str]) -> Vec<ClusterMember> {
+    let addr: crate::NodeAddress = "127.0.0.1:1".parse().expect("an address");
+    let member = |(i, zone): (usize, &&str)| ClusterMember {
         id: i as NodeId + 1,
         peer: addr.clone(),
         mqtt: addr.clone(),
@@ -21,7 +21,7 @@ fn spread(counts: impl IntoIterator<Item = usize>) -> usize {
     counts.iter().max().unwrap() - counts.iter().min().unwrap()
 }
 
-fn loads(sites: &[Site<'_>], placed: &[Vec<NodeId>]) -> BTreeMap<NodeId, usize> {
+fn loads(sites: &[NodeZone<'_>], placed: &[Vec<NodeId>]) -> BTreeMap<NodeId, usize> {
     let mut loads: BTreeMap<NodeId, usize> = sites.iter().map(|(id, _)| (*id, 0)).collect();
     for id in placed.iter().flatten() {
         *loads.get_mut(id).expect("placed on a node that is there") += 1;
@@ -29,7 +29,7 @@ fn loads(sites: &[Site<'_>], placed: &[Vec<NodeId>]) -> BTreeMap<NodeId, usize> 
     loads
 }
 
-fn leads(sites: &[Site<'_>], placed: &[Vec<NodeId>]) -> BTreeMap<NodeId, usize> {
+fn leads(sites: &[NodeZone<'_>], placed: &[Vec<NodeId>]) -> BTreeMap<NodeId, usize> {
     let first: Vec<Vec<NodeId>> = placed.iter().map(|voters| vec![voters[0]]).collect();
     loads(sites, &first)
 }
@@ -44,12 +44,12 @@ fn sites(ids: impl IntoIterator<Item = NodeId>, zones: u64) -> Vec<(NodeId, Stri
     ids.into_iter().map(|id| (id, format!("zone-{}", id % zones))).collect()
 }
 
-fn borrowed(sites: &[(NodeId, String)]) -> Vec<Site<'_>> {
+fn borrowed(sites: &[(NodeId, String)]) -> Vec<NodeZone<'_>> {
     sites.iter().map(|(id, zone)| (*id, zone.as_str())).collect()
 }
 
 #[test]
-fn leaders_are_even_and_replicas_distinct_from_the_start() {
+fn initial_placement_is_balanced() {
     let placed = initial(&members(&["a", "b", "c"]), 16, 3);
     let sites = [(1, "a"), (2, "b"), (3, "c")];
     for voters in &placed {
@@ -60,14 +60,14 @@ fn leaders_are_even_and_replicas_distinct_from_the_start() {
 }
 
 #[test]
-fn a_dead_nodes_shards_spread_over_the_others() {
+fn failover_spreads_over_remaining_nodes() {
     let placed = initial(&members(&["a", "b", "c"]), 16, 3);
     let next: Vec<NodeId> = placed.iter().filter(|p| p[0] == 1).map(|p| p[1]).collect();
     assert!(next.contains(&2) && next.contains(&3), "{next:?}");
 }
 
 #[test]
-fn losing_a_zone_leaves_a_quorum_from_the_start() {
+fn initial_placement_survives_zone_loss() {
     let zones: [&[&str]; 5] = [
         &["a", "a", "b", "b", "c", "c"],
         &["a", "b", "c", "a"],
@@ -99,7 +99,7 @@ fn replicas_grow_with_the_nodes_and_stay_odd() {
 }
 
 #[test]
-fn from_three_to_five_and_back() {
+fn scaling_three_to_five_and_back_is_minimal() {
     let three = [(1, "a"), (2, "b"), (3, "c")];
     let five = [(1, "a"), (2, "b"), (3, "c"), (4, "d"), (5, "e")];
     let before = initial(&members(&["a", "b", "c"]), 16, 3);
@@ -118,7 +118,7 @@ fn from_three_to_five_and_back() {
 
 /// Eight nodes in four zones: every shard that the busiest node has is in the newcomer's zone already.
 #[test]
-fn a_full_zone_costs_a_detour_and_no_more() {
+fn full_zone_costs_one_extra_move() {
     let mut placed = vec![Vec::new(); 24];
     for nodes in 4..=8 {
         let all = sites(0..nodes, 4);
@@ -146,7 +146,7 @@ proptest! {
 
     /// Nodes come and go one by one, in zones of equal size where that is possible.
     #[test]
-    fn shares_stay_even_zones_apart_and_moves_few(
+    fn placement_stays_balanced_with_few_moves(
         shards in 1usize..80, wanted in prop::sample::select(vec![1u8, 3, 5]), zones in 1u64..6,
         steps in prop::collection::vec((any::<bool>(), any::<prop::sample::Index>()), 1..8),
     ) {
@@ -175,8 +175,8 @@ proptest! {
                 prop_assert!(spread(loads(&all, &after).into_values()) <= 1, "{:?}", loads(&all, &after));
                 prop_assert!(spread(leads(&all, &after).into_values()) <= 2, "{:?}", leads(&all, &after));
             }
-            let room = names.iter().all(|zone| of_zone(zone) >= usize::from(replicas).div_ceil(names.len()));
-            if names.len() >= 3 && replicas >= 3 && room {
+            let has_capacity = names.iter().all(|zone| of_zone(zone) >= usize::from(replicas).div_ceil(names.len()));
+            if names.len() >= 3 && replicas >= 3 && has_capacity {
                 for voters in &after {
                     for name in &names {
                         let left = voters.iter().filter(|id| all.iter().any(|(site, zone)| site == *id && zone != name));
@@ -190,11 +190,11 @@ proptest! {
                 let kept: Vec<Vec<NodeId>> = placed.iter()
                     .map(|voters| voters.iter().copied().filter(|id| ids.contains(id)).collect()).collect();
                 let share = (shards * usize::from(replicas)).div_ceil(ids.len());
-                let lack: usize = loads(&all, &kept).into_values().map(|load| share.saturating_sub(load)).sum();
+                let deficit: usize = loads(&all, &kept).into_values().map(|load| share.saturating_sub(load)).sum();
                 let gone = placed.iter().flatten().filter(|id| !ids.contains(id)).count();
                 // Where a zone has its replica of every shard of a busy node already, one goes by way of another node.
                 let detours = names.len();
-                prop_assert!(moved(&placed, &after) <= lack + gone + detours, "{} moves", moved(&placed, &after));
+                prop_assert!(moved(&placed, &after) <= deficit + gone + detours, "{} moves", moved(&placed, &after));
             }
             placed = after;
         }

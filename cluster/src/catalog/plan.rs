@@ -2,54 +2,54 @@
 
 use std::fmt;
 
-use actors::device::jobs::{Proof, Settings, Window, Work, Zone};
-use actors::device::{JobId, Why};
-use actors::expr::{Expr, Words};
+use actors::device::jobs::{ConfigurationSettings, JobAction, MaintenanceWindow, SuccessCriterion, WindowTimeZone};
+use actors::device::{ExecutionReason, JobId};
+use actors::expr::{Expr, ExprDialect};
 use actors::id::DeviceId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// Parts of a whole are counted in millionths.
-pub const WHOLE: u32 = 1_000_000;
+pub const PPM_SCALE: u32 = 1_000_000;
 
 /// In the place of a condition: the device has what was desired.
 pub const SEEN: &str = "seen";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Plan {
-    pub target: Target,
-    pub work: Work,
+pub struct JobPlan {
+    pub target: JobTarget,
+    pub work: JobAction,
     pub until: Timestamp,
     pub silence_secs: u32,
     /// An expression, or [`SEEN`]; `None`: the device reports what was desired.
     pub done_when: Option<String>,
     /// At least one; the last opens everything.
     pub waves: Vec<Wave>,
-    pub next: Next,
-    pub stop: Option<Stop>,
+    pub next: WaveAdvancePolicy,
+    pub stop: Option<FailureThreshold>,
     pub window: Option<WindowPlan>,
     /// Nothing begins before.
     pub start: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Target {
+pub enum JobTarget {
     /// An expression; empty: all devices of the tenant.
     Where(String),
     /// So many, which lie in rows of their own.
     Devices(u32),
     /// Those of another job whose shares are in these states.
-    Again { job: JobId, whys: Vec<Why> },
+    Retry { job: JobId, reasons: Vec<ExecutionReason> },
     /// Devices in rows of their own, as far as they still owe this job to a rule: see
-    /// [`actors::device::ShareAsk::TakeOwed`].
-    Owed { rule: String, to: String },
+    /// [`actors::device::ExecutionRequest::AssignForAlarm`].
+    PendingForRule { rule: String, to: String },
     /// The devices of a group that has an alarm. One job for each notice, by its id.
-    Group { notice: String, condition: String },
+    Group { notification: String, condition: String },
 }
 
-impl Target {
-    pub fn is_of_rule(&self) -> bool {
-        matches!(self, Self::Owed { .. } | Self::Group { .. })
+impl JobTarget {
+    pub fn is_from_rule(&self) -> bool {
+        matches!(self, Self::PendingForRule { .. } | Self::Group { .. })
     }
 }
 
@@ -113,7 +113,7 @@ impl fmt::Display for Rate {
 
 /// When the next wave opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Next {
+pub struct WaveAdvancePolicy {
     /// So much of what has begun must be done, in millionths.
     pub done: u32,
     /// … and stay so for a while.
@@ -122,7 +122,7 @@ pub struct Next {
 
 /// When a job stops by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stop {
+pub struct FailureThreshold {
     /// Failed shares of those begun, in millionths.
     pub bad: u32,
     pub at_least: u64,
@@ -152,31 +152,31 @@ pub struct SettingsText {
 pub fn condition(text: &str) -> Result<Option<Expr>, String> {
     match text {
         "" => Ok(None),
-        text => Expr::received(text, Words::Device)
+        text => Expr::parse_from_peer(text, ExprDialect::Device)
             .map(Some)
             .map_err(|error| error.to_string()),
     }
 }
 
-impl Plan {
+impl JobPlan {
     /// Whether this is a firmware job whose order contains `text`, such as a part of its download link.
     pub fn firmware_order_contains(&self, text: &str) -> bool {
-        matches!(&self.work, Work::Firmware { settings, .. } if settings.contains(text))
+        matches!(&self.work, JobAction::Firmware { settings, .. } if settings.contains(text))
     }
 
     /// # Errors
     /// As [`condition`].
-    pub fn proof(&self) -> Result<Proof, String> {
+    pub fn proof(&self) -> Result<SuccessCriterion, String> {
         if self.done_when.as_deref() == Some(SEEN) {
-            return Ok(Proof::Seen);
+            return Ok(SuccessCriterion::Seen);
         }
         let condition = condition(self.done_when.as_deref().unwrap_or_default())?;
-        Ok(condition.map_or(Proof::Reported, Proof::Condition))
+        Ok(condition.map_or(SuccessCriterion::Reported, SuccessCriterion::Condition))
     }
 
     /// # Errors
     /// As [`condition`].
-    pub fn window(&self) -> Result<Option<Window>, String> {
+    pub fn window(&self) -> Result<Option<MaintenanceWindow>, String> {
         let window = self.window.as_ref().map(WindowPlan::read);
         window.transpose()
     }
@@ -185,18 +185,18 @@ impl Plan {
 impl WindowPlan {
     /// # Errors
     /// Says what is wrong with it.
-    pub fn read(&self) -> Result<Window, String> {
-        Window::read(&self.cron, self.for_secs, Zone::read(&self.zone)?)
+    pub fn read(&self) -> Result<MaintenanceWindow, String> {
+        MaintenanceWindow::parse(&self.cron, self.for_secs, WindowTimeZone::parse(&self.zone)?)
     }
 }
 
 impl SettingsText {
     /// # Errors
     /// Says what is wrong with it.
-    pub fn read(&self) -> Result<Settings, String> {
-        Settings::read(condition(&self.condition)?, &self.desired)
+    pub fn read(&self) -> Result<ConfigurationSettings, String> {
+        ConfigurationSettings::read(condition(&self.condition)?, &self.desired)
     }
 }
 
 /// The devices of a list, as they are stored for one shard.
-pub type Listed = Vec<DeviceId>;
+pub type ShardDeviceList = Vec<DeviceId>;

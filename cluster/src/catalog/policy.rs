@@ -4,26 +4,26 @@
 //! Part of the `access` document. Which right permits what is `node`'s: here rights are words, and a
 //! word that a node does not know permits nothing there.
 
-use actors::audit::By;
-use actors::device::{Key, KeyCare, Owner, Refusal};
+use actors::audit::AuditOrigin;
+use actors::device::{KeyOwner, KeyProtection, Refusal, SecretKey};
 use actors::id::TenantId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
-use super::access::{Access, WORD_BYTES_MAX};
+use super::access::{AccessControl, FIELD_BYTES_MAX};
 
 /// Policies of one tenant.
 pub const POLICIES_MAX: usize = 32;
 /// … of all tenants together: the document is written whole.
-pub const POLICIES_OF_ALL_MAX: usize = 1_000;
+pub const POLICIES_TOTAL_MAX: usize = 1_000;
 /// Rights of a policy.
 pub const RIGHTS_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessPolicy {
-    pub primary: Key,
-    pub secondary: Key,
+    pub primary: SecretKey,
+    pub secondary: SecretKey,
     pub rights: Vec<String>,
     pub created: Timestamp,
     /// When one of its keys last changed.
@@ -55,7 +55,7 @@ pub enum PolicyChange {
         which: WhichKey,
         /// SHA-256 of the key it replaces; `None`: whichever is there.
         former: Option<[u8; 32]>,
-        key: Key,
+        key: SecretKey,
         at: Timestamp,
     },
     Delete {
@@ -66,7 +66,7 @@ pub enum PolicyChange {
 
 impl PolicyChange {
     /// Whose policy it changes, and which.
-    pub fn about(&self) -> (TenantId, &str) {
+    pub fn target(&self) -> (TenantId, &str) {
         match self {
             Self::Create { tenant, name, .. } | Self::Renew { tenant, name, .. } | Self::Delete { tenant, name } => {
                 (*tenant, name)
@@ -76,7 +76,7 @@ impl PolicyChange {
 
     /// Sets the time it happens at, and in whose name.
     #[must_use]
-    pub fn stamped(mut self, now: Timestamp, by: Option<&By>) -> Self {
+    pub fn with_requester(mut self, now: Timestamp, by: Option<&AuditOrigin>) -> Self {
         match &mut self {
             Self::Create { policy, .. } => {
                 (policy.created, policy.updated) = (now, now);
@@ -92,10 +92,10 @@ impl PolicyChange {
     ///
     /// # Errors
     /// One of them is none, or cannot be wrapped.
-    pub fn kept(self, care: KeyCare) -> Result<Self, Refusal> {
+    pub fn with_wrapped_keys(self, care: KeyProtection) -> Result<Self, Refusal> {
         Ok(match self {
             Self::Create { tenant, name, policy } => {
-                let policy = policy.each_key((tenant, &name), |key, owner| care.taken(key, owner))?;
+                let policy = policy.map_keys((tenant, &name), |key, owner| care.import(key, owner))?;
                 let policy = Box::new(policy);
                 Self::Create { tenant, name, policy }
             }
@@ -107,7 +107,7 @@ impl PolicyChange {
                 key,
                 at,
             } => {
-                let key = care.taken(&key, &Owner::Policy { tenant, name: &name })?;
+                let key = care.import(&key, &KeyOwner::Policy { tenant, name: &name })?;
                 Self::Renew {
                     tenant,
                     name,
@@ -127,16 +127,16 @@ impl AccessPolicy {
     ///
     /// # Errors
     /// They are wrapped by a root key that is not here.
-    pub fn plain(&self, of: (TenantId, &str), care: KeyCare) -> Result<Self, Refusal> {
-        self.each_key(of, |key, owner| care.plain(key, owner))
+    pub fn with_plaintext_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
+        self.map_keys(of, |key, owner| care.to_plaintext(key, owner))
     }
 
-    fn each_key(
+    fn map_keys(
         &self,
         (tenant, name): (TenantId, &str),
-        change: impl Fn(&Key, &Owner<'_>) -> Result<Key, Refusal>,
+        change: impl Fn(&SecretKey, &KeyOwner<'_>) -> Result<SecretKey, Refusal>,
     ) -> Result<Self, Refusal> {
-        let owner = Owner::Policy { tenant, name };
+        let owner = KeyOwner::Policy { tenant, name };
         Ok(Self {
             primary: change(&self.primary, &owner)?,
             secondary: change(&self.secondary, &owner)?,
@@ -150,15 +150,15 @@ impl AccessPolicy {
     }
 
     /// Without its secrets, for the audit log.
-    pub(super) fn told(&self) -> Value {
+    pub(super) fn to_audit_json(&self) -> Value {
         json!({
             "rights": self.rights,
-            "primary_sha256": self.primary.told(), "secondary_sha256": self.secondary.told(),
+            "primary_sha256": self.primary.fingerprint(), "secondary_sha256": self.secondary.fingerprint(),
         })
     }
 
-    fn is_bounded(&self) -> bool {
-        let fits = |word: &String| (1..=WORD_BYTES_MAX).contains(&word.len());
+    fn is_within_limits(&self) -> bool {
+        let fits = |right: &String| (1..=FIELD_BYTES_MAX).contains(&right.len());
         let keys = [&self.primary, &self.secondary];
         let rights = &self.rights;
         keys.iter().all(|key| key.check().is_ok()) && rights.len() <= RIGHTS_MAX && rights.iter().all(fits)
@@ -166,12 +166,12 @@ impl AccessPolicy {
 }
 
 /// 1 to 64 letters, digits and `-._`, as in the connection strings of other programs.
-pub fn is_name(text: &str) -> bool {
-    let lawful = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
-    (1..=WORD_BYTES_MAX).contains(&text.len()) && text.bytes().all(lawful)
+pub fn is_valid_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+    (1..=FIELD_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-impl Access {
+impl AccessControl {
     pub fn policy(&self, tenant: TenantId, name: &str) -> Option<&AccessPolicy> {
         self.policies.get(&(tenant, name.to_owned()))
     }
@@ -179,12 +179,12 @@ impl Access {
     /// Those of one tenant, by name.
     pub fn policies_of(&self, tenant: TenantId) -> impl Iterator<Item = (&str, &AccessPolicy)> {
         let from = self.policies.range((tenant, String::new())..);
-        let mine = from.take_while(move |((of, _), _)| *of == tenant);
-        mine.map(|((_, name), policy)| (name.as_str(), policy))
+        let of_tenant = from.take_while(move |((of, _), _)| *of == tenant);
+        of_tenant.map(|((_, name), policy)| (name.as_str(), policy))
     }
 
-    pub fn has_room_for_policy(&self, tenant: TenantId) -> bool {
-        self.policies.len() < POLICIES_OF_ALL_MAX && self.policies_of(tenant).count() < POLICIES_MAX
+    pub fn has_capacity_for_policy(&self, tenant: TenantId) -> bool {
+        self.policies.len() < POLICIES_TOTAL_MAX && self.policies_of(tenant).count() < POLICIES_MAX
     }
 
     /// `false` when the change was refused.
@@ -192,12 +192,12 @@ impl Access {
         let accepted = match change {
             PolicyChange::Create { tenant, name, policy } => {
                 if let Some(known) = self.policy(tenant, &name) {
-                    let same = |a: &Key, b: &Key| a.digest() == b.digest();
+                    let same = |a: &SecretKey, b: &SecretKey| a.digest() == b.digest();
                     return same(&known.primary, &policy.primary)
                         && same(&known.secondary, &policy.secondary)
                         && known.rights == policy.rights;
                 }
-                let fits = is_name(&name) && policy.is_bounded() && self.has_room_for_policy(tenant);
+                let fits = is_valid_name(&name) && policy.is_within_limits() && self.has_capacity_for_policy(tenant);
                 if fits {
                     self.policies.insert((tenant, name), *policy);
                 }
@@ -212,13 +212,13 @@ impl Access {
                 at,
             } => match self.policies.get_mut(&(tenant, name)).filter(|_| key.check().is_ok()) {
                 Some(policy) => {
-                    let place = match which {
+                    let slot = match which {
                         WhichKey::Primary => &mut policy.primary,
                         WhichKey::Secondary => &mut policy.secondary,
                     };
-                    let fits = former.is_none_or(|digest| place.digest() == digest);
+                    let fits = former.is_none_or(|digest| slot.digest() == digest);
                     if fits {
-                        (*place, policy.updated) = (key, at);
+                        (*slot, policy.updated) = (key, at);
                     }
                     fits
                 }
@@ -239,8 +239,8 @@ mod tests {
 
     fn policy(byte: u8) -> Box<AccessPolicy> {
         Box::new(AccessPolicy {
-            primary: Key(vec![byte; 32]),
-            secondary: Key(vec![byte + 1; 32]),
+            primary: SecretKey(vec![byte; 32]),
+            secondary: SecretKey(vec![byte + 1; 32]),
             rights: vec!["ServiceConnect".into()],
             created: Timestamp(0),
             updated: Timestamp(0),
@@ -255,8 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_its_tenants_and_made_once() {
-        let mut access = Access::default();
+    fn policy_creation_is_idempotent_and_per_tenant() {
+        let mut access = AccessControl::default();
         assert!(access.change_policy(create(ACME, "service", 1)));
         assert!(
             access.change_policy(create(ACME, "service", 1)),
@@ -273,28 +273,28 @@ mod tests {
     }
 
     #[test]
-    fn one_key_is_renewed_while_the_other_is_in_use() {
-        let mut access = Access::default();
+    fn renewal_replaces_only_one_key() {
+        let mut access = AccessControl::default();
         assert!(access.change_policy(create(ACME, "service", 1)));
         let renew = |tenant, bytes| PolicyChange::Renew {
             tenant,
             name: "service".into(),
             which: WhichKey::Primary,
             former: None,
-            key: Key(vec![9; bytes]),
+            key: SecretKey(vec![9; bytes]),
             at: Timestamp(5),
         };
         assert!(access.change_policy(renew(ACME, 32)));
         let known = access.policy(ACME, "service").expect("it is there");
-        assert!(known.has_key(&Key(vec![9; 32]).digest()) && known.has_key(&Key(vec![2; 32]).digest()));
-        assert!(!known.has_key(&Key(vec![1; 32]).digest()));
+        assert!(known.has_key(&SecretKey(vec![9; 32]).digest()) && known.has_key(&SecretKey(vec![2; 32]).digest()));
+        assert!(!known.has_key(&SecretKey(vec![1; 32]).digest()));
         assert_eq!(known.updated, Timestamp(5));
         let late = PolicyChange::Renew {
             tenant: ACME,
             name: "service".into(),
             which: WhichKey::Primary,
-            former: Some(Key(vec![1; 32]).digest()),
-            key: Key(vec![1; 32]),
+            former: Some(SecretKey(vec![1; 32]).digest()),
+            key: SecretKey(vec![1; 32]),
             at: Timestamp(6),
         };
         assert!(!access.change_policy(late), "what was replaced does not come back");
@@ -305,8 +305,8 @@ mod tests {
     }
 
     #[test]
-    fn no_tenant_takes_the_room_of_the_others() {
-        let mut access = Access::default();
+    fn policy_limit_is_per_tenant() {
+        let mut access = AccessControl::default();
         let many = (0..POLICIES_MAX + 3).filter(|n| access.change_policy(create(ACME, &format!("p{n}"), 1)));
         assert_eq!(many.count(), POLICIES_MAX);
         assert!(access.change_policy(create(TenantId(3), "service", 1)));

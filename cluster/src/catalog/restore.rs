@@ -8,12 +8,12 @@ use actors::restore::RestoreState;
 use actors::time::Timestamp;
 use actors::wire::codec;
 
-use super::jobs::Touched;
+use super::jobs::ModifiedEntries;
 use super::{
-    job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, Definitions, Job, LEVEL_ROW,
+    job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, Definitions, JobRecord, LEVEL_ROW,
 };
 use crate::audit::CLUSTER;
-use crate::raft::machine::{GroupShared, Rows};
+use crate::raft::machine::{GroupShared, RowWriter};
 
 fn key() -> DefinitionKey {
     (CLUSTER, DefinitionKind::Restore, "state".to_owned())
@@ -44,9 +44,9 @@ impl Definitions {
     }
 }
 
-impl Job {
+impl JobRecord {
     /// Whether the pause after a restore holds the job. An operator can still stop it.
-    pub fn is_held_by(&self, restore: RestoreState) -> bool {
+    pub fn is_paused_by(&self, restore: RestoreState) -> bool {
         restore.is_paused() && self.stage.is_active()
     }
 
@@ -62,7 +62,7 @@ impl Job {
 
 impl CatalogApply {
     /// Extends the unfinished jobs if the definition that just changed is a resume.
-    pub(super) fn extend_jobs_on_resume(&mut self, changed: &DefinitionKey, rows: &mut Rows<'_>) {
+    pub(super) fn extend_jobs_on_resume(&mut self, changed: &DefinitionKey, rows: &mut RowWriter<'_>) {
         if changed.1 != DefinitionKind::Restore {
             return;
         }
@@ -71,8 +71,12 @@ impl CatalogApply {
         let Some((restored_to, resumed_at)) = state.restored_to.zip(state.resumed_at) else {
             return;
         };
-        let live: Vec<_> = self.jobs.live().map(|(at, job)| (at, Job::clone(job))).collect();
-        let mut touched = Touched::default();
+        let live: Vec<_> = self
+            .jobs
+            .unfinished()
+            .map(|(at, job)| (at, JobRecord::clone(job)))
+            .collect();
+        let mut touched = ModifiedEntries::default();
         for (at, mut job) in live {
             job.extend(restored_to, resumed_at);
             self.jobs.put_job(at, job);
@@ -94,7 +98,7 @@ pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<
     let changed = definitions.apply(change);
     let changed = changed.ok_or_else(|| io::Error::other("the catalog refused the record of the restore"))?;
     let level = rows::read::<Level>(shared, LEVEL_ROW)?.max(Level::RESTORE_PAUSE);
-    shared.write(Rows::collect(shared.space(), |rows| {
+    shared.write(RowWriter::collect(shared.space(), |rows| {
         definitions.write(&changed, rows);
         super::erasures::clear(rows);
         rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&level));
@@ -104,7 +108,7 @@ pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<
 
 /// What grants access, as a catalog that does not run stores it.
 pub(crate) struct Grants {
-    pub access: super::Access,
+    pub access: super::AccessControl,
     pub tenants: super::Tenants,
     pub catalog: super::Catalog,
 }

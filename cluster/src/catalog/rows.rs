@@ -5,7 +5,7 @@ use std::io;
 use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
-use crate::raft::machine::{GroupShared, Rows};
+use crate::raft::machine::{GroupShared, RowWriter};
 use crate::storage::keys::{self, KeyRange};
 
 pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
@@ -27,10 +27,10 @@ pub(super) fn read<T: DeserializeOwned + Default>(shared: &GroupShared, row: &[u
 ///
 /// # Errors
 /// As [`read`].
-pub(super) fn each<K: DeserializeOwned, V: DeserializeOwned>(
+pub(super) fn for_each<K: DeserializeOwned, V: DeserializeOwned>(
     shared: &GroupShared,
     prefix: &[u8],
-    mut take: impl FnMut(K, V),
+    mut visit: impl FnMut(K, V),
 ) -> io::Result<()> {
     let KeyRange { from, to } = shared.space().extras(prefix);
     let mut failed = None;
@@ -38,7 +38,7 @@ pub(super) fn each<K: DeserializeOwned, V: DeserializeOwned>(
         let name = keys::after_extra(key, prefix).unwrap_or_default();
         match (codec::decode(name), codec::decode(value)) {
             (Ok(name), Ok(value)) => {
-                take(name, value);
+                visit(name, value);
                 true
             }
             (Err(error), _) | (_, Err(error)) => {
@@ -51,7 +51,7 @@ pub(super) fn each<K: DeserializeOwned, V: DeserializeOwned>(
 }
 
 /// `None`: there is no such entry any more.
-pub(super) fn put(name: &[u8], value: Option<Vec<u8>>, rows: &mut Rows<'_>) {
+pub(super) fn put(name: &[u8], value: Option<Vec<u8>>, rows: &mut RowWriter<'_>) {
     let key = rows.space.extra(name);
     match value {
         Some(value) => rows.put(key, value),

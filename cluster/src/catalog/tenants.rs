@@ -22,13 +22,13 @@ pub const SCOPE_BYTES_MAX: usize = 64;
 /// The one that every cluster has: [`TenantId::DEFAULT`].
 pub const DEFAULT: &str = "default";
 /// What a quota may say. Whoever shall have nothing is disabled.
-pub const QUOTA: std::ops::RangeInclusive<u64> = 1..=1_000_000_000;
+pub const QUOTA_RANGE: std::ops::RangeInclusive<u64> = 1..=1_000_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenants {
     /// Raised by every change.
     pub version: u64,
-    by_id: BTreeMap<TenantId, Tenant>,
+    by_id: BTreeMap<TenantId, TenantRecord>,
     names: BTreeMap<String, TenantId>,
     hosts: BTreeMap<String, TenantId>,
     scopes: BTreeMap<String, TenantId>,
@@ -37,7 +37,7 @@ pub struct Tenants {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tenant {
+pub struct TenantRecord {
     pub id: TenantId,
     pub name: String,
     /// Names under which its devices dial, lower case, of no other tenant. Devices that register
@@ -47,7 +47,7 @@ pub struct Tenant {
     pub id_scope: Option<String>,
     /// Its devices may connect, and its tokens count.
     pub enabled: bool,
-    pub quota: Quota,
+    pub quota: TenantQuota,
     /// The document's, as its last change left it.
     pub version: u64,
     pub created: Timestamp,
@@ -56,7 +56,7 @@ pub struct Tenant {
 
 /// How much a tenant may use, on all nodes together; `None`: as much as there is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Quota {
+pub struct TenantQuota {
     /// Registered devices.
     pub devices: Option<u64>,
     /// MQTT and AMQP connections of devices.
@@ -65,7 +65,7 @@ pub struct Quota {
     pub messages_per_sec: Option<u64>,
 }
 
-impl Quota {
+impl TenantQuota {
     fn all(&self) -> [Option<u64>; 3] {
         [self.devices, self.connections, self.messages_per_sec]
     }
@@ -125,13 +125,13 @@ pub enum TenantRefusal {
 
 impl Default for Tenants {
     fn default() -> Self {
-        let default = Tenant {
+        let default = TenantRecord {
             id: TenantId::DEFAULT,
             name: DEFAULT.to_owned(),
             hosts: Vec::new(),
             id_scope: None,
             enabled: true,
-            quota: Quota::default(),
+            quota: TenantQuota::default(),
             version: 0,
             created: Timestamp(0),
             updated: Timestamp(0),
@@ -148,20 +148,20 @@ impl Default for Tenants {
 }
 
 impl Tenants {
-    pub fn get(&self, id: TenantId) -> Option<&Tenant> {
+    pub fn get(&self, id: TenantId) -> Option<&TenantRecord> {
         self.by_id.get(&id)
     }
 
-    pub fn named(&self, name: &str) -> Option<&Tenant> {
+    pub fn by_name(&self, name: &str) -> Option<&TenantRecord> {
         self.get(*self.names.get(name)?)
     }
 
     /// The tenant whose devices dial this name, in whatever case.
-    pub fn at_host(&self, host: &str) -> Option<&Tenant> {
+    pub fn by_host(&self, host: &str) -> Option<&TenantRecord> {
         self.get(*self.hosts.get(&host.to_ascii_lowercase())?)
     }
 
-    pub fn in_scope(&self, scope: &str) -> Option<&Tenant> {
+    pub fn by_id_scope(&self, scope: &str) -> Option<&TenantRecord> {
         self.get(*self.scopes.get(scope)?)
     }
 
@@ -171,13 +171,13 @@ impl Tenants {
     }
 
     /// In the order of their names.
-    pub fn all(&self) -> impl Iterator<Item = &Tenant> {
+    pub fn all(&self) -> impl Iterator<Item = &TenantRecord> {
         self.names.values().filter_map(|id| self.get(*id))
     }
 
     /// `false` when the change was refused.
     pub(super) fn apply(&mut self, change: &TenantChange) -> bool {
-        match self.changed(change) {
+        match self.with_change(change) {
             Ok(changed) => {
                 *self = changed;
                 true
@@ -190,24 +190,24 @@ impl Tenants {
     ///
     /// # Errors
     /// Why it is refused.
-    pub fn changed(&self, change: &TenantChange) -> Result<Self, TenantRefusal> {
+    pub fn with_change(&self, change: &TenantChange) -> Result<Self, TenantRefusal> {
         let mut after = self.clone();
         after.version += 1;
         let (mut tenant, settings) = match change {
-            TenantChange::Create { name, settings, at } => (after.begin(name, *at)?, settings),
+            TenantChange::Create { name, settings, at } => (after.new_tenant(name, *at)?, settings),
             TenantChange::Set {
                 name,
                 settings,
                 if_version,
                 at,
             } => {
-                let known = self.named(name).ok_or_else(|| TenantRefusal::Missing(name.clone()))?;
+                let known = self.by_name(name).ok_or_else(|| TenantRefusal::Missing(name.clone()))?;
                 if if_version.is_some_and(|expected| expected != known.version) {
                     return Err(TenantRefusal::Stale(name.clone()));
                 }
                 let updated = *at;
                 (
-                    Tenant {
+                    TenantRecord {
                         updated,
                         ..known.clone()
                     },
@@ -216,13 +216,13 @@ impl Tenants {
             }
         };
         tenant.version = after.version;
-        tenant.take(settings)?;
+        tenant.apply_settings(settings)?;
         after.put(tenant)?;
         Ok(after)
     }
 
-    fn begin(&mut self, name: &str, at: Timestamp) -> Result<Tenant, TenantRefusal> {
-        if !is_name(name) {
+    fn new_tenant(&mut self, name: &str, at: Timestamp) -> Result<TenantRecord, TenantRefusal> {
+        if !is_valid_name(name) {
             let rule = "a tenant's name has 1 to 32 of the characters a-z, 0-9 and '-', begins with a letter and does not end with '-'";
             return Err(TenantRefusal::Invalid(format!("{name:?} is no name; {rule}")));
         }
@@ -235,13 +235,13 @@ impl Tenants {
         }
         let id = TenantId(self.next);
         self.next += 1;
-        Ok(Tenant {
+        Ok(TenantRecord {
             id,
             name: name.to_owned(),
             hosts: Vec::new(),
             id_scope: None,
             enabled: true,
-            quota: Quota::default(),
+            quota: TenantQuota::default(),
             version: 0,
             created: at,
             updated: at,
@@ -249,7 +249,7 @@ impl Tenants {
     }
 
     /// Takes the tenant's names in the place of those that it had.
-    fn put(&mut self, tenant: Tenant) -> Result<(), TenantRefusal> {
+    fn put(&mut self, tenant: TenantRecord) -> Result<(), TenantRefusal> {
         self.hosts.retain(|_, of| *of != tenant.id);
         self.scopes.retain(|_, of| *of != tenant.id);
         for host in &tenant.hosts {
@@ -272,46 +272,46 @@ impl Tenants {
     }
 }
 
-impl Tenant {
-    fn take(&mut self, settings: &TenantSettings) -> Result<(), TenantRefusal> {
+impl TenantRecord {
+    fn apply_settings(&mut self, settings: &TenantSettings) -> Result<(), TenantRefusal> {
         if let Some(hosts) = &settings.hosts {
             if hosts.len() > HOSTS_MAX {
                 let many = format!("a tenant has at most {HOSTS_MAX} host names");
                 return Err(TenantRefusal::Invalid(many));
             }
-            if let Some(bad) = hosts.iter().find(|host| !is_host(host)) {
+            if let Some(bad) = hosts.iter().find(|host| !is_valid_host(host)) {
                 let rule = "write it as DNS does, in lower case and without a port";
                 return Err(TenantRefusal::Invalid(format!("{bad:?} is no host name; {rule}")));
             }
             self.hosts.clone_from(hosts);
         }
         if let Some(scope) = &settings.id_scope {
-            if let Some(bad) = scope.as_ref().filter(|scope| !is_scope(scope)) {
+            if let Some(bad) = scope.as_ref().filter(|scope| !is_valid_scope(scope)) {
                 let rule = "it has 1 to 64 letters, digits and '-'";
                 return Err(TenantRefusal::Invalid(format!("{bad:?} is no id scope; {rule}")));
             }
             self.id_scope.clone_from(scope);
         }
         if self.id_scope.is_some() && self.hosts.is_empty() {
-            let why = "an id scope needs a host name: devices that register are told the first";
-            return Err(TenantRefusal::Invalid(why.to_owned()));
+            let reason = "an id scope needs a host name: devices that register are told the first";
+            return Err(TenantRefusal::Invalid(reason.to_owned()));
         }
         self.enabled = settings.enabled.unwrap_or(self.enabled);
-        let given = &settings.quota;
-        self.quota = Quota {
-            devices: given.devices.unwrap_or(self.quota.devices),
-            connections: given.connections.unwrap_or(self.quota.connections),
-            messages_per_sec: given.messages_per_sec.unwrap_or(self.quota.messages_per_sec),
+        let update = &settings.quota;
+        self.quota = TenantQuota {
+            devices: update.devices.unwrap_or(self.quota.devices),
+            connections: update.connections.unwrap_or(self.quota.connections),
+            messages_per_sec: update.messages_per_sec.unwrap_or(self.quota.messages_per_sec),
         };
         match self
             .quota
             .all()
             .into_iter()
             .flatten()
-            .find(|bound| !QUOTA.contains(bound))
+            .find(|limit| !QUOTA_RANGE.contains(limit))
         {
             Some(bad) => Err(TenantRefusal::Invalid(format!(
-                "{bad} is no quota: it lies in {QUOTA:?}, or there is none; disable a tenant that shall have nothing"
+                "{bad} is no quota: it lies in {QUOTA_RANGE:?}, or there is none; disable a tenant that shall have nothing"
             ))),
             None => Ok(()),
         }
@@ -319,22 +319,22 @@ impl Tenant {
 }
 
 /// A label of DNS that begins with a letter.
-pub fn is_name(text: &str) -> bool {
+pub fn is_valid_name(text: &str) -> bool {
     text.len() <= NAME_BYTES_MAX && text.starts_with(|c: char| c.is_ascii_lowercase()) && is_label(text)
 }
 
-fn is_host(text: &str) -> bool {
+fn is_valid_host(text: &str) -> bool {
     text.len() <= HOST_BYTES_MAX && text.split('.').all(is_label)
 }
 
 fn is_label(text: &str) -> bool {
-    let lawful = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    (1..=63).contains(&text.len()) && text.bytes().all(lawful) && !text.starts_with('-') && !text.ends_with('-')
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    (1..=63).contains(&text.len()) && text.bytes().all(is_allowed) && !text.starts_with('-') && !text.ends_with('-')
 }
 
-fn is_scope(text: &str) -> bool {
-    let lawful = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-    (1..=SCOPE_BYTES_MAX).contains(&text.len()) && text.bytes().all(lawful)
+fn is_valid_scope(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    (1..=SCOPE_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 #[cfg(test)]

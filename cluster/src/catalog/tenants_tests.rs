@@ -28,9 +28,12 @@ fn set(name: &str, settings: TenantSettings, if_version: Option<u64>) -> TenantC
 }
 
 #[test]
-fn every_cluster_has_the_default_and_numbers_are_given_once() {
+fn default_tenant_exists_and_ids_are_unique() {
     let mut tenants = Tenants::default();
-    assert_eq!(tenants.named(DEFAULT).map(|tenant| tenant.id), Some(TenantId::DEFAULT));
+    assert_eq!(
+        tenants.by_name(DEFAULT).map(|tenant| tenant.id),
+        Some(TenantId::DEFAULT)
+    );
     assert!(tenants.is_enabled(TenantId::DEFAULT) && !tenants.is_enabled(TenantId(2)));
     assert!(tenants.apply(&create("acme", TenantSettings::default())));
     assert!(tenants.apply(&create("zeta", TenantSettings::default())));
@@ -42,22 +45,22 @@ fn every_cluster_has_the_default_and_numbers_are_given_once() {
 }
 
 #[test]
-fn a_host_and_a_scope_lead_to_one_tenant() {
+fn host_and_scope_map_to_one_tenant() {
     let mut tenants = Tenants::default();
     assert!(tenants.apply(&create(
         "acme",
         settings(&["acme.test", "www.acme.test"], Some("0neACME"))
     )));
-    let name = |tenant: Option<&Tenant>| tenant.map(|tenant| tenant.name.clone());
-    assert_eq!(name(tenants.at_host("ACME.test")).as_deref(), Some("acme"));
-    assert_eq!(name(tenants.in_scope("0neACME")).as_deref(), Some("acme"));
-    assert_eq!(name(tenants.in_scope("0neacme")), None, "scopes have case");
-    assert_eq!(name(tenants.at_host("test")), None);
+    let name = |tenant: Option<&TenantRecord>| tenant.map(|tenant| tenant.name.clone());
+    assert_eq!(name(tenants.by_host("ACME.test")).as_deref(), Some("acme"));
+    assert_eq!(name(tenants.by_id_scope("0neACME")).as_deref(), Some("acme"));
+    assert_eq!(name(tenants.by_id_scope("0neacme")), None, "scopes have case");
+    assert_eq!(name(tenants.by_host("test")), None);
     // Neither is given twice, and a change that is refused changes nothing.
     let before = tenants.clone();
     for taken in [settings(&["acme.test"], None), settings(&["z.test"], Some("0neACME"))] {
         assert!(matches!(
-            tenants.changed(&create("zeta", taken.clone())),
+            tenants.with_change(&create("zeta", taken.clone())),
             Err(TenantRefusal::Taken(_))
         ));
         assert!(!tenants.apply(&create("zeta", taken)));
@@ -66,40 +69,40 @@ fn a_host_and_a_scope_lead_to_one_tenant() {
     // What a tenant lets go of is free.
     assert!(tenants.apply(&set("acme", settings(&["www.acme.test"], None), None)));
     assert!(tenants.apply(&create("zeta", settings(&["acme.test"], Some("0neACME")))));
-    assert_eq!(name(tenants.at_host("acme.test")).as_deref(), Some("zeta"));
+    assert_eq!(name(tenants.by_host("acme.test")).as_deref(), Some("zeta"));
 }
 
 #[test]
-fn a_change_sets_what_it_names_under_its_condition() {
+fn update_is_partial_and_conditional() {
     let mut tenants = Tenants::default();
     assert!(tenants.apply(&create("acme", settings(&["acme.test"], None))));
-    let version = tenants.named("acme").map(|tenant| tenant.version);
+    let version = tenants.by_name("acme").map(|tenant| tenant.version);
     let off = TenantSettings {
         enabled: Some(false),
         ..TenantSettings::default()
     };
     assert_eq!(
-        tenants.changed(&set("acme", off.clone(), Some(99))),
+        tenants.with_change(&set("acme", off.clone(), Some(99))),
         Err(TenantRefusal::Stale("acme".into()))
     );
     assert!(tenants.apply(&set("acme", off.clone(), version)));
-    let acme = tenants.named("acme").cloned().expect("it is there");
+    let acme = tenants.by_name("acme").cloned().expect("it is there");
     assert_eq!(
         (acme.enabled, acme.hosts.as_slice()),
         (false, &["acme.test".to_owned()][..])
     );
     assert_eq!((acme.created, acme.updated), (Timestamp(7), Timestamp(9)));
     assert!(!tenants.is_enabled(acme.id));
-    let missing = tenants.changed(&set("nobody", off, None));
+    let missing = tenants.with_change(&set("nobody", off, None));
     assert_eq!(missing, Err(TenantRefusal::Missing("nobody".into())));
 }
 
 /// Whatever a peer may send, the document stays small and its names are names.
 #[test]
-fn what_is_no_name_is_refused() {
+fn invalid_names_are_rejected() {
     let long = "x".repeat(NAME_BYTES_MAX + 1);
     for name in ["", "Acme", "2acme", "a/b", "a.b", "a b", "-a", "a-", &long, "ä"] {
-        let refused = Tenants::default().changed(&create(name, TenantSettings::default()));
+        let refused = Tenants::default().with_change(&create(name, TenantSettings::default()));
         assert!(matches!(refused, Err(TenantRefusal::Invalid(_))), "{name}");
     }
     let long = format!("{}.test", "x".repeat(64));
@@ -114,27 +117,27 @@ fn what_is_no_name_is_refused() {
         "*.test",
         &long,
     ] {
-        let refused = Tenants::default().changed(&create("acme", settings(&[host], None)));
+        let refused = Tenants::default().with_change(&create("acme", settings(&[host], None)));
         assert!(matches!(refused, Err(TenantRefusal::Invalid(_))), "{host}");
     }
     for (hosts, scope) in [(&["a.test"][..], "a/b"), (&["a.test"], ""), (&[], "0neACME")] {
-        let refused = Tenants::default().changed(&create("acme", settings(hosts, Some(scope))));
+        let refused = Tenants::default().with_change(&create("acme", settings(hosts, Some(scope))));
         assert!(matches!(refused, Err(TenantRefusal::Invalid(_))), "{scope}");
     }
     let many: Vec<String> = (0..=HOSTS_MAX).map(|n| format!("h{n}.test")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    let refused = Tenants::default().changed(&create("acme", settings(&many, None)));
+    let refused = Tenants::default().with_change(&create("acme", settings(&many, None)));
     assert!(matches!(refused, Err(TenantRefusal::Invalid(_))));
-    let twice = Tenants::default().changed(&create("acme", settings(&["a.test", "a.test"], None)));
+    let twice = Tenants::default().with_change(&create("acme", settings(&["a.test", "a.test"], None)));
     assert!(matches!(twice, Err(TenantRefusal::Taken(_))));
 }
 
 #[test]
-fn there_are_no_more_tenants_than_allowed() {
+fn tenant_limit_is_enforced() {
     let mut tenants = Tenants::default();
     for number in 1..TENANTS_MAX {
         assert!(tenants.apply(&create(&format!("t{number}"), TenantSettings::default())));
     }
-    let refused = tenants.changed(&create("one-more", TenantSettings::default()));
+    let refused = tenants.with_change(&create("one-more", TenantSettings::default()));
     assert!(matches!(refused, Err(TenantRefusal::Taken(_))));
 }

@@ -36,12 +36,12 @@ pub fn hex(bytes: &[u8]) -> String {
 pub fn parse(text: &str) -> Option<(&str, &str)> {
     let (prefix, rest) = text.split_once('-')?;
     let (id, secret) = rest.split_once('-')?;
-    let fine = prefix == PREFIX && !id.is_empty() && id.len() <= 32 && secret.len() == 2 * SECRET_BYTES;
-    fine.then_some((id, secret))
+    let is_valid = prefix == PREFIX && !id.is_empty() && id.len() <= 32 && secret.len() == 2 * SECRET_BYTES;
+    is_valid.then_some((id, secret))
 }
 
 impl JoinToken {
-    pub fn admits(&self, secret: &str, now: Timestamp) -> bool {
+    pub fn accepts(&self, secret: &str, now: Timestamp) -> bool {
         // Both are hashes: comparing them byte by byte tells nobody anything.
         self.hash == hash(secret) && now < self.expires
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_admits_until_it_expires_and_no_other_text_does() {
+    fn token_accepts_only_its_secret_until_expiry() {
         let text = compose("a1", &hex(&[7; SECRET_BYTES]));
         let (id, secret) = parse(&text).unwrap();
         assert_eq!(id, "a1");
@@ -61,9 +61,9 @@ mod tests {
             created: Timestamp(0),
             expires: Timestamp(10),
         };
-        assert!(token.admits(secret, Timestamp(9)));
-        assert!(!token.admits(secret, Timestamp(10)), "expired");
-        assert!(!token.admits(&secret.replace('0', "1"), Timestamp(9)));
+        assert!(token.accepts(secret, Timestamp(9)));
+        assert!(!token.accepts(secret, Timestamp(10)), "expired");
+        assert!(!token.accepts(&secret.replace('0', "1"), Timestamp(9)));
         for bad in ["", "hfj", "hfj-a1", "hfj-a1-short", "xxx-a1-0707", &text[1..]] {
             assert_eq!(parse(bad), None, "{bad}");
         }

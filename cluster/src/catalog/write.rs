@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::CatalogCommand;
-use crate::raft::group::{Group, ProposeError};
+use crate::raft::group::{ProposeError, RaftGroup};
 use crate::raft::machine::PAYLOAD_APP;
 
 /// Proposes a change of the catalog and waits until it is applied here; says whether it was
@@ -13,7 +13,7 @@ use crate::raft::machine::PAYLOAD_APP;
 ///
 /// # Errors
 /// This node does not lead the catalog, or no longer.
-pub async fn write_catalog(group: &Group, command: &CatalogCommand) -> Result<bool, ProposeError> {
+pub async fn write_catalog(group: &RaftGroup, command: &CatalogCommand) -> Result<bool, ProposeError> {
     let mut payload = vec![PAYLOAD_APP];
     codec::encode_into(&mut payload, command);
     let (tx, rx) = oneshot::channel();

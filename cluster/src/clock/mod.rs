@@ -1,12 +1,12 @@
 //! The time of the cluster: agreed from the clocks of its nodes, and steady when they disagree.
 //!
 //! Everything that is stamped and everything that ends goes by it, so that one wrong clock stamps
-//! nothing wrong and ends nothing. Which time that is, is judged in [`judge`]; [`kept`] carries it over a
-//! restart, [`telling`] from node to node (docs/adr/0044).
+//! nothing wrong and ends nothing. Which time that is, is judged in [`estimator`]; [`persisted`] carries it over a
+//! restart, [`reading`] from node to node (docs/adr/0044).
 
-mod judge;
-mod kept;
-mod telling;
+mod estimator;
+mod persisted;
+mod reading;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,18 +14,18 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use actors::id::NodeId;
-use actors::time::{Clock, Steps, Timestamp};
+use actors::time::{Clock, ClockSteps, Timestamp};
 
-use judge::{Evidence, Judge};
-use kept::Kept;
-pub use telling::{Keeping, TimeTold};
+use estimator::{ClockEstimator, ClockReadings};
+use persisted::PersistedClock;
+pub use reading::{ClockSyncTask, TimeReport};
 
 /// From here on a node's clock is called wrong.
-pub const OFF_MS: u64 = 10_000;
+pub const OFFSET_MAX_MS: u64 = 10_000;
 /// What a peer told counts for so long.
-const TOLD_COUNTS_MS: u64 = 5_000;
+const READING_TTL_MS: u64 = 5_000;
 /// Looks at a clock of which the worst one counts: it may jump to and fro.
-const LOOKS: usize = 3;
+const SAMPLES: usize = 3;
 
 pub struct ClusterClock {
     machine: Arc<dyn Clock>,
@@ -33,10 +33,10 @@ pub struct ClusterClock {
     offset_ms: AtomicI64,
     settled: AtomicBool,
     corrected: AtomicBool,
-    steps: RwLock<Steps>,
-    judge: Mutex<Judge>,
-    told: Mutex<BTreeMap<NodeId, Heard>>,
-    own: Mutex<Looks>,
+    steps: RwLock<ClockSteps>,
+    estimator: Mutex<ClockEstimator>,
+    peer_readings: Mutex<BTreeMap<NodeId, PeerClockReading>>,
+    local_samples: Mutex<OffsetSamples>,
     /// The time that the previous process wrote last.
     last_run: Option<Timestamp>,
     /// `steady_ms` at the start of this process.
@@ -45,12 +45,12 @@ pub struct ClusterClock {
 
 /// How far a clock was ahead of the cluster's time when it was looked at, lately, in milliseconds.
 #[derive(Clone, Copy, Default)]
-struct Looks([i64; LOOKS]);
+struct OffsetSamples([i64; SAMPLES]);
 
-impl Looks {
+impl OffsetSamples {
     fn add(&mut self, off_ms: i64) {
         self.0.rotate_left(1);
-        self.0[LOOKS - 1] = off_ms;
+        self.0[SAMPLES - 1] = off_ms;
     }
 
     fn worst(&self) -> i64 {
@@ -58,86 +58,86 @@ impl Looks {
     }
 }
 
-struct Heard {
+struct PeerClockReading {
     at_ms: u64,
     /// Its clock and its idea of the cluster's time, ahead of this node's `steady_ms`.
     wall_ms: i64,
     time_ms: i64,
     settled: bool,
-    steps: Steps,
-    looks: Looks,
+    steps: ClockSteps,
+    samples: OffsetSamples,
 }
 
 impl ClusterClock {
     /// Goes on from what the node in `dir` knew when it last ran.
     pub fn new(machine: Arc<dyn Clock>, dir: &Path) -> Self {
-        let kept = kept::read(dir);
-        let judge = Judge::begin(kept, &*machine);
+        let persisted = persisted::read(dir);
+        let estimator = ClockEstimator::new(persisted, &*machine);
         let clock = Self {
-            last_run: kept.map(|kept| kept.time),
+            last_run: persisted.map(|persisted| persisted.time),
             started_ms: machine.steady_ms(),
             machine,
             offset_ms: AtomicI64::default(),
             settled: AtomicBool::default(),
             corrected: AtomicBool::default(),
             steps: RwLock::default(),
-            judge: Mutex::new(judge),
-            told: Mutex::default(),
-            own: Mutex::default(),
+            estimator: Mutex::new(estimator),
+            peer_readings: Mutex::default(),
+            local_samples: Mutex::default(),
         };
-        clock.follow(&lock(&clock.judge));
+        clock.publish(&lock(&clock.estimator));
         clock
     }
 
-    fn follow(&self, judge: &Judge) {
-        *self.steps.write().expect("no holder of this lock panics") = judge.steps;
-        self.corrected.store(!judge.steps.known().is_empty(), Relaxed);
-        self.offset_ms.store(judge.offset_ms, Relaxed);
-        self.settled.store(judge.settled, Relaxed);
+    fn publish(&self, estimator: &ClockEstimator) {
+        *self.steps.write().expect("no holder of this lock panics") = estimator.steps;
+        self.corrected.store(!estimator.steps.recorded().is_empty(), Relaxed);
+        self.offset_ms.store(estimator.offset_ms, Relaxed);
+        self.settled.store(estimator.settled, Relaxed);
     }
 
     /// Looks at all clocks that are known, of so many nodes. `true`: the time was put right, or is now
     /// certain, and shall be written down.
-    fn look(&self, nodes: usize) -> bool {
+    fn update(&self, nodes: usize) -> bool {
         let steady_ms = self.machine.steady_ms();
-        let own_ms = apart(self.machine.now().0, steady_ms);
-        let mut told = lock(&self.told);
-        told.retain(|_, heard| steady_ms.saturating_sub(heard.at_ms) < TOLD_COUNTS_MS);
-        let sure = told.values().filter(|heard| heard.settled);
-        let evidence = Evidence {
+        let own_ms = offset_between(self.machine.now().0, steady_ms);
+        let mut peer_readings = lock(&self.peer_readings);
+        peer_readings.retain(|_, peer| steady_ms.saturating_sub(peer.at_ms) < READING_TTL_MS);
+        let settled_peers = peer_readings.values().filter(|peer| peer.settled);
+        let evidence = ClockReadings {
             steady_ms,
             own_ms,
-            others_ms: told.values().map(|heard| heard.wall_ms).collect(),
-            agreed: sure.map(|heard| (heard.time_ms, heard.steps)).collect(),
+            others_ms: peer_readings.values().map(|peer| peer.wall_ms).collect(),
+            settled_peers: settled_peers.map(|peer| (peer.time_ms, peer.steps)).collect(),
             nodes,
         };
-        let mut judge = lock(&self.judge);
-        let changed = judge.weigh(evidence);
-        self.follow(&judge);
-        lock(&self.own).add(own_ms - judge.offset_ms);
-        for heard in told.values_mut() {
-            heard.looks.add(heard.wall_ms - judge.offset_ms);
+        let mut estimator = lock(&self.estimator);
+        let changed = estimator.update(evidence);
+        self.publish(&estimator);
+        lock(&self.local_samples).add(own_ms - estimator.offset_ms);
+        for peer in peer_readings.values_mut() {
+            peer.samples.add(peer.wall_ms - estimator.offset_ms);
         }
         changed
     }
 
-    fn heard(&self, from: NodeId, said: TimeTold) {
+    fn record_reading(&self, from: NodeId, reading: TimeReport) {
         let at_ms = self.machine.steady_ms();
-        let mut told = lock(&self.told);
-        let looks = told.get(&from).map(|heard| heard.looks).unwrap_or_default();
-        let heard = Heard {
+        let mut peer_readings = lock(&self.peer_readings);
+        let samples = peer_readings.get(&from).map(|peer| peer.samples).unwrap_or_default();
+        let peer = PeerClockReading {
             at_ms,
-            wall_ms: apart(said.wall.0, at_ms),
-            time_ms: apart(said.time.0, at_ms),
-            settled: said.settled,
-            steps: said.steps,
-            looks,
+            wall_ms: offset_between(reading.wall.0, at_ms),
+            time_ms: offset_between(reading.time.0, at_ms),
+            settled: reading.settled,
+            steps: reading.steps,
+            samples,
         };
-        told.insert(from, heard);
+        peer_readings.insert(from, peer);
     }
 
-    fn telling(&self) -> TimeTold {
-        TimeTold {
+    fn reading(&self) -> TimeReport {
+        TimeReport {
             wall: self.machine.now(),
             time: self.now(),
             settled: self.is_settled(),
@@ -145,8 +145,8 @@ impl ClusterClock {
         }
     }
 
-    fn keep(&self) -> Kept {
-        Kept {
+    fn snapshot(&self) -> PersistedClock {
+        PersistedClock {
             boot: self.machine.boot(),
             steady_ms: self.machine.steady_ms(),
             time: self.now(),
@@ -155,8 +155,8 @@ impl ClusterClock {
     }
 
     /// By how many milliseconds this machine's clock is ahead of the cluster's time.
-    pub fn own_off_ms(&self) -> i64 {
-        lock(&self.own).worst()
+    pub fn local_offset_ms(&self) -> i64 {
+        lock(&self.local_samples).worst()
     }
 }
 
@@ -186,10 +186,10 @@ impl Clock for ClusterClock {
         Some((self.last_run?, Timestamp(started)))
     }
 
-    fn steps(&self) -> Steps {
+    fn steps(&self) -> ClockSteps {
         match self.corrected.load(Relaxed) {
             true => *self.steps.read().expect("no holder of this lock panics"),
-            false => Steps::default(),
+            false => ClockSteps::default(),
         }
     }
 
@@ -199,7 +199,7 @@ impl Clock for ClusterClock {
 }
 
 /// What a time of day is ahead of a steady count.
-fn apart(time_ms: u64, steady_ms: u64) -> i64 {
+fn offset_between(time_ms: u64, steady_ms: u64) -> i64 {
     i64::try_from(i128::from(time_ms) - i128::from(steady_ms)).unwrap_or(i64::MAX)
 }
 

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use actors::time::{Clock, Timestamp};
 
-use super::kind::{Area, Fault};
+use super::kind::{FaultArea, NodeFault};
 use super::lease::Lease;
 use super::table::Faults;
 
 /// What the bent clocks remember.
 #[derive(Default)]
-pub struct Skew {
+pub struct ClockSkew {
     /// What drifts that are over have added to the monotonic clock.
     drifted_ms: i64,
     /// Whether there ever was one.
@@ -24,17 +24,17 @@ pub struct Skew {
     frozen: Vec<(Arc<Lease>, u64)>,
 }
 
-impl Skew {
-    pub fn begins(&mut self, lease: &Arc<Lease>, clock: &dyn Clock) {
-        if lease.fault == Fault::ClockFreeze {
+impl ClockSkew {
+    pub fn on_lease_start(&mut self, lease: &Arc<Lease>, clock: &dyn Clock) {
+        if lease.fault == NodeFault::ClockFreeze {
             self.frozen.push((lease.clone(), clock.now().0));
         }
-        self.drifts |= matches!(lease.fault, Fault::ClockDrift { .. });
+        self.drifts |= matches!(lease.fault, NodeFault::ClockDrift { .. });
     }
 
-    pub fn ends(&mut self, lease: &Arc<Lease>, now_ms: u64) {
+    pub fn on_lease_end(&mut self, lease: &Arc<Lease>, now_ms: u64) {
         self.frozen.retain(|(frozen, _)| !Arc::ptr_eq(frozen, lease));
-        if let Fault::ClockDrift { ppm } = lease.fault {
+        if let NodeFault::ClockDrift { ppm } = lease.fault {
             self.drifted_ms += drift(ppm, lease, now_ms);
         }
     }
@@ -42,7 +42,7 @@ impl Skew {
 
 /// What a drift has added until `now_ms`, in milliseconds.
 fn drift(ppm: i64, lease: &Lease, now_ms: u64) -> i64 {
-    let ran_ms = now_ms.min(lease.ends_ms()).saturating_sub(lease.began_ms);
+    let ran_ms = now_ms.min(lease.ends_ms()).saturating_sub(lease.started_ms);
     let added = i128::from(ran_ms) * i128::from(ppm) / 1_000_000;
     i64::try_from(added).unwrap_or(0)
 }
@@ -64,17 +64,17 @@ impl DrillClock {
     }
 
     /// The time of day as it is shown, where the machine says `machine_ms`.
-    fn bent(&self, machine_ms: u64) -> u64 {
+    fn skewed_wall_ms(&self, machine_ms: u64) -> u64 {
         let table = self.faults.lock();
         let now_ms = self.faults.now_ms();
         let mut offset = 0_i64;
-        for lease in table.clock_leases().filter(|lease| table.acts(lease, now_ms)) {
+        for lease in table.clock_leases().filter(|lease| table.is_active(lease, now_ms)) {
             offset += match lease.fault {
-                Fault::ClockStep { ms } => ms,
-                Fault::ClockDrift { ppm } => drift(ppm, lease, now_ms),
-                Fault::ClockStrobe { ms, period_ms } => {
-                    let forth = ((now_ms - lease.began_ms.min(now_ms)) / period_ms).is_multiple_of(2);
-                    if forth {
+                NodeFault::ClockStep { ms } => ms,
+                NodeFault::ClockDrift { ppm } => drift(ppm, lease, now_ms),
+                NodeFault::ClockStrobe { ms, period_ms } => {
+                    let is_shifted = ((now_ms - lease.started_ms.min(now_ms)) / period_ms).is_multiple_of(2);
+                    if is_shifted {
                         ms
                     } else {
                         0
@@ -84,21 +84,25 @@ impl DrillClock {
             };
             lease.hit();
         }
-        let frozen = table.skew.frozen.iter().filter(|(lease, _)| table.acts(lease, now_ms));
+        let frozen = table
+            .skew
+            .frozen
+            .iter()
+            .filter(|(lease, _)| table.is_active(lease, now_ms));
         let base = frozen.map(|(_, at_ms)| *at_ms).next_back().unwrap_or(machine_ms);
         base.saturating_add_signed(offset)
     }
 
     /// What drifts have added to what counts steadily, in milliseconds.
-    fn gained(&self) -> i64 {
+    fn total_drift_ms(&self) -> i64 {
         let table = self.faults.lock();
         let now_ms = self.faults.now_ms();
         let mut offset = table.skew.drifted_ms;
         // Those whose time is up as well, until the table has noticed: they are not in the sum yet.
         for lease in table.clock_leases() {
-            if let Fault::ClockDrift { ppm } = lease.fault {
+            if let NodeFault::ClockDrift { ppm } = lease.fault {
                 offset += drift(ppm, lease, now_ms);
-                if table.acts(lease, now_ms) {
+                if table.is_active(lease, now_ms) {
                     lease.hit();
                 }
             }
@@ -110,16 +114,16 @@ impl DrillClock {
 impl Clock for DrillClock {
     fn now(&self) -> Timestamp {
         let machine = self.machine.now();
-        if self.faults.asked(Area::Clock) {
-            return Timestamp(self.bent(machine.0));
+        if self.faults.has_faults(FaultArea::Clock) {
+            return Timestamp(self.skewed_wall_ms(machine.0));
         }
         machine
     }
 
     fn monotonic_ms(&self) -> u64 {
-        match self.faults.asked(Area::Drift) {
+        match self.faults.has_faults(FaultArea::Drift) {
             true => {
-                let shown = self.machine.monotonic_ms().saturating_add_signed(self.gained());
+                let shown = self.machine.monotonic_ms().saturating_add_signed(self.total_drift_ms());
                 self.last_ms.fetch_max(shown, Relaxed).max(shown)
             }
             false => self.machine.monotonic_ms(),
@@ -127,8 +131,8 @@ impl Clock for DrillClock {
     }
 
     fn steady_ms(&self) -> u64 {
-        match self.faults.asked(Area::Drift) {
-            true => self.machine.steady_ms().saturating_add_signed(self.gained()),
+        match self.faults.has_faults(FaultArea::Drift) {
+            true => self.machine.steady_ms().saturating_add_signed(self.total_drift_ms()),
             false => self.machine.steady_ms(),
         }
     }

@@ -3,13 +3,13 @@
 use std::io;
 use std::time::Duration;
 
-use super::kind::{Area, DiskOp, Fault};
+use super::kind::{DiskOp, FaultArea, NodeFault};
 use super::table::Faults;
 use crate::storage::fault::DiskFaults;
 
 impl DiskFaults for Faults {
-    fn acts(&self) -> bool {
-        self.asked(Area::Disk)
+    fn is_active(&self) -> bool {
+        self.has_faults(FaultArea::Disk)
     }
 
     fn before_read(&self) -> io::Result<()> {
@@ -24,10 +24,10 @@ impl DiskFaults for Faults {
         self.before(DiskOp::Sync)
     }
 
-    fn takes_the_room(&self) -> bool {
-        let full = |fault: &Fault| matches!(fault, Fault::DiskFull { .. }).then_some(());
-        let full = if self.asked(Area::Disk) {
-            self.acting(full)
+    fn simulates_full_disk(&self) -> bool {
+        let full = |fault: &NodeFault| matches!(fault, NodeFault::DiskFull { .. }).then_some(());
+        let full = if self.has_faults(FaultArea::Disk) {
+            self.active_leases(full)
         } else {
             Vec::new()
         };
@@ -38,32 +38,32 @@ impl DiskFaults for Faults {
 
 impl Faults {
     fn before(&self, op: DiskOp) -> io::Result<()> {
-        if !self.asked(Area::Disk) {
+        if !self.has_faults(FaultArea::Disk) {
             return Ok(());
         }
-        for (lease, fault) in self.acting(|fault| Some(fault.clone())) {
+        for (lease, fault) in self.active_leases(|fault| Some(fault.clone())) {
             match fault {
-                Fault::DiskLatency { on, ms, jitter_ms } if on == op => {
+                NodeFault::DiskLatency { on, ms, jitter_ms } if on == op => {
                     lease.hit();
-                    let time = Duration::from_millis(ms + lease.below(jitter_ms + 1));
-                    self.hold_up(&lease, Some(time));
+                    let time = Duration::from_millis(ms + lease.random_below(jitter_ms + 1));
+                    self.block_while_active(&lease, Some(time));
                 }
-                Fault::DiskStall { on } if on == op => {
+                NodeFault::DiskStall { on } if on == op => {
                     lease.hit();
-                    self.hold_up(&lease, None);
+                    self.block_while_active(&lease, None);
                 }
-                Fault::DiskFull { hard: true } if op != DiskOp::Read => {
+                NodeFault::DiskFull { hard: true } if op != DiskOp::Read => {
                     lease.hit();
                     return Err(error(libc::ENOSPC));
                 }
-                Fault::DiskReadOnly if op == DiskOp::Write => {
+                NodeFault::DiskReadOnly if op == DiskOp::Write => {
                     lease.hit();
                     return Err(error(libc::EROFS));
                 }
-                Fault::DiskEio { on, percent } if on == op && lease.strikes(percent) => {
+                NodeFault::DiskEio { on, percent } if on == op && lease.triggers(percent) => {
                     return Err(error(libc::EIO));
                 }
-                Fault::DiskSyncFailsOnce if op == DiskOp::Sync && lease.hit_once() => {
+                NodeFault::DiskSyncFailsOnce if op == DiskOp::Sync && lease.hit_once() => {
                     return Err(error(libc::EIO));
                 }
                 _ => {}

@@ -5,12 +5,12 @@ use serde::{Serialize, Serializer};
 
 /// Whose traffic a link fault concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Peers {
+pub enum PeerSelector {
     All,
     One(NodeId),
 }
 
-impl Peers {
+impl PeerSelector {
     pub fn include(self, peer: NodeId) -> bool {
         match self {
             Self::All => true,
@@ -19,7 +19,7 @@ impl Peers {
     }
 }
 
-impl Serialize for Peers {
+impl Serialize for PeerSelector {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::All => serializer.serialize_str("*"),
@@ -31,15 +31,15 @@ impl Serialize for Peers {
 /// Seen from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Way {
+pub enum LinkDirection {
     In,
     Out,
     Both,
 }
 
-impl Way {
-    pub fn covers(self, way: Self) -> bool {
-        self == Self::Both || self == way
+impl LinkDirection {
+    pub fn covers(self, direction: Self) -> bool {
+        self == Self::Both || self == direction
     }
 }
 
@@ -54,25 +54,33 @@ pub enum DiskOp {
 /// One fault. What each does is in `docs/reference/chaos-leases.md`; the names there are those here.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "kind")]
-pub enum Fault {
+pub enum NodeFault {
     #[serde(rename = "link.drop")]
-    LinkDrop { peer: Peers, direction: Way, percent: f64 },
+    LinkDrop {
+        peer: PeerSelector,
+        direction: LinkDirection,
+        percent: f64,
+    },
     #[serde(rename = "link.cut")]
-    LinkCut { peer: Peers },
+    LinkCut { peer: PeerSelector },
     #[serde(rename = "link.latency")]
-    LinkLatency { peer: Peers, ms: u64, jitter_ms: u64 },
+    LinkLatency {
+        peer: PeerSelector,
+        ms: u64,
+        jitter_ms: u64,
+    },
     #[serde(rename = "link.duplicate")]
-    LinkDuplicate { peer: Peers, percent: f64 },
+    LinkDuplicate { peer: PeerSelector, percent: f64 },
     #[serde(rename = "link.reorder")]
-    LinkReorder { peer: Peers, percent: f64, ms: u64 },
+    LinkReorder { peer: PeerSelector, percent: f64, ms: u64 },
     #[serde(rename = "link.corrupt")]
-    LinkCorrupt { peer: Peers, percent: f64 },
+    LinkCorrupt { peer: PeerSelector, percent: f64 },
     #[serde(rename = "link.bandwidth")]
-    LinkBandwidth { peer: Peers, bytes_per_second: u64 },
+    LinkBandwidth { peer: PeerSelector, bytes_per_second: u64 },
     #[serde(rename = "link.reset")]
-    LinkReset { peer: Peers, percent: f64 },
+    LinkReset { peer: PeerSelector, percent: f64 },
     #[serde(rename = "link.half_open")]
-    LinkHalfOpen { peer: Peers },
+    LinkHalfOpen { peer: PeerSelector },
     #[serde(rename = "disk.latency")]
     DiskLatency { on: DiskOp, ms: u64, jitter_ms: u64 },
     #[serde(rename = "disk.stall")]
@@ -142,18 +150,18 @@ pub const KINDS: &[&str] = &[
 /// Which seam has to ask the table because of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Area {
+pub enum FaultArea {
     Link = 1,
     Disk = 2,
     Clock = 4,
     /// Asks nobody: threads of its own.
     Machine = 8,
-    Depot = 16,
+    BackupStore = 16,
     /// The monotonic clock, from the first drift on: it keeps what it gained.
     Drift = 128,
 }
 
-impl Fault {
+impl NodeFault {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::LinkDrop { .. } => "link.drop",
@@ -184,13 +192,13 @@ impl Fault {
         }
     }
 
-    pub fn area(&self) -> Area {
+    pub fn area(&self) -> FaultArea {
         match self.kind().split('.').next() {
-            Some("link") => Area::Link,
-            Some("disk") => Area::Disk,
-            Some("clock") => Area::Clock,
-            Some("depot") => Area::Depot,
-            _ => Area::Machine,
+            Some("link") => FaultArea::Link,
+            Some("disk") => FaultArea::Disk,
+            Some("clock") => FaultArea::Clock,
+            Some("depot") => FaultArea::BackupStore,
+            _ => FaultArea::Machine,
         }
     }
 }

@@ -7,39 +7,39 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde::Serialize;
 
-use super::kind::Fault;
+use super::kind::NodeFault;
 
 pub struct Lease {
     pub id: String,
-    pub fault: Fault,
+    pub fault: NodeFault,
     pub seed: u64,
     /// On the machine's own monotonic clock, as everything here.
-    pub began_ms: u64,
+    pub started_ms: u64,
     ends_ms: AtomicU64,
     /// Set when it is healed before its time.
     healed: AtomicBool,
     hits: AtomicU64,
     hits_metric: metrics::Counter,
-    chance: Mutex<SmallRng>,
+    rng: Mutex<SmallRng>,
 }
 
 impl Lease {
-    pub fn new(id: &str, fault: Fault, seed: Option<u64>, (began_ms, ends_ms): (u64, u64)) -> Self {
+    pub fn new(id: &str, fault: NodeFault, seed: Option<u64>, (started_ms, ends_ms): (u64, u64)) -> Self {
         let seed = seed.unwrap_or_else(|| xxhash_rust::xxh3::xxh3_64(id.as_bytes()));
         Self {
             id: id.to_owned(),
             hits_metric: metrics::counter!("holdfast_chaos_hits_total", "kind" => fault.kind()),
             fault,
             seed,
-            began_ms,
+            started_ms,
             ends_ms: AtomicU64::new(ends_ms),
             healed: AtomicBool::new(false),
             hits: AtomicU64::new(0),
-            chance: Mutex::new(SmallRng::seed_from_u64(seed)),
+            rng: Mutex::new(SmallRng::seed_from_u64(seed)),
         }
     }
 
-    pub fn acts(&self, now_ms: u64) -> bool {
+    pub fn is_active(&self, now_ms: u64) -> bool {
         !self.healed.load(Relaxed) && now_ms < self.ends_ms()
     }
 
@@ -75,18 +75,18 @@ impl Lease {
     }
 
     /// Whether it strikes this time, and counts it if so.
-    pub fn strikes(&self, percent: f64) -> bool {
-        let strikes = percent >= 100.0 || self.below(1 << 20) as f64 * 100.0 < percent * f64::from(1 << 20);
-        if strikes {
+    pub fn triggers(&self, percent: f64) -> bool {
+        let triggers = percent >= 100.0 || self.random_below(1 << 20) as f64 * 100.0 < percent * f64::from(1 << 20);
+        if triggers {
             self.hit();
         }
-        strikes
+        triggers
     }
 
     /// By chance, 0..`end`; 0 when there is nothing to choose.
-    pub fn below(&self, end: u64) -> u64 {
-        let mut chance = self.chance.lock().unwrap_or_else(PoisonError::into_inner);
-        chance.random_range(0..end.max(1))
+    pub fn random_below(&self, end: u64) -> u64 {
+        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        rng.random_range(0..end.max(1))
     }
 
     pub fn view(&self, now_ms: u64) -> LeaseView {
@@ -106,7 +106,7 @@ impl Lease {
 pub struct LeaseView {
     pub id: String,
     pub kind: &'static str,
-    pub fault: Fault,
+    pub fault: NodeFault,
     pub seed: u64,
     pub expires_in_ms: u64,
     pub hits: u64,
@@ -114,10 +114,10 @@ pub struct LeaseView {
 
 /// A lease that is over.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct PastView {
+pub struct EndedLeaseView {
     pub id: String,
     pub kind: &'static str,
-    pub fault: Fault,
+    pub fault: NodeFault,
     pub seed: u64,
     /// `healed` or `expired`.
     pub reason: &'static str,

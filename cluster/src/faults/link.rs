@@ -9,34 +9,34 @@ use std::time::Duration;
 use actors::id::NodeId;
 use tokio::sync::watch;
 
-use super::kind::{Area, Fault, Way};
+use super::kind::{FaultArea, LinkDirection, NodeFault};
 use super::table::Faults;
 
 /// One node's traffic with `peer`, on every connection between the two.
 #[derive(Clone)]
-pub struct Wire {
+pub struct PeerLinkFaults {
     faults: Arc<Faults>,
     peer: NodeId,
 }
 
 /// How an outgoing frame is to be written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shape {
+pub struct FrameEffects {
     /// Not before so long; nothing behind it on the same connection is earlier.
-    pub hold: Duration,
+    pub delay: Duration,
     /// How long the line is busy with it.
-    pub busy: Duration,
+    pub transmit_time: Duration,
     /// This bit of the frame is the wrong way round.
-    pub flipped: Option<usize>,
+    pub flipped_bit: Option<usize>,
     /// Written a second time.
-    pub twice: bool,
+    pub duplicate: bool,
     /// Only so many bytes, and the connection ends.
     pub cut_after: Option<usize>,
 }
 
 /// How a connection is to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tear {
+pub enum DisconnectKind {
     /// Both sides see it.
     Cut,
     /// Only this side; the other one's stays open, and nothing comes over it.
@@ -45,104 +45,106 @@ pub enum Tear {
 
 /// What becomes of a connection that somebody opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Entry {
+pub enum ConnectOutcome {
     Open,
     /// Refused, as where nobody listens.
     Refused,
     /// What is said vanishes.
-    Vanishes,
+    Blackholed,
 }
 
-impl Wire {
+impl PeerLinkFaults {
     pub(super) fn new(faults: Arc<Faults>, peer: NodeId) -> Self {
         Self { faults, peer }
     }
 
     /// Whether any link of this node has a fault; `false` costs nothing.
-    pub fn asked(&self) -> bool {
-        self.faults.asked(Area::Link)
+    pub fn has_faults(&self) -> bool {
+        self.faults.has_faults(FaultArea::Link)
     }
 
     /// Whether the messages of a frame that goes `way` vanish.
-    pub fn drops(&self, way: Way) -> bool {
-        self.asked() && self.loses(|direction| direction.covers(way))
+    pub fn drops(&self, frame_direction: LinkDirection) -> bool {
+        self.has_faults() && self.loses(|direction| direction.covers(frame_direction))
     }
 
-    fn loses(&self, concerns: impl Fn(Way) -> bool) -> bool {
-        let losing = self.faults.acting(|fault| match fault {
-            Fault::LinkDrop {
+    fn loses(&self, applies_to: impl Fn(LinkDirection) -> bool) -> bool {
+        let losing = self.faults.active_leases(|fault| match fault {
+            NodeFault::LinkDrop {
                 peer,
                 direction,
                 percent,
-            } if peer.include(self.peer) && concerns(*direction) => Some(*percent),
+            } if peer.include(self.peer) && applies_to(*direction) => Some(*percent),
             _ => None,
         });
-        losing.iter().any(|(lease, percent)| lease.strikes(*percent))
+        losing.iter().any(|(lease, percent)| lease.triggers(*percent))
     }
 
     /// What becomes of a connection that is dialed, or that comes in.
-    pub fn entry(&self) -> Entry {
-        if !self.asked() {
-            return Entry::Open;
+    pub fn connect_outcome(&self) -> ConnectOutcome {
+        if !self.has_faults() {
+            return ConnectOutcome::Open;
         }
-        match self.torn() {
-            Some(Tear::Cut) => return Entry::Refused,
-            Some(Tear::HalfOpen) => return Entry::Vanishes,
+        match self.disconnect_kind() {
+            Some(DisconnectKind::Cut) => return ConnectOutcome::Refused,
+            Some(DisconnectKind::HalfOpen) => return ConnectOutcome::Blackholed,
             None => {}
         }
         // What either side says is lost: nobody gets to know the other.
         match self.loses(|_| true) {
-            true => Entry::Vanishes,
-            false => Entry::Open,
+            true => ConnectOutcome::Blackholed,
+            false => ConnectOutcome::Open,
         }
     }
 
     /// How the next frame of `bytes` bytes is written.
-    pub fn shape(&self, bytes: usize) -> Shape {
-        let mut shape = Shape::default();
-        let acting = self.faults.acting(|fault| match fault {
-            Fault::LinkLatency { peer, .. }
-            | Fault::LinkDuplicate { peer, .. }
-            | Fault::LinkReorder { peer, .. }
-            | Fault::LinkCorrupt { peer, .. }
-            | Fault::LinkBandwidth { peer, .. }
-            | Fault::LinkReset { peer, .. }
+    pub fn frame_effects(&self, bytes: usize) -> FrameEffects {
+        let mut effects = FrameEffects::default();
+        let active_faults = self.faults.active_leases(|fault| match fault {
+            NodeFault::LinkLatency { peer, .. }
+            | NodeFault::LinkDuplicate { peer, .. }
+            | NodeFault::LinkReorder { peer, .. }
+            | NodeFault::LinkCorrupt { peer, .. }
+            | NodeFault::LinkBandwidth { peer, .. }
+            | NodeFault::LinkReset { peer, .. }
                 if peer.include(self.peer) =>
             {
                 Some(fault.clone())
             }
             _ => None,
         });
-        for (lease, fault) in acting {
+        for (lease, fault) in active_faults {
             match fault {
-                Fault::LinkLatency { ms, jitter_ms, .. } => {
+                NodeFault::LinkLatency { ms, jitter_ms, .. } => {
                     lease.hit();
-                    shape.hold += Duration::from_millis(ms + lease.below(jitter_ms + 1));
+                    effects.delay += Duration::from_millis(ms + lease.random_below(jitter_ms + 1));
                 }
-                Fault::LinkReorder { percent, ms, .. } if lease.strikes(percent) => {
-                    shape.hold += Duration::from_millis(ms);
+                NodeFault::LinkReorder { percent, ms, .. } if lease.triggers(percent) => {
+                    effects.delay += Duration::from_millis(ms);
                 }
-                Fault::LinkBandwidth { bytes_per_second, .. } => {
+                NodeFault::LinkBandwidth { bytes_per_second, .. } => {
                     lease.hit();
-                    shape.busy += Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
+                    effects.transmit_time += Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
                 }
-                Fault::LinkDuplicate { percent, .. } if lease.strikes(percent) => shape.twice = true,
-                Fault::LinkCorrupt { percent, .. } if lease.strikes(percent) => {
-                    shape.flipped = Some(lease.below(bytes as u64 * 8) as usize);
+                NodeFault::LinkDuplicate { percent, .. } if lease.triggers(percent) => effects.duplicate = true,
+                NodeFault::LinkCorrupt { percent, .. } if lease.triggers(percent) => {
+                    effects.flipped_bit = Some(lease.random_below(bytes as u64 * 8) as usize);
                 }
-                Fault::LinkReset { percent, .. } if lease.strikes(percent) => {
-                    shape.cut_after = Some(lease.below(bytes as u64) as usize);
+                NodeFault::LinkReset { percent, .. } if lease.triggers(percent) => {
+                    effects.cut_after = Some(lease.random_below(bytes as u64) as usize);
                 }
                 _ => {}
             }
         }
-        shape
+        effects
     }
 
     /// Whether frames are held back.
-    pub fn holds_back(&self) -> bool {
-        let holding = self.faults.acting(|fault| match fault {
-            Fault::LinkLatency { peer, .. } | Fault::LinkReorder { peer, .. } | Fault::LinkBandwidth { peer, .. }
+    pub fn delays_frames(&self) -> bool {
+        let holding = self.faults.active_leases(|fault| match fault {
+            NodeFault::LinkLatency { peer, .. }
+            | NodeFault::LinkReorder { peer, .. }
+            | NodeFault::LinkBandwidth { peer, .. }
                 if peer.include(self.peer) =>
             {
                 Some(())
@@ -153,47 +155,47 @@ impl Wire {
     }
 
     /// Returns when no frame need be held back any more.
-    pub async fn lets_go(&self) {
+    pub async fn wait_until_undelayed(&self) {
         let mut changes = self.faults.changes();
         loop {
             changes.borrow_and_update();
-            if !self.holds_back() {
+            if !self.delays_frames() {
                 return;
             }
             changed(&mut changes).await;
         }
     }
 
-    fn torn(&self) -> Option<Tear> {
-        let torn = self.faults.acting(|fault| match fault {
-            Fault::LinkCut { peer } if peer.include(self.peer) => Some(Tear::Cut),
-            Fault::LinkHalfOpen { peer } if peer.include(self.peer) => Some(Tear::HalfOpen),
+    fn disconnect_kind(&self) -> Option<DisconnectKind> {
+        let disconnect_kind = self.faults.active_leases(|fault| match fault {
+            NodeFault::LinkCut { peer } if peer.include(self.peer) => Some(DisconnectKind::Cut),
+            NodeFault::LinkHalfOpen { peer } if peer.include(self.peer) => Some(DisconnectKind::HalfOpen),
             _ => None,
         });
-        let (lease, tear) = torn.into_iter().next()?;
+        let (lease, kind) = disconnect_kind.into_iter().next()?;
         lease.hit();
-        Some(tear)
+        Some(kind)
     }
 
     /// Returns when a connection with this peer must end, and how.
-    pub async fn tears(&self) -> Tear {
+    pub async fn wait_for_disconnect(&self) -> DisconnectKind {
         let mut changes = self.faults.changes();
         loop {
             changes.borrow_and_update();
-            if let Some(tear) = self.asked().then(|| self.torn()).flatten() {
-                return tear;
+            if let Some(kind) = self.has_faults().then(|| self.disconnect_kind()).flatten() {
+                return kind;
             }
             changed(&mut changes).await;
         }
     }
 
     /// Returns when connections that are open on one side only need not be kept any more.
-    pub async fn mends(&self) {
+    pub async fn wait_until_healed(&self) {
         let mut changes = self.faults.changes();
         loop {
             changes.borrow_and_update();
-            let half_open = self.faults.acting(|fault| match fault {
-                Fault::LinkHalfOpen { peer } if peer.include(self.peer) => Some(()),
+            let half_open = self.faults.active_leases(|fault| match fault {
+                NodeFault::LinkHalfOpen { peer } if peer.include(self.peer) => Some(()),
                 _ => None,
             });
             if half_open.is_empty() {

@@ -7,7 +7,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::kind::Fault;
+use super::kind::NodeFault;
 use super::lease::Lease;
 use super::table::Faults;
 
@@ -16,14 +16,18 @@ const STEP_BYTES: usize = 16 << 20;
 /// Likewise, rounds of arithmetic: some milliseconds.
 const STEP_ROUNDS: u64 = 5_000_000;
 /// How often descriptors that others have given back are taken too.
-const TAKE_AGAIN: Duration = Duration::from_millis(100);
+const REACQUIRE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn start(faults: &Arc<Faults>, lease: &Arc<Lease>) {
     match lease.fault {
-        Fault::CpuHog { threads } => (0..threads).for_each(|_| spawn(faults, lease, hog)),
-        Fault::MemorySqueeze { bytes } => spawn(faults, lease, move |faults, lease| squeeze(faults, lease, bytes)),
-        Fault::DescriptorsExhaust { leave } => {
-            spawn(faults, lease, move |faults, lease| exhaust(faults, lease, leave));
+        NodeFault::CpuHog { threads } => (0..threads).for_each(|_| spawn(faults, lease, burn_cpu)),
+        NodeFault::MemorySqueeze { bytes } => {
+            spawn(faults, lease, move |faults, lease| consume_memory(faults, lease, bytes))
+        }
+        NodeFault::DescriptorsExhaust { leave } => {
+            spawn(faults, lease, move |faults, lease| {
+                consume_descriptors(faults, lease, leave)
+            });
         }
         _ => {}
     }
@@ -37,9 +41,9 @@ fn spawn(faults: &Arc<Faults>, lease: &Arc<Lease>, work: impl FnOnce(&Arc<Faults
     }
 }
 
-fn hog(faults: &Arc<Faults>, lease: &Arc<Lease>) {
+fn burn_cpu(faults: &Arc<Faults>, lease: &Arc<Lease>) {
     let mut x = lease.seed;
-    while faults.still(lease) {
+    while faults.is_active(lease) {
         for round in 0..STEP_ROUNDS {
             x = black_box(x.rotate_left(7) ^ round);
         }
@@ -47,38 +51,38 @@ fn hog(faults: &Arc<Faults>, lease: &Arc<Lease>) {
     }
 }
 
-fn squeeze(faults: &Arc<Faults>, lease: &Arc<Lease>, bytes: u64) {
+fn consume_memory(faults: &Arc<Faults>, lease: &Arc<Lease>, bytes: u64) {
     let mut held = Vec::new();
-    let mut left = usize::try_from(bytes).unwrap_or(usize::MAX);
-    while left > 0 && faults.still(lease) {
-        let step = left.min(STEP_BYTES);
+    let mut remaining = usize::try_from(bytes).unwrap_or(usize::MAX);
+    while remaining > 0 && faults.is_active(lease) {
+        let step = remaining.min(STEP_BYTES);
         // Not zero: zeroes need no memory until somebody writes to them.
         held.push(vec![0xA5_u8; step]);
-        left -= step;
+        remaining -= step;
         lease.hit();
     }
-    faults.hold_up(lease, None);
+    faults.block_while_active(lease, None);
     drop(black_box(held));
 }
 
-fn exhaust(faults: &Arc<Faults>, lease: &Arc<Lease>, leave: u64) {
+fn consume_descriptors(faults: &Arc<Faults>, lease: &Arc<Lease>, leave: u64) {
     let mut held = Vec::new();
     // Kept for counting: where none is left, the list of them cannot be opened either.
-    while faults.still(lease) {
-        let left = || -> Option<u64> {
-            let (most, _) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).ok()?;
+    while faults.is_active(lease) {
+        let remaining = || -> Option<u64> {
+            let (limit, _) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).ok()?;
             let open = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
-            Some(most.saturating_sub(open))
+            Some(limit.saturating_sub(open))
         };
-        let Some(left) = left() else {
-            faults.hold_up(lease, Some(TAKE_AGAIN));
+        let Some(remaining) = remaining() else {
+            faults.block_while_active(lease, Some(REACQUIRE_INTERVAL));
             continue;
         };
-        for _ in 0..left.saturating_sub(leave) {
+        for _ in 0..remaining.saturating_sub(leave) {
             let Ok(file) = File::open("/dev/null") else { break };
             held.push(file);
             lease.hit();
         }
-        faults.hold_up(lease, Some(TAKE_AGAIN));
+        faults.block_while_active(lease, Some(REACQUIRE_INTERVAL));
     }
 }

@@ -12,8 +12,8 @@
 //! backup ── depot ─────┘
 //! ```
 
+mod backup_store;
 mod clock;
-mod depot;
 mod disk;
 mod kind;
 mod lease;
@@ -25,8 +25,8 @@ mod table;
 mod tests;
 
 pub use clock::DrillClock;
-pub use kind::{DiskOp, Fault, Peers, Way, KINDS};
-pub use lease::{LeaseView, PastView};
-pub use link::{Entry, Shape, Tear, Wire};
-pub use parse::{BadFault, Wanted};
-pub use table::{Faults, InstallError, LEASES_MAX, PAST_MAX, TTL_MS};
+pub use kind::{DiskOp, LinkDirection, NodeFault, PeerSelector, KINDS};
+pub use lease::{EndedLeaseView, LeaseView};
+pub use link::{ConnectOutcome, DisconnectKind, FrameEffects, PeerLinkFaults};
+pub use parse::{InvalidFault, LeaseRequest};
+pub use table::{Faults, LeaseInstallError, ENDED_MAX, LEASES_MAX, TTL_MS};

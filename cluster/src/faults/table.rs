@@ -10,32 +10,32 @@ use actors::id::NodeId;
 use actors::time::Clock;
 use tokio::sync::watch;
 
-use super::clock::Skew;
-use super::kind::{Area, Fault, Peers};
-use super::lease::{Lease, LeaseView, PastView};
-use super::link::Wire;
+use super::clock::ClockSkew;
+use super::kind::{FaultArea, NodeFault, PeerSelector};
+use super::lease::{EndedLeaseView, Lease, LeaseView};
+use super::link::PeerLinkFaults;
 use super::machine;
-use super::parse::{BadFault, Wanted};
+use super::parse::{InvalidFault, LeaseRequest};
 
 /// Leases at once.
 pub const LEASES_MAX: usize = 64;
 /// Leases that are over and still shown.
-pub const PAST_MAX: usize = 64;
+pub const ENDED_MAX: usize = 64;
 /// How long a lease may be asked for.
 pub const TTL_MS: RangeInclusive<u64> = 100..=600_000;
 const ID_BYTES_MAX: usize = 64;
 /// How often a thread that is held up looks whether it may go on.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a lease is not installed.
 #[derive(Debug, thiserror::Error)]
-pub enum InstallError {
+pub enum LeaseInstallError {
     #[error("the configuration of this node does not allow drills")]
     NotAllowed,
     #[error("there are {LEASES_MAX} leases already")]
     Full,
     #[error(transparent)]
-    Bad(#[from] BadFault),
+    Bad(#[from] InvalidFault),
 }
 
 /// The table. Shared by everything that may be asked to misbehave.
@@ -46,23 +46,23 @@ pub struct Faults {
     clock: Arc<dyn Clock>,
     /// Which areas have a lease that acts, one bit each.
     areas: AtomicU8,
-    table: Mutex<Table>,
+    table: Mutex<LeaseTable>,
     /// Told when a lease ends, for threads that are held up by one.
     ended: Condvar,
     changes: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct LeaseTable {
     leases: BTreeMap<String, Arc<Lease>>,
-    past: VecDeque<Past>,
-    pub(super) skew: Skew,
+    past: VecDeque<EndedLease>,
+    pub(super) skew: ClockSkew,
     /// Leases that are over for everybody but those who act by them.
     #[cfg(feature = "planted")]
     stuck: Vec<Arc<Lease>>,
 }
 
-struct Past {
+struct EndedLease {
     lease: Arc<Lease>,
     reason: &'static str,
     ended_ms: u64,
@@ -91,20 +91,20 @@ impl Faults {
     }
 
     /// What the transport asks about one peer.
-    pub fn wire(self: &Arc<Self>, peer: NodeId) -> Wire {
-        Wire::new(self.clone(), peer)
+    pub fn link_faults(self: &Arc<Self>, peer: NodeId) -> PeerLinkFaults {
+        PeerLinkFaults::new(self.clone(), peer)
     }
 
     /// Installs a lease, or renews the one of that name; another fault under its name replaces it.
     ///
     /// # Errors
-    /// See [`InstallError`]; nothing has changed then.
-    pub fn install(self: &Arc<Self>, id: &str, wanted: Wanted) -> Result<LeaseView, InstallError> {
+    /// See [`LeaseInstallError`]; nothing has changed then.
+    pub fn install(self: &Arc<Self>, id: &str, request: LeaseRequest) -> Result<LeaseView, LeaseInstallError> {
         if !self.allowed {
-            return Err(InstallError::NotAllowed);
+            return Err(LeaseInstallError::NotAllowed);
         }
-        self.check(id, &wanted)?;
-        let Wanted { fault, ttl_ms, seed } = wanted;
+        self.check(id, &request)?;
+        let LeaseRequest { fault, ttl_ms, seed } = request;
         let mut table = self.lock();
         let now_ms = self.now_ms();
         self.expire_in(&mut table, now_ms);
@@ -115,36 +115,36 @@ impl Faults {
             let view = lease.view(now_ms);
             drop(table);
             tracing::warn!(target: "audit", lease = id, kind = view.kind, ttl_ms, "fault lease renewed");
-            self.tell();
+            self.notify_changed();
             return Ok(view);
         }
         if known.is_none() && table.leases.len() >= LEASES_MAX {
-            return Err(InstallError::Full);
+            return Err(LeaseInstallError::Full);
         }
         if known.is_some() {
             self.end(&mut table, id, "healed", now_ms);
         }
         let lease = Arc::new(Lease::new(id, fault, seed, (now_ms, ends_ms)));
-        table.skew.begins(&lease, &*self.clock);
+        table.skew.on_lease_start(&lease, &*self.clock);
         table.leases.insert(id.to_owned(), lease.clone());
-        self.recount(&table);
+        self.update_areas(&table);
         drop(table);
         tracing::warn!(target: "audit", lease = id, fault = ?lease.fault, ttl_ms, seed = lease.seed, "fault lease installed");
         machine::start(self, &lease);
-        self.tell();
+        self.notify_changed();
         Ok(lease.view(now_ms))
     }
 
-    fn check(&self, id: &str, wanted: &Wanted) -> Result<(), BadFault> {
-        let fine = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        if id.is_empty() || id.len() > ID_BYTES_MAX || !id.chars().all(fine) {
-            return Err(BadFault {
+    fn check(&self, id: &str, request: &LeaseRequest) -> Result<(), InvalidFault> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        if id.is_empty() || id.len() > ID_BYTES_MAX || !id.chars().all(is_allowed) {
+            return Err(InvalidFault {
                 key: "id".into(),
                 reason: format!("{id:?} is no name; 1 to {ID_BYTES_MAX} letters, digits, . _ - are allowed"),
             });
         }
-        if self.peers_of(&wanted.fault) == Some(Peers::One(self.node)) {
-            return Err(BadFault {
+        if self.peers_of(&request.fault) == Some(PeerSelector::One(self.node)) {
+            return Err(InvalidFault {
                 key: "fault.peer".into(),
                 reason: format!("{} is the node that was asked; name another one", self.node),
             });
@@ -152,17 +152,17 @@ impl Faults {
         Ok(())
     }
 
-    fn peers_of(&self, fault: &Fault) -> Option<Peers> {
+    fn peers_of(&self, fault: &NodeFault) -> Option<PeerSelector> {
         match fault {
-            Fault::LinkDrop { peer, .. }
-            | Fault::LinkCut { peer }
-            | Fault::LinkLatency { peer, .. }
-            | Fault::LinkDuplicate { peer, .. }
-            | Fault::LinkReorder { peer, .. }
-            | Fault::LinkCorrupt { peer, .. }
-            | Fault::LinkBandwidth { peer, .. }
-            | Fault::LinkReset { peer, .. }
-            | Fault::LinkHalfOpen { peer } => Some(*peer),
+            NodeFault::LinkDrop { peer, .. }
+            | NodeFault::LinkCut { peer }
+            | NodeFault::LinkLatency { peer, .. }
+            | NodeFault::LinkDuplicate { peer, .. }
+            | NodeFault::LinkReorder { peer, .. }
+            | NodeFault::LinkCorrupt { peer, .. }
+            | NodeFault::LinkBandwidth { peer, .. }
+            | NodeFault::LinkReset { peer, .. }
+            | NodeFault::LinkHalfOpen { peer } => Some(*peer),
             _ => None,
         }
     }
@@ -173,9 +173,9 @@ impl Faults {
         let now_ms = self.now_ms();
         self.expire_in(&mut table, now_ms);
         let healed = self.end(&mut table, id, "healed", now_ms);
-        self.recount(&table);
+        self.update_areas(&table);
         drop(table);
-        self.tell();
+        self.notify_changed();
         healed
     }
 
@@ -188,9 +188,9 @@ impl Faults {
         for id in &ids {
             self.end(&mut table, id, "healed", now_ms);
         }
-        self.recount(&table);
+        self.update_areas(&table);
         drop(table);
-        self.tell();
+        self.notify_changed();
         ids.len()
     }
 
@@ -201,10 +201,10 @@ impl Faults {
     }
 
     /// Oldest first.
-    pub fn past(&self) -> Vec<PastView> {
+    pub fn past(&self) -> Vec<EndedLeaseView> {
         self.expire();
         let (table, now_ms) = (self.lock(), self.now_ms());
-        let view = |past: &Past| PastView {
+        let view = |past: &EndedLease| EndedLeaseView {
             id: past.lease.id.clone(),
             kind: past.lease.fault.kind(),
             fault: past.lease.fault.clone(),
@@ -221,15 +221,15 @@ impl Faults {
         let mut table = self.lock();
         let now_ms = self.now_ms();
         if self.expire_in(&mut table, now_ms) {
-            self.recount(&table);
-            self.tell();
+            self.update_areas(&table);
+            self.notify_changed();
         }
         let next = table.leases.values().map(|lease| lease.ends_ms()).min();
         next.map(|ends_ms| Duration::from_millis(ends_ms.saturating_sub(now_ms)))
     }
 
     /// Expires leases as their time comes, for as long as it is polled.
-    pub async fn watch_time(self: Arc<Self>) {
+    pub async fn run_expiry(self: Arc<Self>) {
         let mut changes = self.changes.subscribe();
         loop {
             changes.borrow_and_update();
@@ -248,34 +248,34 @@ impl Faults {
     }
 
     /// Whether anybody has to ask about `area`.
-    pub(super) fn asked(&self, area: Area) -> bool {
+    pub(super) fn has_faults(&self, area: FaultArea) -> bool {
         self.areas.load(Ordering::Relaxed) & area as u8 != 0
     }
 
     /// The leases that act now, in the order of their ids, of those that `pick` wants.
-    pub(super) fn acting<T>(&self, pick: impl Fn(&Fault) -> Option<T>) -> Vec<(Arc<Lease>, T)> {
+    pub(super) fn active_leases<T>(&self, pick: impl Fn(&NodeFault) -> Option<T>) -> Vec<(Arc<Lease>, T)> {
         let (table, now_ms) = (self.lock(), self.now_ms());
-        let acting = table.all().filter(|lease| table.acts(lease, now_ms));
-        acting
+        let active_leases = table.all().filter(|lease| table.is_active(lease, now_ms));
+        active_leases
             .filter_map(|lease| Some((lease.clone(), pick(&lease.fault)?)))
             .collect()
     }
 
-    pub(super) fn still(&self, lease: &Arc<Lease>) -> bool {
-        self.lock().acts(lease, self.now_ms())
+    pub(super) fn is_active(&self, lease: &Arc<Lease>) -> bool {
+        self.lock().is_active(lease, self.now_ms())
     }
 
     /// Holds this thread up until `lease` ends, or for `time` at most.
-    pub(super) fn hold_up(&self, lease: &Arc<Lease>, time: Option<Duration>) {
-        let began_ms = self.now_ms();
-        let until_ms = time.map_or(u64::MAX, |time| began_ms + time.as_millis() as u64);
+    pub(super) fn block_while_active(&self, lease: &Arc<Lease>, time: Option<Duration>) {
+        let started_ms = self.now_ms();
+        let until_ms = time.map_or(u64::MAX, |time| started_ms + time.as_millis() as u64);
         let mut table = self.lock();
         loop {
             let now_ms = self.now_ms();
-            if now_ms >= until_ms || !table.acts(lease, now_ms) {
+            if now_ms >= until_ms || !table.is_active(lease, now_ms) {
                 return;
             }
-            let left = Duration::from_millis(until_ms - now_ms).min(LOOK);
+            let left = Duration::from_millis(until_ms - now_ms).min(POLL_INTERVAL);
             table = self
                 .ended
                 .wait_timeout(table, left)
@@ -293,16 +293,16 @@ impl Faults {
         self.clock.monotonic_ms()
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Table> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, LeaseTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn expire_in(&self, table: &mut Table, now_ms: u64) -> bool {
-        let over = |lease: &Arc<Lease>| lease.ends_ms() <= now_ms;
+    fn expire_in(&self, table: &mut LeaseTable, now_ms: u64) -> bool {
+        let is_expired = |lease: &Arc<Lease>| lease.ends_ms() <= now_ms;
         let ids: Vec<String> = table
             .leases
             .values()
-            .filter(|l| over(l))
+            .filter(|l| is_expired(l))
             .map(|l| l.id.clone())
             .collect();
         for id in &ids {
@@ -311,19 +311,19 @@ impl Faults {
         !ids.is_empty()
     }
 
-    fn end(&self, table: &mut Table, id: &str, reason: &'static str, now_ms: u64) -> bool {
+    fn end(&self, table: &mut LeaseTable, id: &str, reason: &'static str, now_ms: u64) -> bool {
         let Some(lease) = table.leases.remove(id) else {
             return false;
         };
         if !table.sticks(&lease) {
             lease.heal();
-            table.skew.ends(&lease, now_ms);
+            table.skew.on_lease_end(&lease, now_ms);
         }
         tracing::warn!(target: "audit", lease = id, kind = lease.fault.kind(), reason, hits = lease.hits(), "fault lease ended");
-        if table.past.len() >= PAST_MAX {
+        if table.past.len() >= ENDED_MAX {
             table.past.pop_front();
         }
-        table.past.push_back(Past {
+        table.past.push_back(EndedLease {
             lease,
             reason,
             ended_ms: now_ms,
@@ -331,8 +331,8 @@ impl Faults {
         true
     }
 
-    fn recount(&self, table: &Table) {
-        let drifts = if table.skew.drifts { Area::Drift as u8 } else { 0 };
+    fn update_areas(&self, table: &LeaseTable) {
+        let drifts = if table.skew.drifts { FaultArea::Drift as u8 } else { 0 };
         let areas = table
             .all()
             .fold(drifts, |areas, lease| areas | lease.fault.area() as u8);
@@ -340,13 +340,13 @@ impl Faults {
         metrics::gauge!("holdfast_chaos_leases").set(table.leases.len() as f64);
     }
 
-    fn tell(&self) {
+    fn notify_changed(&self) {
         self.changes.send_modify(|changes| *changes += 1);
         self.ended.notify_all();
     }
 }
 
-impl Table {
+impl LeaseTable {
     #[cfg(not(feature = "planted"))]
     fn all(&self) -> impl Iterator<Item = &Arc<Lease>> {
         self.leases.values()
@@ -373,15 +373,15 @@ impl Table {
     }
 
     pub(super) fn clock_leases(&self) -> impl Iterator<Item = &Arc<Lease>> {
-        self.all().filter(|lease| lease.fault.area() == Area::Clock)
+        self.all().filter(|lease| lease.fault.area() == FaultArea::Clock)
     }
 
     #[allow(clippy::unused_self)]
-    pub(super) fn acts(&self, lease: &Arc<Lease>, now_ms: u64) -> bool {
+    pub(super) fn is_active(&self, lease: &Arc<Lease>, now_ms: u64) -> bool {
         #[cfg(feature = "planted")]
         if self.stuck.iter().any(|stuck| Arc::ptr_eq(stuck, lease)) {
             return true;
         }
-        lease.acts(now_ms)
+        lease.is_active(now_ms)
     }
 }

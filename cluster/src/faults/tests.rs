@@ -12,19 +12,19 @@ use crate::storage::fault::DiskFaults as _;
 
 /// Goes when it is told to.
 #[derive(Default)]
-struct Hand(AtomicU64);
+struct SteppedTestClock(AtomicU64);
 
-impl Hand {
-    fn forward(&self, ms: u64) {
+impl SteppedTestClock {
+    fn advance(&self, ms: u64) {
         self.0.fetch_add(ms, Ordering::Relaxed);
     }
 }
 
-const NOON: u64 = 1_700_000_000_000;
+const START_MS: u64 = 1_700_000_000_000;
 
-impl Clock for Hand {
+impl Clock for SteppedTestClock {
     fn now(&self) -> Timestamp {
-        Timestamp(NOON + self.monotonic_ms())
+        Timestamp(START_MS + self.monotonic_ms())
     }
 
     fn monotonic_ms(&self) -> u64 {
@@ -32,17 +32,17 @@ impl Clock for Hand {
     }
 }
 
-fn table() -> (Arc<Hand>, Arc<Faults>) {
-    let hand = Arc::<Hand>::default();
-    (hand.clone(), Faults::new(1, true, hand))
+fn table() -> (Arc<SteppedTestClock>, Arc<Faults>) {
+    let manual_clock = Arc::<SteppedTestClock>::default();
+    (manual_clock.clone(), Faults::new(1, true, manual_clock))
 }
 
-fn wanted(fault: Value, ttl_ms: u64) -> Wanted {
-    Wanted::parse(&json!({ "fault": fault, "ttl_ms": ttl_ms })).unwrap()
+fn request(fault: Value, ttl_ms: u64) -> LeaseRequest {
+    LeaseRequest::parse(&json!({ "fault": fault, "ttl_ms": ttl_ms })).unwrap()
 }
 
 fn install(faults: &Arc<Faults>, id: &str, fault: Value) {
-    faults.install(id, wanted(fault, 1_000)).unwrap();
+    faults.install(id, request(fault, 1_000)).unwrap();
 }
 
 fn hits(faults: &Faults, id: &str) -> u64 {
@@ -103,22 +103,25 @@ fn examples() -> Vec<Value> {
 }
 
 #[test]
-fn every_kind_is_read_shown_again_and_in_the_reference() {
+fn every_kind_round_trips_and_is_documented() {
     let page = include_str!("../../../docs/reference/chaos-leases.md");
-    let kinds: Vec<&str> = examples().iter().map(|e| wanted(e.clone(), 100).fault.kind()).collect();
+    let kinds: Vec<&str> = examples()
+        .iter()
+        .map(|e| request(e.clone(), 100).fault.kind())
+        .collect();
     assert_eq!(kinds, KINDS);
     for example in examples() {
-        let wanted = wanted(example, 100);
-        let shown = json!(wanted.fault);
-        assert_eq!(shown["kind"], wanted.fault.kind());
-        let again = Wanted::parse(&json!({ "fault": shown, "ttl_ms": 100 })).unwrap();
-        assert_eq!(again.fault, wanted.fault, "what is shown can be installed");
-        assert!(page.contains(&format!("`{}`", wanted.fault.kind())), "{shown}");
+        let lease_request = request(example, 100);
+        let shown = json!(lease_request.fault);
+        assert_eq!(shown["kind"], lease_request.fault.kind());
+        let again = LeaseRequest::parse(&json!({ "fault": shown, "ttl_ms": 100 })).unwrap();
+        assert_eq!(again.fault, lease_request.fault, "what is shown can be installed");
+        assert!(page.contains(&format!("`{}`", lease_request.fault.kind())), "{shown}");
     }
 }
 
 #[test]
-fn a_bad_body_is_refused_by_the_key_that_is_wrong() {
+fn invalid_body_error_names_the_key() {
     let cut = json!({ "kind": "link.cut", "peer": 2 });
     let cases = [
         (json!([]), ""),
@@ -164,59 +167,68 @@ fn a_bad_body_is_refused_by_the_key_that_is_wrong() {
     ];
     let of_faults = of_faults.map(|(fault, key)| (json!({ "fault": fault, "ttl_ms": 100 }), key));
     for (body, key) in cases.into_iter().chain(of_faults) {
-        assert_eq!(Wanted::parse(&body).unwrap_err().key, key, "{body}");
+        assert_eq!(LeaseRequest::parse(&body).unwrap_err().key, key, "{body}");
     }
 }
 
 #[test]
-fn nothing_is_installed_without_permission_and_nothing_bad_with_it() {
-    let hand = Arc::<Hand>::default();
-    let faults = Faults::new(1, false, hand);
-    let full = || wanted(json!({ "kind": "disk.full" }), 1_000);
-    assert!(matches!(faults.install("a", full()), Err(InstallError::NotAllowed)));
-    assert!(!faults.acts() && !faults.takes_the_room());
+fn install_checks_permission_id_and_limit() {
+    let manual_clock = Arc::<SteppedTestClock>::default();
+    let faults = Faults::new(1, false, manual_clock);
+    let full = || request(json!({ "kind": "disk.full" }), 1_000);
+    assert!(matches!(
+        faults.install("a", full()),
+        Err(LeaseInstallError::NotAllowed)
+    ));
+    assert!(!faults.is_active() && !faults.simulates_full_disk());
 
     let (_, faults) = table();
     for id in ["", "a b", "ü", &"x".repeat(65)] {
-        assert!(matches!(faults.install(id, full()), Err(InstallError::Bad(bad)) if bad.key == "id"));
+        assert!(matches!(faults.install(id, full()), Err(LeaseInstallError::Bad(bad)) if bad.key == "id"));
     }
-    let itself = wanted(json!({ "kind": "link.cut", "peer": 1 }), 1_000);
-    assert!(matches!(faults.install("a", itself), Err(InstallError::Bad(bad)) if bad.key == "fault.peer"));
+    let itself = request(json!({ "kind": "link.cut", "peer": 1 }), 1_000);
+    assert!(matches!(faults.install("a", itself), Err(LeaseInstallError::Bad(bad)) if bad.key == "fault.peer"));
     for n in 0..LEASES_MAX {
         faults.install(&format!("lease-{n}"), full()).unwrap();
     }
-    assert!(matches!(faults.install("one-more", full()), Err(InstallError::Full)));
+    assert!(matches!(
+        faults.install("one-more", full()),
+        Err(LeaseInstallError::Full)
+    ));
     faults.install("lease-3", full()).expect("renewing takes no room");
     assert_eq!(faults.heal_all(), LEASES_MAX);
-    assert_eq!(faults.past().len(), PAST_MAX);
+    assert_eq!(faults.past().len(), ENDED_MAX);
 }
 
 #[test]
-fn a_lease_ends_by_itself_unless_it_is_renewed() {
-    let (hand, faults) = table();
+fn lease_expires_unless_renewed() {
+    let (manual_clock, faults) = table();
     install(&faults, "full", json!({ "kind": "disk.full" }));
-    assert!(faults.takes_the_room());
-    hand.forward(900);
+    assert!(faults.simulates_full_disk());
+    manual_clock.advance(900);
     install(&faults, "full", json!({ "kind": "disk.full" }));
     assert_eq!(hits(&faults, "full"), 1, "it is the same lease");
-    hand.forward(999);
-    assert!(faults.takes_the_room());
+    manual_clock.advance(999);
+    assert!(faults.simulates_full_disk());
     assert_eq!(faults.expire(), Some(Duration::from_millis(1)));
-    hand.forward(1);
-    assert!(!faults.takes_the_room(), "nobody has to tell it that its time is up");
+    manual_clock.advance(1);
+    assert!(
+        !faults.simulates_full_disk(),
+        "nobody has to tell it that its time is up"
+    );
     assert_eq!(faults.leases(), []);
     let past = faults.past();
     assert_eq!((past[0].reason, past[0].hits), ("expired", 2));
     assert_eq!(faults.expire(), None);
-    assert!(!faults.acts(), "nobody asks any more");
+    assert!(!faults.is_active(), "nobody asks any more");
 }
 
 #[test]
-fn another_fault_under_the_same_name_replaces_the_first() {
+fn different_fault_replaces_lease() {
     let (_, faults) = table();
     install(&faults, "x", json!({ "kind": "disk.full" }));
     install(&faults, "x", json!({ "kind": "disk.read_only" }));
-    assert!(!faults.takes_the_room());
+    assert!(!faults.simulates_full_disk());
     assert_eq!(faults.before_write().unwrap_err().raw_os_error(), Some(libc::EROFS));
     assert!(faults.heal("x") && !faults.heal("x"));
     assert!(faults.before_write().is_ok());
@@ -225,8 +237,8 @@ fn another_fault_under_the_same_name_replaces_the_first() {
 }
 
 #[test]
-fn chance_is_the_same_for_the_same_seed() {
-    let struck = |seed: u64| -> Vec<bool> {
+fn same_seed_gives_same_failures() {
+    let failures = |seed: u64| -> Vec<bool> {
         let (_, faults) = table();
         install(
             &faults,
@@ -235,14 +247,14 @@ fn chance_is_the_same_for_the_same_seed() {
         );
         (0..200).map(|_| faults.before_read().is_err()).collect()
     };
-    assert_eq!(struck(1), struck(1));
-    assert_ne!(struck(1), struck(2));
-    let share = struck(3).iter().filter(|struck| **struck).count();
+    assert_eq!(failures(1), failures(1));
+    assert_ne!(failures(1), failures(2));
+    let share = failures(3).iter().filter(|failures| **failures).count();
     assert!((20..120).contains(&share), "{share} of 200 at 30 %");
 }
 
 #[test]
-fn disk_faults_strike_what_they_name() {
+fn disk_faults_affect_only_their_operation() {
     let code = |result: std::io::Result<()>| result.err().and_then(|error| error.raw_os_error());
     type Outcome = [Option<i32>; 3];
     let rows: [(Value, Outcome); 6] = [
@@ -268,9 +280,9 @@ fn disk_faults_strike_what_they_name() {
     for (fault, expected) in rows {
         let (_, faults) = table();
         install(&faults, "x", fault.clone());
-        let met = [faults.before_read(), faults.before_write(), faults.before_sync()].map(code);
-        assert_eq!(met, expected, "{fault}");
-        assert_eq!(faults.takes_the_room(), fault["kind"] == "disk.full", "{fault}");
+        let observed = [faults.before_read(), faults.before_write(), faults.before_sync()].map(code);
+        assert_eq!(observed, expected, "{fault}");
+        assert_eq!(faults.simulates_full_disk(), fault["kind"] == "disk.full", "{fault}");
         assert!(hits(&faults, "x") > 0, "{fault}");
         faults.heal("x");
         let after = [faults.before_read(), faults.before_write(), faults.before_sync()].map(code);
@@ -298,51 +310,51 @@ fn on_a_thread(faults: &Arc<Faults>, before: fn(&Faults) -> std::io::Result<()>)
     rx
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_stalled_disk_goes_on_when_the_lease_is_over_or_healed() {
-    let (hand, faults) = table();
+fn stalled_disk_resumes_when_lease_ends() {
+    let (manual_clock, faults) = table();
     for heal in [false, true] {
         install(&faults, "x", json!({ "kind": "disk.stall", "on": "sync" }));
         faults.before_write().expect("writes are not concerned");
-        let through = on_a_thread(&faults, |faults| faults.before_sync());
+        let completed = on_a_thread(&faults, |faults| faults.before_sync());
         eventually("the sync is stuck", || hits(&faults, "x") == 1);
-        assert!(through.try_recv().is_err());
+        assert!(completed.try_recv().is_err());
         if heal {
             faults.heal("x");
         } else {
-            hand.forward(1_000);
+            manual_clock.advance(1_000);
         }
-        through.recv_timeout(PATIENCE).expect("the sync goes on");
+        completed.recv_timeout(TIMEOUT).expect("the sync goes on");
         faults.before_sync().expect("and later ones are not held up");
         faults.expire();
     }
 }
 
 #[test]
-fn a_slow_disk_takes_the_time_that_was_asked_for() {
-    let (hand, faults) = table();
+fn disk_latency_delays_writes() {
+    let (manual_clock, faults) = table();
     faults
         .install(
             "x",
-            wanted(json!({ "kind": "disk.latency", "on": "write", "ms": 300 }), 60_000),
+            request(json!({ "kind": "disk.latency", "on": "write", "ms": 300 }), 60_000),
         )
         .unwrap();
-    let through = on_a_thread(&faults, |faults| faults.before_write());
+    let completed = on_a_thread(&faults, |faults| faults.before_write());
     eventually("the write waits", || hits(&faults, "x") == 1);
-    hand.forward(299);
-    assert!(through.try_recv().is_err());
+    manual_clock.advance(299);
+    assert!(completed.try_recv().is_err());
     // The thread may have looked at the clock only after it had gone on.
-    hand.forward(300);
-    through.recv_timeout(PATIENCE).expect("the write goes on");
+    manual_clock.advance(300);
+    completed.recv_timeout(TIMEOUT).expect("the write goes on");
 }
 
 #[test]
-fn the_time_of_day_is_bent_and_straight_again() {
-    let (hand, faults) = table();
-    let clock = DrillClock::new(hand.clone(), faults.clone());
-    let off = || clock.now().0 as i64 - hand.now().0 as i64;
+fn wall_clock_faults_end_with_lease() {
+    let (manual_clock, faults) = table();
+    let clock = DrillClock::new(manual_clock.clone(), faults.clone());
+    let off = || clock.now().0 as i64 - manual_clock.now().0 as i64;
     let rows = [
         (json!({ "kind": "clock.step", "ms": 5_000 }), [5_000, 5_000, 5_000]),
         (json!({ "kind": "clock.step", "ms": -5_000 }), [-5_000, -5_000, -5_000]),
@@ -355,72 +367,72 @@ fn the_time_of_day_is_bent_and_straight_again() {
     for (fault, expected) in rows {
         let monotonic = clock.monotonic_ms();
         install(&faults, "x", fault.clone());
-        let mut met = [0; 3];
-        for met in &mut met {
-            *met = off();
-            hand.forward(100);
+        let mut observed = [0; 3];
+        for observed in &mut observed {
+            *observed = off();
+            manual_clock.advance(100);
         }
-        assert_eq!(met, expected, "{fault}");
+        assert_eq!(observed, expected, "{fault}");
         assert!(hits(&faults, "x") >= 3, "{fault}");
         assert_eq!(
             clock.monotonic_ms() - monotonic,
             300,
             "{fault} bends the time of day only"
         );
-        hand.forward(700);
+        manual_clock.advance(700);
         assert_eq!(off(), 0, "{fault} is over");
     }
     faults.expire();
 }
 
 #[test]
-fn a_drift_bends_both_clocks_and_the_monotonic_one_never_goes_back() {
+fn drift_affects_both_clocks_and_stays_monotonic() {
     for ppm in [100_000_i64, -100_000] {
-        let (hand, faults) = table();
-        let clock = DrillClock::new(hand.clone(), faults.clone());
-        hand.forward(5_000);
+        let (manual_clock, faults) = table();
+        let clock = DrillClock::new(manual_clock.clone(), faults.clone());
+        manual_clock.advance(5_000);
         faults
-            .install("x", wanted(json!({ "kind": "clock.drift", "ppm": ppm }), 10_000))
+            .install("x", request(json!({ "kind": "clock.drift", "ppm": ppm }), 10_000))
             .unwrap();
         let mut last = clock.monotonic_ms();
         for step in 0..30 {
-            hand.forward(500);
+            manual_clock.advance(500);
             let now = clock.monotonic_ms();
             assert!(now >= last, "{ppm} at step {step}");
             last = now;
         }
-        assert_eq!(clock.now(), hand.now(), "the time of day is right again");
-        let gained = clock.monotonic_ms() as i64 - hand.monotonic_ms() as i64;
+        assert_eq!(clock.now(), manual_clock.now(), "the time of day is right again");
+        let gained = clock.monotonic_ms() as i64 - manual_clock.monotonic_ms() as i64;
         assert_eq!(gained, ppm / 100, "what ten seconds of drift have added stays");
         assert!(hits(&faults, "x") > 0);
         faults.expire();
-        assert_eq!(clock.monotonic_ms() as i64 - hand.monotonic_ms() as i64, gained);
+        assert_eq!(clock.monotonic_ms() as i64 - manual_clock.monotonic_ms() as i64, gained);
     }
 }
 
 #[test]
-fn leases_go_by_the_clock_that_no_fault_bends() {
-    let (hand, faults) = table();
-    let clock = DrillClock::new(hand.clone(), faults.clone());
+fn lease_expiry_ignores_clock_faults() {
+    let (manual_clock, faults) = table();
+    let clock = DrillClock::new(manual_clock.clone(), faults.clone());
     install(&faults, "drift", json!({ "kind": "clock.drift", "ppm": -500_000 }));
     install(&faults, "freeze", json!({ "kind": "clock.freeze" }));
-    hand.forward(1_000);
-    assert_eq!(clock.now(), hand.now());
+    manual_clock.advance(1_000);
+    assert_eq!(clock.now(), manual_clock.now());
     assert_eq!(faults.leases(), []);
 }
 
 #[test]
-fn a_hog_burns_cores_only_while_its_lease_lasts() {
-    let (hand, faults) = table();
+fn cpu_hog_stops_with_lease() {
+    let (manual_clock, faults) = table();
     install(&faults, "x", json!({ "kind": "cpu.hog", "threads": 2 }));
     eventually("it works", || hits(&faults, "x") > 2);
-    hand.forward(1_000);
+    manual_clock.advance(1_000);
     faults.expire();
     eventually("its threads are gone", || Arc::strong_count(&faults) == 1);
 }
 
 #[test]
-fn memory_is_taken_and_given_back() {
+fn memory_is_allocated_and_released() {
     let (_, faults) = table();
     install(&faults, "x", json!({ "kind": "memory.squeeze", "bytes": 64 << 20 }));
     eventually("it is taken", || hits(&faults, "x") == 4);
@@ -430,7 +442,7 @@ fn memory_is_taken_and_given_back() {
 }
 
 #[test]
-fn descriptors_are_taken_and_given_back() {
+fn descriptors_are_exhausted_and_released() {
     let open = || std::fs::read_dir("/proc/self/fd").unwrap().count() as u64;
     let nulls = || {
         let files = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
@@ -438,18 +450,18 @@ fn descriptors_are_taken_and_given_back() {
             .filter(|file| std::fs::read_link(file.path()).is_ok_and(|to| to.ends_with("null")))
             .count()
     };
-    let (most, _) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).unwrap();
+    let (limit, _) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).unwrap();
     let (_, faults) = table();
     let before = nulls();
-    let fault = Fault::DescriptorsExhaust {
-        leave: most - open() - 100,
+    let fault = NodeFault::DescriptorsExhaust {
+        leave: limit - open() - 100,
     };
-    let wanted = Wanted {
+    let request = LeaseRequest {
         fault,
         ttl_ms: 60_000,
         seed: None,
     };
-    faults.install("x", wanted).unwrap();
+    faults.install("x", request).unwrap();
     eventually("they are taken", || nulls() > before);
     assert!(hits(&faults, "x") > 0);
     faults.heal("x");
@@ -458,7 +470,7 @@ fn descriptors_are_taken_and_given_back() {
 
 /// The real store takes its leases seriously, and its usual way once they are over.
 #[test]
-fn the_log_meets_the_faults_of_its_disk() {
+fn log_store_observes_disk_faults() {
     use crate::storage::segments::{LogOptions, SegmentLog};
     use crate::storage::{LogOp, LogRecord, LogStore};
     let dir = tempfile::tempdir().unwrap();
@@ -484,13 +496,13 @@ fn the_log_meets_the_faults_of_its_disk() {
         log.submit(op, Box::new(move |result| tx.send(result).unwrap()));
         rx
     };
-    write().recv_timeout(PATIENCE).unwrap().unwrap();
+    write().recv_timeout(TIMEOUT).unwrap().unwrap();
     install(&faults, "stall", json!({ "kind": "disk.stall", "on": "sync" }));
     let stalled = write();
     eventually("the sync is stuck", || hits(&faults, "stall") == 1);
     assert!(stalled.try_recv().is_err());
     faults.heal("stall");
-    stalled.recv_timeout(PATIENCE).unwrap().unwrap();
+    stalled.recv_timeout(TIMEOUT).unwrap().unwrap();
 
     install(&faults, "eio", json!({ "kind": "disk.eio", "on": "read" }));
     assert!(log.record(actors::id::ShardId(0), LogRecord::Vote).is_err());
@@ -498,10 +510,10 @@ fn the_log_meets_the_faults_of_its_disk() {
     assert!(log.record(actors::id::ShardId(0), LogRecord::Vote).unwrap().is_some());
 
     install(&faults, "once", json!({ "kind": "disk.sync_fails_once" }));
-    write().recv_timeout(PATIENCE).unwrap().unwrap_err();
-    fatal.recv_timeout(PATIENCE).expect("a failed sync ends the process");
+    write().recv_timeout(TIMEOUT).unwrap().unwrap_err();
+    fatal.recv_timeout(TIMEOUT).expect("a failed sync ends the process");
     write()
-        .recv_timeout(PATIENCE)
+        .recv_timeout(TIMEOUT)
         .unwrap()
         .expect_err("and no later success hides it");
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use actors::feed::FeedId;
 use actors::wire::codec;
 
-use super::writing::BatchNote;
+use super::writing::BatchIndexEntry;
 use crate::raft::machine::GroupShared;
 use crate::storage::keys;
 
@@ -14,18 +14,18 @@ use crate::storage::keys;
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub(crate) fn count(shared: &GroupShared, feed: FeedId, numbers: Range<u64>) -> io::Result<u64> {
+pub(crate) fn count(shared: &GroupShared, feed: FeedId, offsets: Range<u64>) -> io::Result<u64> {
     let (space, view) = shared.pinned()?;
-    let (mut count, mut is_damaged) = (0, false);
-    let from = space.feed_note(feed, numbers.start);
-    view.scan(&from, &space.feed_notes(feed).to, &mut |key, value| {
-        match (keys::parse_feed_note(key), codec::decode::<BatchNote>(value)) {
-            (Some(end), Ok(batch)) => count += end.min(numbers.end).saturating_sub(batch.first.max(numbers.start)),
-            _ => is_damaged = true,
+    let (mut count, mut is_corrupt) = (0, false);
+    let from = space.feed_summary(feed, offsets.start);
+    view.scan(&from, &space.feed_summaries(feed).to, &mut |key, value| {
+        match (keys::parse_feed_summary(key), codec::decode::<BatchIndexEntry>(value)) {
+            (Some(end), Ok(batch)) => count += end.min(offsets.end).saturating_sub(batch.first.max(offsets.start)),
+            _ => is_corrupt = true,
         }
-        !is_damaged
+        !is_corrupt
     })?;
-    match is_damaged {
+    match is_corrupt {
         true => Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "a batch of a feed cannot be read",

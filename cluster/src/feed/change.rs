@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::api::{DeadLetterChange, FeedCursor, FeedGroupKey, FeedPart, RouteKey, SessionCommit};
+use crate::api::{DeadLetterChange, FeedCursor, FeedGroupKey, FeedPartition, RouteKey, SessionCommit};
 
 /// From [`actors::level::Level::FEEDS`] on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum FeedChange {
     /// Records are written from here on: every replica can read them.
-    Begin,
+    Enable,
     /// A consumer group has come so far.
     Advance {
         group: FeedGroupKey,
         at: Timestamp,
-        cursors: BTreeMap<FeedPart, FeedCursor>,
+        cursors: BTreeMap<FeedPartition, FeedCursor>,
     },
-    Forget {
+    DeleteGroup {
         group: FeedGroupKey,
     },
     /// From [`actors::level::Level::DEAD_LETTERS`] on.
@@ -31,7 +31,7 @@ pub enum FeedChange {
     Commit {
         group: FeedGroupKey,
         at: Timestamp,
-        cursors: BTreeMap<FeedPart, FeedCursor>,
+        cursors: BTreeMap<FeedPartition, FeedCursor>,
     },
     /// From [`actors::level::Level::CONSUMER_SESSIONS`] on.
     CommitSession {

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::feed::Topic;
+use actors::feed::FeedTopic;
 use actors::id::{DeviceKey, TenantId};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{
-    DeadLetter, DeadLetterChange, DeadLetterCount, DeadLetterHeader, DeadLetterId, DeadLetterPage, DeadLetterQuery,
-    RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
+    DeadLetterChange, DeadLetterCount, DeadLetterHeader, DeadLetterId, DeadLetterPage, DeadLetterQuery,
+    DeadLetterRecord, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
-use crate::raft::machine::Rows;
-use crate::storage::keys::{KeyRange, Space};
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 /// Followed by `tenant u32 | route | 0`. The value is `(RouteKey, Summary)`.
@@ -29,27 +29,27 @@ const RECORDS: &[u8] = b"dead/r/";
 type HeaderRow = (RouteKey, DeadLetterId, DeadLetterHeader);
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-struct Summary {
+struct DeadLetterSummary {
     revision: u64,
     dropped: u64,
 }
 
 #[derive(Debug, Default)]
-struct List {
-    summary: Summary,
+struct DeadLetterList {
+    summary: DeadLetterSummary,
     headers: BTreeMap<DeadLetterId, DeadLetterHeader>,
 }
 
 #[derive(Debug, Default)]
 pub struct DeadLetters {
-    lists: BTreeMap<RouteKey, List>,
+    lists: BTreeMap<RouteKey, DeadLetterList>,
 }
 
 impl DeadLetters {
     /// # Errors
     /// The disk failed or holds corrupt data.
-    pub fn read(store: &dyn StateStore, space: Space) -> io::Result<Self> {
-        let (view, mut lists) = (store.view(), BTreeMap::<RouteKey, List>::new());
+    pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
+        let (view, mut lists) = (store.view(), BTreeMap::<RouteKey, DeadLetterList>::new());
         scan(&*view, space.extras(SUMMARIES), |(route, summary)| {
             lists.entry(route).or_default().summary = summary;
             true
@@ -62,7 +62,7 @@ impl DeadLetters {
     }
 
     /// Returns whether the list or dead letter that `change` names existed.
-    pub fn apply(&mut self, route: &RouteKey, change: DeadLetterChange, rows: &mut Rows<'_>) -> bool {
+    pub fn apply(&mut self, route: &RouteKey, change: DeadLetterChange, rows: &mut RowWriter<'_>) -> bool {
         match change {
             DeadLetterChange::Add { revision, letter } => {
                 self.add(route, revision, letter, rows);
@@ -83,7 +83,7 @@ impl DeadLetters {
     }
 
     /// Removes the dead letters of a deleted device from every route.
-    pub fn remove_device(&mut self, key: &DeviceKey, rows: &mut Rows<'_>) {
+    pub fn remove_device(&mut self, key: &DeviceKey, rows: &mut RowWriter<'_>) {
         let mut found = Vec::new();
         for (route, list) in self.of_tenant(key.tenant) {
             let own = list.headers.iter().filter(|(_, header)| header.device == key.device);
@@ -95,7 +95,7 @@ impl DeadLetters {
     }
 
     pub fn counts(&self) -> Vec<DeadLetterCount> {
-        let count = |(route, list): (&RouteKey, &List)| DeadLetterCount {
+        let count = |(route, list): (&RouteKey, &DeadLetterList)| DeadLetterCount {
             route: route.clone(),
             revision: list.summary.revision,
             records: list.headers.len() as u64,
@@ -105,13 +105,13 @@ impl DeadLetters {
         self.lists.iter().map(count).collect()
     }
 
-    fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (&RouteKey, &List)> {
+    fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (&RouteKey, &DeadLetterList)> {
         let lists = self.lists.range((tenant, String::new())..);
         lists.take_while(move |(route, _)| route.0 == tenant)
     }
 
-    fn add(&mut self, route: &RouteKey, revision: u64, letter: DeadLetter, rows: &mut Rows<'_>) {
-        let DeadLetter { id, header, record } = letter;
+    fn add(&mut self, route: &RouteKey, revision: u64, letter: DeadLetterRecord, rows: &mut RowWriter<'_>) {
+        let DeadLetterRecord { id, header, record } = letter;
         let list = self.lists.entry(route.clone()).or_default();
         list.summary.revision = list.summary.revision.max(revision);
         write_summary(route, list.summary, rows);
@@ -129,8 +129,8 @@ impl DeadLetters {
 
     /// While the tenant exceeds a limit: the oldest dead letter of the route that uses most of that limit.
     fn next_eviction(&self, tenant: TenantId) -> Option<(RouteKey, DeadLetterId)> {
-        let records: fn(&List) -> u64 = |list| list.headers.len() as u64;
-        let bytes: fn(&List) -> u64 = |list| list.headers.values().map(|header| header.bytes).sum();
+        let records: fn(&DeadLetterList) -> u64 = |list| list.headers.len() as u64;
+        let bytes: fn(&DeadLetterList) -> u64 = |list| list.headers.values().map(|header| header.bytes).sum();
         let (usage, _) = [(records, DEAD_LETTERS_MAX as u64), (bytes, DEAD_LETTER_BYTES_MAX)]
             .into_iter()
             .find(|(usage, limit)| self.of_tenant(tenant).map(|(_, list)| usage(list)).sum::<u64>() > *limit)?;
@@ -143,7 +143,7 @@ impl DeadLetters {
         &mut self,
         route: &RouteKey,
         only: Option<DeadLetterId>,
-        rows: &mut Rows<'_>,
+        rows: &mut RowWriter<'_>,
         change: impl Fn(&mut DeadLetterHeader),
     ) -> bool {
         let headers = self.lists.get_mut(route).into_iter().flat_map(|list| &mut list.headers);
@@ -156,7 +156,7 @@ impl DeadLetters {
         is_found
     }
 
-    fn remove(&mut self, route: &RouteKey, id: DeadLetterId, rows: &mut Rows<'_>) -> bool {
+    fn remove(&mut self, route: &RouteKey, id: DeadLetterId, rows: &mut RowWriter<'_>) -> bool {
         let Some(list) = self.lists.get_mut(route) else {
             return false;
         };
@@ -170,7 +170,7 @@ impl DeadLetters {
         true
     }
 
-    fn remove_list(&mut self, route: &RouteKey, rows: &mut Rows<'_>) -> bool {
+    fn remove_list(&mut self, route: &RouteKey, rows: &mut RowWriter<'_>) -> bool {
         let Some(list) = self.lists.remove(route) else {
             return false;
         };
@@ -184,19 +184,19 @@ impl DeadLetters {
 ///
 /// # Errors
 /// The disk failed or holds corrupt data.
-pub fn page(view: &dyn StateView, space: Space, query: &DeadLetterQuery) -> io::Result<DeadLetterPage> {
+pub fn page(view: &dyn StateView, space: KeySpace, query: &DeadLetterQuery) -> io::Result<DeadLetterPage> {
     let mut range = space.extras(&list_name(HEADERS, &query.route));
     range.from = letter_key(
         space,
         HEADERS,
         &query.route,
-        query.from.unwrap_or((Topic::Telemetry, 0)),
+        query.from.unwrap_or((FeedTopic::Telemetry, 0)),
     );
     let mut letters = Vec::new();
     scan(view, range, |(_, id, header): HeaderRow| {
         if header.is_replaying || !query.only_replaying {
             let record = Vec::new();
-            letters.push(DeadLetter { id, header, record });
+            letters.push(DeadLetterRecord { id, header, record });
         }
         letters.len() < query.limit as usize
     })?;
@@ -210,11 +210,11 @@ pub fn page(view: &dyn StateView, space: Space, query: &DeadLetterQuery) -> io::
 fn scan<T: serde::de::DeserializeOwned>(
     view: &dyn StateView,
     KeyRange { from, to }: KeyRange,
-    mut each: impl FnMut(T) -> bool,
+    mut visit: impl FnMut(T) -> bool,
 ) -> io::Result<()> {
     let mut result = Ok(());
     view.scan(&from, &to, &mut |_, value| match codec::decode(value) {
-        Ok(row) => each(row),
+        Ok(row) => visit(row),
         Err(_) => {
             result = Err(corrupt());
             false
@@ -227,17 +227,17 @@ fn corrupt() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "a dead letter of a route is corrupt")
 }
 
-fn write_summary(route: &RouteKey, summary: Summary, rows: &mut Rows<'_>) {
+fn write_summary(route: &RouteKey, summary: DeadLetterSummary, rows: &mut RowWriter<'_>) {
     let key = rows.space.extra(&list_name(SUMMARIES, route));
     rows.put(key, codec::encode(&(route, summary)));
 }
 
-fn write_header(route: &RouteKey, id: DeadLetterId, header: &DeadLetterHeader, rows: &mut Rows<'_>) {
+fn write_header(route: &RouteKey, id: DeadLetterId, header: &DeadLetterHeader, rows: &mut RowWriter<'_>) {
     let key = letter_key(rows.space, HEADERS, route, id);
     rows.put(key, codec::encode(&(route, id, header)));
 }
 
-fn delete_letter(route: &RouteKey, id: DeadLetterId, rows: &mut Rows<'_>) {
+fn delete_letter(route: &RouteKey, id: DeadLetterId, rows: &mut RowWriter<'_>) {
     for kind in [HEADERS, RECORDS] {
         rows.delete(letter_key(rows.space, kind, route, id));
     }
@@ -247,7 +247,7 @@ fn list_name(kind: &[u8], (tenant, route): &RouteKey) -> Vec<u8> {
     [kind, &tenant.0.to_be_bytes(), route.as_bytes(), &[0]].concat()
 }
 
-fn letter_key(space: Space, kind: &[u8], route: &RouteKey, (topic, number): DeadLetterId) -> Vec<u8> {
+fn letter_key(space: KeySpace, kind: &[u8], route: &RouteKey, (topic, number): DeadLetterId) -> Vec<u8> {
     space.extra(&[&list_name(kind, route)[..], &[topic as u8], &number.to_be_bytes()].concat())
 }
 

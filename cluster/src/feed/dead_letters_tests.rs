@@ -5,12 +5,12 @@ use actors::time::Timestamp;
 
 use super::*;
 use crate::feed::FeedChange;
-use crate::raft::group::Group;
-use crate::testing::fleet::{device, payload, Fleet};
-use crate::testing::replicas::{propose, Replicas};
+use crate::raft::group::RaftGroup;
+use crate::testing::fleet::{device, payload, TestFleet};
+use crate::testing::replicas::{propose, TestReplicaSet};
 use crate::testing::{run, SHARD};
 
-const SPACE: Space = Space {
+const SPACE: KeySpace = KeySpace {
     shard: SHARD,
     generation: 0,
 };
@@ -28,8 +28,8 @@ fn add(name: &str, number: u64, bytes: u64, stored_at: Timestamp) -> DeadLetterC
         bytes,
         is_replaying: false,
     };
-    let letter = DeadLetter {
-        id: (Topic::Telemetry, number),
+    let letter = DeadLetterRecord {
+        id: (FeedTopic::Telemetry, number),
         header,
         record: name.as_bytes().to_vec(),
     };
@@ -38,11 +38,11 @@ fn add(name: &str, number: u64, bytes: u64, stored_at: Timestamp) -> DeadLetterC
 
 fn apply(letters: &mut DeadLetters, route: &RouteKey, change: DeadLetterChange) -> bool {
     let mut is_found = false;
-    let write = |rows: &mut Rows<'_>| {
+    let write = |rows: &mut RowWriter<'_>| {
         is_found = letters.apply(route, change, rows);
         Ok(())
     };
-    Rows::collect(SPACE, write).unwrap();
+    RowWriter::collect(SPACE, write).unwrap();
     is_found
 }
 
@@ -90,13 +90,13 @@ fn a_stale_catalog_does_not_remove_the_list_of_a_newer_route() {
     assert!(letters.counts().is_empty());
 }
 
-async fn commit(group: &Group, change: DeadLetterChange) -> bool {
+async fn commit(group: &RaftGroup, change: DeadLetterChange) -> bool {
     let route = (TenantId::DEFAULT, "all".to_owned());
     let committed = group.change_feeds(&FeedChange::DeadLetters { route, change }).await;
     committed.unwrap().mismatched.is_empty()
 }
 
-fn records(group: &Group) -> Vec<Vec<u8>> {
+fn records(group: &RaftGroup) -> Vec<Vec<u8>> {
     let query = DeadLetterQuery {
         route: (TenantId::DEFAULT, "all".to_owned()),
         from: None,
@@ -112,16 +112,16 @@ fn records(group: &Group) -> Vec<Vec<u8>> {
 #[test]
 fn dead_letters_survive_a_restart_and_are_removed_with_their_device() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let leader = replicas.leader().await;
-        let (group, mut fleet) = (&leader.group, Fleet::default());
+        let (group, mut fleet) = (&leader.group, TestFleet::default());
         for (number, name) in [(0, "pump"), (1, "lamp")] {
             let report = fleet.report(name, vec![1]);
             propose(group, report).await.await.unwrap().unwrap();
             assert!(commit(group, add(name, number, 4, fleet.now)).await);
         }
-        assert!(commit(group, DeadLetterChange::Replay(Some((Topic::Telemetry, 1)))).await);
-        assert!(!commit(group, DeadLetterChange::Replay(Some((Topic::Changes, 1)))).await);
+        assert!(commit(group, DeadLetterChange::Replay(Some((FeedTopic::Telemetry, 1)))).await);
+        assert!(!commit(group, DeadLetterChange::Replay(Some((FeedTopic::Changes, 1)))).await);
         assert_eq!(records(group), [b"pump", b"lamp"]);
 
         let delete = Command::DeleteDevice {

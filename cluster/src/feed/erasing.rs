@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::feed::{self, Record};
+use actors::feed::{self, DecodedFeedRecord};
 use actors::id::{DeviceId, DeviceKey};
 use actors::time::Timestamp;
 
@@ -24,30 +24,30 @@ pub fn erase(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)]) -> io::Res
     }
     let (space, view) = (shared.space(), shared.store.view());
     for id in trimming::feeds(&*view, space)? {
-        let mut forgotten = BTreeMap::<&DeviceId, Timestamp>::new();
+        let mut erased_until = BTreeMap::<&DeviceId, Timestamp>::new();
         for (key, until) in erased.iter().filter(|(key, _)| key.tenant == id.tenant) {
-            let last = forgotten.entry(&key.device).or_default();
+            let last = erased_until.entry(&key.device).or_default();
             *last = (*last).max(*until);
         }
-        let is_meant = |record: &Record| {
-            let until = forgotten.get(record.device());
+        let should_erase = |record: &DecodedFeedRecord| {
+            let until = erased_until.get(record.device());
             until.is_some_and(|until| record.at() <= *until)
         };
         let KeyRange { from, to } = space.feed_records_from(id, 0);
         let mut written = Ok(());
         view.scan(&from, &to, &mut |key, value| {
-            let (mut left, mut is_changed) = (Vec::with_capacity(value.len()), false);
+            let (mut rewritten, mut is_changed) = (Vec::with_capacity(value.len()), false);
             for record in feed::split(value) {
-                let is_gone = Record::read(id.topic, record).is_ok_and(|record| is_meant(&record));
-                is_changed |= is_gone;
-                feed::append(&mut left, |out| {
-                    if !is_gone {
+                let is_erased = DecodedFeedRecord::decode(id.topic, record).is_ok_and(|record| should_erase(&record));
+                is_changed |= is_erased;
+                feed::append(&mut rewritten, |out| {
+                    if !is_erased {
                         out.extend_from_slice(record);
                     }
                 });
             }
             if is_changed {
-                let (key, value) = (key.to_vec(), left);
+                let (key, value) = (key.to_vec(), rewritten);
                 let ops = vec![StateOp::Put { key, value }];
                 written = shared.write(StateBatch { ops });
             }

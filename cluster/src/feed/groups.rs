@@ -9,17 +9,17 @@ use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
 use crate::api::{
-    ConsumerSession, FeedCursor, FeedGroup, FeedGroupKey, FeedPart, SessionAction, SessionCommit, FEED_GROUPS_MAX,
+    ConsumerSession, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, SessionAction, SessionCommit, FEED_GROUPS_MAX,
 };
-use crate::raft::machine::Rows;
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateStore;
 
 /// The rest of a row's name is the encoded key.
 const ROWS: &[u8] = b"group/";
 const SESSION_ROWS: &[u8] = b"group-session/";
 /// A group without a commit for this long is evicted when a new group needs its slot.
-const SILENT_MS: u64 = 7 * 24 * 3600 * 1000;
+const INACTIVE_MS: u64 = 7 * 24 * 3600 * 1000;
 /// Twice the routes of a tenant: a failed request can leave a group without a route.
 const ROUTE_GROUPS_MAX: usize = 200;
 
@@ -57,7 +57,7 @@ impl SlotClass {
 }
 
 #[derive(Debug, Default)]
-pub struct Groups {
+pub struct ConsumerGroupStore {
     groups: BTreeMap<FeedGroupKey, FeedGroup>,
     /// Every key is also in `groups`.
     sessions: BTreeMap<FeedGroupKey, ConsumerSession>,
@@ -65,10 +65,10 @@ pub struct Groups {
     changed: BTreeSet<FeedGroupKey>,
 }
 
-impl Groups {
+impl ConsumerGroupStore {
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn read(store: &dyn StateStore, space: Space) -> io::Result<Self> {
+    pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         Ok(Self {
             groups: read_rows(store, space, ROWS)?,
             sessions: read_rows(store, space, SESSION_ROWS)?,
@@ -81,8 +81,8 @@ impl Groups {
         &mut self,
         key: FeedGroupKey,
         at: Timestamp,
-        cursors: BTreeMap<FeedPart, FeedCursor>,
-        rows: &mut Rows<'_>,
+        cursors: BTreeMap<FeedPartition, FeedCursor>,
+        rows: &mut RowWriter<'_>,
     ) -> bool {
         self.store(SlotClass::All, key, at, cursors, rows)
     }
@@ -92,8 +92,8 @@ impl Groups {
         &mut self,
         key: FeedGroupKey,
         at: Timestamp,
-        cursors: BTreeMap<FeedPart, FeedCursor>,
-        rows: &mut Rows<'_>,
+        cursors: BTreeMap<FeedPartition, FeedCursor>,
+        rows: &mut RowWriter<'_>,
     ) -> bool {
         self.store(SlotClass::of(&key), key, at, cursors, rows)
     }
@@ -104,7 +104,7 @@ impl Groups {
         key: FeedGroupKey,
         at: Timestamp,
         commit: SessionCommit,
-        rows: &mut Rows<'_>,
+        rows: &mut RowWriter<'_>,
     ) -> bool {
         let holder = self.sessions.get(&key).and_then(|session| session.connection);
         if commit.action != SessionAction::Open && holder != Some(commit.connection) {
@@ -112,7 +112,7 @@ impl Groups {
         }
         let is_closed = commit.action == SessionAction::Close;
         if is_closed && commit.ttl_secs == Some(0) {
-            return self.forget(&key, rows);
+            return self.delete(&key, rows);
         }
         if !self.commit(key.clone(), at, commit.cursors, rows) {
             return false;
@@ -131,8 +131,8 @@ impl Groups {
         class: SlotClass,
         key: FeedGroupKey,
         at: Timestamp,
-        cursors: BTreeMap<FeedPart, FeedCursor>,
-        rows: &mut Rows<'_>,
+        cursors: BTreeMap<FeedPartition, FeedCursor>,
+        rows: &mut RowWriter<'_>,
     ) -> bool {
         if !self.groups.contains_key(&key) && !self.free_slot(key.tenant, class, at, rows) {
             return false;
@@ -144,17 +144,17 @@ impl Groups {
         true
     }
 
-    fn free_slot(&mut self, tenant: TenantId, class: SlotClass, now: Timestamp, rows: &mut Rows<'_>) -> bool {
-        let members: Vec<_> = self.of(tenant).filter(|(key, _)| class.contains(key)).collect();
+    fn free_slot(&mut self, tenant: TenantId, class: SlotClass, now: Timestamp, rows: &mut RowWriter<'_>) -> bool {
+        let members: Vec<_> = self.for_tenant(tenant).filter(|(key, _)| class.contains(key)).collect();
         if members.len() < class.limit() {
             return true;
         }
-        let silent = members
+        let inactive = members
             .into_iter()
-            .filter(|(_, group)| group.at.plus_millis(SILENT_MS) < now)
+            .filter(|(_, group)| group.at.plus_millis(INACTIVE_MS) < now)
             .min_by_key(|(_, group)| group.at)
             .map(|(key, _)| key.clone());
-        silent.is_some_and(|key| self.forget(&key, rows))
+        inactive.is_some_and(|key| self.delete(&key, rows))
     }
 
     /// Sessions whose TTL has passed since their last commit, or since `counted_from` if that is later.
@@ -166,9 +166,9 @@ impl Groups {
         expired.collect()
     }
 
-    pub fn expire_sessions(&mut self, now: Timestamp, counted_from: Timestamp, rows: &mut Rows<'_>) {
+    pub fn expire_sessions(&mut self, now: Timestamp, counted_from: Timestamp, rows: &mut RowWriter<'_>) {
         for key in self.expired_sessions(now, counted_from) {
-            self.forget(&key, rows);
+            self.delete(&key, rows);
         }
     }
 
@@ -177,16 +177,16 @@ impl Groups {
     }
 
     /// Says whether there was such a group.
-    pub fn forget(&mut self, key: &FeedGroupKey, rows: &mut Rows<'_>) -> bool {
+    pub fn delete(&mut self, key: &FeedGroupKey, rows: &mut RowWriter<'_>) -> bool {
         self.changed.remove(key);
-        let is_gone = self.groups.remove(key).is_some();
-        if is_gone {
+        let existed = self.groups.remove(key).is_some();
+        if existed {
             rows.delete(row(rows.space, ROWS, key));
         }
         if self.sessions.remove(key).is_some() {
             rows.delete(row(rows.space, SESSION_ROWS, key));
         }
-        is_gone
+        existed
     }
 
     pub fn get(&self, key: &FeedGroupKey) -> Option<&FeedGroup> {
@@ -194,7 +194,7 @@ impl Groups {
     }
 
     /// Those of a tenant, by name.
-    pub fn of(&self, tenant: TenantId) -> impl Iterator<Item = (&FeedGroupKey, &FeedGroup)> {
+    pub fn for_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (&FeedGroupKey, &FeedGroup)> {
         let first = FeedGroupKey {
             tenant,
             name: String::new(),
@@ -204,7 +204,7 @@ impl Groups {
             .take_while(move |(key, _)| key.tenant == tenant)
     }
 
-    pub fn drain(&mut self, rows: &mut Rows<'_>) {
+    pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         for key in std::mem::take(&mut self.changed) {
             rows.put(row(rows.space, ROWS, &key), codec::encode(&self.groups[&key]));
             if let Some(session) = self.sessions.get(&key) {
@@ -214,27 +214,27 @@ impl Groups {
     }
 }
 
-fn row(space: Space, prefix: &[u8], key: &FeedGroupKey) -> Vec<u8> {
+fn row(space: KeySpace, prefix: &[u8], key: &FeedGroupKey) -> Vec<u8> {
     space.extra(&[prefix, &codec::encode(key)].concat())
 }
 
 fn read_rows<T: DeserializeOwned>(
     store: &dyn StateStore,
-    space: Space,
+    space: KeySpace,
     prefix: &[u8],
 ) -> io::Result<BTreeMap<FeedGroupKey, T>> {
     let KeyRange { from, to } = space.extras(prefix);
     let mut all = BTreeMap::new();
-    let mut is_damaged = false;
+    let mut is_corrupt = false;
     store.view().scan(&from, &to, &mut |key, value| {
         let name = keys::after_extra(key, prefix).and_then(|name| codec::decode::<FeedGroupKey>(name).ok());
         match (name, codec::decode::<T>(value)) {
             (Some(name), Ok(value)) => drop(all.insert(name, value)),
-            _ => is_damaged = true,
+            _ => is_corrupt = true,
         }
-        !is_damaged
+        !is_corrupt
     })?;
-    match is_damaged {
+    match is_corrupt {
         true => Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "failed to decode a row of a consumer group",

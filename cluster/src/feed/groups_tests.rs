@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use actors::feed::Topic;
+use actors::feed::FeedTopic;
 use actors::id::TenantId;
 use actors::time::Timestamp;
 
 use super::FeedChange;
-use crate::api::{FeedCursor, FeedGroupKey, FeedPart, SessionAction, SessionCommit, FEED_GROUPS_MAX};
-use crate::raft::group::Group;
-use crate::testing::replicas::Replicas;
+use crate::api::{FeedCursor, FeedGroupKey, FeedPartition, SessionAction, SessionCommit, FEED_GROUPS_MAX};
+use crate::raft::group::RaftGroup;
+use crate::testing::replicas::TestReplicaSet;
 use crate::testing::{run, SHARD};
 
-const PART: FeedPart = (Topic::Telemetry, SHARD);
+const PART: FeedPartition = (FeedTopic::Telemetry, SHARD);
 const MONTH_MS: u64 = 30 * 24 * 3600 * 1000;
 
 fn key(name: &str) -> FeedGroupKey {
@@ -22,9 +22,9 @@ fn key(name: &str) -> FeedGroupKey {
     }
 }
 
-fn cursors(next: u64) -> BTreeMap<FeedPart, FeedCursor> {
-    let note = String::new();
-    BTreeMap::from([(PART, FeedCursor { next, note })])
+fn cursors(next: u64) -> BTreeMap<FeedPartition, FeedCursor> {
+    let metadata = String::new();
+    BTreeMap::from([(PART, FeedCursor { next, metadata })])
 }
 
 fn commit(name: &str, at: u64) -> FeedChange {
@@ -50,14 +50,14 @@ fn session(name: &str, action: SessionAction, connection: u64, ttl_secs: Option<
     }
 }
 
-async fn accepts(replica: &Group, change: FeedChange) -> bool {
+async fn accepts(replica: &RaftGroup, change: FeedChange) -> bool {
     replica.change_feeds(&change).await.unwrap().mismatched.is_empty()
 }
 
 #[test]
 fn consumers_neither_take_nor_evict_the_slots_of_routes() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let replica = &replicas.leader().await.group;
         assert!(accepts(replica, commit("route/idle", 0)).await);
         for number in 0..FEED_GROUPS_MAX {
@@ -84,7 +84,7 @@ fn consumers_neither_take_nor_evict_the_slots_of_routes() {
 #[test]
 fn only_the_connection_that_holds_a_session_commits() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let leader = replicas.leader().await;
         for (action, connection, ttl_secs, expected) in [
             (SessionAction::Renew, 1, None, false),
@@ -99,7 +99,7 @@ fn only_the_connection_that_holds_a_session_commits() {
             let accepted = accepts(&leader.group, session("mqtt/a", action, connection, ttl_secs)).await;
             assert_eq!(accepted, expected, "{action:?} by {connection}");
         }
-        leader.group.shared.settle().unwrap();
+        leader.group.shared.write_back().unwrap();
         let reopened = replicas.reopen(leader).await;
         let stored = reopened.shared.consumer_session(&key("mqtt/a")).unwrap();
         assert_eq!((stored.owner.as_str(), stored.ttl_secs), ("token:2", Some(5)));
@@ -110,19 +110,19 @@ fn only_the_connection_that_holds_a_session_commits() {
 #[test]
 fn a_session_expires_after_its_ttl_but_not_during_a_restore_pause() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let leader = replicas.leader().await;
         let replica = &leader.group;
         assert!(accepts(replica, session("mqtt/short", SessionAction::Open, 1, Some(5))).await);
         assert!(accepts(replica, session("mqtt/forever", SessionAction::Open, 2, None)).await);
-        replica.shared.settle().unwrap();
+        replica.shared.write_back().unwrap();
         for (now, counted_from, remaining) in [(5_999, 0, 2), (MONTH_MS, MONTH_MS, 2), (6_000, 0, 1), (MONTH_MS, 0, 1)]
         {
             let (now, counted_from) = (Timestamp(now), Timestamp(counted_from));
             assert!(accepts(replica, FeedChange::ExpireSessions { now, counted_from }).await);
             assert_eq!(replica.shared.feed_groups(TenantId(2)).len(), remaining, "{now:?}");
         }
-        replica.shared.settle().unwrap();
+        replica.shared.write_back().unwrap();
         let reopened = replicas.reopen(leader).await;
         assert_eq!(reopened.shared.feed_group(&key("mqtt/short")), None);
         assert_eq!(reopened.shared.consumer_session(&key("mqtt/short")), None);

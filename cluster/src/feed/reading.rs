@@ -10,12 +10,12 @@ use actors::wire::codec;
 use tokio::time::{timeout_at, Instant};
 
 use super::trimming;
-use super::writing::BatchNote;
-use crate::api::{FeedFrom, FeedPage, FeedQuery, FeedRun};
-use crate::background::Background;
-use crate::raft::group::Group;
+use super::writing::BatchIndexEntry;
+use crate::api::{FeedPage, FeedQuery, FeedRun, FeedStart};
+use crate::background::BackgroundWorker;
+use crate::raft::group::RaftGroup;
 use crate::raft::machine::{FeedEnd, GroupShared};
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Longest wait for something new.
@@ -28,36 +28,36 @@ const BYTES_MAX: usize = 4 << 20;
 ///
 /// # Errors
 /// `NotLeader`: the replica has ended; `Unknown`: the disk cannot be read.
-pub async fn page(group: &Group, query: &FeedQuery, reads: &Background) -> Result<FeedPage, CallError> {
+pub async fn page(group: &RaftGroup, query: &FeedQuery, reads: &BackgroundWorker) -> Result<FeedPage, CallError> {
     let until = Instant::now() + Duration::from_millis(query.wait_ms).min(WAIT_MAX);
     let mut query = query.clone();
     group.admit_reader().await;
     loop {
         // Registered before looking, so that nothing is missed between the two.
-        let mut fed = std::pin::pin!(group.shared.fed.notified());
-        fed.as_mut().enable();
-        let page = look(group, &query, reads).await?;
+        let mut appended = std::pin::pin!(group.shared.feed_appended.notified());
+        appended.as_mut().enable();
+        let page = try_read(group, &query, reads).await?;
         if !page.runs.is_empty() || query.bytes_max == 0 || page.from > page.upcoming {
             return Ok(page);
         }
-        query.from = FeedFrom::Number(page.from);
-        if timeout_at(until, fed).await.is_err() {
+        query.from = FeedStart::Number(page.from);
+        if timeout_at(until, appended).await.is_err() {
             return Ok(page);
         }
     }
 }
 
-async fn look(group: &Group, query: &FeedQuery, reads: &Background) -> Result<FeedPage, CallError> {
+async fn try_read(group: &RaftGroup, query: &FeedQuery, reads: &BackgroundWorker) -> Result<FeedPage, CallError> {
     let bytes_max = usize::try_from(query.bytes_max).unwrap_or(usize::MAX).min(BYTES_MAX);
     let (shared, id) = (group.shared.clone(), query.feed);
-    let ended = CallError::NotLeader {
+    let stopped = CallError::NotLeader {
         shard: group.shard,
         leader: None,
     };
-    if let FeedFrom::Number(from) = query.from {
-        let end = shared.feed_end(id, from, bytes_max).ok_or(ended.clone())?;
+    if let FeedStart::Number(from) = query.from {
+        let end = shared.feed_end(id, from, bytes_max).ok_or(stopped.clone())?;
         if from >= end.stored {
-            let records = end.held.filter(|_| bytes_max > 0);
+            let records = end.buffered.filter(|_| bytes_max > 0);
             return Ok(FeedPage {
                 oldest: end.stored,
                 end: end.end,
@@ -71,7 +71,7 @@ async fn look(group: &Group, query: &FeedQuery, reads: &Background) -> Result<Fe
     let read = reads.call(move || read(&shared, (id, from), bytes_max)).await;
     read.and_then(|read| read).map_err(|error| {
         if error.kind() == io::ErrorKind::NotConnected {
-            return ended;
+            return stopped;
         }
         tracing::error!(shard = %group.shard, %error, "a feed cannot be read");
         CallError::Unknown
@@ -79,21 +79,21 @@ async fn look(group: &Group, query: &FeedQuery, reads: &Background) -> Result<Fe
 }
 
 fn end_of(shared: &GroupShared, id: FeedId, from: u64, bytes_max: usize) -> io::Result<FeedEnd> {
-    let ended = || io::Error::new(io::ErrorKind::NotConnected, "this replica has ended");
-    shared.feed_end(id, from, bytes_max).ok_or_else(ended)
+    let stopped = || io::Error::new(io::ErrorKind::NotConnected, "this replica has ended");
+    shared.feed_end(id, from, bytes_max).ok_or_else(stopped)
 }
 
 /// Blocks.
-fn read(shared: &GroupShared, (id, from): (FeedId, FeedFrom), bytes_max: usize) -> io::Result<FeedPage> {
+fn read(shared: &GroupShared, (id, from): (FeedId, FeedStart), bytes_max: usize) -> io::Result<FeedPage> {
     let end = end_of(shared, id, u64::MAX, 0)?;
     let (space, view) = (shared.space(), shared.store.view());
     let oldest = trimming::oldest(&*view, space, id)?;
     let from = match from {
-        FeedFrom::Number(from) => from.max(oldest),
-        FeedFrom::Oldest => oldest,
-        FeedFrom::End => end.end,
-        FeedFrom::Backlog(next) => end.end - super::backlog::count(shared, id, next..end.end)?,
-        FeedFrom::Time(at) => number_at(shared, id, at)?.unwrap_or(end.end),
+        FeedStart::Number(from) => from.max(oldest),
+        FeedStart::Oldest => oldest,
+        FeedStart::End => end.end,
+        FeedStart::Backlog(next) => end.end - super::backlog::count(shared, id, next..end.end)?,
+        FeedStart::Time(at) => offset_at(shared, id, at)?.unwrap_or(end.end),
     };
     let mut page = FeedPage {
         oldest,
@@ -109,8 +109,8 @@ fn read(shared: &GroupShared, (id, from): (FeedId, FeedFrom), bytes_max: usize) 
         page.runs = stored(&*view, (space, id), (from, end.stored), bytes_max)?;
     }
     if page.runs.is_empty() {
-        let held = end_of(shared, id, from.max(end.stored), bytes_max)?.held;
-        page.runs = held.into_iter().collect();
+        let buffered = end_of(shared, id, from.max(end.stored), bytes_max)?.buffered;
+        page.runs = buffered.into_iter().collect();
     }
     page.from = page.runs.first().map_or(from, |run| run.first);
     Ok(page)
@@ -119,7 +119,7 @@ fn read(shared: &GroupShared, (id, from): (FeedId, FeedFrom), bytes_max: usize) 
 /// Records from `from` up to those that are still in memory.
 fn stored(
     view: &dyn StateView,
-    (space, id): (Space, FeedId),
+    (space, id): (KeySpace, FeedId),
     (from, until): (u64, u64),
     bytes_max: usize,
 ) -> io::Result<Vec<FeedRun>> {
@@ -135,9 +135,9 @@ fn stored(
         }
         let (skipped, count) = feed::prefix(value, from.saturating_sub(first), usize::MAX);
         let rest = &value[skipped..];
-        let room = if runs.is_empty() { bytes_max } else { bytes_max - bytes };
-        let (length, taken) = feed::prefix(rest, u64::MAX, room);
-        if length > room && !runs.is_empty() {
+        let capacity = if runs.is_empty() { bytes_max } else { bytes_max - bytes };
+        let (length, taken) = feed::prefix(rest, u64::MAX, capacity);
+        if length > capacity && !runs.is_empty() {
             return false;
         }
         bytes += length;
@@ -157,11 +157,11 @@ fn stored(
 }
 
 /// The first row of records with one that is not older than `at`, as its note tells.
-fn note_at(view: &dyn StateView, space: Space, id: FeedId, at: Timestamp) -> io::Result<Option<BatchNote>> {
-    let KeyRange { from, to } = space.feed_notes(id);
+fn batch_at(view: &dyn StateView, space: KeySpace, id: FeedId, at: Timestamp) -> io::Result<Option<BatchIndexEntry>> {
+    let KeyRange { from, to } = space.feed_summaries(id);
     let mut found = Ok(None);
     view.scan(&from, &to, &mut |_, value| {
-        match codec::decode::<BatchNote>(value) {
+        match codec::decode::<BatchIndexEntry>(value) {
             Ok(note) if note.at >= at => found = Ok(Some(note)),
             Ok(_) => return true,
             Err(error) => found = Err(io::Error::new(io::ErrorKind::InvalidData, error.to_string())),
@@ -172,16 +172,17 @@ fn note_at(view: &dyn StateView, space: Space, id: FeedId, at: Timestamp) -> io:
 }
 
 /// The first record that is not older than `at`.
-fn number_at(shared: &GroupShared, id: FeedId, at: Timestamp) -> io::Result<Option<u64>> {
+fn offset_at(shared: &GroupShared, id: FeedId, at: Timestamp) -> io::Result<Option<u64>> {
     let (space, view) = shared.pinned()?;
-    let Some(note) = note_at(&*view, space, id, at)? else {
+    let Some(note) = batch_at(&*view, space, id, at)? else {
         return Ok(None);
     };
     let KeyRange { from, to } = space.feed_records_from(id, note.first);
     let mut older = 0;
     // An empty one is of a device that was erased.
-    let is_older =
-        |record: &&[u8]| record.is_empty() || feed::Record::read(id.topic, record).is_ok_and(|record| record.at() < at);
+    let is_older = |record: &&[u8]| {
+        record.is_empty() || feed::DecodedFeedRecord::decode(id.topic, record).is_ok_and(|record| record.at() < at)
+    };
     view.scan(&from, &to, &mut |_, value| {
         older = feed::split(value).take_while(is_older).count() as u64;
         false

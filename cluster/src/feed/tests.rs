@@ -4,38 +4,38 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::feed::{FeedId, Record, Topic};
+use actors::feed::{DecodedFeedRecord, FeedId, FeedTopic};
 use actors::id::{DeviceKey, TenantId};
 use actors::ports::CallError;
-use actors::time::{Step, Steps, Timestamp};
+use actors::time::{ClockStep, ClockSteps, Timestamp};
 
 use super::trimming::{oldest, trim};
-use super::{begin, page};
-use crate::api::{FeedCursor, FeedFrom, FeedGroupKey, FeedPage, FeedQuery, FEED_GROUPS_MAX};
-use crate::background::Background;
+use super::{enable, page};
+use crate::api::{FeedCursor, FeedGroupKey, FeedPage, FeedQuery, FeedStart, FEED_GROUPS_MAX};
+use crate::background::BackgroundWorker;
 use crate::config::FeedLimits;
 use crate::feed::FeedChange;
-use crate::raft::group::Group;
-use crate::testing::fleet::{device, payload, register, telemetry, Fleet};
-use crate::testing::replicas::{propose, Replicas};
+use crate::raft::group::RaftGroup;
+use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
+use crate::testing::replicas::{propose, TestReplicaSet};
 use crate::testing::{run, SHARD};
 
 const FEED: FeedId = FeedId {
     tenant: TenantId::DEFAULT,
-    topic: Topic::Telemetry,
+    topic: FeedTopic::Telemetry,
 };
 
-struct Reader {
-    reads: Arc<Background>,
+struct TestFeedReader {
+    reads: Arc<BackgroundWorker>,
 }
 
-impl Reader {
+impl TestFeedReader {
     fn new() -> Self {
-        let reads = Arc::new(Background::start("test feeds").unwrap());
+        let reads = Arc::new(BackgroundWorker::start("test feeds").unwrap());
         Self { reads }
     }
 
-    async fn ask(&self, group: &Group, from: FeedFrom, bytes_max: u64) -> Result<FeedPage, CallError> {
+    async fn read_page(&self, group: &RaftGroup, from: FeedStart, bytes_max: u64) -> Result<FeedPage, CallError> {
         let query = FeedQuery {
             shard: SHARD,
             feed: FEED,
@@ -47,15 +47,16 @@ impl Reader {
     }
 
     /// Numbers and bodies from there to the end.
-    async fn all(&self, group: &Group, from: u64, bytes_max: u64) -> Vec<(u64, Vec<u8>)> {
+    async fn all(&self, group: &RaftGroup, from: u64, bytes_max: u64) -> Vec<(u64, Vec<u8>)> {
         let (mut at, mut all) = (from, Vec::new());
         loop {
-            let page = self.ask(group, FeedFrom::Number(at), bytes_max).await.unwrap();
+            let page = self.read_page(group, FeedStart::Number(at), bytes_max).await.unwrap();
             if page.runs.is_empty() {
                 return all;
             }
             for (number, record) in page.records() {
-                let Ok(Record::Sent(sent)) = Record::read(Topic::Telemetry, record) else {
+                let Ok(DecodedFeedRecord::Telemetry(sent)) = DecodedFeedRecord::decode(FeedTopic::Telemetry, record)
+                else {
                     panic!("record {number} cannot be read");
                 };
                 all.push((number, sent.telemetry.body));
@@ -67,7 +68,7 @@ impl Reader {
 }
 
 /// Reports bodies of `bytes` bytes, told apart by their first ones.
-async fn report(group: &Group, fleet: &mut Fleet, numbers: std::ops::Range<u32>, bytes: usize) {
+async fn report(group: &RaftGroup, fleet: &mut TestFleet, numbers: std::ops::Range<u32>, bytes: usize) {
     let mut outcomes = Vec::new();
     for number in numbers {
         let mut body = number.to_be_bytes().to_vec();
@@ -90,12 +91,16 @@ fn expected(range: std::ops::Range<u32>) -> Vec<(u64, u32)> {
 }
 
 #[test]
-fn every_record_is_read_once_and_in_order_from_memory_and_from_the_store() {
+fn records_are_read_once_in_order() {
     run(async {
-        let replicas = Replicas::start(1).await;
-        let (group, mut fleet, reader) = (&replicas.leader().await.group, Fleet::default(), Reader::new());
+        let replicas = TestReplicaSet::start(1).await;
+        let (group, mut fleet, reader) = (
+            &replicas.leader().await.group,
+            TestFleet::default(),
+            TestFeedReader::new(),
+        );
         report(group, &mut fleet, 900..910, 4).await;
-        assert!(begin(group).await);
+        assert!(enable(group).await);
         for (range, bytes) in [(0..7, 4), (7..40, 30_000), (40..50, 4), (50..60, 100_000), (60..65, 4)] {
             report(group, &mut fleet, range.clone(), bytes).await;
             for bytes_max in [1, 5_000, 1 << 20] {
@@ -103,71 +108,78 @@ fn every_record_is_read_once_and_in_order_from_memory_and_from_the_store() {
                 assert_eq!(numbers(&all), expected(0..range.end), "up to {bytes_max} bytes");
             }
             if range.end % 2 == 0 {
-                group.shared.settle().unwrap();
+                group.shared.write_back().unwrap();
             }
             for from in [1, 8, 39, 41] {
                 let all = reader.all(group, from, 70_000).await;
-                let wanted = expected(0..range.end).into_iter().skip(from as usize);
-                assert_eq!(numbers(&all), wanted.collect::<Vec<_>>(), "from {from}");
+                let expected_records = expected(0..range.end).into_iter().skip(from as usize);
+                assert_eq!(numbers(&all), expected_records.collect::<Vec<_>>(), "from {from}");
             }
         }
     });
 }
 
 #[test]
-fn all_replicas_number_alike_and_a_new_one_has_what_was_before() {
+fn offsets_match_across_replicas_and_restarts() {
     run(async {
-        let replicas = Replicas::start_voting(3, 2).await;
+        let replicas = TestReplicaSet::start_voting(3, 2).await;
         let leader = replicas.leader().await;
-        assert!(begin(&leader.group).await);
-        let (mut fleet, reader) = (Fleet::default(), Reader::new());
+        assert!(enable(&leader.group).await);
+        let (mut fleet, reader) = (TestFleet::default(), TestFeedReader::new());
         report(&leader.group, &mut fleet, 0..50, 3_000).await;
         leader.flush().await;
         report(&leader.group, &mut fleet, 50..80, 4).await;
         replicas.applied_by_voters(leader.group.applied_index()).await;
-        let wanted = reader.all(&leader.group, 0, 1 << 20).await;
-        assert_eq!(numbers(&wanted), expected(0..80));
+        let expected_records = reader.all(&leader.group, 0, 1 << 20).await;
+        assert_eq!(numbers(&expected_records), expected(0..80));
         for replica in replicas.all.iter().filter(|replica| replica.id <= 2) {
             assert_eq!(
                 reader.all(&replica.group, 0, 9_000).await,
-                wanted,
+                expected_records,
                 "replica {}",
                 replica.id
             );
         }
         // As after a restart: nothing is in memory.
         let again = replicas.reopen(leader).await;
-        assert_eq!(reader.all(&again, 0, 9_000).await, wanted);
+        assert_eq!(reader.all(&again, 0, 9_000).await, expected_records);
     });
 }
 
 #[test]
-fn a_reader_begins_by_time_and_hears_of_what_was_removed() {
+fn reader_seeks_by_time_and_detects_retention() {
     run(async {
-        let replicas = Replicas::start(1).await;
-        let (group, mut fleet, reader) = (&replicas.leader().await.group, Fleet::default(), Reader::new());
-        assert!(begin(group).await);
+        let replicas = TestReplicaSet::start(1).await;
+        let (group, mut fleet, reader) = (
+            &replicas.leader().await.group,
+            TestFleet::default(),
+            TestFeedReader::new(),
+        );
+        assert!(enable(group).await);
         // One record a millisecond.
         report(group, &mut fleet, 0..100, 10_000).await;
-        let start = |from| reader.ask(group, from, 0);
-        let page = start(FeedFrom::Oldest).await.unwrap();
+        let start = |from| reader.read_page(group, from, 0);
+        let page = start(FeedStart::Oldest).await.unwrap();
         assert_eq!((page.oldest, page.from, page.end), (0, 0, 100));
-        assert_eq!(start(FeedFrom::End).await.unwrap().from, 100);
+        assert_eq!(start(FeedStart::End).await.unwrap().from, 100);
         for number in [0, 1, 37, 99] {
             let at = fleet.now.minus_millis(99 - number);
-            assert_eq!(start(FeedFrom::Time(at)).await.unwrap().from, number);
+            assert_eq!(start(FeedStart::Time(at)).await.unwrap().from, number);
         }
-        assert_eq!(start(FeedFrom::Time(fleet.now.plus_millis(1))).await.unwrap().from, 100);
+        assert_eq!(
+            start(FeedStart::Time(fleet.now.plus_millis(1))).await.unwrap().from,
+            100
+        );
 
-        group.shared.settle().unwrap();
+        group.shared.write_back().unwrap();
         let limits = FeedLimits {
             bytes: 300_000,
             ..FeedLimits::default()
         };
-        assert!(trim(&group.shared, (fleet.now, &Steps::default()), limits).unwrap() >= 600_000);
-        let page = start(FeedFrom::Oldest).await.unwrap();
+        assert!(trim(&group.shared, (fleet.now, &ClockSteps::default()), limits).unwrap() >= 600_000);
+        let page = start(FeedStart::Oldest).await.unwrap();
         assert!((70..100).contains(&page.oldest), "{page:?}");
-        let late = reader.ask(group, FeedFrom::Number(3), 1).await.unwrap();
+        let late = reader.read_page(group, FeedStart::Number(3), 1).await.unwrap();
         assert!(late.oldest > 3 && late.from == late.oldest, "{late:?}");
         let all = reader.all(group, 3, 1 << 20).await;
         assert_eq!(numbers(&all), expected(0..100).split_off(page.oldest as usize));
@@ -176,28 +188,37 @@ fn a_reader_begins_by_time_and_hears_of_what_was_removed() {
             age: Duration::from_millis(10),
             ..FeedLimits::default()
         };
-        trim(&group.shared, (fleet.now.plus_millis(1_000), &Steps::default()), old).unwrap();
-        let page = start(FeedFrom::Oldest).await.unwrap();
+        trim(
+            &group.shared,
+            (fleet.now.plus_millis(1_000), &ClockSteps::default()),
+            old,
+        )
+        .unwrap();
+        let page = start(FeedStart::Oldest).await.unwrap();
         assert_eq!((page.oldest, page.end), (100, 100));
         report(group, &mut fleet, 100..101, 4).await;
         assert_eq!(numbers(&reader.all(group, 100, 1).await), [(100, 100)]);
         assert!(
-            start(FeedFrom::Number(102)).await.unwrap().upcoming < 102,
+            start(FeedStart::Number(102)).await.unwrap().upcoming < 102,
             "that is another feed's"
         );
     });
 }
 
 #[test]
-fn a_reader_waits_for_what_comes() {
+fn reader_waits_for_new_records() {
     run(async {
-        let replicas = Replicas::start(1).await;
-        let (group, mut fleet, reader) = (&replicas.leader().await.group, Fleet::default(), Reader::new());
-        assert!(begin(group).await);
+        let replicas = TestReplicaSet::start(1).await;
+        let (group, mut fleet, reader) = (
+            &replicas.leader().await.group,
+            TestFleet::default(),
+            TestFeedReader::new(),
+        );
+        assert!(enable(group).await);
         let query = FeedQuery {
             shard: SHARD,
             feed: FEED,
-            from: FeedFrom::Number(0),
+            from: FeedStart::Number(0),
             bytes_max: 1_000,
             wait_ms: 9_000,
         };
@@ -210,9 +231,9 @@ fn a_reader_waits_for_what_comes() {
 }
 
 #[test]
-fn a_groups_place_survives_and_there_is_room_for_so_many() {
+fn group_offsets_are_durable_and_groups_limited() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let leader = replicas.leader().await;
         let group = &leader.group;
         let name = |name: String| FeedGroupKey {
@@ -223,10 +244,10 @@ fn a_groups_place_survives_and_there_is_room_for_so_many() {
             group,
             at: Timestamp(at),
             cursors: BTreeMap::from([(
-                (Topic::Telemetry, SHARD),
+                (FeedTopic::Telemetry, SHARD),
                 FeedCursor {
                     next,
-                    note: "mine".into(),
+                    metadata: "mine".into(),
                 },
             )]),
         };
@@ -237,10 +258,10 @@ fn a_groups_place_survives_and_there_is_room_for_so_many() {
         let late = |at| advance(name("late".into()), 1, at);
         assert_eq!(group.change_feeds(&late(2_000)).await.unwrap().mismatched, [0]);
         group.change_feeds(&advance(name("g5".into()), 9, 3_000)).await.unwrap();
-        group.shared.settle().unwrap();
+        group.shared.write_back().unwrap();
         let again = replicas.reopen(leader).await;
-        let place = |name| again.shared.feed_group(&name).unwrap().cursors[&(Topic::Telemetry, SHARD)].next;
-        assert_eq!((place(name("g5".into())), place(name("g6".into()))), (9, 7));
+        let offset = |name| again.shared.feed_group(&name).unwrap().cursors[&(FeedTopic::Telemetry, SHARD)].next;
+        assert_eq!((offset(name("g5".into())), offset(name("g6".into()))), (9, 7));
         // Whoever was silent for long makes room.
         let month = 30 * 24 * 3600 * 1000;
         assert!(group.change_feeds(&late(month)).await.unwrap().mismatched.is_empty());
@@ -248,29 +269,29 @@ fn a_groups_place_survives_and_there_is_room_for_so_many() {
     });
 }
 
-fn first_kept(group: &Group, feed: FeedId) -> u64 {
+fn first_retained(group: &RaftGroup, feed: FeedId) -> u64 {
     oldest(&*group.shared.store.view(), group.shared.space(), feed).unwrap()
 }
 
 #[test]
 fn retention_by_size_trims_the_largest_tenant_and_spares_older_records_of_others() {
     run(async {
-        let replicas = Replicas::start(1).await;
-        let (group, mut fleet) = (&replicas.leader().await.group, Fleet::default());
-        assert!(begin(group).await);
+        let replicas = TestReplicaSet::start(1).await;
+        let (group, mut fleet) = (&replicas.leader().await.group, TestFleet::default());
+        assert!(enable(group).await);
         let tenant = TenantId(7);
         let quiet = DeviceKey::new(tenant, device("pump").device);
         let items = [register(), telemetry(vec![1; 50_000])].map(|command| fleet.decide(&quiet, &command).unwrap());
         propose(group, payload(&items)).await.await.unwrap().unwrap();
         report(group, &mut fleet, 0..100, 10_000).await;
-        group.shared.settle().unwrap();
+        group.shared.write_back().unwrap();
         let limits = FeedLimits {
             bytes: 300_000,
             ..FeedLimits::default()
         };
-        trim(&group.shared, (fleet.now, &Steps::default()), limits).unwrap();
-        assert_eq!(first_kept(group, FeedId { tenant, ..FEED }), 0);
-        assert!((75..100).contains(&first_kept(group, FEED)));
+        trim(&group.shared, (fleet.now, &ClockSteps::default()), limits).unwrap();
+        assert_eq!(first_retained(group, FeedId { tenant, ..FEED }), 0);
+        assert!((75..100).contains(&first_retained(group, FEED)));
     });
 }
 
@@ -278,14 +299,14 @@ fn retention_by_size_trims_the_largest_tenant_and_spares_older_records_of_others
 fn a_clock_correction_does_not_age_records() {
     const DAY_MS: u64 = 86_400_000;
     run(async {
-        let replicas = Replicas::start(1).await;
-        let (group, mut fleet) = (&replicas.leader().await.group, Fleet::default());
-        assert!(begin(group).await);
+        let replicas = TestReplicaSet::start(1).await;
+        let (group, mut fleet) = (&replicas.leader().await.group, TestFleet::default());
+        assert!(enable(group).await);
         report(group, &mut fleet, 0..10, 4).await;
-        group.shared.settle().unwrap();
+        group.shared.write_back().unwrap();
         let (from, to) = (fleet.now, fleet.now.plus_millis(2 * DAY_MS));
-        let mut steps = Steps::default();
-        steps.push(Step { from, to });
+        let mut steps = ClockSteps::default();
+        steps.push(ClockStep { from, to });
         for (elapsed_ms, expected) in [(DAY_MS / 2, 0), (DAY_MS + 1, 10)] {
             trim(
                 &group.shared,
@@ -293,7 +314,7 @@ fn a_clock_correction_does_not_age_records() {
                 FeedLimits::default(),
             )
             .unwrap();
-            assert_eq!(first_kept(group, FEED), expected, "after {elapsed_ms} ms");
+            assert_eq!(first_retained(group, FEED), expected, "after {elapsed_ms} ms");
         }
     });
 }

@@ -5,20 +5,20 @@ use std::io;
 
 use actors::feed::FeedId;
 use actors::id::TenantId;
-use actors::time::{Steps, Timestamp};
+use actors::time::{ClockSteps, Timestamp};
 use actors::wire::codec::{self, CodecError};
 
-use super::writing::BatchNote;
+use super::writing::BatchIndexEntry;
 use crate::config::FeedLimits;
 use crate::raft::machine::GroupShared;
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateView};
 
 /// The feeds of a shard.
 ///
 /// # Errors
 /// The disk failed.
-pub fn feeds(view: &dyn StateView, space: Space) -> io::Result<Vec<FeedId>> {
+pub fn feeds(view: &dyn StateView, space: KeySpace) -> io::Result<Vec<FeedId>> {
     let KeyRange { from, to } = space.feed_heads();
     let mut feeds = Vec::new();
     view.scan(&from, &to, &mut |key, _| {
@@ -32,11 +32,11 @@ pub fn feeds(view: &dyn StateView, space: Space) -> io::Result<Vec<FeedId>> {
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn oldest(view: &dyn StateView, space: Space, feed: FeedId) -> io::Result<u64> {
-    let told = view.get(&space.feed_oldest(feed))?;
-    let told = told.map(|bytes| codec::decode(&bytes)).transpose();
-    let damaged = |error: CodecError| io::Error::new(io::ErrorKind::InvalidData, error.to_string());
-    Ok(told.map_err(damaged)?.unwrap_or_default())
+pub fn oldest(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result<u64> {
+    let stored = view.get(&space.feed_oldest(feed))?;
+    let stored = stored.map(|bytes| codec::decode(&bytes)).transpose();
+    let corrupt = |error: CodecError| io::Error::new(io::ErrorKind::InvalidData, error.to_string());
+    Ok(stored.map_err(corrupt)?.unwrap_or_default())
 }
 
 /// Applies retention by age, then by size. Blocks; returns the number of bytes removed.
@@ -46,33 +46,35 @@ pub fn oldest(view: &dyn StateView, space: Space, feed: FeedId) -> io::Result<u6
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn trim(shared: &GroupShared, (now, steps): (Timestamp, &Steps), limits: FeedLimits) -> io::Result<u64> {
+pub fn trim(shared: &GroupShared, (now, steps): (Timestamp, &ClockSteps), limits: FeedLimits) -> io::Result<u64> {
     let space = shared.space();
     let view = shared.store.view();
     let age_ms = u64::try_from(limits.age.as_millis()).unwrap_or(u64::MAX);
-    let (mut gone, mut below) = (0, BTreeMap::<FeedId, u64>::new());
-    let mut kept = BTreeMap::<TenantId, BTreeMap<(Timestamp, FeedId, u64), u64>>::new();
+    let (mut removed_bytes, mut below) = (0, BTreeMap::<FeedId, u64>::new());
+    let mut retained = BTreeMap::<TenantId, BTreeMap<(Timestamp, FeedId, u64), u64>>::new();
     for feed in feeds(&*view, space)? {
         let mut is_expired = true;
         for (end, note) in batches(&*view, space, feed)? {
             // Only a prefix of a feed can be removed.
-            is_expired &= steps.is_over(note.at, note.at.plus_millis(age_ms), now);
+            is_expired &= steps.has_elapsed(note.at, note.at.plus_millis(age_ms), now);
             if is_expired {
-                gone += note.bytes;
+                removed_bytes += note.bytes;
                 below.insert(feed, end);
             } else {
-                let of_tenant = kept.entry(feed.tenant).or_default();
+                let of_tenant = retained.entry(feed.tenant).or_default();
                 of_tenant.insert((note.at, feed, end), note.bytes);
             }
         }
     }
-    let sizes = kept.iter().map(|(tenant, batches)| (batches.values().sum(), *tenant));
+    let sizes = retained
+        .iter()
+        .map(|(tenant, batches)| (batches.values().sum(), *tenant));
     let mut largest: BinaryHeap<(u64, TenantId)> = sizes.collect();
     let mut total: u64 = largest.iter().map(|(bytes, _)| bytes).sum();
     while total > limits.bytes {
         let Some((bytes, tenant)) = largest.pop() else { break };
-        if let Some(((_, feed, end), length)) = kept.get_mut(&tenant).and_then(BTreeMap::pop_first) {
-            (gone, total) = (gone + length, total - length);
+        if let Some(((_, feed, end), length)) = retained.get_mut(&tenant).and_then(BTreeMap::pop_first) {
+            (removed_bytes, total) = (removed_bytes + length, total - length);
             below.insert(feed, end);
             largest.push((bytes - length, tenant));
         }
@@ -89,15 +91,15 @@ pub fn trim(shared: &GroupShared, (now, steps): (Timestamp, &Steps), limits: Fee
     if !ops.is_empty() && shared.space() == space {
         shared.write(StateBatch { ops })?;
     }
-    Ok(gone)
+    Ok(removed_bytes)
 }
 
 /// The stored batches of a feed, oldest first, each with the number after its last record.
-fn batches(view: &dyn StateView, space: Space, feed: FeedId) -> io::Result<Vec<(u64, BatchNote)>> {
-    let KeyRange { from, to } = space.feed_notes(feed);
+fn batches(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result<Vec<(u64, BatchIndexEntry)>> {
+    let KeyRange { from, to } = space.feed_summaries(feed);
     let mut batches = Vec::new();
     view.scan(&from, &to, &mut |key, value| {
-        batches.push(keys::parse_feed_note(key).zip(codec::decode::<BatchNote>(value).ok()));
+        batches.push(keys::parse_feed_summary(key).zip(codec::decode::<BatchIndexEntry>(value).ok()));
         true
     })?;
     let batches: Option<Vec<_>> = batches.into_iter().collect();

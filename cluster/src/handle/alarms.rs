@@ -5,8 +5,8 @@ use std::time::Duration;
 use actors::id::{DeviceKey, ShardId};
 use actors::ports::CallError;
 
-use super::merged::merged;
-use super::search::part_of;
+use super::merged::merge_pages;
+use super::search::per_shard_limit;
 use super::Cluster;
 use crate::api::{AlarmPage, AlarmQuery};
 use crate::requests::alarms::ListAlarms;
@@ -19,24 +19,24 @@ impl Cluster {
     pub async fn alarms(&self, query: AlarmQuery, deadline: Duration) -> Result<AlarmPage, CallError> {
         let limit = query.limit.clamp(1, 1000);
         let shards = self.shard_count();
-        if let Some(device) = &query.of {
+        if let Some(device) = &query.device {
             let shard = self.shard_of(&DeviceKey::new(query.tenant, device.clone()));
             return self
                 .running
-                .asking
+                .rpc
                 .leader(shard, ListAlarms { shard, query }, deadline)
                 .await;
         }
-        let asks = (0..shards).map(ShardId).map(|shard| {
+        let requests = (0..shards).map(ShardId).map(|shard| {
             let query = AlarmQuery {
-                limit: part_of(limit, shards),
+                limit: per_shard_limit(limit, shards),
                 ..query.clone()
             };
-            self.running.asking.leader(shard, ListAlarms { shard, query }, deadline)
+            self.running.rpc.leader(shard, ListAlarms { shard, query }, deadline)
         });
-        let pages = futures::future::try_join_all(asks).await?;
+        let pages = futures::future::try_join_all(requests).await?;
         let parts = pages.into_iter().map(|page| (page.devices, page.next));
-        let (devices, next) = merged(parts.collect(), limit as usize, |told| &told.device);
+        let (devices, next) = merge_pages(parts.collect(), limit as usize, |entry| &entry.device);
         Ok(AlarmPage { devices, next })
     }
 }

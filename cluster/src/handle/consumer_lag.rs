@@ -2,21 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::feed::{FeedId, Topic};
+use actors::feed::{FeedId, FeedTopic};
 use actors::id::ShardId;
 
 use super::Cluster;
 use crate::active_consumers::{ActiveConsumers, ConsumerPosition};
-use crate::api::{partition_lag, FeedFrom, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FEED_GAP_MIN};
+use crate::api::{partition_lag, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart, FEED_GAP_MIN};
 
 /// The next offset of each group in each of its partitions; `None`: it has committed none.
-type Offsets = BTreeMap<FeedGroupKey, BTreeMap<FeedPart, Option<u64>>>;
+type Offsets = BTreeMap<FeedGroupKey, BTreeMap<FeedPartition, Option<u64>>>;
 
 /// One consumer group on one topic, summed over its shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerLag {
     pub group: FeedGroupKey,
-    pub topic: Topic,
+    pub topic: FeedTopic,
     /// Records after the committed offsets.
     pub records: u64,
     /// Records after the committed offsets that retention has deleted.
@@ -38,7 +38,7 @@ impl Cluster {
             partitions.extend(group.keys().map(|&(topic, shard)| (FeedId { tenant, topic }, shard)));
         }
         let reads = partitions.into_iter().map(|partition| async move {
-            let page = self.feed(position(partition, FeedFrom::Oldest), 0).await.ok()?;
+            let page = self.feed(position(partition, FeedStart::Oldest), 0).await.ok()?;
             Some((partition, page))
         });
         let pages = futures::future::join_all(reads).await;
@@ -46,7 +46,7 @@ impl Cluster {
         let mut lags = Vec::new();
         for (key, group) in &groups {
             let tenant = key.tenant;
-            let mut sums = BTreeMap::<Topic, (u64, u64)>::new();
+            let mut sums = BTreeMap::<FeedTopic, (u64, u64)>::new();
             for (&(topic, shard), next) in group {
                 let partition = (FeedId { tenant, topic }, shard);
                 let Some(page) = bounds.get(&partition) else { continue };
@@ -94,7 +94,7 @@ impl Cluster {
 
 /// Adds the subscribed partitions that have no commit. The slowest reader of a partition replaces its stored offset.
 fn add_active(offsets: &mut Offsets, active: Vec<(FeedGroupKey, ConsumerPosition)>, shards: u16) {
-    let mut slowest = BTreeMap::<(FeedGroupKey, FeedPart), u64>::new();
+    let mut slowest = BTreeMap::<(FeedGroupKey, FeedPartition), u64>::new();
     for (key, position) in active {
         match position {
             ConsumerPosition::Subscribed(topics) => {
@@ -117,7 +117,7 @@ fn add_active(offsets: &mut Offsets, active: Vec<(FeedGroupKey, ConsumerPosition
 }
 
 /// A query for positions only.
-fn position((feed, shard): (FeedId, ShardId), from: FeedFrom) -> FeedQuery {
+fn position((feed, shard): (FeedId, ShardId), from: FeedStart) -> FeedQuery {
     FeedQuery {
         shard,
         feed,
@@ -148,9 +148,9 @@ mod tests {
             tenant: TenantId(1),
             name: name.to_owned(),
         };
-        let part = |shard| (Topic::Telemetry, ShardId(shard));
+        let part = |shard| (FeedTopic::Telemetry, ShardId(shard));
         let registry = ActiveConsumers::default();
-        let _member = registry.register(key("kafka"), ConsumerPosition::Subscribed(vec![Topic::Telemetry]));
+        let _member = registry.register(key("kafka"), ConsumerPosition::Subscribed(vec![FeedTopic::Telemetry]));
         let reader = |next| registry.register(key("hub"), ConsumerPosition::Reading(part(0), next));
         let (slow, _fast, gone) = (reader(2), reader(9), reader(0));
         slow.update(ConsumerPosition::Reading(part(0), 5));

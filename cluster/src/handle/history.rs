@@ -6,27 +6,27 @@ use std::time::Duration;
 use actors::id::NodeId;
 
 use super::Cluster;
-use crate::figures::{Figures, NodeHistory};
-use crate::requests::node::LookBack;
+use crate::metrics_history::{MetricsSample, NodeHistory};
+use crate::requests::node::GetMetricsHistory;
 
 /// For the response of one node. All nodes are queried concurrently.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Adds a sample of this node.
-    pub fn record_sample(&self, sample: Figures) {
+    pub fn record_sample(&self, sample: MetricsSample) {
         let running = &self.running;
-        running.service.last_hour.merge(running.router.node, &[sample]);
+        running.service.metrics_history.merge(running.router.node, &[sample]);
     }
 
     /// Fetches the samples of all members and returns the retained history, ordered by node. A node that is down or
     /// was removed keeps the samples that were fetched earlier.
     pub async fn history(&self) -> Vec<NodeHistory> {
         let running = &self.running;
-        let retained = &running.service.last_hour;
+        let retained = &running.service.metrics_history;
         let members: Vec<NodeId> = self.catalog().present().map(|(node, _)| node).collect();
         let fetches = members.into_iter().map(|node| async move {
-            let fetched = running.asking.node(node, LookBack, FETCH_TIMEOUT).await;
+            let fetched = running.rpc.node(node, GetMetricsHistory, FETCH_TIMEOUT).await;
             (node, fetched.map(|samples| retained.merge(node, &samples)).is_ok())
         });
         let mut nodes: BTreeMap<NodeId, bool> = futures::future::join_all(fetches).await.into_iter().collect();
@@ -37,7 +37,7 @@ impl Cluster {
         let history = nodes.into_iter().map(|(node, is_reachable)| NodeHistory {
             node,
             is_reachable,
-            samples: retained.of(node),
+            samples: retained.samples_of(node),
         });
         history.collect()
     }
@@ -50,7 +50,10 @@ impl Cluster {
             return;
         }
         let (service, dir) = (running.service.clone(), running.config.data_dir.clone());
-        let saved = running.background.call(move || service.last_hour.save(&dir)).await;
+        let saved = running
+            .background
+            .call(move || service.metrics_history.save(&dir))
+            .await;
         // A full or failed disk has its own alerts.
         if let Ok(Err(error)) | Err(error) = saved {
             tracing::debug!(%error, "failed to write the metrics history");

@@ -6,22 +6,22 @@ use std::time::Duration;
 use actors::id::ShardId;
 use actors::ports::CallError;
 
-use super::merged::merged;
-use super::search::part_of;
+use super::merged::merge_pages;
+use super::search::per_shard_limit;
 use super::Cluster;
-use crate::api::{SharePage, ShareQuery};
-use crate::catalog::jobs::{JobKey, JobTallies, Tally};
-use crate::catalog::Jobs;
-use crate::requests::jobs::{ListShares, LowestPlaces, TallyJobs};
+use crate::api::{JobExecutionPage, JobExecutionQuery};
+use crate::catalog::jobs::{JobKey, JobTallies, JobTotals};
+use crate::catalog::JobRegistry;
+use crate::requests::jobs::{ListJobExecutions, LowestRolloutPositions, TallyJobs};
 
 impl Cluster {
     /// All jobs and configurations, as far as this node has applied them.
-    pub fn jobs(&self) -> Arc<Jobs> {
+    pub fn jobs(&self) -> Arc<JobRegistry> {
         self.running.jobs.borrow().clone()
     }
 
     /// The same, with every change.
-    pub fn watch_jobs(&self) -> tokio::sync::watch::Receiver<Arc<Jobs>> {
+    pub fn watch_jobs(&self) -> tokio::sync::watch::Receiver<Arc<JobRegistry>> {
         self.running.jobs.clone()
     }
 
@@ -29,25 +29,25 @@ impl Cluster {
     ///
     /// # Errors
     /// `NotLeader` or `Overloaded` when a shard did not answer in time: no partial counts.
-    pub async fn tallies(&self, jobs: Vec<(JobKey, u64)>, deadline: Duration) -> Result<Vec<Tally>, CallError> {
-        let mut all = vec![Tally::default(); jobs.len()];
+    pub async fn job_totals(&self, jobs: Vec<(JobKey, u64)>, deadline: Duration) -> Result<Vec<JobTotals>, CallError> {
+        let mut all = vec![JobTotals::default(); jobs.len()];
         if jobs.is_empty() {
             return Ok(all);
         }
-        let asks = self.shards().map(|shard| {
-            let ask = TallyJobs {
+        let requests = self.shards().map(|shard| {
+            let request = TallyJobs {
                 shard,
                 jobs: jobs.clone(),
             };
-            self.running.asking.leader(shard, ask, deadline)
+            self.running.rpc.leader(shard, request, deadline)
         });
-        for told in futures::future::try_join_all(asks).await? {
-            all.iter_mut().zip(&told).for_each(|(all, one)| all.add(one));
+        for response in futures::future::try_join_all(requests).await? {
+            all.iter_mut().zip(&response).for_each(|(all, one)| all.add(one));
         }
         Ok(all)
     }
 
-    /// As [`Self::tallies`], without the shards that do not answer in time.
+    /// As [`Self::job_totals`], without the shards that do not answer in time.
     pub async fn partial_tallies(&self, jobs: Vec<(JobKey, u64)>, deadline: Duration) -> JobTallies {
         let mut counted = JobTallies::new(jobs.len(), self.running.config.shards);
         if jobs.is_empty() {
@@ -55,7 +55,7 @@ impl Cluster {
         }
         let requests = self.shards().map(|shard| {
             let jobs = jobs.clone();
-            self.running.asking.leader(shard, TallyJobs { shard, jobs }, deadline)
+            self.running.rpc.leader(shard, TallyJobs { shard, jobs }, deadline)
         });
         let answers = futures::future::join_all(requests).await;
         for (shard, answer) in self.shards().zip(answers) {
@@ -68,43 +68,49 @@ impl Cluster {
     /// and say where to go on.
     ///
     /// # Errors
-    /// As [`Self::tallies`].
-    pub async fn shares(&self, query: ShareQuery, deadline: Duration) -> Result<SharePage, CallError> {
+    /// As [`Self::job_totals`].
+    pub async fn job_executions(
+        &self,
+        query: JobExecutionQuery,
+        deadline: Duration,
+    ) -> Result<JobExecutionPage, CallError> {
         let limit = query.limit.clamp(1, 1000);
-        let asks = self.shards().map(|shard| {
-            let query = ShareQuery {
-                limit: part_of(limit, self.running.config.shards),
+        let requests = self.shards().map(|shard| {
+            let query = JobExecutionQuery {
+                limit: per_shard_limit(limit, self.running.config.shards),
                 ..query.clone()
             };
-            self.running.asking.leader(shard, ListShares { shard, query }, deadline)
+            self.running
+                .rpc
+                .leader(shard, ListJobExecutions { shard, query }, deadline)
         });
-        let pages = futures::future::try_join_all(asks).await?;
-        let parts = pages.into_iter().map(|page| (page.shares, page.next));
-        let (shares, next) = merged(parts.collect(), limit as usize, |told| &told.device);
-        Ok(SharePage { shares, next })
+        let pages = futures::future::try_join_all(requests).await?;
+        let parts = pages.into_iter().map(|page| (page.executions, page.next));
+        let (executions, next) = merge_pages(parts.collect(), limit as usize, |execution| &execution.device);
+        Ok(JobExecutionPage { executions, next })
     }
 
     /// The place of the first share that does not belong to the lowest `count` of those waiting; `None`: there are no
     /// more than that. The `missing` shards are left out.
     ///
     /// # Errors
-    /// As [`Self::tallies`].
-    pub(crate) async fn place_behind(
+    /// As [`Self::job_totals`].
+    pub(crate) async fn position_after(
         &self,
         at: JobKey,
         count: u32,
         missing: &[ShardId],
         deadline: Duration,
     ) -> Result<Option<u32>, CallError> {
-        let asks = self.shards().filter(|shard| !missing.contains(shard)).map(|shard| {
+        let requests = self.shards().filter(|shard| !missing.contains(shard)).map(|shard| {
             let count = count + 1;
-            let ask = LowestPlaces { shard, at, count };
-            self.running.asking.leader(shard, ask, deadline)
+            let request = LowestRolloutPositions { shard, at, count };
+            self.running.rpc.leader(shard, request, deadline)
         });
-        let told = futures::future::try_join_all(asks).await?;
-        let mut places: Vec<u32> = told.into_iter().flat_map(|places| places.0).collect();
-        places.sort_unstable();
-        Ok(places.get(count as usize).copied())
+        let response = futures::future::try_join_all(requests).await?;
+        let mut positions: Vec<u32> = response.into_iter().flat_map(|positions| positions.0).collect();
+        positions.sort_unstable();
+        Ok(positions.get(count as usize).copied())
     }
 
     fn shards(&self) -> impl Iterator<Item = ShardId> {

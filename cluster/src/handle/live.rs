@@ -6,7 +6,7 @@ use actors::ports::CallError;
 
 use super::Cluster;
 use crate::api::{LivePage, LiveQuery};
-use crate::requests::devices::Live;
+use crate::requests::devices::ReadLiveEvents;
 use crate::shard::live::WAIT_MAX;
 
 /// How much longer than it waits a peer may take to answer.
@@ -26,6 +26,6 @@ impl Cluster {
     pub async fn live(&self, query: LiveQuery, attempt: usize) -> Result<LivePage, CallError> {
         let node = self.replica_of(query.shard, attempt)?;
         let deadline = Duration::from_millis(query.wait_ms).min(WAIT_MAX) + GRACE;
-        self.running.asking.node(node, Live(query), deadline).await
+        self.running.rpc.node(node, ReadLiveEvents(query), deadline).await
     }
 }

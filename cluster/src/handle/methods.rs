@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::audit::By;
-use actors::device::{Answer, Command, Connection, Refusal, Status};
+use actors::audit::AuditOrigin;
+use actors::device::{Command, CommandResponse, ConnectionView, Refusal, RegistrationStatus};
 use actors::id::{DeviceKey, TenantId};
-use actors::ports::{CallError, Reply};
+use actors::ports::{CallError, CallReply};
 use actors::wire::codec;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -22,7 +22,7 @@ use crate::api::{MethodCall, MethodError, MethodReply, MethodResult};
 use crate::catalog::Tenants;
 use crate::quota::{Resource, TenantPermit, TenantPool};
 use crate::router::protocol::KIND_METHOD;
-use crate::transport::{Class, SendError};
+use crate::transport::{SendError, TrafficClass};
 
 /// Calls one node may have begun that are not answered.
 pub const METHOD_CALLS_MAX: usize = 1_024;
@@ -32,13 +32,13 @@ pub const METHOD_CALL_BYTES_MAX: usize = 32 << 20;
 /// Between two tries of a call that certainly did not reach the device.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long the state may name a connection that its node does not hold, before the caller is told.
-const RETRY_PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much longer than its time a call is waited for: who holds the connection knows more exactly
 /// what became of it.
 const GRACE: Duration = Duration::from_millis(200);
 
 /// What this node's calls may take.
-pub struct Budget {
+pub struct MethodCallBudget {
     calls: AtomicUsize,
     bytes: AtomicUsize,
     call_shares: Arc<TenantPool>,
@@ -46,13 +46,13 @@ pub struct Budget {
 }
 
 /// Gives back what a call took, however it ends.
-struct Permit<'b> {
-    budget: &'b Budget,
+struct MethodCallPermit<'b> {
+    budget: &'b MethodCallBudget,
     bytes: usize,
     _shares: [TenantPermit; 2],
 }
 
-impl Budget {
+impl MethodCallBudget {
     pub fn new(tenants: &watch::Receiver<Arc<Tenants>>) -> Self {
         Self {
             calls: AtomicUsize::new(0),
@@ -62,14 +62,14 @@ impl Budget {
         }
     }
 
-    fn admit(&self, tenant: TenantId, bytes: usize) -> Option<Permit<'_>> {
+    fn admit(&self, tenant: TenantId, bytes: usize) -> Option<MethodCallPermit<'_>> {
         let _shares = [
             self.call_shares.try_acquire(tenant, 1)?,
             self.byte_shares.try_acquire(tenant, bytes)?,
         ];
         let calls = self.calls.fetch_add(1, Ordering::Relaxed);
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let permit = Permit {
+        let permit = MethodCallPermit {
             budget: self,
             bytes,
             _shares,
@@ -78,7 +78,7 @@ impl Budget {
     }
 }
 
-impl Drop for Permit<'_> {
+impl Drop for MethodCallPermit<'_> {
     fn drop(&mut self) {
         self.budget.calls.fetch_sub(1, Ordering::Relaxed);
         self.budget.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
@@ -93,13 +93,13 @@ impl Cluster {
     /// See [`MethodError`]; never `NotHere`.
     pub async fn invoke(
         &self,
-        by: Option<By>,
+        by: Option<AuditOrigin>,
         device: &DeviceKey,
         (name, payload): (&str, String),
         timeout: Duration,
     ) -> MethodResult {
         let started = Instant::now();
-        let look = match by {
+        let lookup = match by {
             None => Command::ReadDevice,
             Some(by) => Command::Audited {
                 by: Box::new(by),
@@ -107,7 +107,7 @@ impl Cluster {
             },
         };
         let end = started + timeout;
-        let result = self.invoke_admitted(device, (name, payload), look, end).await;
+        let result = self.invoke_admitted(device, (name, payload), lookup, end).await;
         let outcome = result.as_ref().map_or_else(MethodError::label, |_| "answered");
         metrics::counter!("holdfast_method_calls_total", "outcome" => outcome).increment(1);
         if result.is_ok() {
@@ -120,17 +120,17 @@ impl Cluster {
         &self,
         device: &DeviceKey,
         (name, payload): (&str, String),
-        mut look: Command,
+        mut lookup: Command,
         end: Instant,
     ) -> MethodResult {
         let permit = self.methods.admit(device.tenant, payload.len());
         let _permit = permit.ok_or_else(|| MethodError::Overloaded {
             what: "method calls of this node".into(),
         })?;
-        let patience = (Instant::now() + RETRY_PATIENCE).min(end);
+        let retry_until = (Instant::now() + RETRY_TIMEOUT).min(end);
         loop {
-            let look = std::mem::replace(&mut look, Command::ReadDevice);
-            let connection = self.connection(device, look, end).await?;
+            let lookup = std::mem::replace(&mut lookup, Command::ReadDevice);
+            let connection = self.connection(device, lookup, end).await?;
             let call = MethodCall {
                 gateway: connection.gateway,
                 key: device.clone(),
@@ -140,8 +140,8 @@ impl Cluster {
                 timeout_ms: millis(end.saturating_duration_since(Instant::now())),
                 trace: self.running.router.trace(),
             };
-            match self.hand_over(call, end).await {
-                Err(MethodError::NotHere) if Instant::now() + RETRY_PAUSE < patience => {
+            match self.send_to_gateway(call, end).await {
+                Err(MethodError::NotHere) if Instant::now() + RETRY_PAUSE < retry_until => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(MethodError::NotHere) => {
@@ -150,17 +150,22 @@ impl Cluster {
                         reason: format!("node {node}, which held the device's connection, did not take the call"),
                     });
                 }
-                ended => return ended,
+                result => return result,
             }
         }
     }
 
     /// The device's live connection, as of now.
-    async fn connection(&self, device: &DeviceKey, look: Command, end: Instant) -> Result<Connection, MethodError> {
-        let left = end.saturating_duration_since(Instant::now());
-        let view = match self.call(device, look, left).await {
-            Ok(Reply {
-                answer: Answer::Device(view),
+    async fn connection(
+        &self,
+        device: &DeviceKey,
+        lookup: Command,
+        end: Instant,
+    ) -> Result<ConnectionView, MethodError> {
+        let remaining = end.saturating_duration_since(Instant::now());
+        let view = match self.call(device, lookup, remaining).await {
+            Ok(CallReply {
+                answer: CommandResponse::Device(view),
                 ..
             }) => view,
             Ok(_) => return Err(MethodError::Refused(Refusal::NotRegistered)),
@@ -171,16 +176,16 @@ impl Cluster {
                 })
             }
         };
-        if view.status == Status::Disabled {
+        if view.status == RegistrationStatus::Disabled {
             return Err(MethodError::Refused(Refusal::Disabled));
         }
         let connection = view.connection.filter(|c| c.connected);
         connection.ok_or(MethodError::NotConnected)
     }
 
-    async fn hand_over(&self, call: MethodCall, end: Instant) -> MethodResult {
+    async fn send_to_gateway(&self, call: MethodCall, end: Instant) -> MethodResult {
         let running = &self.running;
-        let left =
+        let remaining =
             end.saturating_duration_since(Instant::now()) + GRACE + running.transport.round_trip(call.gateway.node);
         if call.gateway == running.me {
             let (tx, rx) = oneshot::channel();
@@ -188,16 +193,18 @@ impl Cluster {
                 let _ = tx.send(result);
             });
             running.peers.downlinks.invoke(call, reply);
-            let answered = tokio::time::timeout(left, rx).await;
+            let answered = tokio::time::timeout(remaining, rx).await;
             return answered.map_or(Err(MethodError::Unknown), |r| r.unwrap_or(Err(MethodError::Unknown)));
         }
         let node = call.gateway.node;
         let body = Bytes::from(codec::encode(&call));
-        let asked = running.transport.request(node, Class::Device, KIND_METHOD, body, left);
-        match asked.await {
+        let request = running
+            .transport
+            .request(node, TrafficClass::Device, KIND_METHOD, body, remaining);
+        match request.await {
             Ok(bytes) => codec::decode::<MethodResult>(&bytes).unwrap_or(Err(MethodError::Unknown)),
             Err(SendError::NotSent(_)) => Err(MethodError::NotHere),
-            Err(SendError::NoAnswer(_)) => Err(MethodError::Unknown),
+            Err(SendError::NoResponse(_)) => Err(MethodError::Unknown),
         }
     }
 }
@@ -220,9 +227,9 @@ mod tests {
             settings: TenantSettings::default(),
             at: Timestamp(1),
         };
-        let tenants = Tenants::default().changed(&create).unwrap();
-        let quiet = tenants.named("quiet").unwrap().id;
-        let budget = Budget::new(&watch::channel(Arc::new(tenants)).1);
+        let tenants = Tenants::default().with_change(&create).unwrap();
+        let quiet = tenants.by_name("quiet").unwrap().id;
+        let budget = MethodCallBudget::new(&watch::channel(Arc::new(tenants)).1);
         for (bytes, limit) in [(1, METHOD_CALLS_MAX), (METHOD_CALL_BYTES_MAX / 8, 8)] {
             let fill = |tenant| {
                 (0..limit)
@@ -235,8 +242,8 @@ mod tests {
     }
 
     #[test]
-    fn calls_and_their_bytes_are_bounded_and_given_back() {
-        let budget = Budget::new(&watch::channel(Arc::default()).1);
+    fn call_budget_is_limited_and_released() {
+        let budget = MethodCallBudget::new(&watch::channel(Arc::default()).1);
         let all: Vec<_> = (0..METHOD_CALLS_MAX)
             .map(|_| budget.admit(TenantId::DEFAULT, 1).unwrap())
             .collect();

@@ -7,7 +7,7 @@ use actors::level::Level;
 use actors::ports::CallError;
 use tokio::time::Instant;
 
-use super::merged::merged;
+use super::merged::merge_pages;
 use super::Cluster;
 use crate::api::{CountQuery, DeviceCount, DeviceQuery, FoundPage};
 use crate::requests::devices::{CountDevices, FindDevices, ListDevices};
@@ -28,26 +28,26 @@ impl Cluster {
         let shards = self.shard_count();
         let limit = query.limit.clamp(1, 1000);
         let query = DeviceQuery {
-            limit: part_of(limit, shards),
+            limit: per_shard_limit(limit, shards),
             ..query
         };
         let list = query.to_list().filter(|_| self.level() < Level::EXPRESSIONS);
-        let asks = (0..shards).map(ShardId).map(|shard| {
-            let (list, query, asking) = (list.clone(), &query, &self.running.asking);
+        let requests = (0..shards).map(ShardId).map(|shard| {
+            let (list, query, rpc) = (list.clone(), &query, &self.running.rpc);
             async move {
                 match list {
                     Some(query) => {
-                        let page = asking.leader(shard, ListDevices { shard, query }, deadline);
+                        let page = rpc.leader(shard, ListDevices { shard, query }, deadline);
                         page.await.map(FoundPage::from)
                     }
                     None => {
                         let query = query.to_find(shards, with_twins);
-                        asking.leader(shard, FindDevices { shard, query }, deadline).await
+                        rpc.leader(shard, FindDevices { shard, query }, deadline).await
                     }
                 }
             }
         });
-        let pages = futures::future::try_join_all(asks).await?;
+        let pages = futures::future::try_join_all(requests).await?;
         Ok(merge(pages, limit as usize))
     }
 
@@ -60,26 +60,26 @@ impl Cluster {
         let shards = (0..self.shard_count()).map(ShardId);
         let parts = futures::future::try_join_all(shards.map(|shard| self.count_shard(shard, &query, end))).await?;
         let mut all = DeviceCount::default();
-        parts.into_iter().for_each(|part| all.join(part));
+        parts.into_iter().for_each(|part| all.merge(part));
         Ok(all)
     }
 
     async fn count_shard(&self, shard: ShardId, query: &CountQuery, end: Instant) -> Result<DeviceCount, CallError> {
-        let mut query = query.to_tally();
+        let mut query = query.to_wire();
         let mut all = DeviceCount::default();
         loop {
-            let ask = CountDevices {
+            let request = CountDevices {
                 shard,
                 query: query.clone(),
             };
-            let left = end.saturating_duration_since(Instant::now());
-            let mut part = self.running.asking.leader(shard, ask, left).await?;
+            let remaining = end.saturating_duration_since(Instant::now());
+            let mut part = self.running.rpc.leader(shard, request, remaining).await?;
             if query.after.is_some() {
                 // Everything is told as of the first part: the others may know more.
                 part.as_of.clear();
             }
             query.after = part.next.take();
-            all.join(part);
+            all.merge(part);
             if query.after.is_none() {
                 return Ok(all);
             }
@@ -89,7 +89,7 @@ impl Cluster {
 
 /// Devices to ask each of so many shards for, if there shall be `limit` of all together. Shards have about
 /// as many each; should one have more of those that come next, the page ends early.
-pub(super) fn part_of(limit: u32, shards: u16) -> u32 {
+pub(super) fn per_shard_limit(limit: u32, shards: u16) -> u32 {
     let even = 2 * limit / u32::from(shards.max(1));
     limit.min(even + 16)
 }
@@ -97,7 +97,7 @@ pub(super) fn part_of(limit: u32, shards: u16) -> u32 {
 fn merge(pages: Vec<FoundPage>, limit: usize) -> FoundPage {
     let as_of = pages.iter().flat_map(|page| page.as_of.iter().copied()).collect();
     let parts = pages.into_iter().map(|page| (page.devices, page.next));
-    let (devices, next) = merged(parts.collect(), limit, |device| &device.view.id);
+    let (devices, next) = merge_pages(parts.collect(), limit, |device| &device.view.id);
     FoundPage { devices, next, as_of }
 }
 

@@ -8,18 +8,18 @@ use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use actors::time::Timestamp;
 
-use crate::api::{ClusterStatus, MovingStatus, NodeState, NodeStatus, ShardStatus, TokenStatus};
-use crate::catalog::{Catalog, NodeRecord, Stage};
+use crate::api::{ClusterNodeStatus, ClusterStatus, NodeState, ReplicaMoveProgress, ShardGroupStatus, TokenStatus};
+use crate::catalog::{Catalog, NodeRecord, NodeStage};
 use crate::fitness::unready;
-use crate::node::bootstrap::founder;
+use crate::node::bootstrap::initial_record;
 use crate::node::replicas::own_version;
-use crate::node::start::Running;
-use crate::requests::node::{status_of, Condition, NodeReport, Report};
+use crate::node::start::RunningNode;
+use crate::requests::node::{status_of, GetNodeReport, NodeCondition, NodeReport};
 
 /// How long the status waits for one peer.
 const REPORT_DEADLINE: Duration = Duration::from_millis(800);
 
-pub async fn of(running: &Running) -> ClusterStatus {
+pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
     let catalog = running.catalog.borrow().clone();
     let known = known_nodes(running, &catalog);
     let mut nodes: Vec<NodeId> = known.keys().copied().collect();
@@ -28,25 +28,25 @@ pub async fn of(running: &Running) -> ClusterStatus {
         nodes.sort_unstable();
         nodes.dedup();
     }
-    let asks = nodes.into_iter().map(|id| {
+    let requests = nodes.into_iter().map(|id| {
         running
-            .asking
-            .node(id, Report, REPORT_DEADLINE + running.transport.round_trip(id))
+            .rpc
+            .node(id, GetNodeReport, REPORT_DEADLINE + running.transport.round_trip(id))
     });
-    let reports: BTreeMap<NodeId, NodeReport> = futures::future::join_all(asks)
+    let reports: BTreeMap<NodeId, NodeReport> = futures::future::join_all(requests)
         .await
         .into_iter()
         .flatten()
         .map(|report| (report.node, report))
         .collect();
-    let shards: Vec<ShardStatus> = (0..running.config.shards)
+    let shards: Vec<ShardGroupStatus> = (0..running.config.shards)
         .map(|id| merge_shard(running.me.node, ShardId(id), &catalog, &reports))
         .collect();
     let nodes = known
         .iter()
-        .map(|(id, record)| NodeStatus {
+        .map(|(id, record)| ClusterNodeStatus {
             unfit: match reports.contains_key(id) {
-                true => running.peers.unfit(*id),
+                true => running.peers.health_issues(*id),
                 false => Vec::new(),
             },
             ..node_status((*id, record), &catalog, &shards, reports.get(id))
@@ -61,7 +61,7 @@ pub async fn of(running: &Running) -> ClusterStatus {
         let faults = reports
             .values()
             .filter_map(|r| Some((r.node, r.catalog.as_ref()?.fault.as_ref()?)));
-        ShardStatus {
+        ShardGroupStatus {
             lag: led.map(|l| l.lag).unwrap_or_default(),
             fault: first_fault(faults),
             target: catalog.group.target.clone(),
@@ -74,7 +74,7 @@ pub async fn of(running: &Running) -> ClusterStatus {
         answered_by: running.me.node,
         nodes: with_readiness(nodes),
         shards,
-        catalog: catalog_status.unwrap_or_else(|| ShardStatus::unknown(ShardId::CATALOG)),
+        catalog: catalog_status.unwrap_or_else(|| ShardGroupStatus::unknown(ShardId::CATALOG)),
         // A quarantined node has no catalog of its own.
         replication: match catalog.replication {
             0 => running.config.replication,
@@ -97,15 +97,19 @@ pub async fn of(running: &Running) -> ClusterStatus {
 
 /// As the catalog has them; a node without one (at the very start, and in quarantine) knows itself
 /// and those it was configured with.
-fn known_nodes(running: &Running, catalog: &Catalog) -> BTreeMap<NodeId, NodeRecord> {
+fn known_nodes(running: &RunningNode, catalog: &Catalog) -> BTreeMap<NodeId, NodeRecord> {
     if !catalog.nodes.is_empty() {
         return catalog.present().map(|(id, record)| (id, record.clone())).collect();
     }
     let config = &running.config;
-    let mut known: BTreeMap<NodeId, NodeRecord> = config.members.iter().map(|each| (each.id, founder(each))).collect();
+    let mut known: BTreeMap<NodeId, NodeRecord> = config
+        .members
+        .iter()
+        .map(|each| (each.id, initial_record(each)))
+        .collect();
     let me = NodeRecord {
         version: own_version(),
-        ..founder(&config.me)
+        ..initial_record(&config.me)
     };
     known.insert(config.node_id, me);
     known
@@ -114,77 +118,81 @@ fn known_nodes(running: &Running, catalog: &Catalog) -> BTreeMap<NodeId, NodeRec
 fn node_status(
     (id, record): (NodeId, &NodeRecord),
     catalog: &Catalog,
-    shards: &[ShardStatus],
+    shards: &[ShardGroupStatus],
     report: Option<&NodeReport>,
-) -> NodeStatus {
-    let holds = catalog
+) -> ClusterNodeStatus {
+    let replicas = catalog
         .shards
         .iter()
         .filter(|placement| placement.holders.contains(&id));
     let condition = report.map(|report| &report.condition);
-    NodeStatus {
+    ClusterNodeStatus {
         id,
         zone: record.zone.clone(),
         state: state_of(condition, record),
         fault: fault_of(condition),
         scrub: report.map(|report| report.scrub),
         repaired: report.and_then(|report| report.aftermath.clone()),
-        version: Level::read(&record.version).0.to_owned(),
-        level: Level::read(&record.version).1,
+        version: Level::split_version(&record.version).0.to_owned(),
+        level: Level::split_version(&record.version).1,
         mqtt: record.mqtt.clone(),
         http: record.http.clone(),
         peer: record.peer.clone(),
         leads: u32::try_from(shards.iter().filter(|s| s.leader == Some(id)).count()).unwrap_or(0),
-        replicas: u32::try_from(holds.count()).unwrap_or(0),
+        replicas: u32::try_from(replicas.count()).unwrap_or(0),
         unfit: Vec::new(),
         ready: false,
     }
 }
 
 /// Whether devices should be sent to each, given how the others are.
-fn with_readiness(nodes: Vec<NodeStatus>) -> Vec<NodeStatus> {
-    let answers = |node: &NodeStatus| !matches!(node.state, NodeState::Down | NodeState::Joining);
-    let is_well = |node: &NodeStatus| answers(node) && unready(node.unfit.clone(), true).is_empty();
-    let well: Vec<NodeId> = nodes.iter().filter(|node| is_well(node)).map(|node| node.id).collect();
-    let judged = nodes.into_iter().map(|node| NodeStatus {
-        ready: answers(&node) && unready(node.unfit.clone(), well.iter().any(|id| *id != node.id)).is_empty(),
+fn with_readiness(nodes: Vec<ClusterNodeStatus>) -> Vec<ClusterNodeStatus> {
+    let is_reachable = |node: &ClusterNodeStatus| !matches!(node.state, NodeState::Down | NodeState::Joining);
+    let is_healthy = |node: &ClusterNodeStatus| is_reachable(node) && unready(node.unfit.clone(), true).is_empty();
+    let healthy: Vec<NodeId> = nodes
+        .iter()
+        .filter(|node| is_healthy(node))
+        .map(|node| node.id)
+        .collect();
+    let evaluated = nodes.into_iter().map(|node| ClusterNodeStatus {
+        ready: is_reachable(&node) && unready(node.unfit.clone(), healthy.iter().any(|id| *id != node.id)).is_empty(),
         ..node
     });
-    judged.collect()
+    evaluated.collect()
 }
 
 /// How far the moving is, and how long it will take if it goes on like that.
-fn moving(catalog: &Catalog, now: Timestamp) -> Option<MovingStatus> {
-    let moving = catalog.moving?;
+fn moving(catalog: &Catalog, now: Timestamp) -> Option<ReplicaMoveProgress> {
+    let progress = catalog.moving?;
     let missing = catalog.replicas_missing();
-    let done = moving.replicas.saturating_sub(missing);
-    let passed = now.0.saturating_sub(moving.since.0);
-    Some(MovingStatus {
-        since: moving.since,
-        total: moving.replicas,
+    let done = progress.replicas.saturating_sub(missing);
+    let elapsed = now.0.saturating_sub(progress.since.0);
+    Some(ReplicaMoveProgress {
+        since: progress.since,
+        total: progress.replicas,
         done,
-        left_ms: (done > 0 || missing == 0).then(|| passed * u64::from(missing) / u64::from(done.max(1))),
+        left_ms: (done > 0 || missing == 0).then(|| elapsed * u64::from(missing) / u64::from(done.max(1))),
     })
 }
 
 /// `None`: the node did not answer.
-fn state_of(condition: Option<&Condition>, record: &NodeRecord) -> NodeState {
+fn state_of(condition: Option<&NodeCondition>, record: &NodeRecord) -> NodeState {
     match condition {
-        _ if record.stage == Stage::Joining => NodeState::Joining,
+        _ if record.stage == NodeStage::Joining => NodeState::Joining,
         None => NodeState::Down,
-        Some(Condition::Damaged(_)) => NodeState::Damaged,
-        Some(Condition::Rebuilding) => NodeState::Rebuilding,
-        Some(Condition::Whole) if record.stage != Stage::Member => NodeState::Leaving,
-        Some(Condition::Whole) if record.draining => NodeState::Draining,
-        Some(Condition::Whole) => NodeState::Up,
+        Some(NodeCondition::Quarantined(_)) => NodeState::Damaged,
+        Some(NodeCondition::Rebuilding) => NodeState::Rebuilding,
+        Some(NodeCondition::Intact) if record.stage != NodeStage::Member => NodeState::Leaving,
+        Some(NodeCondition::Intact) if record.draining => NodeState::Draining,
+        Some(NodeCondition::Intact) => NodeState::Up,
     }
 }
 
-fn fault_of(condition: Option<&Condition>) -> Option<String> {
+fn fault_of(condition: Option<&NodeCondition>) -> Option<String> {
     match condition? {
-        Condition::Damaged(reason) => Some(reason.clone()),
-        Condition::Rebuilding => Some("replicas that lost their state are being rebuilt from others".into()),
-        Condition::Whole => None,
+        NodeCondition::Quarantined(reason) => Some(reason.clone()),
+        NodeCondition::Rebuilding => Some("replicas that lost their state are being rebuilt from others".into()),
+        NodeCondition::Intact => None,
     }
 }
 
@@ -194,7 +202,7 @@ fn first_fault<'a>(faults: impl Iterator<Item = (NodeId, &'a String)>) -> Option
 }
 
 /// The view of whoever leads in the highest term, with this node's own applied index and fault.
-fn merge_shard(me: NodeId, id: ShardId, catalog: &Catalog, reports: &BTreeMap<NodeId, NodeReport>) -> ShardStatus {
+fn merge_shard(me: NodeId, id: ShardId, catalog: &Catalog, reports: &BTreeMap<NodeId, NodeReport>) -> ShardGroupStatus {
     let views = || {
         reports
             .values()
@@ -205,7 +213,7 @@ fn merge_shard(me: NodeId, id: ShardId, catalog: &Catalog, reports: &BTreeMap<No
         .max_by_key(|(_, s)| s.term);
     let own = views().find(|(node, _)| *node == me);
     let best = leader.or(own).or_else(|| views().max_by_key(|(_, s)| s.term));
-    let mut status = best.map_or_else(|| ShardStatus::unknown(id), |(_, s)| s.clone());
+    let mut status = best.map_or_else(|| ShardGroupStatus::unknown(id), |(_, s)| s.clone());
     if leader.is_none() {
         // Nobody who answers claims to lead; a leader that cannot be asked does not count.
         status.leader = status.leader.filter(|node| reports.contains_key(node));

@@ -4,8 +4,8 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use actors::device::jobs::EVERYBODY;
-use actors::device::Why;
+use actors::device::jobs::POSITIONS_END;
+use actors::device::ExecutionReason;
 use actors::id::ShardId;
 use actors::level::Level;
 use actors::ports::CallError;
@@ -13,11 +13,11 @@ use actors::shell::supervisor::TaskError;
 use actors::time::Timestamp;
 
 use super::outage::{is_next_wave_last, LastCounts, PartialCounts};
-use super::progress::{self, Step};
+use super::progress::{self, JobStep};
 use super::rate_limiter::RateLimiter;
-use super::Live;
-use crate::catalog::jobs::{JobKey, JobTallies, Stage, Tally};
-use crate::catalog::{write_catalog, CatalogCommand, Job, JobChange};
+use super::ActiveJobs;
+use crate::catalog::jobs::{JobKey, JobStage, JobTallies, JobTotals};
+use crate::catalog::{write_catalog, CatalogCommand, JobChange, JobRecord};
 use crate::requests::jobs::{TallyForDriver, TallyJobs};
 use crate::Cluster;
 
@@ -38,7 +38,7 @@ struct DriverState {
 pub async fn run(cluster: Cluster) -> Result<(), TaskError> {
     let state = RefCell::new(DriverState::default());
     loop {
-        crate::grid::sleep(TICK).await;
+        crate::aligned_tick::sleep(TICK).await;
         if cluster.leader(ShardId::CATALOG) == Some(cluster.gateway().node) {
             // The checks run only while a round is slow.
             let unavailable = tokio::select! {
@@ -65,12 +65,12 @@ async fn keep_checking_thresholds(cluster: &Cluster, state: &RefCell<DriverState
 /// Stops the jobs that exceed their failure threshold. Waves proceed only without shards that are `unavailable`, which
 /// means that they have missed a whole round: a leader election is no reason to leave a shard out.
 async fn partial_round(cluster: &Cluster, state: &RefCell<DriverState>, unavailable: &[ShardId]) {
-    let live = super::active(cluster, &cluster.jobs());
-    let counted = count(cluster, state, &live, PARTIAL_DEADLINE).await;
+    let active_jobs = super::active(cluster, &cluster.jobs());
+    let counted = count(cluster, state, &active_jobs, PARTIAL_DEADLINE).await;
     let missing = counted.missing.as_slice();
     let is_outage = !missing.is_empty() && missing.iter().all(|shard| unavailable.contains(shard));
     let (now, level) = (cluster.clock().now(), cluster.running.router.level.get());
-    for ((at, job), current) in live.iter().zip(&counted.tallies) {
+    for ((at, job), current) in active_jobs.iter().zip(&counted.tallies) {
         let stale = state.borrow().last_counts.of(*at, missing);
         let counts = PartialCounts {
             current,
@@ -78,8 +78,8 @@ async fn partial_round(cluster: &Cluster, state: &RefCell<DriverState>, unavaila
             missing,
             shard_count: counted.shard_count,
         };
-        let step = if !matches!(job.stage, Stage::Stopping(_)) && counts.exceeds_threshold(job) {
-            Step::Turn(Stage::Stopping(Why::ByThreshold))
+        let step = if !matches!(job.stage, JobStage::Stopping(_)) && counts.exceeds_threshold(job) {
+            JobStep::SetStage(JobStage::Stopping(ExecutionReason::ByThreshold))
         } else if is_outage {
             counts.next(job, now, level)
         } else {
@@ -90,28 +90,33 @@ async fn partial_round(cluster: &Cluster, state: &RefCell<DriverState>, unavaila
 }
 
 /// The counts of each job over the shards that answer. The requests carry the start permits of rate-limited jobs.
-async fn count(cluster: &Cluster, state: &RefCell<DriverState>, live: &Live, deadline: Duration) -> JobTallies {
-    let mut counted = JobTallies::new(live.len(), cluster.shard_count());
-    let granted = state.borrow_mut().limiter.grant(live, cluster.clock().now());
+async fn count(
+    cluster: &Cluster,
+    state: &RefCell<DriverState>,
+    active_jobs: &ActiveJobs,
+    deadline: Duration,
+) -> JobTallies {
+    let mut counted = JobTallies::new(active_jobs.len(), cluster.shard_count());
+    let granted = state.borrow_mut().limiter.grant(active_jobs, cluster.clock().now());
     let granted = &granted;
-    if live.is_empty() {
+    if active_jobs.is_empty() {
         return counted;
     }
     let running = &cluster.running;
     let shards = || (0..cluster.shard_count()).map(ShardId);
     let requests = shards().map(|shard| async move {
-        let jobs = live.iter().map(|(at, job)| (*at, job.opened)).collect();
+        let jobs = active_jobs.iter().map(|(at, job)| (*at, job.opened)).collect();
         let request = TallyJobs { shard, jobs };
         let tallies = if running.router.level.get() < Level::JOB_DRIVER_CONTACT {
-            running.asking.leader(shard, request, deadline).await?
+            running.rpc.leader(shard, request, deadline).await?
         } else {
             let permits = granted.get(&shard).cloned().unwrap_or_default();
             let request = TallyForDriver { request, permits };
-            let report = running.asking.leader(shard, request, deadline).await?;
-            state.borrow_mut().limiter.observe(shard, live, &report);
+            let report = running.rpc.leader(shard, request, deadline).await?;
+            state.borrow_mut().limiter.observe(shard, active_jobs, &report);
             report.tallies
         };
-        state.borrow_mut().last_counts.record(shard, live, &tallies);
+        state.borrow_mut().last_counts.record(shard, active_jobs, &tallies);
         Ok::<_, CallError>(tallies)
     });
     let answers = futures::future::join_all(requests).await;
@@ -123,11 +128,11 @@ async fn count(cluster: &Cluster, state: &RefCell<DriverState>, live: &Live, dea
 
 /// Takes each job's next step if all shards answer. Otherwise returns the shards that do not.
 async fn round(cluster: &Cluster, state: &RefCell<DriverState>) -> Vec<ShardId> {
-    let live = super::active(cluster, &cluster.jobs());
-    let counted = count(cluster, state, &live, DEADLINE).await;
+    let active_jobs = super::active(cluster, &cluster.jobs());
+    let counted = count(cluster, state, &active_jobs, DEADLINE).await;
     if counted.missing.is_empty() {
         let (now, level) = (cluster.clock().now(), cluster.running.router.level.get());
-        for ((at, job), tally) in live.iter().zip(&counted.tallies) {
+        for ((at, job), tally) in active_jobs.iter().zip(&counted.tallies) {
             let step = progress::next(job, tally, (cluster.shard_count(), now), level);
             take_step(cluster, (*at, job.as_ref()), step, tally, &[]).await;
         }
@@ -136,28 +141,34 @@ async fn round(cluster: &Cluster, state: &RefCell<DriverState>) -> Vec<ShardId> 
 }
 
 /// Writes the step to the catalog. `tally` leaves out the `missing` shards.
-async fn take_step(cluster: &Cluster, (at, job): (JobKey, &Job), step: Step, tally: &Tally, missing: &[ShardId]) {
+async fn take_step(
+    cluster: &Cluster,
+    (at, job): (JobKey, &JobRecord),
+    step: JobStep,
+    tally: &JobTotals,
+    missing: &[ShardId],
+) {
     let now = cluster.clock().now();
     let change = match step {
-        Step::Nothing => return,
-        Step::Proven(since) => JobChange::Proven { at, since },
-        Step::Turn(to) => JobChange::Steer { at, to, now },
-        Step::Open(reach) | Step::Extend(reach) => {
-            let opened = match opens(cluster, (at, job), reach, tally, missing).await {
+        JobStep::Nothing => return,
+        JobStep::SetThresholdMet(since) => JobChange::SetThresholdMet { at, since },
+        JobStep::SetStage(to) => JobChange::SetStage { at, to, now },
+        JobStep::Open(reach) | JobStep::Extend(reach) => {
+            let opened = match wave_position(cluster, (at, job), reach, tally, missing).await {
                 Ok(opened) => opened,
                 Err(error) => {
                     tracing::debug!(job = %at.1, %error, "failed to select the devices of a wave; it is retried");
                     return;
                 }
             };
-            let is_new_wave = matches!(step, Step::Open(_));
+            let is_new_wave = matches!(step, JobStep::Open(_));
             // A canary wave that covers all shards that answer must not open all devices of the missing ones.
             let may_open_all = missing.is_empty() || (is_new_wave && is_next_wave_last(job));
-            if opened >= EVERYBODY && !may_open_all {
+            if opened >= POSITIONS_END && !may_open_all {
                 return;
             }
             match is_new_wave {
-                true => JobChange::Open { at, opened, now },
+                true => JobChange::OpenWave { at, opened, now },
                 false => JobChange::Extend { at, opened },
             }
         }
@@ -166,30 +177,31 @@ async fn take_step(cluster: &Cluster, (at, job): (JobKey, &Job), step: Step, tal
 }
 
 /// The place below which `reach` of all shares lie.
-async fn opens(
+async fn wave_position(
     cluster: &Cluster,
-    (at, job): (JobKey, &Job),
+    (at, job): (JobKey, &JobRecord),
     reach: u64,
-    tally: &Tally,
+    tally: &JobTotals,
     missing: &[ShardId],
 ) -> Result<u64, CallError> {
-    let all = tally.counts.all();
+    let all = tally.counts.total();
     if reach >= all {
-        return Ok(EVERYBODY);
+        return Ok(POSITIONS_END);
     }
     let waiting = tally
         .counts
         .0
-        .get(&actors::device::Why::Turn)
+        .get(&actors::device::ExecutionReason::Queued)
         .copied()
         .unwrap_or_default();
     let new = reach.saturating_sub(all - waiting);
     let opened = match u32::try_from(new) {
         Ok(new) if u64::from(new) <= EXACT_MAX => {
-            let behind = cluster.place_behind(at, new, missing, DEADLINE).await?;
-            behind.map_or(EVERYBODY, u64::from)
+            let position = cluster.position_after(at, new, missing, DEADLINE).await?;
+            position.map_or(POSITIONS_END, u64::from)
         }
-        _ => u64::try_from(u128::from(reach) * u128::from(EVERYBODY) / u128::from(all.max(1))).unwrap_or(EVERYBODY),
+        _ => u64::try_from(u128::from(reach) * u128::from(POSITIONS_END) / u128::from(all.max(1)))
+            .unwrap_or(POSITIONS_END),
     };
     // A wave that lets nobody new begin is over at once.
     Ok(opened.max(job.opened + 1))

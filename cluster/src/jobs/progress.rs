@@ -1,168 +1,181 @@
 //! What comes next for a job, given what its shares have come to. Pure.
 
-use actors::device::jobs::{ShareState, EVERYBODY};
-use actors::device::Why;
+use actors::device::jobs::{ExecutionState, POSITIONS_END};
+use actors::device::ExecutionReason;
 use actors::level::Level;
 use actors::time::Timestamp;
 
-use crate::catalog::jobs::{Stage, Tally};
-use crate::catalog::plan::WHOLE;
-use crate::catalog::Job;
+use crate::catalog::jobs::{JobStage, JobTotals};
+use crate::catalog::plan::PPM_SCALE;
+use crate::catalog::JobRecord;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum JobStep {
     Nothing,
     /// Opens the next wave, so that this many of all devices may have begun.
     Open(u64),
     /// The same within the current wave, which has too few attempts.
     Extend(u64),
-    Proven(Option<Timestamp>),
-    Turn(Stage),
+    SetThresholdMet(Option<Timestamp>),
+    SetStage(JobStage),
 }
 
 /// Results that say nothing about the change, because the device never tried it.
-const SKIPPED: [Why; 6] = [
-    Why::Already,
-    Why::Disabled,
-    Why::Invalid,
-    Why::Managed,
-    Why::Crowded,
-    Why::Deleted,
+const SKIPPED: [ExecutionReason; 6] = [
+    ExecutionReason::AlreadyApplied,
+    ExecutionReason::Disabled,
+    ExecutionReason::Invalid,
+    ExecutionReason::Managed,
+    ExecutionReason::TooManyJobs,
+    ExecutionReason::Deleted,
 ];
 
-fn count(tally: &Tally, whys: &[Why]) -> u64 {
-    whys.iter().filter_map(|why| tally.counts.0.get(why)).sum()
+fn count(tally: &JobTotals, reasons: &[ExecutionReason]) -> u64 {
+    reasons.iter().filter_map(|reason| tally.counts.0.get(reason)).sum()
 }
 
 /// Devices that may have begun, whatever has become of them since.
-fn opened(tally: &Tally) -> u64 {
-    tally.counts.all() - count(tally, &[Why::Turn]) + tally.queued
+fn opened(tally: &JobTotals) -> u64 {
+    tally.counts.total() - count(tally, &[ExecutionReason::Queued]) + tally.queued
 }
 
 /// Devices of the open waves that have tried the change, or still have to.
-fn candidates(tally: &Tally) -> u64 {
+fn candidates(tally: &JobTotals) -> u64 {
     opened(tally).saturating_sub(count(tally, &SKIPPED))
 }
 
 /// How many devices the current wave has to reach, if skipped devices leave it below its minimum.
-fn extension(job: &Job, tally: &Tally) -> Option<u64> {
+fn extension(job: &JobRecord, tally: &JobTotals) -> Option<u64> {
     let wave = job.plan.waves.get(job.waves.len().checked_sub(1)?)?;
     let (opened, candidates) = (opened(tally), candidates(tally));
     let missing = wave.min.max(1).saturating_sub(candidates);
     // The wave grows by a third at most: quickly through an updated fleet, and not far beyond its minimum.
     let estimate = (missing.saturating_mul(opened) / (candidates + 1)).min(opened / 3);
-    let is_short = missing > 0 && tally.queued == 0 && opened < tally.counts.all();
+    let is_short = missing > 0 && tally.queued == 0 && opened < tally.counts.total();
     is_short.then(|| opened.saturating_add(missing.max(estimate)))
 }
 
-fn part(of: u64, millionths: u32) -> u64 {
-    let part = u128::from(of) * u128::from(millionths);
-    u64::try_from(part.div_ceil(u128::from(WHOLE))).unwrap_or(u64::MAX)
+fn fraction_of(of: u64, millionths: u32) -> u64 {
+    let fraction_of = u128::from(of) * u128::from(millionths);
+    u64::try_from(fraction_of.div_ceil(u128::from(PPM_SCALE))).unwrap_or(u64::MAX)
 }
 
 /// How many devices of `all` the wave lets begin, those before it included.
-pub fn reach(job: &Job, wave: usize, all: u64) -> u64 {
+pub fn reach(job: &JobRecord, wave: usize, all: u64) -> u64 {
     match job.plan.waves.get(wave) {
-        Some(wave) if wave.share < WHOLE => part(all, wave.share).max(wave.min).min(all),
+        Some(wave) if wave.share < PPM_SCALE => fraction_of(all, wave.share).max(wave.min).min(all),
         _ => all,
     }
 }
 
-fn is_last(job: &Job) -> bool {
-    job.opened >= EVERYBODY
+fn is_last_wave(job: &JobRecord) -> bool {
+    job.opened >= POSITIONS_END
 }
 
 /// Enough of those that have begun are done.
-fn is_proven(job: &Job, tally: &Tally) -> bool {
-    tally.queued == 0 && count(tally, &[Why::Proved]) >= part(candidates(tally), job.plan.next.done)
+fn meets_success_threshold(job: &JobRecord, tally: &JobTotals) -> bool {
+    tally.queued == 0
+        && count(tally, &[ExecutionReason::Verified]) >= fraction_of(candidates(tally), job.plan.next.done)
 }
 
 /// Whether more of the counted devices have failed than the job allows. The counts may be those of some shards only.
-pub fn exceeds_threshold(job: &Job, tally: &Tally) -> bool {
+pub fn exceeds_threshold(job: &JobRecord, tally: &JobTotals) -> bool {
     let Some(stop) = &job.plan.stop else { return false };
-    let bad = tally.counts.of(ShareState::Failed);
+    let failed = tally.counts.in_state(ExecutionState::Failed);
     // An order that waits for an offline device is no attempt yet.
-    let attempts = [Why::Unseen, Why::Seen, Why::Called, Why::Step, Why::Soak, Why::Proved];
-    let begun = bad + count(tally, &attempts);
-    bad >= stop.at_least.max(1) && u128::from(bad) * u128::from(WHOLE) > u128::from(begun) * u128::from(stop.bad)
+    let attempts = [
+        ExecutionReason::Undelivered,
+        ExecutionReason::Delivered,
+        ExecutionReason::Called,
+        ExecutionReason::Step,
+        ExecutionReason::Soak,
+        ExecutionReason::Verified,
+    ];
+    let started = failed + count(tally, &attempts);
+    failed >= stop.at_least.max(1)
+        && u128::from(failed) * u128::from(PPM_SCALE) > u128::from(started) * u128::from(stop.bad)
 }
 
-pub fn next(job: &Job, tally: &Tally, (shards, now): (u16, Timestamp), level: Level) -> Step {
+pub fn next(job: &JobRecord, tally: &JobTotals, (shards, now): (u16, Timestamp), level: Level) -> JobStep {
     let counts = &tally.counts;
-    if let Stage::Stopping(why) = job.stage {
+    if let JobStage::Stopping(reason) = job.stage {
         let is_over = job.is_addressed(shards) && counts.open() == 0;
         return if is_over {
-            Step::Turn(Stage::Stopped(why))
+            JobStep::SetStage(JobStage::Stopped(reason))
         } else {
-            Step::Nothing
+            JobStep::Nothing
         };
     }
     let is_addressed = job.is_addressed(shards);
     if is_addressed && counts.open() == 0 {
-        return Step::Turn(Stage::Ended);
+        return JobStep::SetStage(JobStage::Ended);
     }
     if exceeds_threshold(job, tally) {
-        return Step::Turn(Stage::Stopping(Why::ByThreshold));
+        return JobStep::SetStage(JobStage::Stopping(ExecutionReason::ByThreshold));
     }
     match is_addressed {
         true => wave_step(job, tally, now, level),
-        false => Step::Nothing,
+        false => JobStep::Nothing,
     }
 }
 
 /// Whether the current wave has its minimum of devices that try the change.
-pub(super) fn has_minimum(job: &Job, tally: &Tally) -> bool {
+pub(super) fn has_minimum(job: &JobRecord, tally: &JobTotals) -> bool {
     let wave = job.waves.len().checked_sub(1).and_then(|at| job.plan.waves.get(at));
     wave.is_none_or(|wave| candidates(tally) >= wave.min.max(1))
 }
 
 /// The next step of the waves of a job that has open executions and is within its threshold.
-pub(super) fn wave_step(job: &Job, tally: &Tally, now: Timestamp, level: Level) -> Step {
+pub(super) fn wave_step(job: &JobRecord, tally: &JobTotals, now: Timestamp, level: Level) -> JobStep {
     let is_early = job.plan.start.is_some_and(|start| now < start);
-    if job.stage == Stage::Paused || is_last(job) || is_early {
-        return Step::Nothing;
+    if job.stage == JobStage::Paused || is_last_wave(job) || is_early {
+        return JobStep::Nothing;
     }
-    let all = tally.counts.all();
-    if job.waves.is_empty() || job.proven_since == Some(Job::ADVANCED) {
-        return Step::Open(reach(job, job.waves.len(), all));
+    let all = tally.counts.total();
+    if job.waves.is_empty() || job.proven_since == Some(JobRecord::ADVANCED) {
+        return JobStep::Open(reach(job, job.waves.len(), all));
     }
     if let Some(reach) = extension(job, tally).filter(|_| level >= Level::JOB_CONTROL) {
-        return Step::Extend(reach);
+        return JobStep::Extend(reach);
     }
-    match (job.proven_since, is_proven(job, tally)) {
-        (None, true) if job.plan.next.soak_secs > 0 => Step::Proven(Some(now)),
-        (None, true) => Step::Open(reach(job, job.waves.len(), all)),
+    match (job.proven_since, meets_success_threshold(job, tally)) {
+        (None, true) if job.plan.next.soak_secs > 0 => JobStep::SetThresholdMet(Some(now)),
+        (None, true) => JobStep::Open(reach(job, job.waves.len(), all)),
         (Some(since), true) if now.0.saturating_sub(since.0) >= u64::from(job.plan.next.soak_secs) * 1000 => {
-            Step::Open(reach(job, job.waves.len(), all))
+            JobStep::Open(reach(job, job.waves.len(), all))
         }
-        (Some(_), false) => Step::Proven(None),
-        _ => Step::Nothing,
+        (Some(_), false) => JobStep::SetThresholdMet(None),
+        _ => JobStep::Nothing,
     }
 }
 
 /// The job's state in a word, and what it waits for.
-pub fn told(job: &Job, tally: &Tally, now: Timestamp) -> (&'static str, String) {
+pub fn status(job: &JobRecord, tally: &JobTotals, now: Timestamp) -> (&'static str, String) {
     let counts = &tally.counts;
-    let stage = job.stage.told();
-    let is_scheduled = |start: &Timestamp| now < *start && matches!(job.stage, Stage::Addressing | Stage::Running);
+    let stage = job.stage.as_str();
+    let is_scheduled =
+        |start: &Timestamp| now < *start && matches!(job.stage, JobStage::Addressing | JobStage::Running);
     if let Some(start) = job.plan.start.filter(is_scheduled) {
         return (stage, format!("it starts at {start}"));
     }
-    let waits = waits(job, tally);
+    let describe_waits = wait_reasons(job, tally);
     match job.stage {
-        Stage::Stopping(Why::ByThreshold) | Stage::Stopped(Why::ByThreshold) => {
-            let bad = counts.of(ShareState::Failed);
+        JobStage::Stopping(ExecutionReason::ByThreshold) | JobStage::Stopped(ExecutionReason::ByThreshold) => {
+            let failed = counts.in_state(ExecutionState::Failed);
             (
                 stage,
-                format!("{bad} devices have failed, which is more than the job allows"),
+                format!("{failed} devices have failed, which is more than the job allows"),
             )
         }
-        Stage::Stopping(_) | Stage::Stopped(_) => (stage, "a person has stopped it".to_owned()),
-        Stage::Addressing => (stage, "its devices are being told of it".to_owned()),
-        Stage::Paused => (stage, "a person has paused it; resume lets it go on".to_owned()),
-        Stage::Ended => (stage, String::new()),
-        Stage::Running if is_last(job) => (stage, format!("{} devices have not ended{waits}", counts.open())),
-        Stage::Running => {
+        JobStage::Stopping(_) | JobStage::Stopped(_) => (stage, "a person has stopped it".to_owned()),
+        JobStage::Addressing => (stage, "its devices are being told of it".to_owned()),
+        JobStage::Paused => (stage, "a person has paused it; resume lets it go on".to_owned()),
+        JobStage::Ended => (stage, String::new()),
+        JobStage::Running if is_last_wave(job) => (
+            stage,
+            format!("{} devices have not ended{describe_waits}", counts.open()),
+        ),
+        JobStage::Running => {
             let (wave, waves) = (job.waves.len(), job.plan.waves.len());
             if extension(job, tally).is_some() && candidates(tally) == 0 {
                 return (
@@ -170,23 +183,31 @@ pub fn told(job: &Job, tally: &Tally, now: Timestamp) -> (&'static str, String) 
                     format!("wave {wave} of {waves}: no device has needed the change so far"),
                 );
             }
-            let (done, begun) = (count(tally, &[Why::Proved]), candidates(tally));
-            let wanted = part(begun, job.plan.next.done);
-            let under_way = tally.queued + counts.of(ShareState::Sent) + counts.of(ShareState::Working);
-            let blocked = count(tally, &[Why::Window, Why::Busy, Why::Unreached]);
-            let progress = format!("wave {wave} of {waves}: {done} of {begun} done, {wanted} open the next");
-            if is_proven(job, tally) {
+            let (done, started) = (count(tally, &[ExecutionReason::Verified]), candidates(tally));
+            let required = fraction_of(started, job.plan.next.done);
+            let in_progress =
+                tally.queued + counts.in_state(ExecutionState::Sent) + counts.in_state(ExecutionState::Working);
+            let blocked = count(
+                tally,
+                &[
+                    ExecutionReason::Window,
+                    ExecutionReason::Busy,
+                    ExecutionReason::NotConnected,
+                ],
+            );
+            let progress = format!("wave {wave} of {waves}: {done} of {started} done, {required} open the next");
+            if meets_success_threshold(job, tally) {
                 (stage, format!("{progress} after {} s", job.plan.next.soak_secs))
-            } else if done + under_way + blocked < wanted {
-                let state = if under_way == 0 { "held" } else { stage };
+            } else if done + in_progress + blocked < required {
+                let state = if in_progress == 0 { "held" } else { stage };
                 (
                     state,
                     format!("{progress}, but too many have failed or refused; advance or stop the job"),
                 )
             } else {
                 (
-                    if under_way == 0 { "held" } else { stage },
-                    format!("{progress}{waits}"),
+                    if in_progress == 0 { "held" } else { stage },
+                    format!("{progress}{describe_waits}"),
                 )
             }
         }
@@ -194,15 +215,21 @@ pub fn told(job: &Job, tally: &Tally, now: Timestamp) -> (&'static str, String) 
 }
 
 /// What the devices of the open waves wait for, each reason after a semicolon.
-fn waits(job: &Job, tally: &Tally) -> String {
+fn wait_reasons(job: &JobRecord, tally: &JobTotals) -> String {
     let limited = job
         .rate()
         .map(|rate| (tally.queued, format!("queued by the rate limit of {rate}")));
     let reasons = [
-        (count(tally, &[Why::Window]), "outside the maintenance window"),
-        (count(tally, &[Why::Unreached, Why::Offline]), "offline"),
-        (count(tally, &[Why::Busy]), "busy"),
-        (count(tally, &[Why::Soak]), "in the soak"),
+        (
+            count(tally, &[ExecutionReason::Window]),
+            "outside the maintenance window",
+        ),
+        (
+            count(tally, &[ExecutionReason::NotConnected, ExecutionReason::Offline]),
+            "offline",
+        ),
+        (count(tally, &[ExecutionReason::Busy]), "busy"),
+        (count(tally, &[ExecutionReason::Soak]), "in the soak"),
     ];
     let reasons = reasons.into_iter().map(|(count, reason)| (count, reason.to_owned()));
     let reasons = reasons.chain(limited).filter(|(count, _)| *count > 0);

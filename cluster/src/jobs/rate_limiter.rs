@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use actors::id::ShardId;
 use actors::time::Timestamp;
 
-use super::Live;
-use crate::catalog::jobs::{JobKey, Stage};
+use super::ActiveJobs;
+use crate::catalog::jobs::{JobKey, JobStage};
 use crate::requests::driver_contacts::Permits;
 use crate::requests::jobs::DriverReport;
 
@@ -18,10 +18,10 @@ const NEW_WAVE_MS: u64 = 10_000;
 
 #[derive(Default)]
 pub struct RateLimiter {
-    buckets: BTreeMap<JobKey, Bucket>,
+    buckets: BTreeMap<JobKey, JobTokenBucket>,
 }
 
-struct Bucket {
+struct JobTokenBucket {
     tokens: f64,
     refilled_at: Timestamp,
     /// Queued executions that each shard has reported since the last grant.
@@ -32,16 +32,16 @@ struct Bucket {
 
 impl RateLimiter {
     /// The permits for the next request to each shard.
-    pub fn grant(&mut self, live: &Live, now: Timestamp) -> BTreeMap<ShardId, Permits> {
+    pub fn grant(&mut self, live: &ActiveJobs, now: Timestamp) -> BTreeMap<ShardId, Permits> {
         let mut granted = BTreeMap::<ShardId, Permits>::new();
         self.buckets.retain(|at, _| live.iter().any(|(known, _)| known == at));
-        for (at, job) in live.iter().filter(|(_, job)| job.stage == Stage::Running) {
+        for (at, job) in live.iter().filter(|(_, job)| job.stage == JobStage::Running) {
             let Some(rate) = job.rate() else { continue };
             let is_new = job
                 .waves
                 .last()
                 .is_some_and(|opened| now < opened.plus_millis(NEW_WAVE_MS));
-            let bucket = self.buckets.entry(*at).or_insert_with(|| Bucket {
+            let bucket = self.buckets.entry(*at).or_insert_with(|| JobTokenBucket {
                 tokens: f64::from(u8::from(is_new)),
                 refilled_at: now,
                 demand: BTreeMap::new(),
@@ -64,7 +64,7 @@ impl RateLimiter {
     }
 
     /// Takes a shard's answer to a request for the counts of `live`.
-    pub fn observe(&mut self, shard: ShardId, live: &Live, report: &DriverReport) {
+    pub fn observe(&mut self, shard: ShardId, live: &ActiveJobs, report: &DriverReport) {
         for ((at, _), tally) in live.iter().zip(&report.tallies) {
             if let Some(bucket) = self.buckets.get_mut(at) {
                 bucket.tokens += f64::from(report.unused.get(at).copied().unwrap_or(0));
@@ -74,7 +74,7 @@ impl RateLimiter {
     }
 }
 
-impl Bucket {
+impl JobTokenBucket {
     /// Takes a token for the next shard with demand, round robin.
     fn take(&mut self) -> Option<ShardId> {
         if self.tokens < 1.0 {
@@ -96,7 +96,7 @@ mod tests {
     use actors::id::TenantId;
 
     use super::*;
-    use crate::catalog::jobs::Tally;
+    use crate::catalog::jobs::JobTotals;
     use crate::catalog::plan::Rate;
     use crate::jobs::progress::tests::{running_job, NOW};
 
@@ -108,7 +108,7 @@ mod tests {
     fn starts(per_hour: u64, secs: u64, unused_secs: u64, queued: impl Fn(u16, u64) -> u64) -> Vec<(u64, u16)> {
         let mut job = running_job();
         job.plan.waves[0].rate = Rate::from_per_hour(per_hour);
-        let live: Live = vec![(JOB, Arc::new(job))];
+        let live: ActiveJobs = vec![(JOB, Arc::new(job))];
         let (mut limiter, mut starts) = (RateLimiter::default(), Vec::new());
         for round in 0..secs * 2 {
             let (second, granted) = (round / 2, limiter.grant(&live, NOW.plus_millis(round * 500)));
@@ -117,9 +117,9 @@ mod tests {
                 if second >= unused_secs {
                     starts.extend((0..unused.remove(&JOB).unwrap_or(0)).map(|_| (second, shard)));
                 }
-                let tallies = vec![Tally {
+                let tallies = vec![JobTotals {
                     queued: queued(shard, second),
-                    ..Tally::default()
+                    ..JobTotals::default()
                 }];
                 limiter.observe(ShardId(shard), &live, &DriverReport { tallies, unused });
             }

@@ -9,10 +9,10 @@ use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use tokio::sync::watch;
 
-use super::replicas::Replicas;
-use crate::catalog::{placement, Catalog, CatalogCommand, NodeRecord, Stage};
-use crate::config::Member;
-use crate::raft::group::Group;
+use super::replicas::ReplicaManager;
+use crate::catalog::{placement, Catalog, CatalogCommand, NodeRecord, NodeStage};
+use crate::config::ClusterMember;
+use crate::raft::group::RaftGroup;
 use crate::requests::catalog::ChangeCatalog;
 
 /// How long other voters leave the first membership to the one that should write it.
@@ -20,16 +20,16 @@ const INITIALISE_AFTER: Duration = Duration::from_millis(1_500);
 
 /// How long a node that knows of nobody else listens before it makes a cluster, or goes on with its
 /// own: nodes that it has forgotten dial it at least once a second, and tell.
-pub(super) const LISTEN_FIRST: Duration = Duration::from_millis(1_300);
+pub(super) const INITIAL_LISTEN_TIME: Duration = Duration::from_millis(1_300);
 
 /// The catalog's first voters: the same on every founder.
-pub fn first_catalog_voters(members: &[Member]) -> Vec<NodeId> {
+pub fn first_catalog_voters(members: &[ClusterMember]) -> Vec<NodeId> {
     let count = placement::catalog_voters(&placement::sites_of(members));
     let voters = placement::initial(members, 1, count);
     voters.into_iter().next().unwrap_or_default()
 }
 
-impl Replicas {
+impl ReplicaManager {
     /// An empty directory may be a lost one: whoever has met this id under another directory
     /// refuses the connection, so being admitted by a majority of the others is the proof.
     pub(super) async fn wait_until_id_is_free(&self) {
@@ -38,23 +38,23 @@ impl Replicas {
         let needed = majority.min(config.members.len().saturating_sub(1));
         let mut waited = 0u32;
         let alone = config.members.len() == 1;
-        let listened = tokio::time::Instant::now() + LISTEN_FIRST;
+        let listened = tokio::time::Instant::now() + INITIAL_LISTEN_TIME;
         loop {
-            let met = config
+            let connected = config
                 .members
                 .iter()
                 .filter(|m| m.id != config.node_id && self.peers.is_connected(m.id))
                 .count();
-            if self.refused().is_some() {
-                self.damage_handler.quarantine("directory", self.used_before());
+            if self.peer_rejection().is_some() {
+                self.damage_handler.quarantine("directory", self.reused_id_message());
                 return std::future::pending().await;
             }
-            if met >= needed && (!alone || tokio::time::Instant::now() >= listened) {
+            if connected >= needed && (!alone || tokio::time::Instant::now() >= listened) {
                 return;
             }
             if waited.is_multiple_of(100) && !alone {
                 tracing::info!(
-                    met,
+                    met = connected,
                     needed,
                     "empty data directory: waiting for peers to confirm that this id is new"
                 );
@@ -64,7 +64,7 @@ impl Replicas {
         }
     }
 
-    fn used_before(&self) -> String {
+    fn reused_id_message(&self) -> String {
         let config = &self.env.config;
         format!(
             "node id {} was used before with another data directory, and {} was empty: it lacks the Raft log of \
@@ -75,7 +75,7 @@ impl Replicas {
     }
 
     /// The chosen voter writes the first membership; the others only if it does not come.
-    pub(super) async fn initialise(&self, group: &Group, voters: &BTreeSet<NodeId>, chosen: Option<NodeId>) {
+    pub(super) async fn initialise(&self, group: &RaftGroup, voters: &BTreeSet<NodeId>, chosen: Option<NodeId>) {
         if group.is_initialized().await {
             return;
         }
@@ -92,23 +92,23 @@ impl Replicas {
     }
 
     /// Makes sure that the catalog says who there is and where the shards are.
-    pub(super) async fn place(&self, watched: &watch::Receiver<Arc<Catalog>>) {
+    pub(super) async fn write_initial_placement(&self, watched: &watch::Receiver<Arc<Catalog>>) {
         let config = &self.env.config;
         let mut pause = Duration::from_millis(20);
         while watched.borrow().shards.is_empty() {
-            let command = CatalogCommand::Place {
+            let command = CatalogCommand::InitPlacement {
                 replication: config.replication,
                 replication_wanted: placement::wanted(config.replication, config.members.len()),
                 nodes: config
                     .members
                     .iter()
-                    .map(|member| (member.id, founder(member)))
+                    .map(|member| (member.id, initial_record(member)))
                     .collect(),
                 group: first_catalog_voters(&config.members),
                 shards: placement::initial(&config.members, config.shards, config.replication),
             };
             if let Err(error) = self
-                .asking
+                .rpc
                 .leader(ShardId::CATALOG, ChangeCatalog(command), Duration::from_secs(2))
                 .await
             {
@@ -120,8 +120,8 @@ impl Replicas {
         let catalog = watched.borrow().clone();
         if is_new(&catalog) {
             // There is no former version that could come back.
-            let raise = ChangeCatalog(CatalogCommand::Raise(Level::SPOKEN));
-            let raised = self.asking.leader(ShardId::CATALOG, raise, Duration::from_secs(2));
+            let raise = ChangeCatalog(CatalogCommand::RaiseLevel(Level::MAX_SUPPORTED));
+            let raised = self.rpc.leader(ShardId::CATALOG, raise, Duration::from_secs(2));
             if let Err(error) = raised.await {
                 tracing::debug!(%error, "the feature level is not raised yet");
             }
@@ -131,11 +131,11 @@ impl Replicas {
 
 /// Nothing has happened to it but its placement and the first start of each founder, none of an older version.
 fn is_new(catalog: &Catalog) -> bool {
-    catalog.epoch <= 1 + catalog.nodes.len() as u64 && catalog.levels().all(|(_, level)| level >= Level::SPOKEN)
+    catalog.epoch <= 1 + catalog.nodes.len() as u64 && catalog.levels().all(|(_, level)| level >= Level::MAX_SUPPORTED)
 }
 
 /// A founder that has not told of itself yet.
-pub fn founder(member: &Member) -> NodeRecord {
+pub fn initial_record(member: &ClusterMember) -> NodeRecord {
     NodeRecord {
         uuid: 0,
         boot: 0,
@@ -145,6 +145,6 @@ pub fn founder(member: &Member) -> NodeRecord {
         http: member.http.to_string(),
         peer: member.peer.to_string(),
         draining: false,
-        stage: Stage::Member,
+        stage: NodeStage::Member,
     }
 }

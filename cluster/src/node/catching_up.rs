@@ -10,13 +10,13 @@ use actors::id::{NodeId, ShardId};
 use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::time::Instant;
 
-use super::peers::Peers;
+use super::peers::PeerRegistry;
 use super::policy_installer::PolicyInstaller;
-use crate::fitness::Reason;
+use crate::aligned_tick;
+use crate::fitness::UnhealthyReason;
 use crate::freshness::{CatalogState, Freshness, LEASE};
-use crate::grid;
-use crate::requests::catalog::{HowFar, ReportFreshness};
-use crate::requests::Asking;
+use crate::requests::catalog::{GetCatalogReadIndex, ReportFreshness};
+use crate::requests::RpcClient;
 
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,8 +33,8 @@ const UNCONFIRMED: &str = "its shards keep the rules, configurations and tenants
                            API tokens get 503 and jobs wait";
 
 pub struct CatalogMonitor {
-    pub peers: Arc<Peers>,
-    pub asking: Arc<Asking>,
+    pub peers: Arc<PeerRegistry>,
+    pub asking: Arc<RpcClient>,
     pub installer: Arc<PolicyInstaller>,
     /// A peer that is confirmed or has a newer catalog, and since when there is one.
     pub ahead: Mutex<Option<(NodeId, Instant)>>,
@@ -65,7 +65,7 @@ impl CatalogMonitor {
                 self.set_ahead(None);
                 self.update();
                 tokio::select! {
-                    () = grid::sleep(RENEW_EVERY) => {}
+                    () = aligned_tick::sleep(RENEW_EVERY) => {}
                     () = self.freshness().renewal_requested() => {}
                 }
             }
@@ -82,7 +82,11 @@ impl CatalogMonitor {
         let Some(catalog) = self.peers.service.catalog.get() else {
             return false;
         };
-        let Ok(index) = self.asking.leader(ShardId::CATALOG, HowFar, RENEW_TIMEOUT).await else {
+        let Ok(index) = self
+            .asking
+            .leader(ShardId::CATALOG, GetCatalogReadIndex, RENEW_TIMEOUT)
+            .await
+        else {
             return false;
         };
         catalog.applied_beyond(index.saturating_sub(1)).await;
@@ -92,7 +96,7 @@ impl CatalogMonitor {
 
     async fn watch_peers(&self) {
         loop {
-            grid::sleep(TICK).await;
+            aligned_tick::sleep(TICK).await;
             if !self.freshness().is_overdue() || self.peers.service.quarantine.is_some() {
                 continue;
             }
@@ -113,7 +117,7 @@ impl CatalogMonitor {
 
     async fn watch_lease(&self) {
         loop {
-            grid::sleep(TICK).await;
+            aligned_tick::sleep(TICK).await;
             self.update();
         }
     }
@@ -123,16 +127,16 @@ impl CatalogMonitor {
         let ahead = ahead.filter(|(_, since)| since.elapsed() >= PEER_AHEAD_MIN);
         let state = self.freshness().update(ahead.is_some());
         metrics::gauge!("holdfast_catalog_lease_age_seconds").set(self.freshness().age().as_secs_f64());
-        let fitness = &self.peers.fitness;
-        if self.peers.service.quarantine.is_some() || fitness.has(Reason::Stopping) {
+        let fitness = &self.peers.health;
+        if self.peers.service.quarantine.is_some() || fitness.has(UnhealthyReason::Stopping) {
             return;
         }
         let behind = (state == CatalogState::Behind).then(|| match ahead {
             Some((peer, _)) => format!("node {peer} is more current; check the link to the catalog's leader"),
             None => "a shard has used a newer catalog; the catalog needs a leader".to_owned(),
         });
-        fitness.note(Reason::CatalogBehind, behind);
+        fitness.report(UnhealthyReason::CatalogBehind, behind);
         let unconfirmed = (state == CatalogState::Unconfirmed).then(|| UNCONFIRMED.to_owned());
-        fitness.note(Reason::CatalogUnconfirmed, unconfirmed);
+        fitness.report(UnhealthyReason::CatalogUnconfirmed, unconfirmed);
     }
 }

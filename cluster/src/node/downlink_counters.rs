@@ -12,11 +12,11 @@ use actors::id::NodeId;
 #[derive(Default)]
 pub struct DownlinkCounters {
     sent: Mutex<BTreeMap<NodeId, u64>>,
-    received: Mutex<BTreeMap<NodeId, Received>>,
+    received: Mutex<BTreeMap<NodeId, ReceivedCount>>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Received {
+struct ReceivedCount {
     /// Of the sender's process; 0: no announcement yet.
     boot: u64,
     count: u64,
@@ -24,7 +24,7 @@ struct Received {
 
 impl DownlinkCounters {
     /// Counts one more downlink for `peer`, whether or not it gets there.
-    pub fn sending(&self, peer: NodeId) {
+    pub fn record_sent(&self, peer: NodeId) {
         *lock(&self.sent).entry(peer).or_default() += 1;
     }
 
@@ -37,13 +37,13 @@ impl DownlinkCounters {
     }
 
     /// `from`, in its run `boot`, has sent `sent` downlinks. Returns whether some were lost on the way.
-    pub fn announced(&self, from: NodeId, boot: u64, sent: u64) -> bool {
+    pub fn on_announcement(&self, from: NodeId, boot: u64, sent: u64) -> bool {
         let mut received = lock(&self.received);
         let known = received.entry(from).or_default();
         // What another process sent, or this one before it was known, is not missed.
         let lost = known.boot == boot && known.count < sent;
         if lost || known.boot != boot {
-            *known = Received { boot, count: sent };
+            *known = ReceivedCount { boot, count: sent };
         }
         lost
     }
@@ -58,28 +58,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_downlink_is_noticed_once() {
-        let (here, there) = (DownlinkCounters::default(), DownlinkCounters::default());
+    fn lost_downlink_is_reported_once() {
+        let (receiver, sender) = (DownlinkCounters::default(), DownlinkCounters::default());
         for _ in 0..3 {
-            there.sending(1);
+            sender.record_sent(1);
         }
-        assert_eq!((there.sent(1), there.sent(2)), (3, 0));
-        assert!(!here.announced(2, 7, 3), "nothing was expected before");
-        there.sending(1);
-        here.received(2);
-        assert!(!here.announced(2, 7, there.sent(1)));
-        there.sending(1);
-        there.sending(1);
-        here.received(2);
-        assert!(here.announced(2, 7, there.sent(1)));
-        assert!(!here.announced(2, 7, there.sent(1)), "once");
+        assert_eq!((sender.sent(1), sender.sent(2)), (3, 0));
+        assert!(!receiver.on_announcement(2, 7, 3), "nothing was expected before");
+        sender.record_sent(1);
+        receiver.received(2);
+        assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
+        sender.record_sent(1);
+        sender.record_sent(1);
+        receiver.received(2);
+        assert!(receiver.on_announcement(2, 7, sender.sent(1)));
+        assert!(!receiver.on_announcement(2, 7, sender.sent(1)), "once");
         // A downlink that overtook the announcement of an earlier count.
-        here.received(2);
-        assert!(!here.announced(2, 7, there.sent(1)));
-        there.sending(1);
-        assert!(!here.announced(2, 7, there.sent(1)));
+        receiver.received(2);
+        assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
+        sender.record_sent(1);
+        assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
         // Another process counts from the beginning.
-        assert!(!here.announced(2, 8, 1));
-        assert!(here.announced(2, 8, 2));
+        assert!(!receiver.on_announcement(2, 8, 1));
+        assert!(receiver.on_announcement(2, 8, 2));
     }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use actors::id::NodeId;
 use tokio::time::Instant;
 
-use super::peers::Peers;
-use crate::raft::group::Group;
+use super::peers::PeerRegistry;
+use crate::raft::group::RaftGroup;
 use crate::transport::Transport;
 
 /// Between the candidacies of two voters of one group, besides half a round trip.
@@ -22,8 +22,8 @@ const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_FOR: Duration = Duration::from_millis(1_500);
 
 /// Runs on the transport's runtime; returns when every group it concerns has been seen to.
-pub async fn take_over(peers: &Arc<Peers>, dead: NodeId) {
-    let led: Vec<Group> = peers
+pub async fn take_over(peers: &Arc<PeerRegistry>, dead: NodeId) {
+    let led: Vec<RaftGroup> = peers
         .groups()
         .into_iter()
         .filter(|g| g.role().leader == Some(dead))
@@ -47,13 +47,13 @@ pub async fn take_over(peers: &Arc<Peers>, dead: NodeId) {
 }
 
 /// Returns once this replica has voted in a later term, or after [`RETRY_FOR`].
-pub async fn elect(group: &Group, dead: NodeId, rank: u32, round_trip: Duration) {
+pub async fn elect(group: &RaftGroup, dead: NodeId, rank: u32, round_trip: Duration) {
     let (start, before) = (Instant::now(), group.role());
     let turn = (STAGGER + round_trip / 2).saturating_mul(rank);
     let mut pause = RETRY_FIRST;
     while group.role() == before && start.elapsed() < RETRY_FOR {
         // Also before its turn: an append that was still on its way renews the lease.
-        group.give_up_on(dead, start.elapsed() >= turn).await;
+        group.abandon_leader(dead, start.elapsed() >= turn).await;
         tokio::time::sleep(pause + round_trip).await;
         pause *= 2;
     }
@@ -61,7 +61,7 @@ pub async fn elect(group: &Group, dead: NodeId, rank: u32, round_trip: Duration)
 
 /// This node's place among the voters that are alive, in an order that differs from group to
 /// group, so that successors spread.
-fn rank(peers: &Peers, group: &Group, dead: NodeId) -> u32 {
+fn rank(peers: &PeerRegistry, group: &RaftGroup, dead: NodeId) -> u32 {
     let mut alive: Vec<NodeId> = group
         .voters()
         .into_iter()
@@ -74,6 +74,6 @@ fn rank(peers: &Peers, group: &Group, dead: NodeId) -> u32 {
     // Shards of one leader are `nodes` apart, so the quotient tells them apart.
     let turn = usize::from(group.shard.0) / (alive.len() + 1) % alive.len();
     alive.rotate_left(turn);
-    let place = alive.iter().position(|id| *id == group.node).unwrap_or(alive.len());
-    u32::try_from(place).unwrap_or(u32::MAX)
+    let position = alive.iter().position(|id| *id == group.node).unwrap_or(alive.len());
+    u32::try_from(position).unwrap_or(u32::MAX)
 }

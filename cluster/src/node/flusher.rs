@@ -10,57 +10,57 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::peers::Peers;
-use crate::background::Background;
+use super::peers::PeerRegistry;
+use crate::aligned_tick;
+use crate::background::BackgroundWorker;
 use crate::disk::DiskGuard;
-use crate::grid;
 use crate::raft::log::watermarks;
 use crate::storage::disk_space;
 use crate::storage::reserve::DiskLevel;
 use crate::storage::shard_watermarks::{self, ShardWatermarks};
 use crate::storage::{log_watermark, LogStore, StateStore};
-use crate::transport::{Refusal, Transport};
+use crate::transport::{HandshakeRejection, Transport};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Twice this, and neither the applied state of a silent device nor an entry of the log is kept in memory.
-const REST_EVERY: Duration = Duration::from_secs(10);
+const SHED_MEMORY_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the disk is looked at: somebody else may fill it at once.
-const DISK_LOOK: Duration = Duration::from_millis(20);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The same while there is room and nothing is written. The log looks for itself before it writes.
-const IDLE_DISK_LOOK: Duration = Duration::from_millis(200);
+const IDLE_DISK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Unflushed state that is flushed at once, at most: each node has a limit of its own.
 pub const FLUSH_BYTES: u64 = 32 * 1024 * 1024;
 
 pub struct Flusher {
-    pub peers: Arc<Peers>,
+    pub peers: Arc<PeerRegistry>,
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
     pub transport: Transport,
-    pub background: Arc<Background>,
+    pub background: Arc<BackgroundWorker>,
     pub disk: Arc<DiskGuard>,
     /// Unflushed state that is flushed at once.
     pub bytes_max: u64,
     /// Time after which anything unflushed is flushed.
     pub interval: Duration,
     /// Somebody wants a flush now.
-    pub wanted: Arc<Notify>,
+    pub flush_requested: Arc<Notify>,
     pub dir: PathBuf,
     /// What the last flush saw of the logs when it began.
-    pub seen: Arc<Seen>,
+    pub pending_watermarks: Arc<PendingWatermarks>,
 }
 
 /// How far the logs had come, and how many operations had been submitted by then.
 #[derive(Default)]
-pub struct Seen(Mutex<(ShardWatermarks, u64)>);
+pub struct PendingWatermarks(Mutex<(ShardWatermarks, u64)>);
 
-impl Seen {
+impl PendingWatermarks {
     /// Looks how far the logs have come, and returns what the last look saw, if all of that is on
     /// the disk by now.
-    fn look_again(&self, log: &dyn LogStore, shards: &[ShardId]) -> std::io::Result<ShardWatermarks> {
+    fn advance(&self, log: &dyn LogStore, shards: &[ShardId]) -> std::io::Result<ShardWatermarks> {
         let now = watermarks(log, shards)?;
         let counted = log.counters();
-        let mut seen = self.0.lock().expect("no holder of this lock panics");
-        let (watermarks, submitted) = std::mem::replace(&mut *seen, (now, counted.submitted));
+        let mut pending_watermarks = self.0.lock().expect("no holder of this lock panics");
+        let (watermarks, submitted) = std::mem::replace(&mut *pending_watermarks, (now, counted.submitted));
         Ok(if counted.ops >= submitted {
             watermarks
         } else {
@@ -74,62 +74,67 @@ impl Flusher {
     /// A flush failed: what is durable is unknown, the process must end.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut waited = Duration::ZERO;
-        let mut rested = Duration::ZERO;
-        let (mut submitted, mut noted) = (None, None);
+        let mut since_shed = Duration::ZERO;
+        let (mut submitted, mut recorded) = (None, None);
         loop {
-            let is_wanted = tokio::select! {
+            let is_requested = tokio::select! {
                 () = stop.stopped() => return Ok(()),
                 () = self.watch_disk(&mut submitted) => false,
-                () = self.wanted.notified() => true,
+                () = self.flush_requested.notified() => true,
             };
-            if !is_wanted {
+            if !is_requested {
                 waited += TICK;
-                rested += TICK;
+                since_shed += TICK;
             }
-            if rested >= REST_EVERY {
-                rested = Duration::ZERO;
+            if since_shed >= SHED_MEMORY_INTERVAL {
+                since_shed = Duration::ZERO;
                 self.peers.groups().iter().for_each(|group| group.shed_memory());
             }
-            let held: usize = self.peers.groups().iter().map(|g| g.shared.held_bytes()).sum();
-            let unflushed = self.state.unflushed_bytes().saturating_add(held as u64);
+            let buffered: usize = self.peers.groups().iter().map(|g| g.shared.buffered_bytes()).sum();
+            let unflushed = self.state.unflushed_bytes().saturating_add(buffered as u64);
             self.report(unflushed);
-            let is_time = is_wanted || waited >= self.interval;
-            let due = unflushed >= self.bytes_max.min(self.disk.owed_max()) || (is_time && unflushed > 0);
+            let is_time = is_requested || waited >= self.interval;
+            let due = unflushed >= self.bytes_max.min(self.disk.pending_max()) || (is_time && unflushed > 0);
             let written = Some(self.log.durable_changes());
-            if noted != written && self.note_written().await {
-                noted = written;
+            if recorded != written && self.record_log_watermark().await {
+                recorded = written;
             }
             // A flush that finds no room would stop the state's writes; there is none to gain by it.
             if due && self.disk.can_flush() {
                 waited = Duration::ZERO;
-                self.flush_if_there_is_room().await?;
+                self.flush_unless_disk_full().await?;
             }
         }
     }
 
     /// How much a killed process will have written for certain. It only ever adds a check. Says whether it is noted.
-    async fn note_written(&self) -> bool {
+    async fn record_log_watermark(&self) -> bool {
         let (log, dir) = (self.log.clone(), self.dir.clone());
-        let noted = self
+        let recorded = self
             .background
-            .call(move || log_watermark::note_soon(&dir, log.durable_changes()))
+            .call(move || log_watermark::record_unsynced(&dir, log.durable_changes()))
             .await;
-        if let Ok(Err(error)) = &noted {
+        if let Ok(Err(error)) = &recorded {
             tracing::debug!(%error, "not noted how much of the log is written");
         }
-        matches!(noted, Ok(Ok(())))
+        matches!(recorded, Ok(Ok(())))
     }
 
     /// For the time of one tick. `submitted`: operations of the log at the last look.
     async fn watch_disk(&self, submitted: &mut Option<u64>) {
-        let end = grid::next(TICK);
+        let end = aligned_tick::next(TICK);
         while Instant::now() < end {
             let now = Some(self.log.counters().submitted);
             let is_idle = std::mem::replace(submitted, now) == now && self.disk.level() == DiskLevel::Ample;
-            grid::sleep(if is_idle { IDLE_DISK_LOOK } else { DISK_LOOK }).await;
-            self.disk.look(self.state.unflushed_bytes());
-            let crowded = self.disk.level() > DiskLevel::Ample;
-            self.peers.service.scrubbing.note_crowded(crowded);
+            aligned_tick::sleep(if is_idle {
+                IDLE_DISK_POLL_INTERVAL
+            } else {
+                DISK_POLL_INTERVAL
+            })
+            .await;
+            self.disk.poll(self.state.unflushed_bytes());
+            let is_disk_low = self.disk.level() > DiskLevel::Ample;
+            self.peers.service.scrubbing.set_disk_low(is_disk_low);
         }
     }
 
@@ -138,14 +143,14 @@ impl Flusher {
         let log = self.log.counters();
         metrics::counter!("holdfast_log_fsyncs_total").absolute(log.fsyncs);
         metrics::counter!("holdfast_log_bytes_total").absolute(log.bytes);
-        for reason in Refusal::ALL {
+        for reason in HandshakeRejection::ALL {
             let refused = self.transport.counters().refused_for(reason);
             metrics::counter!("holdfast_peer_rejected_total", "reason" => reason.name()).absolute(refused);
         }
     }
 
     /// Without room nothing was noted as durable, and the log stays: the next tick tries again.
-    async fn flush_if_there_is_room(&self) -> Result<(), TaskError> {
+    async fn flush_unless_disk_full(&self) -> Result<(), TaskError> {
         match self.flush().await {
             Err(error) if error.downcast_ref().is_some_and(disk_space::is_full) => {
                 tracing::error!(%error, "state was not flushed");
@@ -158,32 +163,32 @@ impl Flusher {
     /// Notes what is applied, flushes, and only then lets openraft purge up to the notes.
     async fn flush(&self) -> Result<(), TaskError> {
         let groups = self.peers.groups();
-        let mut notes = BTreeMap::new();
+        let mut applied = BTreeMap::new();
         for group in &groups {
-            notes.insert(group.shard, group.shared.note()?);
+            applied.insert(group.shard, group.shared.checkpoint()?);
             // Settling takes milliseconds, and devices wait for this thread meanwhile.
             tokio::task::yield_now().await;
         }
         let shards: Vec<ShardId> = groups.iter().map(|group| group.shard).collect();
-        let (state, log, dir, seen) = (
+        let (state, log, dir, pending_watermarks) = (
             self.state.clone(),
             self.log.clone(),
             self.dir.clone(),
-            self.seen.clone(),
+            self.pending_watermarks.clone(),
         );
         self.background
             .call(move || {
-                let certain = seen.look_again(&*log, &shards)?;
+                let durable = pending_watermarks.advance(&*log, &shards)?;
                 state.flush()?;
-                shard_watermarks::note(&dir, &certain)?;
-                log_watermark::note(&dir, log.durable_changes())
+                shard_watermarks::record(&dir, &durable)?;
+                log_watermark::record(&dir, log.durable_changes())
             })
             .await??;
         metrics::counter!("holdfast_state_flushes_total").increment(1);
         let level = self.disk.level();
-        let free: Vec<_> = groups.iter().filter(|group| !group.holds_log(level)).collect();
+        let free: Vec<_> = groups.iter().filter(|group| !group.must_retain_log(level)).collect();
         for group in &free {
-            let note = notes.get(&group.shard).cloned().flatten();
+            let note = applied.get(&group.shard).cloned().flatten();
             if group.shared.set_durable(note) {
                 group.snapshot_metadata().await;
             }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use actors::level::Level;
 use actors::shell::supervisor::{StopSignal, TaskError};
 
-use super::peers::Peers;
-use crate::grid;
+use super::peers::PeerRegistry;
+use crate::aligned_tick;
 use crate::raft::heartbeat;
 use crate::transport::Transport;
 
@@ -16,7 +16,7 @@ use crate::transport::Transport;
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 pub struct Heartbeat {
-    pub peers: Arc<Peers>,
+    pub peers: Arc<PeerRegistry>,
     pub transport: Transport,
     pub interval: Duration,
 }
@@ -28,22 +28,22 @@ impl Heartbeat {
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = tokio::time::sleep_until(grid::next(self.interval)) => self.beat(),
+                () = tokio::time::sleep_until(aligned_tick::next(self.interval)) => self.beat(),
             }
         }
     }
 
     fn beat(&self) {
         let (peers, groups) = (&self.peers, self.peers.groups());
-        let is_patient = peers.lag.is_patient();
+        let is_overloaded = peers.lag.is_overloaded();
         for group in &groups {
             let leader = || group.role().leader.filter(|leader| *leader != peers.me.node);
             // A connected node is not enough: it may have restarted, or the thread of this group may hang there.
-            let leader_lives = || {
+            let is_leader_alive = || {
                 leader().is_some_and(|leader| peers.is_connected(leader))
-                    && group.heard_leader_within(LEADER_SILENCE_MAX)
+                    && group.has_leader_contact_within(LEADER_SILENCE_MAX)
             };
-            group.stand_for_election(!(is_patient && leader_lives()));
+            group.allow_election(!(is_overloaded && is_leader_alive()));
         }
         if peers.router.level.get() >= Level::HEARTBEAT {
             heartbeat::beat(&self.transport, &groups, peers.lag.running());

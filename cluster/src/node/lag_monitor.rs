@@ -13,13 +13,13 @@ use std::time::Duration;
 use actors::id::ShardId;
 use tokio::time::Instant;
 
-use crate::grid;
+use crate::aligned_tick;
 
-const INTERVAL: Duration = grid::STEP;
+const INTERVAL: Duration = aligned_tick::STEP;
 /// How late a timer may fire without consequence.
 const LATE: Duration = Duration::from_millis(100);
 /// How long one late timer is remembered.
-const PATIENCE: Duration = Duration::from_secs(1);
+const OVERLOAD_HOLD: Duration = Duration::from_secs(1);
 
 /// Shared by all arbiters.
 pub struct LagMonitor(Mutex<Timers>);
@@ -27,7 +27,7 @@ pub struct LagMonitor(Mutex<Timers>);
 struct Timers {
     /// When each arbiter's is to fire; `None` before it has run.
     due: Vec<Option<Instant>>,
-    patient_until: Option<Instant>,
+    overloaded_until: Option<Instant>,
 }
 
 impl Timers {
@@ -35,7 +35,7 @@ impl Timers {
     fn fired(&mut self, arbiter: usize, now: Instant, next: Instant) -> Duration {
         let late = self.due[arbiter].replace(next).map_or(Duration::ZERO, |due| now - due);
         if late > LATE {
-            self.patient_until = Some(now + PATIENCE);
+            self.overloaded_until = Some(now + OVERLOAD_HOLD);
         }
         late
     }
@@ -44,8 +44,8 @@ impl Timers {
         self.due.iter().map(move |due| due.is_some_and(|due| now > due + LATE))
     }
 
-    fn is_patient(&self, now: Instant) -> bool {
-        self.patient_until.is_some_and(|until| now < until) || self.overdue(now).any(|overdue| overdue)
+    fn is_overloaded(&self, now: Instant) -> bool {
+        self.overloaded_until.is_some_and(|until| now < until) || self.overdue(now).any(|overdue| overdue)
     }
 }
 
@@ -53,7 +53,7 @@ impl LagMonitor {
     pub fn new(arbiters: usize) -> Self {
         Self(Mutex::new(Timers {
             due: vec![None; arbiters],
-            patient_until: None,
+            overloaded_until: None,
         }))
     }
 
@@ -62,8 +62,8 @@ impl LagMonitor {
     }
 
     /// Whether a timer is late, or was a moment ago.
-    pub fn is_patient(&self) -> bool {
-        self.lock().is_patient(Instant::now())
+    pub fn is_overloaded(&self) -> bool {
+        self.lock().is_overloaded(Instant::now())
     }
 
     /// How long the most delayed arbiter has not run its timer.
@@ -82,7 +82,7 @@ impl LagMonitor {
     pub async fn run(self: Arc<Self>, arbiter: usize) {
         let lateness = metrics::histogram!("holdfast_arbiter_late_seconds");
         loop {
-            let next = grid::next(INTERVAL);
+            let next = aligned_tick::next(INTERVAL);
             let late = self.lock().fired(arbiter, Instant::now(), next);
             lateness.record(late.as_secs_f64());
             tokio::time::sleep_until(next).await;
@@ -99,28 +99,28 @@ pub fn arbiter_of(shard: ShardId, arbiters: usize) -> usize {
 mod tests {
     use super::*;
 
-    const MOMENT: Duration = Duration::from_millis(1);
+    const ONE_MS: Duration = Duration::from_millis(1);
 
     /// One late timer makes patient for a while, not for ever; punctual ones do not.
     #[test]
-    fn patience_follows_lateness() {
+    fn late_timer_marks_overload_temporarily() {
         let (monitor, due) = (LagMonitor::new(1), Instant::now());
-        let (mut timers, later) = (monitor.lock(), due + 10 * PATIENCE);
+        let (mut timers, later) = (monitor.lock(), due + 10 * OVERLOAD_HOLD);
         timers.fired(0, due, due);
         timers.fired(0, due + LATE, later);
-        assert!(!timers.is_patient(due + LATE));
-        let now = later + LATE + MOMENT;
-        assert_eq!(timers.fired(0, now, now + 10 * PATIENCE), LATE + MOMENT);
-        assert!(timers.is_patient(now) && timers.is_patient(now + PATIENCE - MOMENT));
-        assert!(!timers.is_patient(now + PATIENCE));
+        assert!(!timers.is_overloaded(due + LATE));
+        let now = later + LATE + ONE_MS;
+        assert_eq!(timers.fired(0, now, now + 10 * OVERLOAD_HOLD), LATE + ONE_MS);
+        assert!(timers.is_overloaded(now) && timers.is_overloaded(now + OVERLOAD_HOLD - ONE_MS));
+        assert!(!timers.is_overloaded(now + OVERLOAD_HOLD));
     }
 
     #[test]
-    fn an_arbiter_that_stands_still_is_known_before_it_goes_on() {
+    fn stalled_arbiter_is_detected_while_blocked() {
         let (monitor, now) = (LagMonitor::new(2), Instant::now());
-        monitor.lock().fired(0, now, now + 3600 * PATIENCE);
-        monitor.lock().fired(1, now, now - LATE - MOMENT);
-        assert!(monitor.is_patient() && monitor.blocked_for() > LATE);
+        monitor.lock().fired(0, now, now + 3600 * OVERLOAD_HOLD);
+        monitor.lock().fired(1, now, now - LATE - ONE_MS);
+        assert!(monitor.is_overloaded() && monitor.blocked_for() > LATE);
         assert_eq!([0, 1, 2].map(ShardId).map(monitor.running()), [true, false, true]);
     }
 }

@@ -8,15 +8,15 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::wire::codec;
 use bytes::Bytes;
 
-use super::peers::Peers;
-use crate::router::protocol::{Leads, KIND_LEADS, KIND_UNFIT};
-use crate::transport::{Class, Transport};
+use super::peers::PeerRegistry;
+use crate::router::protocol::{LeadershipAnnouncement, KIND_LEADERSHIPS, KIND_UNHEALTHY};
+use crate::transport::{TrafficClass, Transport};
 
 /// Time between two announcements of unchanged facts.
 const REPEAT_EVERY: Duration = Duration::from_millis(500);
 
 pub struct LeaderAnnouncer {
-    pub peers: Arc<Peers>,
+    pub peers: Arc<PeerRegistry>,
     pub transport: Transport,
 }
 
@@ -25,49 +25,53 @@ impl LeaderAnnouncer {
     /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut changes = self.peers.router.leadership_changes();
-        let mut unfit = self.peers.fitness.changes();
+        let mut issues = self.peers.health.changes();
         loop {
             self.announce_leads();
-            self.announce_unfit(unfit.has_changed().unwrap_or(false));
-            unfit.mark_unchanged();
+            self.announce_health(issues.has_changed().unwrap_or(false));
+            issues.mark_unchanged();
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
                 changed = changes.changed() => changed?,
-                changed = unfit.changed() => {
+                changed = issues.changed() => {
                     changed?;
-                    unfit.mark_changed();
+                    issues.mark_changed();
                 }
-                () = crate::grid::sleep(REPEAT_EVERY) => {}
+                () = crate::aligned_tick::sleep(REPEAT_EVERY) => {}
             }
         }
     }
 
     fn announce_leads(&self) {
-        let leads = self.peers.router.led_here();
+        let leads = self.peers.router.local_leaderships();
         if leads.is_empty() {
             return;
         }
         for peer in self.transport.peers() {
-            let leads = Leads {
+            let leads = LeadershipAnnouncement {
                 boot: self.peers.me.boot,
                 downlinks_sent: self.peers.downlink_counters.sent(peer),
                 leads: leads.clone(),
             };
             let body = Bytes::from(codec::encode(&leads));
             // A peer that is not connected gets this when it connects.
-            let _ = self.transport.notify(peer, Class::Device, KIND_LEADS, body);
+            let _ = self
+                .transport
+                .notify(peer, TrafficClass::Device, KIND_LEADERSHIPS, body);
         }
     }
 
     /// An empty list is sent once; after that, silence means the same.
-    fn announce_unfit(&self, has_changed: bool) {
-        let unfit = self.peers.fitness.now();
-        if unfit.is_empty() && !has_changed {
+    fn announce_health(&self, has_changed: bool) {
+        let issues = self.peers.health.current();
+        if issues.is_empty() && !has_changed {
             return;
         }
-        let body = Bytes::from(codec::encode(&unfit));
+        let body = Bytes::from(codec::encode(&issues));
         for peer in self.transport.peers() {
-            let _ = self.transport.notify(peer, Class::Device, KIND_UNFIT, body.clone());
+            let _ = self
+                .transport
+                .notify(peer, TrafficClass::Device, KIND_UNHEALTHY, body.clone());
         }
     }
 }

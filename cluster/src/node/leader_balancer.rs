@@ -10,9 +10,9 @@ use actors::id::{NodeId, ShardId};
 use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::sync::watch;
 
-use super::peers::Peers;
+use super::peers::PeerRegistry;
 use crate::catalog::Catalog;
-use crate::raft::group::Group;
+use crate::raft::group::RaftGroup;
 use crate::shard::runtime::ShardMsg;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -25,12 +25,12 @@ const LAG_MAX: u64 = 64;
 /// How long the catalog's successor may take.
 const CATALOG_DEADLINE_MS: u64 = 2_000;
 /// How long a leader that hears too few goes on: longer than a moment of too much load.
-const OBSTRUCTS_MS: u64 = 5_000;
+const NO_QUORUM_TIMEOUT_MS: u64 = 5_000;
 /// Hand-overs begun per tick when nothing is urgent.
 const MOVES_PER_TICK: usize = 2;
 
 pub struct LeaderBalancer {
-    pub peers: Arc<Peers>,
+    pub peers: Arc<PeerRegistry>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
     /// This node is marked as draining.
     pub draining: AtomicBool,
@@ -39,7 +39,7 @@ pub struct LeaderBalancer {
     /// The process is stopping: leads are handed over as for a drain.
     pub leaving: AtomicBool,
     /// The catalog's hand-over that was asked for: to whom, and when.
-    pub catalog_hand_over: Mutex<Option<(NodeId, u64)>>,
+    pub catalog_transfer: Mutex<Option<(NodeId, u64)>>,
     /// Since when led groups are kept from electing somebody who hears a majority.
     pub obstructed: Mutex<BTreeMap<ShardId, u64>>,
 }
@@ -51,7 +51,7 @@ impl LeaderBalancer {
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = crate::grid::sleep(TICK) => {}
+                () = crate::aligned_tick::sleep(TICK) => {}
             }
             self.balance().await;
         }
@@ -62,21 +62,21 @@ impl LeaderBalancer {
         let draining = catalog.is_draining(self.peers.me.node);
         self.draining.store(draining, Ordering::Release);
         let leave = draining || self.leaving.load(Ordering::Acquire);
-        let unfit = !self.peers.fitness.may_lead();
-        let led: Vec<Group> = self.peers.groups().into_iter().filter(|g| g.role().leading).collect();
-        let alone = |group: &Group| group.voters().len() < 2;
+        let is_unhealthy = !self.peers.health.may_lead();
+        let led: Vec<RaftGroup> = self.peers.groups().into_iter().filter(|g| g.role().leading).collect();
+        let alone = |group: &RaftGroup| group.voters().len() < 2;
         self.drained.store(draining && led.iter().all(alone), Ordering::Release);
-        self.make_way(&led).await;
+        self.step_down_without_quorum(&led).await;
         let mut moves = 0;
         for group in led {
             // Whoever shall have no replica must not lead.
-            let going = catalog
+            let is_losing_replica = catalog
                 .placement(group.shard)
                 .is_some_and(|placement| !placement.target.is_empty() && !placement.target.contains(&group.node));
-            let to = if leave || going {
+            let to = if leave || is_losing_replica {
                 self.successor(&catalog, &group, leave)
-            } else if unfit {
-                self.better(&catalog, &group)
+            } else if is_unhealthy {
+                self.healthy_successor(&catalog, &group)
             } else if moves < MOVES_PER_TICK {
                 self.preferred(&catalog, &group)
             } else {
@@ -84,7 +84,7 @@ impl LeaderBalancer {
             };
             if let Some(to) = to {
                 moves += 1;
-                self.hand_over(&group, to).await;
+                self.transfer(&group, to).await;
             }
         }
     }
@@ -97,16 +97,17 @@ impl LeaderBalancer {
     }
 
     /// Steps down where this node hears somebody, but for long no majority.
-    async fn make_way(&self, led: &[Group]) {
+    async fn step_down_without_quorum(&self, led: &[RaftGroup]) {
         let now = self.peers.clock.monotonic_ms();
-        let obstructs = |group: &Group| group.obstructs(ANSWERED_WITHIN);
+        let obstructs = |group: &RaftGroup| group.blocks_election(ANSWERED_WITHIN);
         let found = led.iter().filter_map(|group| Some((group, obstructs(group)?)));
-        let found: Vec<(&Group, NodeId)> = found.collect();
+        let found: Vec<(&RaftGroup, NodeId)> = found.collect();
         let due: Vec<_> = {
             let mut since = self.obstructed.lock().expect("no holder of this lock panics");
             since.retain(|shard, _| found.iter().any(|(group, _)| group.shard == *shard));
-            let mut is_due =
-                |group: &Group| now.saturating_sub(*since.entry(group.shard).or_insert(now)) >= OBSTRUCTS_MS;
+            let mut is_due = |group: &RaftGroup| {
+                now.saturating_sub(*since.entry(group.shard).or_insert(now)) >= NO_QUORUM_TIMEOUT_MS
+            };
             found.into_iter().filter(|(group, _)| is_due(group)).collect()
         };
         for (group, silent) in due {
@@ -116,19 +117,19 @@ impl LeaderBalancer {
         }
     }
 
-    async fn hand_over(&self, group: &Group, to: NodeId) {
+    async fn transfer(&self, group: &RaftGroup, to: NodeId) {
         match self.peers.router.handle(group.shard) {
             Some(handle) => handle.send(ShardMsg::Transfer { to }),
-            None => self.hand_catalog_over(group, to).await,
+            None => self.transfer_catalog(group, to).await,
         }
     }
 
     /// The catalog has no devices to settle; but a successor that does not take over must not leave
     /// it unable to write.
-    async fn hand_catalog_over(&self, group: &Group, to: NodeId) {
+    async fn transfer_catalog(&self, group: &RaftGroup, to: NodeId) {
         let now = self.peers.clock.monotonic_ms();
-        let asked = *self.catalog_hand_over.lock().expect("no holder of this lock panics");
-        let next = match asked {
+        let pending = *self.catalog_transfer.lock().expect("no holder of this lock panics");
+        let next = match pending {
             Some((_, since)) if now.saturating_sub(since) < CATALOG_DEADLINE_MS => return,
             Some((former, since)) if now.saturating_sub(since) < 2 * CATALOG_DEADLINE_MS => {
                 group.end_transfer(former).await;
@@ -139,38 +140,40 @@ impl LeaderBalancer {
                 Some((to, now))
             }
         };
-        *self.catalog_hand_over.lock().expect("no holder of this lock panics") = next;
+        *self.catalog_transfer.lock().expect("no holder of this lock panics") = next;
     }
 
-    fn is_fit(&self, catalog: &Catalog, group: &Group, node: NodeId) -> bool {
+    fn is_eligible(&self, catalog: &Catalog, group: &RaftGroup, node: NodeId) -> bool {
         node != self.peers.me.node
             && self.peers.is_connected(node)
             && !catalog.is_draining(node)
             // Its process may be connected while this replica of it is being rebuilt.
-            && group.hears_from(node, ANSWERED_WITHIN)
+            && group.has_contact_with(node, ANSWERED_WITHIN)
             && group.lag().get(&node).is_some_and(|lag| *lag <= LAG_MAX)
     }
 
-    fn successor(&self, catalog: &Catalog, group: &Group, leave: bool) -> Option<NodeId> {
+    fn successor(&self, catalog: &Catalog, group: &RaftGroup, leave: bool) -> Option<NodeId> {
         let planned = catalog.placement(group.shard).map(|placement| &placement.target[..]);
         let successors = successors(planned.unwrap_or_default(), &group.voters(), leave);
-        let fit = || {
+        let eligible = || {
             successors
                 .iter()
                 .copied()
-                .filter(|node| self.is_fit(catalog, group, *node))
+                .filter(|node| self.is_eligible(catalog, group, *node))
         };
         // One that is not well itself is better than none.
-        fit().find(|node| self.peers.may_lead(*node)).or_else(|| fit().next())
+        eligible()
+            .find(|node| self.peers.may_lead(*node))
+            .or_else(|| eligible().next())
     }
 
     /// Who should lead instead of a node that is not well: somebody who is.
-    fn better(&self, catalog: &Catalog, group: &Group) -> Option<NodeId> {
+    fn healthy_successor(&self, catalog: &Catalog, group: &RaftGroup) -> Option<NodeId> {
         self.successor(catalog, group, true)
             .filter(|node| self.peers.may_lead(*node))
     }
 
-    fn preferred(&self, catalog: &Catalog, group: &Group) -> Option<NodeId> {
+    fn preferred(&self, catalog: &Catalog, group: &RaftGroup) -> Option<NodeId> {
         // The catalog may be led by any of its voters.
         let placement = catalog
             .placement(group.shard)
@@ -181,8 +184,8 @@ impl LeaderBalancer {
             .peers
             .link(preferred)
             .is_some_and(|link| now.saturating_sub(link.since_ms) >= SETTLED_MS);
-        let fit = settled && self.peers.may_lead(preferred) && self.is_fit(catalog, group, preferred);
-        fit.then_some(preferred)
+        let eligible = settled && self.peers.may_lead(preferred) && self.is_eligible(catalog, group, preferred);
+        eligible.then_some(preferred)
     }
 }
 
@@ -199,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lead_is_not_passed_between_two_that_have_to_go() {
+    fn leadership_does_not_bounce_between_departing_voters() {
         let voters = [1, 2, 3];
         assert_eq!(successors(&[3, 4, 5], &voters, false), [3]);
         assert!(successors(&[4, 5, 6], &voters, false).is_empty());

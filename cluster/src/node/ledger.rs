@@ -14,7 +14,7 @@ use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::{file, StorageOpenError};
-use crate::transport::{Admission, PeerLedger, Run};
+use crate::transport::{NodeRun, PeerAdmission, PeerLedger};
 
 const FILE: &str = "peers";
 /// Node ids remembered; ids are never reused, so this bounds a cluster's life, not its size.
@@ -23,11 +23,11 @@ const NODES_MAX: usize = 10_000;
 pub struct FileLedger {
     /// `None`: what is seen is forgotten with the process.
     path: Option<PathBuf>,
-    seen: Mutex<BTreeMap<NodeId, Seen>>,
+    entries: Mutex<BTreeMap<NodeId, LedgerEntry>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Seen {
+struct LedgerEntry {
     uuid: u128,
     starts: u64,
     boot: u64,
@@ -51,21 +51,21 @@ impl FileLedger {
                 source,
             },
         })?;
-        let seen = match body {
+        let entries = match body {
             Some(body) => codec::decode(&body).map_err(|error| corrupt(error.to_string()))?,
             None => BTreeMap::new(),
         };
         Ok(Self {
             path: Some(path),
-            seen: Mutex::new(seen),
+            entries: Mutex::new(entries),
         })
     }
 
     /// For a process that may not write to its directory.
-    pub fn forgetful() -> Self {
+    pub fn in_memory() -> Self {
         Self {
             path: None,
-            seen: Mutex::default(),
+            entries: Mutex::default(),
         }
     }
 }
@@ -78,75 +78,75 @@ impl FileLedger {
 
     /// What the catalog knows of nodes that this file does not.
     pub fn learn(&self, nodes: impl Iterator<Item = (NodeId, u128)>) {
-        let mut seen = self.lock();
-        let before = seen.len();
+        let mut entries = self.lock();
+        let before = entries.len();
         for (node, uuid) in nodes {
-            if seen.len() < NODES_MAX {
+            if entries.len() < NODES_MAX {
                 // Any run of that directory may be the first that is met.
-                seen.entry(node).or_insert(Seen {
+                entries.entry(node).or_insert(LedgerEntry {
                     uuid,
                     starts: 0,
                     boot: 0,
                 });
             }
         }
-        if seen.len() > before {
-            if let Err(error) = self.save(&seen) {
+        if entries.len() > before {
+            if let Err(error) = self.save(&entries) {
                 tracing::warn!(%error, "what the catalog knows of peers could not be written down");
             }
         }
     }
 
-    fn save(&self, seen: &BTreeMap<NodeId, Seen>) -> io::Result<()> {
+    fn save(&self, entries: &BTreeMap<NodeId, LedgerEntry>) -> io::Result<()> {
         match &self.path {
-            Some(path) => file::replace(path, &codec::encode(seen)),
+            Some(path) => file::replace(path, &codec::encode(entries)),
             None => Ok(()),
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Seen>> {
-        self.seen.lock().expect("nothing panics while it holds the ledger")
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, LedgerEntry>> {
+        self.entries.lock().expect("nothing panics while it holds the ledger")
     }
 }
 
-fn judge(known: &Seen, run: Run) -> Admission {
+fn check_run(known: &LedgerEntry, run: NodeRun) -> PeerAdmission {
     if known.uuid != run.uuid {
-        Admission::OtherDirectory
+        PeerAdmission::OtherDirectory
     } else if run.starts > known.starts || (run.starts == known.starts && run.boot == known.boot) {
-        Admission::Admitted
+        PeerAdmission::Admitted
     } else {
-        Admission::OlderCopy
+        PeerAdmission::OlderCopy
     }
 }
 
 impl PeerLedger for FileLedger {
     /// The first sight of each run waits for the disk; every later one is answered from memory.
-    fn admit(&self, node: NodeId, run: Run) -> Admission {
-        let mut seen = self.lock();
-        let known = seen.get(&node).copied();
+    fn admit(&self, node: NodeId, run: NodeRun) -> PeerAdmission {
+        let mut entries = self.lock();
+        let known = entries.get(&node).copied();
         if let Some(known) = known {
-            let verdict = judge(&known, run);
-            if verdict != Admission::Admitted || run.starts == known.starts {
+            let verdict = check_run(&known, run);
+            if verdict != PeerAdmission::Admitted || run.starts == known.starts {
                 return verdict;
             }
-        } else if seen.len() >= NODES_MAX {
+        } else if entries.len() >= NODES_MAX {
             tracing::error!(node, "peer refused, the ledger holds {NODES_MAX} nodes");
-            return Admission::OtherDirectory;
+            return PeerAdmission::OtherDirectory;
         }
-        let Run { uuid, starts, boot } = run;
-        seen.insert(node, Seen { uuid, starts, boot });
-        match self.save(&seen) {
-            Ok(()) => Admission::Admitted,
+        let NodeRun { uuid, starts, boot } = run;
+        entries.insert(node, LedgerEntry { uuid, starts, boot });
+        match self.save(&entries) {
+            Ok(()) => PeerAdmission::Admitted,
             // A later run of a known directory: an older copy of it is found out a little later.
             Err(error) if known.is_some() => {
                 tracing::error!(node, %error, "the ledger cannot be written");
-                Admission::Admitted
+                PeerAdmission::Admitted
             }
             Err(error) => {
                 // Admitting it without remembering it would let another directory in later.
-                seen.remove(&node);
+                entries.remove(&node);
                 tracing::error!(node, %error, "peer refused, the ledger cannot be written");
-                Admission::OtherDirectory
+                PeerAdmission::OtherDirectory
             }
         }
     }
@@ -155,14 +155,14 @@ impl PeerLedger for FileLedger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Admission::{Admitted, OlderCopy, OtherDirectory};
+    use PeerAdmission::{Admitted, OlderCopy, OtherDirectory};
 
-    fn run(uuid: u128, starts: u64, boot: u64) -> Run {
-        Run { uuid, starts, boot }
+    fn run(uuid: u128, starts: u64, boot: u64) -> NodeRun {
+        NodeRun { uuid, starts, boot }
     }
 
     #[test]
-    fn a_node_is_held_to_the_directory_it_was_first_seen_with() {
+    fn node_is_bound_to_first_seen_directory() {
         let dir = tempfile::tempdir().unwrap();
         let ledger = FileLedger::open(dir.path()).unwrap();
         assert!(ledger.is_empty());
@@ -178,7 +178,7 @@ mod tests {
 
     /// A copy taken before the second run comes back as another second run, or as the first.
     #[test]
-    fn an_older_copy_of_a_directory_is_told_from_its_next_run() {
+    fn older_directory_copy_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let ledger = FileLedger::open(dir.path()).unwrap();
         assert_eq!(ledger.admit(1, run(10, 1, 100)), Admitted);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_catalog_knows_closes_the_gaps_and_nothing_else() {
+    fn catalog_only_fills_missing_entries() {
         let dir = tempfile::tempdir().unwrap();
         let ledger = FileLedger::open(dir.path()).unwrap();
         assert_eq!(ledger.admit(1, run(10, 5, 1)), Admitted);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_cannot_be_remembered_is_not_admitted() {
+    fn node_is_rejected_if_ledger_write_fails() {
         let dir = tempfile::tempdir().unwrap();
         let ledger = FileLedger::open(&dir.path().join("missing")).unwrap();
         assert_eq!(ledger.admit(1, run(10, 1, 1)), OtherDirectory);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_ledger_is_refused() {
+    fn corrupt_ledger_fails_to_open() {
         let dir = tempfile::tempdir().unwrap();
         FileLedger::open(dir.path()).unwrap().admit(1, run(10, 1, 1));
         std::fs::write(dir.path().join(FILE), b"nonsense").unwrap();

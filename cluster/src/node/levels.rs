@@ -9,24 +9,24 @@ use actors::level::Level;
 use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::sync::watch;
 
-use super::peers::Peers;
+use super::peers::PeerRegistry;
 use crate::catalog::{write_catalog, Catalog, CatalogCommand};
-use crate::storage::identity::Identity;
+use crate::storage::identity::DirIdentity;
 
 /// How long all members must have spoken a level before it is used: until then, the former version can come back.
-pub const WAY_BACK: Duration = Duration::from_secs(24 * 3600);
+pub const ROLLBACK_WINDOW: Duration = Duration::from_secs(24 * 3600);
 const TICK: Duration = Duration::from_secs(1);
 
-pub struct Levels {
-    pub peers: Arc<Peers>,
+pub struct FeatureLevelTask {
+    pub peers: Arc<PeerRegistry>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub level: watch::Receiver<Level>,
     pub dir: PathBuf,
     /// Since when this node, as the catalog's leader, sees all members speak a higher level; and which.
-    pub spoken: Mutex<Option<(Level, u64)>>,
+    pub supported_since: Mutex<Option<(Level, u64)>>,
 }
 
-impl Levels {
+impl FeatureLevelTask {
     /// # Errors
     /// The data directory cannot be marked.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
@@ -38,7 +38,7 @@ impl Levels {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
                 changed = level.changed() => changed?,
-                () = crate::grid::sleep(TICK) => {}
+                () = crate::aligned_tick::sleep(TICK) => {}
             }
         }
     }
@@ -46,7 +46,7 @@ impl Levels {
     /// The directory first: from now on, a version that does not know the level must not open it.
     fn follow(&self, level: Level) -> Result<(), TaskError> {
         if level > self.peers.router.level.get() {
-            Identity::mark_level(&self.dir, level)?;
+            DirIdentity::mark_level(&self.dir, level)?;
             self.peers.router.level.raise(level);
             tracing::info!(%level, "the cluster has gone on to a higher feature level");
         }
@@ -56,7 +56,7 @@ impl Levels {
 
     async fn raise(&self) {
         let group = self.peers.service.catalog.get().filter(|group| group.leads());
-        let next = self.catalog.borrow().spoken();
+        let next = self.catalog.borrow().common_level();
         let (Some(group), true) = (group, next > *self.level.borrow()) else {
             return *self.lock() = None;
         };
@@ -68,14 +68,14 @@ impl Levels {
                 now
             }
         };
-        if u128::from(now.saturating_sub(since)) >= WAY_BACK.as_millis() {
-            if let Err(error) = write_catalog(group, &CatalogCommand::Raise(next)).await {
+        if u128::from(now.saturating_sub(since)) >= ROLLBACK_WINDOW.as_millis() {
+            if let Err(error) = write_catalog(group, &CatalogCommand::RaiseLevel(next)).await {
                 tracing::debug!(?error, "the feature level is not raised yet");
             }
         }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<(Level, u64)>> {
-        self.spoken.lock().expect("no holder of this lock panics")
+        self.supported_since.lock().expect("no holder of this lock panics")
     }
 }

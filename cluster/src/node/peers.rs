@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use actors::id::{Gateway, NodeId, ShardId};
+use actors::id::{GatewayId, NodeId, ShardId};
 use actors::ports::{CallError, CallResult, Downlink, ReplyTo};
 use actors::time::Clock;
 use actors::wire::codec;
@@ -12,53 +12,53 @@ use bytes::Bytes;
 
 use super::downlink_counters::DownlinkCounters;
 use super::failover;
-use super::fit::PeerFitness;
+use super::health_monitor::PeerHealth;
 use super::lag_monitor::LagMonitor;
 use crate::api::{DownlinkSink, MethodCall, MethodError, MethodReply};
 use crate::clock::ClusterClock;
-use crate::fitness::{Fitness, Unfit};
-use crate::raft::group::{seeded, Group};
+use crate::fitness::{NodeHealth, NodeHealthIssue};
+use crate::raft::group::{seeded, RaftGroup};
 use crate::raft::{heartbeat, rpc};
-use crate::requests::protocol::{Ask, AskResult};
-use crate::requests::rebuilds::Rebuilds;
-use crate::requests::Service;
+use crate::requests::protocol::{AnyRequest, RpcResult};
+use crate::requests::rebuilds::RebuildRegistry;
+use crate::requests::RequestService;
 use crate::router::protocol::{
-    Form, Leads, KIND_ASK, KIND_ASK_MORE, KIND_CALL, KIND_CALL_MORE, KIND_DOWNLINK, KIND_LEADS, KIND_METHOD, KIND_TIME,
-    KIND_UNFIT,
+    LeadershipAnnouncement, WireFormat, KIND_CALL, KIND_CALL_EXTENDED, KIND_DOWNLINK, KIND_LEADERSHIPS, KIND_METHOD,
+    KIND_REQUEST, KIND_REQUEST_EXTENDED, KIND_TIME, KIND_UNHEALTHY,
 };
 use crate::router::Router;
-use crate::shard::presence::GatewayLife;
+use crate::shard::presence::GatewayLiveness;
 use crate::shard::proposal_scheduler::ProposalScheduler;
-use crate::transport::{Answer, Class, Handler, PeerEvent, Stranger, Transport};
+use crate::transport::{PeerEvent, PeerResponder, TrafficClass, Transport, TransportHandler, UnknownPeer};
 
 /// A peer's process, as last heard of.
 #[derive(Clone, Copy, Debug)]
-pub struct Link {
+pub struct PeerProcess {
     pub boot: u64,
     pub since_ms: u64,
 }
 
-pub struct Peers {
-    pub me: Gateway,
+pub struct PeerRegistry {
+    pub me: GatewayId,
     pub clock: Arc<dyn Clock>,
     pub router: Arc<Router>,
-    pub service: Arc<Service>,
+    pub service: Arc<RequestService>,
     pub downlinks: Arc<dyn DownlinkSink>,
     /// Replicas without state, whose groups are not open.
-    pub rebuilds: Arc<Rebuilds>,
+    pub rebuilds: Arc<RebuildRegistry>,
     /// When the shards led here propose.
     pub proposals: Arc<ProposalScheduler>,
     /// How late the arbiters are.
     pub lag: Arc<LagMonitor>,
-    groups: RwLock<BTreeMap<ShardId, Group>>,
-    links: Mutex<BTreeMap<NodeId, Link>>,
+    groups: RwLock<BTreeMap<ShardId, RaftGroup>>,
+    links: Mutex<BTreeMap<NodeId, PeerProcess>>,
     /// Peers whose process is known to have ended.
     gone: Mutex<BTreeSet<NodeId>>,
     /// What holds this node back.
-    pub fitness: Arc<Fitness>,
+    pub health: Arc<NodeHealth>,
     /// What holds the others back, as they say.
-    pub peer_fitness: PeerFitness,
-    stranger: Mutex<Option<Stranger>>,
+    pub peer_health: PeerHealth,
+    stranger: Mutex<Option<UnknownPeer>>,
     pub downlink_counters: Arc<DownlinkCounters>,
     /// Where peers' clocks are told to.
     pub time: OnceLock<Arc<ClusterClock>>,
@@ -69,12 +69,12 @@ pub struct Peers {
     runtime: OnceLock<tokio::runtime::Handle>,
 }
 
-impl Peers {
+impl PeerRegistry {
     pub fn new(
-        me: Gateway,
+        me: GatewayId,
         clock: Arc<dyn Clock>,
         router: Arc<Router>,
-        service: Arc<Service>,
+        service: Arc<RequestService>,
         downlinks: Arc<dyn DownlinkSink>,
         arbiters: usize,
     ) -> Self {
@@ -90,8 +90,8 @@ impl Peers {
             groups: RwLock::default(),
             links: Mutex::default(),
             gone: Mutex::default(),
-            fitness: Arc::default(),
-            peer_fitness: PeerFitness::default(),
+            health: Arc::default(),
+            peer_health: PeerHealth::default(),
             stranger: Mutex::default(),
             downlink_counters: Arc::default(),
             time: OnceLock::new(),
@@ -103,11 +103,11 @@ impl Peers {
     }
 
     /// To be called where the transport will run.
-    pub fn runs_here(&self) {
+    pub fn bind_runtime(&self) {
         let _ = self.runtime.set(tokio::runtime::Handle::current());
     }
 
-    pub fn add(&self, group: Group) {
+    pub fn add(&self, group: RaftGroup) {
         self.groups
             .write()
             .expect("no holder of this lock panics")
@@ -123,13 +123,13 @@ impl Peers {
     }
 
     /// No longer a peer: what was known of its process is over.
-    pub fn forget(&self, peer: NodeId) {
+    pub fn remove_peer(&self, peer: NodeId) {
         self.links.lock().expect("no holder of this lock panics").remove(&peer);
         self.gone.lock().expect("no holder of this lock panics").remove(&peer);
-        self.peer_fitness.forget(peer);
+        self.peer_health.remove(peer);
     }
 
-    pub fn groups(&self) -> Vec<Group> {
+    pub fn groups(&self) -> Vec<RaftGroup> {
         self.groups
             .read()
             .expect("no holder of this lock panics")
@@ -138,7 +138,7 @@ impl Peers {
             .collect()
     }
 
-    pub fn link(&self, peer: NodeId) -> Option<Link> {
+    pub fn link(&self, peer: NodeId) -> Option<PeerProcess> {
         self.links
             .lock()
             .expect("no holder of this lock panics")
@@ -162,32 +162,32 @@ impl Peers {
 
     /// Of the cluster's nodes that this one did not know when they dialed it, the one with the latest
     /// catalog.
-    pub fn stranger(&self) -> Option<Stranger> {
+    pub fn stranger(&self) -> Option<UnknownPeer> {
         *self.stranger.lock().expect("no holder of this lock panics")
     }
 
     /// What is known of the process behind a connection.
-    pub fn gateway_life(&self, gateway: Gateway) -> GatewayLife {
+    pub fn gateway_life(&self, gateway: GatewayId) -> GatewayLiveness {
         let known = if gateway.node == self.me.node {
             Some(self.me.boot)
         } else {
             self.link(gateway.node).map(|l| l.boot)
         };
         match known {
-            Some(boot) if boot == gateway.boot => GatewayLife::Alive,
-            Some(_) => GatewayLife::Gone,
-            None => GatewayLife::Silent,
+            Some(boot) if boot == gateway.boot => GatewayLiveness::Alive,
+            Some(_) => GatewayLiveness::Exited,
+            None => GatewayLiveness::Unreachable,
         }
     }
 
-    pub fn deliver(&self, note: Downlink, transport: &Transport) {
-        if note.gateway == self.me {
-            self.downlinks.deliver(note);
-        } else if note.gateway.node != self.me.node {
-            let body = Bytes::from(codec::encode(&note));
-            self.downlink_counters.sending(note.gateway.node);
-            if let Err(error) = transport.notify(note.gateway.node, Class::Device, KIND_DOWNLINK, body) {
-                tracing::debug!(device = %note.key, %error, "downlink not sent");
+    pub fn deliver(&self, downlink: Downlink, transport: &Transport) {
+        if downlink.gateway == self.me {
+            self.downlinks.deliver(downlink);
+        } else if downlink.gateway.node != self.me.node {
+            let body = Bytes::from(codec::encode(&downlink));
+            self.downlink_counters.record_sent(downlink.gateway.node);
+            if let Err(error) = transport.notify(downlink.gateway.node, TrafficClass::Device, KIND_DOWNLINK, body) {
+                tracing::debug!(device = %downlink.key, %error, "downlink not sent");
             }
         }
     }
@@ -200,7 +200,7 @@ impl Peers {
         }
     }
 
-    fn raft(&self, from: NodeId, kind: u8, body: Bytes, answer: Answer) {
+    fn serve_raft(&self, from: NodeId, kind: u8, body: Bytes, answer: PeerResponder) {
         let Some((shard, body)) = rpc::open_envelope(body) else {
             return;
         };
@@ -224,7 +224,7 @@ impl Peers {
         });
     }
 
-    fn heartbeat(&self, from: NodeId, body: &[u8], answer: Answer) {
+    fn heartbeat(&self, from: NodeId, body: &[u8], answer: PeerResponder) {
         let runs = self.lag.running();
         let groups = self.groups.read().expect("no holder of this lock panics");
         if let Some(answered) = heartbeat::answer(from, body, |shard| groups.get(&shard).filter(|_| runs(shard))) {
@@ -232,31 +232,31 @@ impl Peers {
         }
     }
 
-    fn call(&self, from: NodeId, form: Form, body: &[u8], answer: Answer) {
+    fn call(&self, from: NodeId, form: WireFormat, body: &[u8], answer: PeerResponder) {
         #[cfg_attr(not(feature = "planted"), allow(unused_mut))]
         let Ok(mut call) = form.decode_call(body) else {
             return;
         };
         #[cfg(feature = "planted")]
-        let dropped = self.planted.strikes(from, &mut call);
+        let dropped = self.planted.maybe_drop(from, &mut call);
         let shard = self.router.shard_of(&call.key);
         if let Some(trace) = &call.trace {
             tracing::debug!(%trace, from, device = %call.key, %shard, "forwarded command");
         }
         if call.epoch > self.router.epoch() && self.router.handle(shard).is_none() {
             // Our map is the stale one; the sender will come again.
-            return answer_call(form, answer, Err(CallError::NotLeader { shard, leader: None }));
+            return respond_to_call(form, answer, Err(CallError::NotLeader { shard, leader: None }));
         }
         #[cfg(feature = "planted")]
         if dropped {
-            let reply = ReplyTo::new(move |result| answer_call(form, answer, super::planted::acknowledged(result)));
-            return self.router.submit_here(shard, call.key, call.command, reply);
+            let reply = ReplyTo::new(move |result| respond_to_call(form, answer, super::planted::acknowledged(result)));
+            return self.router.submit_local(shard, call.key, call.command, reply);
         }
-        let reply = ReplyTo::new(move |result| answer_call(form, answer, result));
-        self.router.submit_here(shard, call.key, call.command, reply);
+        let reply = ReplyTo::new(move |result| respond_to_call(form, answer, result));
+        self.router.submit_local(shard, call.key, call.command, reply);
     }
 
-    fn method(&self, from: NodeId, body: &[u8], answer: Answer) {
+    fn method(&self, from: NodeId, body: &[u8], answer: PeerResponder) {
         let Ok(call) = codec::decode::<MethodCall>(body) else {
             return;
         };
@@ -272,72 +272,80 @@ impl Peers {
         }
     }
 
-    fn ask(&self, form: Form, body: &[u8], answer: Answer) {
-        let Ok(ask) = codec::decode::<Ask>(body) else { return };
+    fn serve_request(&self, form: WireFormat, body: &[u8], answer: PeerResponder) {
+        let Ok(ask) = codec::decode::<AnyRequest>(body) else {
+            return;
+        };
         let service = self.service.clone();
         self.spawn(async move {
-            let result: AskResult = ask.answer(&service).await;
-            answer.send(Bytes::from(form.encode_told(&result)));
+            let result: RpcResult = ask.answer(&service).await;
+            answer.send(Bytes::from(form.encode_response(&result)));
         });
     }
 }
 
-fn answer_call(form: Form, answer: Answer, result: CallResult) {
-    answer.send(Bytes::from(form.encode_answer(&result)));
+fn respond_to_call(form: WireFormat, answer: PeerResponder, result: CallResult) {
+    answer.send(Bytes::from(form.encode_call_result(&result)));
 }
 
 /// The transport's handler; owns nothing else, so that tests can hand in their own.
-pub struct PeerHandler(pub Arc<Peers>);
+pub struct PeerHandler(pub Arc<PeerRegistry>);
 
-impl Handler for PeerHandler {
-    fn request(&self, from: NodeId, class: Class, kind: u8, body: Bytes, answer: Answer) {
+impl TransportHandler for PeerHandler {
+    fn request(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes, answer: PeerResponder) {
         match (class, kind) {
-            (Class::Device, KIND_CALL) => self.0.call(from, Form::First, &body, answer),
-            (Class::Device, KIND_CALL_MORE) => self.0.call(from, Form::More, &body, answer),
-            (Class::Device, KIND_ASK) => self.0.ask(Form::First, &body, answer),
-            (Class::Device | Class::Snapshot, KIND_ASK_MORE) => self.0.ask(Form::More, &body, answer),
-            (Class::Device, KIND_METHOD) => self.0.method(from, &body, answer),
-            (Class::Control, rpc::KIND_HEARTBEAT) => self.0.heartbeat(from, &body, answer),
-            (Class::Append | Class::Control | Class::Snapshot, kind) => {
-                if class == Class::Append {
+            (TrafficClass::Device, KIND_CALL) => self.0.call(from, WireFormat::Original, &body, answer),
+            (TrafficClass::Device, KIND_CALL_EXTENDED) => self.0.call(from, WireFormat::Extended, &body, answer),
+            (TrafficClass::Device, KIND_REQUEST) => self.0.serve_request(WireFormat::Original, &body, answer),
+            (TrafficClass::Device | TrafficClass::Snapshot, KIND_REQUEST_EXTENDED) => {
+                self.0.serve_request(WireFormat::Extended, &body, answer)
+            }
+            (TrafficClass::Device, KIND_METHOD) => self.0.method(from, &body, answer),
+            (TrafficClass::Control, rpc::KIND_HEARTBEAT) => self.0.heartbeat(from, &body, answer),
+            (TrafficClass::Append | TrafficClass::Control | TrafficClass::Snapshot, kind) => {
+                if class == TrafficClass::Append {
                     self.0.proposals.nudge();
                 }
-                self.0.raft(from, kind, body, answer)
+                self.0.serve_raft(from, kind, body, answer)
             }
             _ => tracing::debug!(from, kind, "request of an unknown kind"),
         }
     }
 
-    fn notice(&self, from: NodeId, class: Class, kind: u8, body: Bytes) {
+    fn on_message(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes) {
         match (class, kind) {
-            (Class::Device, KIND_DOWNLINK) => {
+            (TrafficClass::Device, KIND_DOWNLINK) => {
                 self.0.downlink_counters.received(from);
-                if let Ok(note) = codec::decode::<Downlink>(&body) {
-                    if note.gateway == self.0.me {
-                        self.0.downlinks.deliver(note);
+                if let Ok(downlink) = codec::decode::<Downlink>(&body) {
+                    if downlink.gateway == self.0.me {
+                        self.0.downlinks.deliver(downlink);
                     }
                 }
             }
-            (Class::Device, KIND_TIME) => {
+            (TrafficClass::Device, KIND_TIME) => {
                 if let Some(time) = self.0.time.get() {
-                    time.told(from, &body);
+                    time.on_time_report(from, &body);
                 }
             }
-            (Class::Device, KIND_LEADS) => {
-                if let Ok(told) = codec::decode::<Leads>(&body) {
-                    self.0.router.told(from, &told.leads);
-                    if self.0.downlink_counters.announced(from, told.boot, told.downlinks_sent) {
+            (TrafficClass::Device, KIND_LEADERSHIPS) => {
+                if let Ok(announcement) = codec::decode::<LeadershipAnnouncement>(&body) {
+                    self.0.router.on_peer_leaderships(from, &announcement.leads);
+                    if self
+                        .0
+                        .downlink_counters
+                        .on_announcement(from, announcement.boot, announcement.downlinks_sent)
+                    {
                         tracing::info!(
                             from,
                             "downlinks to connections here were lost; the gateway asks for them again"
                         );
-                        self.0.downlinks.missed(from);
+                        self.0.downlinks.on_downlinks_lost(from);
                     }
                 }
             }
-            (Class::Device, KIND_UNFIT) => {
-                if let Ok(unfit) = codec::decode::<Vec<Unfit>>(&body) {
-                    self.0.peer_fitness.note(from, self.0.clock.monotonic_ms(), unfit);
+            (TrafficClass::Device, KIND_UNHEALTHY) => {
+                if let Ok(unfit) = codec::decode::<Vec<NodeHealthIssue>>(&body) {
+                    self.0.peer_health.record(from, self.0.clock.monotonic_ms(), unfit);
                 }
             }
             _ => tracing::debug!(from, kind, "notice of an unknown kind"),
@@ -364,7 +372,7 @@ impl Handler for PeerHandler {
                 self.0.planted.connected(peer);
                 links.insert(
                     peer,
-                    Link {
+                    PeerProcess {
                         boot,
                         since_ms: self.0.clock.monotonic_ms(),
                     },
@@ -376,7 +384,7 @@ impl Handler for PeerHandler {
             PeerEvent::ProcessGone => {
                 links.remove(&peer);
                 drop(links);
-                self.0.router.gone(peer);
+                self.0.router.on_peer_exit(peer);
                 let peers = self.0.clone();
                 self.0.spawn(async move { failover::take_over(&peers, peer).await });
             }
@@ -387,7 +395,7 @@ impl Handler for PeerHandler {
         self.0.router.epoch()
     }
 
-    fn stranger(&self, stranger: Stranger) {
+    fn on_unknown_peer(&self, stranger: UnknownPeer) {
         let mut latest = self.0.stranger.lock().expect("no holder of this lock panics");
         if latest.is_none_or(|known| known.epoch < stranger.epoch) {
             *latest = Some(stranger);

@@ -9,18 +9,18 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::shell::LivePolicy;
 use tokio::sync::watch;
 
-use crate::catalog::{Definitions, Jobs, Tenants};
+use crate::catalog::{Definitions, JobRegistry, Tenants};
 use crate::freshness::{CatalogState, CatalogVersion, Freshness};
-use crate::rules::Library;
+use crate::rules::DefinitionCache;
 
 pub struct PolicyInstaller {
     pub tenants: watch::Receiver<Arc<Tenants>>,
-    pub jobs: watch::Receiver<Arc<Jobs>>,
+    pub jobs: watch::Receiver<Arc<JobRegistry>>,
     pub definitions: watch::Receiver<Arc<Definitions>>,
     pub level: watch::Receiver<Level>,
     pub freshness: Arc<Freshness>,
     pub policy: LivePolicy,
-    pub library: Mutex<Library>,
+    pub library: Mutex<DefinitionCache>,
 }
 
 impl PolicyInstaller {
@@ -87,12 +87,12 @@ impl PolicyInstaller {
 
         let mut standing = jobs.standing();
         standing.level = *self.level.borrow();
-        (standing.is_behind, standing.disabled) = (is_behind, disabled.clone());
+        (standing.is_stale, standing.disabled) = (is_behind, disabled.clone());
         let mut library = self.library.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut book = library.read(&definitions);
-        (book.is_behind, book.disabled) = (is_behind, disabled);
+        let mut rule_set = library.read(&definitions);
+        (rule_set.is_behind, rule_set.disabled) = (is_behind, disabled);
         for tenant in tenants.all() {
-            book.set_tenant_changed(tenant.id, tenant.updated);
+            rule_set.set_tenant_changed(tenant.id, tenant.updated);
             standing.tenant_changed.insert(tenant.id, tenant.updated);
         }
 
@@ -102,8 +102,8 @@ impl PolicyInstaller {
             definitions: definitions.version,
         };
         self.freshness.install(version, || {
-            self.policy.stand(Arc::new(standing));
-            self.policy.watch(Arc::new(book));
+            self.policy.set_jobs(Arc::new(standing));
+            self.policy.set_rules(Arc::new(rule_set));
         });
     }
 }

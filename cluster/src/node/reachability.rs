@@ -13,11 +13,11 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use futures::future::join_all;
 use tokio::sync::watch;
 
-use super::peers::Peers;
+use super::peers::PeerRegistry;
 use crate::catalog::Catalog;
-use crate::fitness::Reason;
+use crate::fitness::UnhealthyReason;
 use crate::requests::node::ReachableLeaders;
-use crate::requests::Asking;
+use crate::requests::RpcClient;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,8 +25,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const ROUNDS_MIN: u32 = 5;
 
 pub struct ReachabilityMonitor {
-    pub peers: Arc<Peers>,
-    pub asking: Arc<Asking>,
+    pub peers: Arc<PeerRegistry>,
+    pub rpc: Arc<RpcClient>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
 }
 
@@ -37,7 +37,7 @@ impl ReachabilityMonitor {
         let mut rounds = 0_u32;
         loop {
             let round = async {
-                crate::grid::sleep(INTERVAL).await;
+                crate::aligned_tick::sleep(INTERVAL).await;
                 self.unreachable_leaders().await
             };
             let leaders = tokio::select! {
@@ -53,20 +53,20 @@ impl ReachabilityMonitor {
                 let nodes: Vec<String> = leaders.iter().map(ToString::to_string).collect();
                 format!("no direct or relayed connection to node {}", nodes.join(", "))
             });
-            self.peers.fitness.note(Reason::ShardUnreachable, detail);
+            self.peers.health.report(UnhealthyReason::ShardUnreachable, detail);
         }
     }
 
     async fn unreachable_leaders(&self) -> BTreeSet<NodeId> {
         let peers = &self.peers;
         let catalog = self.catalog.borrow().clone();
-        let is_silent = |node: &NodeId| !peers.is_connected(*node) && !peers.is_gone(*node);
-        let has_silent_member = catalog.members().any(|(node, _)| is_silent(&node));
+        let is_unreachable = |node: &NodeId| !peers.is_connected(*node) && !peers.is_gone(*node);
+        let has_silent_member = catalog.members().any(|(node, _)| is_unreachable(&node));
         if !has_silent_member || peers.router.level.get() < Level::REACHABLE_LEADERS {
             return BTreeSet::new();
         }
-        let query = |peer| self.asking.node(peer, ReachableLeaders, PEER_TIMEOUT);
+        let query = |peer| self.rpc.node(peer, ReachableLeaders, PEER_TIMEOUT);
         let answers = join_all(peers.connected().into_iter().map(query)).await;
-        answers.into_iter().flatten().flatten().filter(is_silent).collect()
+        answers.into_iter().flatten().flatten().filter(is_unreachable).collect()
     }
 }

@@ -10,26 +10,26 @@ use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
 
-use super::replicas::Replicas;
+use super::replicas::ReplicaManager;
 use crate::raft::log;
 use crate::raft::machine::GroupShared;
-use crate::raft::snapshot::Receiver;
-use crate::requests::node::Report;
-use crate::requests::rebuilds::Rebuild;
+use crate::raft::snapshot::SnapshotReceiver;
+use crate::requests::node::GetNodeReport;
+use crate::requests::rebuilds::ReplicaRebuild;
 use crate::requests::replicas::SendState;
 
 /// Shards that are rebuilt at the same time.
-pub const AT_ONCE: usize = 2;
+pub const REBUILD_CONCURRENCY: usize = 2;
 /// A sender that has sent nothing for so long is given up.
 const STALL: Duration = Duration::from_secs(15);
 /// For so long nobody who could send has come any further: it is not there any more.
-const HOPELESS_AFTER: Duration = Duration::from_secs(30);
+const UNRECOVERABLE_AFTER: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
 /// Between rounds in which nobody could send.
 const ROUND_PAUSE: Duration = Duration::from_millis(300);
-const ASK_DEADLINE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Replicas {
+impl ReplicaManager {
     /// How far the state must at least reach, if it does not: what is purged from the log is
     /// nowhere else on this node.
     ///
@@ -42,14 +42,14 @@ impl Replicas {
     }
 
     /// Announces a replica that will be rebuilt, so that status tells of it while it waits.
-    pub fn announce_rebuild(&self, shared: Arc<GroupShared>, needed: u64) -> Arc<Rebuild> {
-        tracing::warn!(shard = %shared.shard, needed, "state lost, rebuilding it from another replica");
-        let rebuild = Arc::new(Rebuild {
-            receiver: Receiver::new(shared.clone(), self.space_for_copy_of(shared.shard)),
+    pub fn announce_rebuild(&self, shared: Arc<GroupShared>, required_index: u64) -> Arc<ReplicaRebuild> {
+        tracing::warn!(shard = %shared.shard, needed = required_index, "state lost, rebuilding it from another replica");
+        let rebuild = Arc::new(ReplicaRebuild {
+            receiver: SnapshotReceiver::new(shared.clone(), self.snapshot_space_check(shared.shard)),
             shared,
-            needed,
+            required_index,
             source: AtomicU64::new(0),
-            nobody_has_it: AtomicBool::new(false),
+            has_no_source: AtomicBool::new(false),
         });
         self.peers.rebuilds.add(rebuild.clone());
         rebuild
@@ -60,22 +60,22 @@ impl Replicas {
     ///
     /// # Errors
     /// The own disk failed, or there is no other replica.
-    pub async fn rebuild(&self, rebuild: &Rebuild, sources: &[NodeId]) -> io::Result<()> {
+    pub async fn rebuild(&self, rebuild: &ReplicaRebuild, sources: &[NodeId]) -> io::Result<()> {
         let shard = rebuild.shared.shard;
         // Without the catalog nobody knows for certain who there is; but whom this node has met may still dial it.
-        let may_come = shard == ShardId::CATALOG && !self.ledger.is_empty();
-        if sources.iter().all(|id| *id == self.peers.me.node) && !may_come {
-            return Err(self.nobody_has(rebuild));
+        let peer_may_connect = shard == ShardId::CATALOG && !self.ledger.is_empty();
+        if sources.iter().all(|id| *id == self.peers.me.node) && !peer_may_connect {
+            return Err(self.unrecoverable_error(rebuild));
         }
-        let (mut last_heard, mut since) = (None, tokio::time::Instant::now());
+        let (mut last_progress, mut since) = (None, tokio::time::Instant::now());
         while !rebuild.is_done() {
             for source in sources.iter().filter(|id| **id != self.peers.me.node) {
-                let ask = SendState {
+                let request = SendState {
                     shard,
                     to: self.peers.me.node,
-                    at_least: rebuild.needed,
+                    at_least: rebuild.required_index,
                 };
-                match self.asking.node(*source, ask, ASK_DEADLINE).await {
+                match self.rpc.node(*source, request, REQUEST_TIMEOUT).await {
                     Ok(_) => self.receive(rebuild, *source).await,
                     Err(error) => tracing::debug!(%shard, source, %error, "cannot send its state"),
                 }
@@ -86,12 +86,12 @@ impl Replicas {
             if rebuild.is_done() {
                 break;
             }
-            let heard = self.how_far(rebuild, sources).await;
-            if heard != last_heard || heard.is_none() {
-                (last_heard, since) = (heard, tokio::time::Instant::now());
+            let progress = self.source_progress(rebuild, sources).await;
+            if progress != last_progress || progress.is_none() {
+                (last_progress, since) = (progress, tokio::time::Instant::now());
             }
-            let hopeless = since.elapsed() > HOPELESS_AFTER;
-            if hopeless && !rebuild.nobody_has_it.swap(hopeless, Ordering::Relaxed) {
+            let is_unrecoverable = since.elapsed() > UNRECOVERABLE_AFTER;
+            if is_unrecoverable && !rebuild.has_no_source.swap(is_unrecoverable, Ordering::Relaxed) {
                 tracing::error!(%shard, "{}", rebuild.describe());
             }
             tokio::time::sleep(ROUND_PAUSE).await;
@@ -103,22 +103,25 @@ impl Replicas {
     }
 
     /// How far each of the others has come, if none has come far enough; `None` also when one does not answer.
-    async fn how_far(&self, rebuild: &Rebuild, sources: &[NodeId]) -> Option<Vec<u64>> {
-        let mut far = Vec::new();
+    async fn source_progress(&self, rebuild: &ReplicaRebuild, sources: &[NodeId]) -> Option<Vec<u64>> {
+        let mut indexes = Vec::new();
         for source in sources.iter().filter(|id| **id != self.peers.me.node) {
-            let Ok(report) = self.asking.node(*source, Report, ASK_DEADLINE).await else {
+            let Ok(report) = self.rpc.node(*source, GetNodeReport, REQUEST_TIMEOUT).await else {
                 return None;
             };
             let mut shards = report.shards.iter().chain(&report.catalog);
             let row = shards.find(|row| row.id == rebuild.shared.shard)?;
-            far.push(row.applied);
+            indexes.push(row.applied);
         }
-        far.iter().all(|applied| *applied < rebuild.needed).then_some(far)
+        indexes
+            .iter()
+            .all(|applied| *applied < rebuild.required_index)
+            .then_some(indexes)
     }
 
     /// Of state whose only replica is this one.
-    fn nobody_has(&self, rebuild: &Rebuild) -> io::Error {
-        let (shard, needed) = (rebuild.shared.shard, rebuild.needed);
+    fn unrecoverable_error(&self, rebuild: &ReplicaRebuild) -> io::Error {
+        let (shard, needed) = (rebuild.shared.shard, rebuild.required_index);
         let applied = rebuild.shared.with_meta(crate::raft::machine::GroupMeta::applied_index);
         let dir = self.env.config.data_dir.display();
         let text = format!(
@@ -130,13 +133,13 @@ impl Replicas {
     }
 
     /// Waits until the state is there, or its sender has fallen silent.
-    async fn receive(&self, rebuild: &Rebuild, source: NodeId) {
+    async fn receive(&self, rebuild: &ReplicaRebuild, source: NodeId) {
         rebuild.source.store(source, Ordering::Relaxed);
-        let (mut seen, mut silent) = (rebuild.receiver.bytes_received(), Duration::ZERO);
-        while !rebuild.is_done() && silent < STALL {
+        let (mut seen, mut idle) = (rebuild.receiver.bytes_received(), Duration::ZERO);
+        while !rebuild.is_done() && idle < STALL {
             tokio::time::sleep(POLL).await;
             let now = rebuild.receiver.bytes_received();
-            silent = if now == seen { silent + POLL } else { Duration::ZERO };
+            idle = if now == seen { idle + POLL } else { Duration::ZERO };
             seen = now;
         }
         rebuild.source.store(0, Ordering::Relaxed);

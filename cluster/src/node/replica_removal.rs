@@ -10,34 +10,34 @@ use std::time::Duration;
 
 use actors::id::ShardId;
 
-use super::replicas::Replicas;
-use crate::raft::group::Group;
-use crate::requests::catalog::Holders;
+use super::replicas::ReplicaManager;
+use crate::raft::group::RaftGroup;
+use crate::requests::catalog::GetShardHolders;
 
 /// How long the catalog's leader may take to say it while the replica goes on …
-const PATIENCE: Duration = Duration::from_secs(2);
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// … and while it hears nobody: it may be a voter after all, and missed.
-const PATIENCE_DEAF: Duration = Duration::from_millis(500);
+const SECOND_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl Replicas {
+impl ReplicaManager {
     /// `false`: the replica goes on; whoever could say that it may go does not answer, or says otherwise.
     /// `true`: it hears its peers no more, and may be wiped.
-    pub(super) async fn may_remove_replica(&self, group: &Group) -> bool {
+    pub(super) async fn may_remove_replica(&self, group: &RaftGroup) -> bool {
         let shard = group.shard;
-        let hear = |hears: bool| match hears {
+        let set_connected = |is_connected: bool| match is_connected {
             true => self.peers.add(group.clone()),
             false => self.peers.remove(shard),
         };
-        let asked = self.is_reassigned(shard, PATIENCE);
-        let asked_again = self.is_reassigned(shard, PATIENCE_DEAF);
-        is_removable(asked, asked_again, hear).await
+        let first_check = self.is_reassigned(shard, FIRST_CHECK_TIMEOUT);
+        let second_check = self.is_reassigned(shard, SECOND_CHECK_TIMEOUT);
+        is_removable(first_check, second_check, set_connected).await
     }
 
     /// The catalog's leader says, now, that this node shall not have the shard. A copy of the
     /// catalog that is out of date must never cost a replica.
-    async fn is_reassigned(&self, shard: ShardId, patience: Duration) -> bool {
-        let ask = Holders { shard };
-        match self.asking.leader(ShardId::CATALOG, ask, patience).await {
+    async fn is_reassigned(&self, shard: ShardId, timeout: Duration) -> bool {
+        let request = GetShardHolders { shard };
+        match self.rpc.leader(ShardId::CATALOG, request, timeout).await {
             Ok(holders) => !holders.is_empty() && !holders.contains(&self.peers.me.node),
             _ => false,
         }
@@ -45,19 +45,19 @@ impl Replicas {
 }
 
 async fn is_removable(
-    asked: impl Future<Output = bool>,
-    asked_again: impl Future<Output = bool>,
-    hear: impl Fn(bool),
+    first_check: impl Future<Output = bool>,
+    second_check: impl Future<Output = bool>,
+    set_connected: impl Fn(bool),
 ) -> bool {
-    if !asked.await {
+    if !first_check.await {
         return false;
     }
-    hear(false);
-    let gone = asked_again.await;
-    if !gone {
-        hear(true);
+    set_connected(false);
+    let is_confirmed = second_check.await;
+    if !is_confirmed {
+        set_connected(true);
     }
-    gone
+    is_confirmed
 }
 
 #[cfg(test)]
@@ -68,23 +68,26 @@ mod tests {
 
     /// What becomes of a replica whose node is asked for again, or not, just after the first answer; and
     /// what it was told to do.
-    async fn removed(first: bool, wanted_again: bool) -> (bool, Vec<bool>) {
-        let (wanted, told) = (Cell::new(!first), RefCell::new(Vec::new()));
-        let asked = async {
-            let gone = !wanted.get();
-            wanted.set(wanted.get() || wanted_again);
-            gone
+    async fn removed(first: bool, assigned_again: bool) -> (bool, Vec<bool>) {
+        let (assigned, changes) = (Cell::new(!first), RefCell::new(Vec::new()));
+        let first_check = async {
+            let is_confirmed = !assigned.get();
+            assigned.set(assigned.get() || assigned_again);
+            is_confirmed
         };
-        let asked_again = async {
-            assert_eq!(*told.borrow(), [false], "asked while it still hears");
-            !wanted.get()
+        let second_check = async {
+            assert_eq!(*changes.borrow(), [false], "asked while it still hears");
+            !assigned.get()
         };
-        let gone = is_removable(asked, asked_again, |hears| told.borrow_mut().push(hears)).await;
-        (gone, told.into_inner())
+        let is_confirmed = is_removable(first_check, second_check, |is_connected| {
+            changes.borrow_mut().push(is_connected)
+        })
+        .await;
+        (is_confirmed, changes.into_inner())
     }
 
     #[tokio::test]
-    async fn a_replica_that_is_wanted_again_meanwhile_stays_and_serves() {
+    async fn reassigned_replica_is_kept_and_reconnected() {
         assert_eq!(removed(true, true).await, (false, vec![false, true]));
         assert_eq!(removed(true, false).await, (true, vec![false]));
         assert_eq!(removed(false, false).await, (false, vec![]), "it was not disturbed");

@@ -8,28 +8,28 @@ use std::time::Duration;
 use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use actors::ports::CallError;
-use actors::shell::supervisor::{Restart, StopSignal, Supervisor, SupervisorHandle, Task, TaskError};
+use actors::shell::supervisor::{RestartPolicy, StopSignal, SupervisedTask, Supervisor, SupervisorHandle, TaskError};
 use futures::future::BoxFuture;
 use futures::StreamExt;
 use tokio::sync::{oneshot, watch, Mutex};
 
-use super::damage_handler::DamageHandler;
+use super::damage_handler::NodeCorruptionHandler;
 use super::lag_monitor::arbiter_of;
 use super::ledger::FileLedger;
-use super::peers::Peers;
-use super::rebuild::AT_ONCE;
-use crate::api::StartError;
-use crate::background::Background;
-use crate::catalog::{Catalog, CatalogApply, CatalogCommand, NodeRecord, Placement, Stage, Watched};
-use crate::fatal::Fatal;
-use crate::raft::group::{seeded, Group, GroupError, Parts};
-use crate::raft::machine::{Apply, GroupShared};
+use super::peers::PeerRegistry;
+use super::rebuild::REBUILD_CONCURRENCY;
+use crate::api::ClusterStartError;
+use crate::background::BackgroundWorker;
+use crate::catalog::{Catalog, CatalogApply, CatalogCommand, CatalogWatches, NodeRecord, NodeStage, Placement};
+use crate::fatal::FatalError;
+use crate::raft::group::{seeded, GroupError, RaftGroup, RaftGroupDeps};
+use crate::raft::machine::{GroupApplication, GroupShared};
 use crate::raft::{log, retire};
 use crate::requests::catalog::ChangeCatalog;
-use crate::requests::rebuilds::Rebuild;
-use crate::requests::Asking;
+use crate::requests::rebuilds::ReplicaRebuild;
+use crate::requests::RpcClient;
 use crate::shard::apply::ShardApply;
-use crate::shard::runtime::{mailbox, Runtime, ShardEnv};
+use crate::shard::runtime::{mailbox, ShardEnv, ShardRuntime};
 use crate::storage::disk_space::HasSpace;
 use crate::storage::known_peers::KnownPeers;
 use crate::storage::reserve::DiskLevel;
@@ -37,47 +37,47 @@ use crate::storage::{LogStore, StateStore};
 use crate::transport::Transport;
 
 /// Restarts of one shard's runtime within the window, before the process ends.
-const SHARD_RESTARTS: Restart = Restart::Always {
+const SHARD_RESTARTS: RestartPolicy = RestartPolicy::Always {
     max: 5,
     within_ms: 60_000,
 };
 /// How long a replica that is given back may take to come to rest.
 const CLOSE_GRACE: Duration = Duration::from_secs(5);
 /// How often the catalog is looked at when nothing in it changes.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct Replicas {
+pub struct ReplicaManager {
     pub env: Arc<ShardEnv>,
-    pub peers: Arc<Peers>,
+    pub peers: Arc<PeerRegistry>,
     pub transport: Transport,
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
-    pub background: Arc<Background>,
-    pub hashing: Arc<Background>,
+    pub background: Arc<BackgroundWorker>,
+    pub hashing: Arc<BackgroundWorker>,
     pub arbiters: Vec<actix_rt::ArbiterHandle>,
-    pub asking: Arc<Asking>,
+    pub rpc: Arc<RpcClient>,
     pub node_uuid: u128,
     /// This directory was empty at start.
     pub fresh: bool,
-    pub damage_handler: Arc<DamageHandler>,
+    pub damage_handler: Arc<NodeCorruptionHandler>,
     pub ledger: Arc<FileLedger>,
     /// Until its group is opened.
     pub catalog: Mutex<Option<CatalogApply>>,
     pub open: Mutex<BTreeMap<ShardId, OpenShard>>,
     /// Shards that are opened once another replica has sent their state.
-    pub lacking: std::sync::Mutex<BTreeSet<ShardId>>,
+    pub pending_rebuilds: std::sync::Mutex<BTreeSet<ShardId>>,
 }
 
 /// A replica that lost its state, and whom to ask for it.
-struct Lacking {
-    rebuild: Arc<Rebuild>,
+struct PendingRebuild {
+    rebuild: Arc<ReplicaRebuild>,
     shared: Arc<GroupShared>,
     sources: Vec<NodeId>,
 }
 
 /// A replica that runs here.
 pub struct OpenShard {
-    group: Group,
+    group: RaftGroup,
     stop: watch::Sender<bool>,
     supervisor: SupervisorHandle,
 }
@@ -98,22 +98,24 @@ pub async fn run_on<T: Send + 'static>(
         .map_err(|_| "the task ended without a result: it panicked, or its arbiter stopped".into())
 }
 
-fn start_error(dir: &std::path::Path, error: GroupError) -> StartError {
+fn start_error(dir: &std::path::Path, error: GroupError) -> ClusterStartError {
     match error {
-        GroupError::Disk { source, .. } if source.kind() != std::io::ErrorKind::InvalidData => StartError::Disk {
-            what: format!("reading {}", dir.display()),
-            source,
-        },
-        other => StartError::Corrupt {
+        GroupError::Disk { source, .. } if source.kind() != std::io::ErrorKind::InvalidData => {
+            ClusterStartError::Disk {
+                what: format!("reading {}", dir.display()),
+                source,
+            }
+        }
+        other => ClusterStartError::Corrupt {
             dir: dir.display().to_string(),
             reason: other.to_string(),
         },
     }
 }
 
-impl Replicas {
+impl ReplicaManager {
     /// Opens the catalog's group; before that, if need be, gives it its state back.
-    async fn open_catalog(&self) -> Result<Group, TaskError> {
+    async fn open_catalog(&self) -> Result<RaftGroup, TaskError> {
         let mut app = self
             .catalog
             .lock()
@@ -124,10 +126,10 @@ impl Replicas {
         if let Some(needed) = self.lacks_state(&shared)? {
             let rebuild = self.announce_rebuild(shared.clone(), needed);
             self.rebuild(&rebuild, &self.transport.peers()).await?;
-            app.replaced(shared.space().generation)?;
+            app.on_snapshot_installed(shared.space().generation)?;
         }
         let group = self.open(shared, Box::new(app)).await?;
-        let _ = self.asking.service.catalog.set(group.clone());
+        let _ = self.rpc.service.catalog.set(group.clone());
         Ok(group)
     }
 
@@ -135,7 +137,7 @@ impl Replicas {
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn read_catalog(&self) -> Result<Watched, StartError> {
+    pub fn read_catalog(&self) -> Result<CatalogWatches, ClusterStartError> {
         let shard = ShardId::CATALOG;
         let dir = &self.env.config.data_dir;
         let disk = |source| start_error(dir, GroupError::Disk { shard, source });
@@ -152,16 +154,16 @@ impl Replicas {
     async fn open(
         &self,
         shared: Arc<GroupShared>,
-        app: Box<dyn crate::raft::machine::Apply>,
-    ) -> Result<Group, StartError> {
+        app: Box<dyn crate::raft::machine::GroupApplication>,
+    ) -> Result<RaftGroup, ClusterStartError> {
         let shard = shared.shard;
-        let parts = Parts {
+        let parts = RaftGroupDeps {
             shard,
             log: self.log.clone(),
             shared,
             transport: self.transport.clone(),
             app,
-            has_space: self.space_for_copy_of(shard),
+            has_space: self.snapshot_space_check(shard),
         };
         let env = self.env.clone();
         let seed = self.peers.me.boot ^ (u64::from(shard.0) << 32);
@@ -171,19 +173,19 @@ impl Replicas {
                 // A state that was rebuilt may contradict entries that nobody committed, and the process may
                 // have ended before they were gone.
                 if let Some(applied) = parts.shared.with_meta(|meta| meta.applied) {
-                    let made = log::make_way(&*parts.log, shard, applied).await;
-                    made.map_err(|source| GroupError::Disk { shard, source })?;
+                    let truncated = log::truncate_conflicts(&*parts.log, shard, applied).await;
+                    truncated.map_err(|source| GroupError::Disk { shard, source })?;
                 }
-                Group::open(&env.config, parts).await
+                RaftGroup::open(&env.config, parts).await
             }),
         );
         let opened = opened
             .await
-            .map_err(|e| StartError::Other(format!("shard {shard}: {e}")))?;
+            .map_err(|e| ClusterStartError::Other(format!("shard {shard}: {e}")))?;
         let group = match opened.map_err(|e| start_error(&self.env.config.data_dir, e)) {
             Ok(group) => group,
             // What a replica has promised does not fit together; nobody else's word is needed.
-            Err(StartError::Corrupt { reason, .. }) => {
+            Err(ClusterStartError::Corrupt { reason, .. }) => {
                 self.damage_handler.quarantine("log", reason);
                 return std::future::pending().await;
             }
@@ -195,7 +197,7 @@ impl Replicas {
 
     /// Whether another replica's state may be taken in. The catalog's is small, and needed to mend
     /// anything.
-    pub fn space_for_copy_of(&self, shard: ShardId) -> HasSpace {
+    pub fn snapshot_space_check(&self, shard: ShardId) -> HasSpace {
         let disk = self.env.disk.clone();
         Arc::new(move || shard == ShardId::CATALOG || disk.level() == DiskLevel::Ample)
     }
@@ -210,13 +212,13 @@ impl Replicas {
     /// # Errors
     /// A replica cannot be opened; the node must not serve.
     pub async fn run(&self, mut watched: watch::Receiver<Arc<Catalog>>) -> Result<(), TaskError> {
-        if self.asking.service.quarantine.is_some() {
+        if self.rpc.service.quarantine.is_some() {
             return std::future::pending().await;
         }
-        let founder = !self.env.config.members.is_empty();
+        let is_initial_member = !self.env.config.members.is_empty();
         if self.fresh {
             // One that joined was given its id by the catalog, bound to its directory.
-            if founder {
+            if is_initial_member {
                 self.wait_until_id_is_free().await;
             }
         } else if let Some(reason) = self.first_contact().await? {
@@ -228,20 +230,20 @@ impl Replicas {
         let others = known.nodes.iter().filter(|(id, _)| **id != self.peers.me.node);
         let bound = others.filter(|(_, node)| node.uuid != 0);
         self.ledger.learn(bound.map(|(id, node)| (*id, node.uuid)));
-        self.found(&catalog, &watched).await;
+        self.bootstrap_or_join(&catalog, &watched).await;
         let placed = watched.borrow_and_update().clone();
-        self.meet(&placed, &catalog);
-        let lacking = self.open_all(&placed).await?;
+        self.update_peers(&placed, &catalog);
+        let pending_rebuilds = self.open_all(&placed).await?;
         self.register().await;
-        let rebuilding = self.rebuild_all(lacking);
+        let rebuilding = self.rebuild_all(pending_rebuilds);
         let following = async {
             loop {
                 let now = watched.borrow_and_update().clone();
-                self.meet(&now, &catalog);
-                self.follow(&now).await?;
+                self.update_peers(&now, &catalog);
+                self.reconcile(&now).await?;
                 tokio::select! {
                     changed = watched.changed() => changed?,
-                    () = crate::grid::sleep(LOOK_AGAIN) => {}
+                    () = crate::aligned_tick::sleep(RECONCILE_INTERVAL) => {}
                 }
             }
             #[allow(unreachable_code)] // says what an error would be
@@ -252,23 +254,23 @@ impl Replicas {
     }
 
     /// Gives replicas that lost their state another one's, then opens them.
-    async fn rebuild_all(&self, lacking: Vec<Lacking>) -> Result<(), TaskError> {
-        let rebuilding = lacking.into_iter().map(|lacking| async move {
-            let Lacking {
+    async fn rebuild_all(&self, pending_rebuilds: Vec<PendingRebuild>) -> Result<(), TaskError> {
+        let rebuilding = pending_rebuilds.into_iter().map(|pending_rebuilds| async move {
+            let PendingRebuild {
                 rebuild,
                 shared,
                 sources,
-            } = lacking;
+            } = pending_rebuilds;
             let shard = shared.shard;
             self.rebuild(&rebuild, &sources).await?;
             self.open_with(shared).await?;
-            self.lacking
+            self.pending_rebuilds
                 .lock()
                 .expect("no holder of this lock panics")
                 .remove(&shard);
             Ok::<_, TaskError>(())
         });
-        let mut rebuilt = futures::stream::iter(rebuilding).buffer_unordered(AT_ONCE);
+        let mut rebuilt = futures::stream::iter(rebuilding).buffer_unordered(REBUILD_CONCURRENCY);
         while let Some(done) = rebuilt.next().await {
             done?;
         }
@@ -276,10 +278,10 @@ impl Replicas {
     }
 
     /// Makes the cluster, or waits until it has let this node in.
-    async fn found(&self, catalog: &Group, watched: &watch::Receiver<Arc<Catalog>>) {
+    async fn bootstrap_or_join(&self, catalog: &RaftGroup, watched: &watch::Receiver<Arc<Catalog>>) {
         let config = &self.env.config;
-        let founder = !config.members.is_empty();
-        if founder {
+        let is_initial_member = !config.members.is_empty();
+        if is_initial_member {
             let voters = super::bootstrap::first_catalog_voters(&config.members);
             if voters.contains(&config.node_id) {
                 let all = voters.iter().copied().collect();
@@ -287,8 +289,8 @@ impl Replicas {
             }
         }
         self.follow_catalog_leader(catalog.clone());
-        if founder {
-            return self.place(watched).await;
+        if is_initial_member {
+            return self.write_initial_placement(watched).await;
         }
         let mut watched = watched.clone();
         let me = config.node_id;
@@ -301,7 +303,7 @@ impl Replicas {
     }
 
     /// Dials whoever the catalog names, and nobody else.
-    fn meet(&self, catalog: &Catalog, group: &Group) {
+    fn update_peers(&self, catalog: &Catalog, group: &RaftGroup) {
         if catalog.nodes.is_empty() {
             return;
         }
@@ -313,9 +315,9 @@ impl Replicas {
                 peers.entry(id).or_insert(at);
             }
         }
-        let wanted: Vec<_> = peers.iter().map(|(id, at)| (*id, at.clone())).collect();
-        for gone in self.transport.set_peers(&wanted) {
-            self.peers.forget(gone);
+        let addresses: Vec<_> = peers.iter().map(|(id, at)| (*id, at.clone())).collect();
+        for gone in self.transport.set_peers(&addresses) {
+            self.peers.remove_peer(gone);
         }
         let dir = &self.env.config.data_dir;
         let me = self.peers.me.node;
@@ -334,22 +336,22 @@ impl Replicas {
 
     /// Opens what is placed here, and what is on disk: only the catalog's leader knows for certain
     /// that a replica is not needed any more.
-    async fn open_all(&self, catalog: &Catalog) -> Result<Vec<Lacking>, TaskError> {
-        let (mut opened, mut lacking) = (Vec::new(), Vec::new());
+    async fn open_all(&self, catalog: &Catalog) -> Result<Vec<PendingRebuild>, TaskError> {
+        let (mut opened, mut pending_rebuilds) = (Vec::new(), Vec::new());
         for (shard, placement) in (0u16..).map(ShardId).zip(&catalog.shards) {
-            let on_disk = retire::holds_any(&*self.log, &*self.state, shard)?;
+            let on_disk = retire::has_data(&*self.log, &*self.state, shard)?;
             if !on_disk && !placement.holders.contains(&self.peers.me.node) {
                 continue;
             }
-            let shared = self.prepared(shard).await?;
+            let shared = self.open_storage(shard).await?;
             match self.lacks_state(&shared)? {
                 None => opened.push((self.open_with(shared).await?, placement)),
                 Some(needed) => {
-                    self.lacking
+                    self.pending_rebuilds
                         .lock()
                         .expect("no holder of this lock panics")
                         .insert(shard);
-                    lacking.push(Lacking {
+                    pending_rebuilds.push(PendingRebuild {
                         rebuild: self.announce_rebuild(shared.clone(), needed),
                         shared,
                         sources: placement.voters.clone(),
@@ -358,10 +360,10 @@ impl Replicas {
             }
         }
         self.initialise_founded(&opened).await;
-        Ok(lacking)
+        Ok(pending_rebuilds)
     }
 
-    async fn initialise_founded(&self, opened: &[(Group, &Placement)]) {
+    async fn initialise_founded(&self, opened: &[(RaftGroup, &Placement)]) {
         let me = self.peers.me.node;
         let founded = opened.iter().filter(|(_, placement)| placement.founders.contains(&me));
         let initialising = founded.map(|(group, placement)| {
@@ -375,22 +377,26 @@ impl Replicas {
     }
 
     /// Opens what has come, and gives back what has gone.
-    async fn follow(&self, catalog: &Catalog) -> Result<(), TaskError> {
+    async fn reconcile(&self, catalog: &Catalog) -> Result<(), TaskError> {
         let me = self.peers.me.node;
         let open: BTreeSet<ShardId> = self.open.lock().await.keys().copied().collect();
-        let lacking = self.lacking.lock().expect("no holder of this lock panics").clone();
+        let pending_rebuilds = self
+            .pending_rebuilds
+            .lock()
+            .expect("no holder of this lock panics")
+            .clone();
         let placed = || (0u16..).map(ShardId).zip(&catalog.shards);
         let mut opened = Vec::new();
         for (shard, placement) in placed() {
-            if placement.holders.contains(&me) && !open.contains(&shard) && !lacking.contains(&shard) {
-                let shared = self.prepared(shard).await?;
+            if placement.holders.contains(&me) && !open.contains(&shard) && !pending_rebuilds.contains(&shard) {
+                let shared = self.open_storage(shard).await?;
                 opened.push((self.open_with(shared).await?, placement));
             }
         }
         self.initialise_founded(&opened).await;
         for (shard, placement) in placed() {
             let gone = open.contains(&shard) && !placement.holders.contains(&me);
-            if gone && !self.give_back(shard).await? {
+            if gone && !self.remove_replica(shard).await? {
                 // There is time.
                 return Ok(());
             }
@@ -399,14 +405,14 @@ impl Replicas {
     }
 
     /// What is on the disk of a shard, without what was half deleted.
-    async fn prepared(&self, shard: ShardId) -> Result<Arc<GroupShared>, TaskError> {
+    async fn open_storage(&self, shard: ShardId) -> Result<Arc<GroupShared>, TaskError> {
         if retire::is_half_wiped(&*self.log, shard)? {
             self.wipe(shard).await?;
         }
         Ok(self.shared(shard)?)
     }
 
-    async fn open_with(&self, shared: Arc<GroupShared>) -> Result<Group, TaskError> {
+    async fn open_with(&self, shared: Arc<GroupShared>) -> Result<RaftGroup, TaskError> {
         let shard = shared.shard;
         let app = Box::new(ShardApply::new(&shared)?);
         let group = self.open(shared, app).await?;
@@ -418,7 +424,7 @@ impl Replicas {
         let task = self.shard_task(group.clone(), env);
         let fatal = self.env.fatal.clone();
         let supervisor = Supervisor::start(vec![task], self.env.clock.clone(), move |escalated| {
-            fatal(Fatal::passing(format!(
+            fatal(FatalError::transient(format!(
                 "{} failed for good: {}",
                 escalated.task, escalated.reason
             )));
@@ -433,7 +439,7 @@ impl Replicas {
     }
 
     /// Stops a replica and deletes what it has on disk, if it may go. Says whether it is gone.
-    async fn give_back(&self, shard: ShardId) -> Result<bool, TaskError> {
+    async fn remove_replica(&self, shard: ShardId) -> Result<bool, TaskError> {
         let Some(group) = self.open.lock().await.get(&shard).map(|open| open.group.clone()) else {
             return Ok(true);
         };
@@ -449,7 +455,7 @@ impl Replicas {
         open.group.shutdown().await;
         open.group.shared.close();
         self.wipe(shard).await?;
-        super::fit::no_figures_of(shard);
+        super::health_monitor::reset_shard_metrics(shard);
         tracing::info!(%shard, "replica given back");
         Ok(true)
     }
@@ -457,7 +463,7 @@ impl Replicas {
     async fn wipe(&self, shard: ShardId) -> std::io::Result<()> {
         let (state, background) = (self.state.clone(), self.background.clone());
         let flush = move || async move { background.call(move || state.flush()).await? };
-        retire::give_back(shard, self.log.clone(), &*self.state, flush).await
+        retire::delete_replica(shard, self.log.clone(), &*self.state, flush).await
     }
 
     /// The shards stop with the node, not for good.
@@ -471,7 +477,7 @@ impl Replicas {
         }
     }
 
-    fn shard_task(&self, group: Group, env: Arc<ShardEnv>) -> Task {
+    fn shard_task(&self, group: RaftGroup, env: Arc<ShardEnv>) -> SupervisedTask {
         let shard = group.shard;
         let (handle, rx) = mailbox(group.clone(), self.env.config.shard_queue_max);
         self.peers.router.add(handle);
@@ -485,21 +491,21 @@ impl Replicas {
                 arbiter.spawn_fn(move || {
                     actix_rt::spawn(seeded(u64::from(group.shard.0), async move {
                         let mut rx = rx.lock().await;
-                        Runtime::run(group, env, &mut rx).await;
+                        ShardRuntime::run(group, env, &mut rx).await;
                         let _ = tx.send(());
                     }));
                 });
                 ended.await.map_err(|_| "the shard's task panicked".into())
             })
         };
-        Task {
+        SupervisedTask {
             name: name_of(shard),
             restart: SHARD_RESTARTS,
             start: Box::new(start),
         }
     }
 
-    fn follow_catalog_leader(&self, group: Group) {
+    fn follow_catalog_leader(&self, group: RaftGroup) {
         let role_changed = self.env.role_changed.clone();
         let (fatal, stop) = (self.env.fatal.clone(), self.env.stop.clone());
         self.arbiters[0].spawn(async move {
@@ -511,7 +517,7 @@ impl Replicas {
                 })
                 .await;
             if !*stop.borrow() {
-                fatal(group.ended("the catalog's Raft task has ended"));
+                fatal(group.fatal_error("the catalog's Raft task has ended"));
             }
         });
     }
@@ -529,7 +535,7 @@ impl Replicas {
             http: me.http.to_string(),
             peer: me.peer.to_string(),
             draining: false,
-            stage: Stage::Member,
+            stage: NodeStage::Member,
         };
         let command = CatalogCommand::Register {
             node: config.node_id,
@@ -537,7 +543,7 @@ impl Replicas {
         };
         loop {
             match self
-                .asking
+                .rpc
                 .leader(ShardId::CATALOG, ChangeCatalog(command.clone()), Duration::from_secs(2))
                 .await
             {
@@ -554,7 +560,7 @@ impl Replicas {
 
 /// As peers read it.
 pub fn own_version() -> String {
-    Level::SPOKEN.signed(env!("CARGO_PKG_VERSION"))
+    Level::MAX_SUPPORTED.tag_version(env!("CARGO_PKG_VERSION"))
 }
 
 /// For logs and metrics. Kept for ever, once per shard.

@@ -11,9 +11,9 @@ use std::time::Duration;
 use actors::id::ShardId;
 use actors::shell::supervisor::{StopSignal, TaskError};
 
-use super::peers::Peers;
-use crate::background::Background;
-use crate::requests::scrubbing::Scrubbing;
+use super::peers::PeerRegistry;
+use crate::background::BackgroundWorker;
+use crate::requests::scrubbing::ScrubControl;
 use crate::storage::{LogStore, StateStore, StateView};
 
 /// Bytes read in one go, and the pause after them: 16 MiB/s at most.
@@ -25,24 +25,24 @@ const STEP_ENTRIES: u64 = 65_536;
 /// When the first pass begins: the node has other things to do first.
 const FIRST_AFTER: Duration = Duration::from_secs(3);
 
-pub struct Scrub {
-    pub scrubbing: Arc<Scrubbing>,
-    pub peers: Arc<Peers>,
+pub struct ScrubTask {
+    pub scrubbing: Arc<ScrubControl>,
+    pub peers: Arc<PeerRegistry>,
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
-    pub background: Arc<Background>,
+    pub background: Arc<BackgroundWorker>,
     /// From the end of one pass to the beginning of the next.
     pub interval: Duration,
 }
 
 /// Counts what was read, and yields to everything else.
-async fn seen(scrubbing: &Scrubbing, bytes: usize) {
+async fn throttle(scrubbing: &ScrubControl, bytes: usize) {
     scrubbing.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     metrics::counter!("holdfast_scrub_bytes_total").increment(bytes as u64);
     tokio::time::sleep(STEP_PAUSE.mul_f64((bytes as f64 / STEP_BYTES as f64).min(1.0))).await;
 }
 
-impl Scrub {
+impl ScrubTask {
     /// # Errors
     /// Never: a pass that fails is tried again; damage has ended this process by then.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
@@ -51,7 +51,7 @@ impl Scrub {
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = self.scrubbing.wanted.notified() => {}
+                () = self.scrubbing.requested.notified() => {}
                 () = tokio::time::sleep(pause) => self.scrubbing.running.store(true, Ordering::Release),
             }
             pause = self.interval;
@@ -100,7 +100,7 @@ impl Scrub {
             // Purged entries are passed over at once: the store leaves them out.
             next = found.last().map_or(end, |(index, _)| index + 1);
             let bytes = found.iter().map(|(_, entry)| entry.len()).sum();
-            seen(&self.scrubbing, bytes).await;
+            throttle(&self.scrubbing, bytes).await;
         }
         Ok(())
     }
@@ -108,20 +108,23 @@ impl Scrub {
 
 /// The rows of the state store, as they lie in its files.
 struct RowsOnDisk<'a> {
-    scrubbing: &'a Scrubbing,
+    scrubbing: &'a ScrubControl,
     state: &'a Arc<dyn StateStore>,
-    background: &'a Background,
+    background: &'a BackgroundWorker,
 }
 
 impl RowsOnDisk<'_> {
     async fn read(&self) -> io::Result<()> {
-        let mut crowded = self.scrubbing.crowded.subscribe();
+        let mut disk_low = self.scrubbing.disk_low.subscribe();
         let mut from = Some(Vec::new());
         while let Some(key) = from {
-            if *crowded.borrow() {
+            if *disk_low.borrow() {
                 tracing::info!("the disk is nearly full: reading what is stored waits until there is room");
             }
-            crowded.wait_for(|crowded| !crowded).await.map_err(io::Error::other)?;
+            disk_low
+                .wait_for(|disk_low| !disk_low)
+                .await
+                .map_err(io::Error::other)?;
             from = self.read_from(key).await?;
         }
         Ok(())
@@ -141,10 +144,10 @@ impl RowsOnDisk<'_> {
                 .await?;
             let (bytes, next) = read?;
             view = returned;
-            seen(self.scrubbing, bytes).await;
-            let crowded = *self.scrubbing.crowded.borrow();
+            throttle(self.scrubbing, bytes).await;
+            let disk_low = *self.scrubbing.disk_low.borrow();
             match next {
-                Some(key) if !crowded => from = key,
+                Some(key) if !disk_low => from = key,
                 rest => return self.background.call(move || drop(view)).await.map(|()| rest),
             }
         }
@@ -185,17 +188,17 @@ mod tests {
     }
 
     /// Counts who looks at its files.
-    struct Counting {
+    struct ViewCountingStore {
         state: MemoryState,
         readers: Arc<()>,
     }
 
-    struct Reader {
+    struct CountedView {
         view: Box<dyn StateView>,
         _counted: Arc<()>,
     }
 
-    impl StateStore for Counting {
+    impl StateStore for ViewCountingStore {
         fn write(&self, batch: StateBatch) -> io::Result<()> {
             self.state.write(batch)
         }
@@ -205,7 +208,7 @@ mod tests {
         }
 
         fn view(&self) -> Box<dyn StateView> {
-            Box::new(Reader {
+            Box::new(CountedView {
                 view: self.state.view(),
                 _counted: self.readers.clone(),
             })
@@ -220,7 +223,7 @@ mod tests {
         }
     }
 
-    impl StateView for Reader {
+    impl StateView for CountedView {
         fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
             self.view.get(key)
         }
@@ -232,18 +235,18 @@ mod tests {
 
     /// The files that a pass holds are room that somebody needs more; later it goes on where it was.
     #[tokio::test]
-    async fn a_pass_lets_go_of_its_files_while_the_disk_is_nearly_full() {
+    async fn scrub_releases_files_while_disk_is_low() {
         const ROWS: u32 = 200;
         let readers = Arc::new(());
-        let state: Arc<dyn StateStore> = Arc::new(Counting {
+        let state: Arc<dyn StateStore> = Arc::new(ViewCountingStore {
             state: state(ROWS),
             readers: readers.clone(),
         });
-        let scrubbing = Arc::new(Scrubbing::default());
+        let scrubbing = Arc::new(ScrubControl::default());
         let reading = tokio::spawn({
             let scrubbing = scrubbing.clone();
             async move {
-                let background = Background::start("test background").unwrap();
+                let background = BackgroundWorker::start("test background").unwrap();
                 let rows = RowsOnDisk {
                     scrubbing: &scrubbing,
                     state: &state,
@@ -255,16 +258,16 @@ mod tests {
         eventually("it reads", || scrubbing.report().bytes > 0).await;
         // Held by the test and by the store.
         assert_eq!(Arc::strong_count(&readers), 3);
-        scrubbing.note_crowded(true);
+        scrubbing.set_disk_low(true);
         eventually("nobody reads", || Arc::strong_count(&readers) == 2).await;
         assert!(!reading.is_finished());
-        scrubbing.note_crowded(false);
+        scrubbing.set_disk_low(false);
         reading.await.unwrap().unwrap();
         assert_eq!(scrubbing.report().bytes, u64::from(ROWS) * 40_005);
     }
 
     #[test]
-    fn steps_pass_over_every_row_once() {
+    fn steps_read_every_row_once() {
         let state = state(100);
         let (mut from, mut bytes, mut steps) = (Vec::new(), 0, 0);
         loop {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::raft::vouches::Timing;
+use crate::raft::leader_liveness::HeartbeatTiming;
 
 /// How long the round trips must be too long: longer than a moment of overload.
 const SUSTAINED_MS: u64 = 5_000;
@@ -16,7 +16,7 @@ pub struct SlowLinks {
 }
 
 impl SlowLinks {
-    pub fn new(timing: Timing) -> Self {
+    pub fn new(timing: HeartbeatTiming) -> Self {
         Self {
             limit: timing.election_max.saturating_sub(timing.heartbeat),
             since_ms: None,

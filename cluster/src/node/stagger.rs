@@ -9,8 +9,8 @@ use actors::id::NodeId;
 pub fn own_limit(node: NodeId, limit: u64) -> u64 {
     // Multiples of the golden ratio, modulo 1, lie far apart however many there are. In 1/2^16.
     const GOLDEN: u64 = 0x9e37;
-    let share = ((node & 0xffff) * GOLDEN) & 0xffff;
-    limit * 3 / 5 + limit * 2 / 5 * share / 0x1_0000
+    let fraction = ((node & 0xffff) * GOLDEN) & 0xffff;
+    limit * 3 / 5 + limit * 2 / 5 * fraction / 0x1_0000
 }
 
 #[cfg(test)]
@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_differ_by_a_tenth_and_nobody_exceeds_the_limit() {
+    fn adjacent_node_limits_differ_and_stay_in_range() {
         for first in (1..200).chain([u64::MAX - 3]) {
             let own: Vec<u64> = (first..first + 3).map(|node| own_limit(node, 1_000)).collect();
             assert!(own.iter().all(|own| (600..=1_000).contains(own)), "{own:?}");

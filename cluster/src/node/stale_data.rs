@@ -12,27 +12,27 @@ use actors::id::{NodeId, ShardId};
 use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::wire::codec;
 
-use super::bootstrap::LISTEN_FIRST;
-use super::replicas::Replicas;
+use super::bootstrap::INITIAL_LISTEN_TIME;
+use super::replicas::ReplicaManager;
 use crate::catalog::{on_disk, Catalog, CatalogCommand};
 use crate::raft::log::{self, GroupLog};
 use crate::raft::machine::{GroupMeta, PAYLOAD_APP};
-use crate::raft::types::{Entry, EntryPayload};
-use crate::requests::replicas::{Acked, AckedBy};
+use crate::raft::types::{EntryPayload, RaftEntry};
+use crate::requests::replicas::{AckedEntry, ListAckedEntries};
 use crate::storage::{keys, StateStore};
-use crate::transport::Refusal;
+use crate::transport::HandshakeRejection;
 
 /// How long a starting node waits for peers that do not answer, before it opens its replicas.
 const FIRST_CONTACT: Duration = Duration::from_millis(600);
 const POLL: Duration = Duration::from_millis(10);
 /// How often peers that have come since are asked.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-const ASK_DEADLINE: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// By peer: the run that was asked last.
-type Asked = BTreeMap<NodeId, u64>;
+type CheckedPeers = BTreeMap<NodeId, u64>;
 
-impl Replicas {
+impl ReplicaManager {
     /// Before any replica takes part: hears what the peers that can be reached remember of this
     /// node. Returns why it must not take part, if so.
     ///
@@ -41,9 +41,9 @@ impl Replicas {
     pub async fn first_contact(&self) -> io::Result<Option<String>> {
         let others: Vec<NodeId> = self.others();
         let alone = others.is_empty();
-        let deadline = tokio::time::Instant::now() + if alone { LISTEN_FIRST } else { FIRST_CONTACT };
+        let deadline = tokio::time::Instant::now() + if alone { INITIAL_LISTEN_TIME } else { FIRST_CONTACT };
         loop {
-            if let Some(reason) = self.disowned()? {
+            if let Some(reason) = self.quarantine_reason()? {
                 return Ok(Some(reason));
             }
             let all = !alone && others.iter().all(|id| self.peers.is_connected(*id));
@@ -52,7 +52,7 @@ impl Replicas {
             }
             tokio::time::sleep(POLL).await;
         }
-        self.compare(&mut Asked::new()).await
+        self.compare(&mut CheckedPeers::new()).await
     }
 
     /// Goes on asking peers that were not there at the start, for as long as the node runs.
@@ -60,20 +60,20 @@ impl Replicas {
     /// # Errors
     /// The own log cannot be read.
     pub async fn watch_for_stale_data(&self, mut stop: StopSignal) -> Result<(), TaskError> {
-        if self.asking.service.quarantine.is_some() {
+        if self.rpc.service.quarantine.is_some() {
             // It takes no part already.
             return Ok(());
         }
-        let mut asked = Asked::new();
+        let mut checked = CheckedPeers::new();
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = crate::grid::sleep(LOOK_EVERY) => {}
+                () = crate::aligned_tick::sleep(CHECK_INTERVAL) => {}
             }
-            let reason = match self.disowned()? {
+            let reason = match self.quarantine_reason()? {
                 // A directory that never took part is judged where it waits to.
                 Some(reason) => Some(reason),
-                None => self.compare(&mut asked).await?,
+                None => self.compare(&mut checked).await?,
             };
             if let Some(reason) = reason {
                 self.damage_handler.quarantine("directory", reason);
@@ -82,46 +82,47 @@ impl Replicas {
     }
 
     /// Why this directory must not take part, by the word of nodes that have proven themselves.
-    fn disowned(&self) -> io::Result<Option<String>> {
-        match self.refused() {
+    fn quarantine_reason(&self) -> io::Result<Option<String>> {
+        match self.peer_rejection() {
             Some(reason) => Ok(Some(reason)),
-            None => self.outgrown(),
+            None => self.detect_pre_growth_copy(),
         }
     }
 
     /// A copy from before the cluster grew knows nobody, and would be a majority by itself. Its run may
     /// pass for the node's next one; but those that it does not know have a later catalog.
-    fn outgrown(&self) -> io::Result<Option<String>> {
-        let Some(stranger) = self.peers.stranger().filter(|_| self.others().is_empty()) else {
+    fn detect_pre_growth_copy(&self) -> io::Result<Option<String>> {
+        let Some(unknown_peer) = self.peers.stranger().filter(|_| self.others().is_empty()) else {
             return Ok(None);
         };
         let log = GroupLog::open(ShardId::CATALOG, self.log.clone())?;
         let known = latest_catalog(&log, &*self.state)?;
         let alone = known.present().all(|(id, _)| id == self.peers.me.node);
-        if !alone || stranger.epoch <= known.epoch {
+        if !alone || unknown_peer.epoch <= known.epoch {
             return Ok(None);
         }
         // A node that has met nobody ends instead of being quarantined.
-        self.ledger.learn(std::iter::once((stranger.node, stranger.uuid)));
+        self.ledger
+            .learn(std::iter::once((unknown_peer.node, unknown_peer.uuid)));
         Ok(Some(format!(
             "{} is an older copy of the data directory of node {}: it knows of no other node, and node {} has a later \
              catalog; the copy lacks writes acknowledged since",
             self.env.config.data_dir.display(),
             self.peers.me.node,
-            stranger.node
+            unknown_peer.node
         )))
     }
 
     /// Why peers refuse this node for good, if one does.
-    pub fn refused(&self) -> Option<String> {
+    pub fn peer_rejection(&self) -> Option<String> {
         let by_peer = |reason| self.transport.counters().disowned_for(reason) > 0;
         let (node, dir) = (self.peers.me.node, self.env.config.data_dir.display());
-        if by_peer(Refusal::Ledger) {
+        if by_peer(HandshakeRejection::Ledger) {
             return Some(format!(
                 "node {node} is registered with a different data directory than {dir}; this one lacks its Raft log"
             ));
         }
-        by_peer(Refusal::OlderCopy).then(|| {
+        by_peer(HandshakeRejection::OlderCopy).then(|| {
             format!(
                 "{dir} is an older copy (or a copy) of the data directory of node {node}: peers have met a later run, \
                  and the copy lacks writes acknowledged since"
@@ -129,19 +130,19 @@ impl Replicas {
         })
     }
 
-    async fn compare(&self, asked: &mut Asked) -> io::Result<Option<String>> {
+    async fn compare(&self, checked: &mut CheckedPeers) -> io::Result<Option<String>> {
         for peer in self.others() {
             let Some(link) = self.peers.link(peer) else { continue };
-            if asked.get(&peer) == Some(&link.boot) {
+            if checked.get(&peer) == Some(&link.boot) {
                 continue;
             }
-            let ask = AckedBy {
+            let request = ListAckedEntries {
                 node: self.peers.me.node,
             };
-            if let Ok(known) = self.asking.node(peer, ask, ASK_DEADLINE).await {
-                asked.insert(peer, link.boot);
+            if let Ok(known) = self.rpc.node(peer, request, REQUEST_TIMEOUT).await {
+                checked.insert(peer, link.boot);
                 for acked in known {
-                    if let Some(reason) = self.lost(peer, &acked)? {
+                    if let Some(reason) = self.missing_acked_entry(peer, &acked)? {
                         return Ok(Some(reason));
                     }
                 }
@@ -151,10 +152,10 @@ impl Replicas {
     }
 
     /// What a leader knows to be on this disk, and is not.
-    fn lost(&self, leader: NodeId, acked: &Acked) -> io::Result<Option<String>> {
-        let Acked { shard, term, at } = *acked;
+    fn missing_acked_entry(&self, leader: NodeId, acked: &AckedEntry) -> io::Result<Option<String>> {
+        let AckedEntry { shard, term, at } = *acked;
         let applied = || applied_on_disk(&*self.state, shard);
-        if log::holds(&*self.log, shard, at.term, at.index)? != Some(false) || applied()? >= at.index {
+        if log::contains_entry(&*self.log, shard, at.term, at.index)? != Some(false) || applied()? >= at.index {
             return Ok(None);
         }
         let watermark = log::watermark(&*self.log, shard)?;
@@ -195,7 +196,7 @@ fn latest_catalog(log: &GroupLog, state: &dyn StateStore) -> io::Result<Catalog>
 
 /// Whether the entry may change the catalog itself, which raises its epoch by one. Most do not: memberships
 /// and barriers, what the audit log is told, and the documents beside the catalog.
-fn may_raise_epoch(entry: &Entry) -> bool {
+fn may_raise_epoch(entry: &RaftEntry) -> bool {
     let EntryPayload::Normal(payload) = &entry.payload else {
         return false;
     };
@@ -217,7 +218,7 @@ fn may_raise_epoch(entry: &Entry) -> bool {
             | CatalogCommand::GroupWindows(_)
             | CatalogCommand::Images(_)
             | CatalogCommand::Definitions(_)
-            | CatalogCommand::Noted { .. }
+            | CatalogCommand::AuditNotes { .. }
     )
 }
 
@@ -225,22 +226,22 @@ fn may_raise_epoch(entry: &Entry) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use actors::audit::{By, Keep};
+    use actors::audit::{AuditOrigin, AuditRetention};
     use actors::time::Timestamp;
     use bytes::Bytes;
     use openraft::storage::{IOFlushed, RaftLogStorage as _};
 
     use super::*;
-    use crate::audit::Asked;
+    use crate::audit::AuditContext;
     use crate::catalog::AccessChange;
     use crate::raft::machine::PAYLOAD_BARRIER;
     use crate::raft::types::TypeConfig;
-    use crate::storage::keys::Space;
+    use crate::storage::keys::KeySpace;
     use crate::storage::memory::{MemoryLog, MemoryState};
     use crate::storage::{StateBatch, StateOp};
     use crate::testing::{log_id, normal, run};
 
-    const KEEP: Keep = Keep {
+    const KEEP: AuditRetention = AuditRetention {
         records_max: 1,
         age_secs: 1,
     };
@@ -257,13 +258,13 @@ mod tests {
     }
 
     fn audited(command: CatalogCommand) -> CatalogCommand {
-        let asked = Asked {
-            by: By::default(),
+        let checked = AuditContext {
+            by: AuditOrigin::default(),
             at: Timestamp(1),
             keep: KEEP,
         };
         CatalogCommand::Audited {
-            asked: Box::new(asked),
+            asked: Box::new(checked),
             command: Box::new(command),
         }
     }
@@ -281,7 +282,7 @@ mod tests {
         let barrier = Bytes::from_static(&[PAYLOAD_BARRIER]);
         let payloads = applied.chain(commands.iter().map(payload)).chain([barrier]);
         let entries = (0..).zip(payloads).map(|(index, payload)| normal(1, index, payload));
-        let entries: Vec<Entry> = entries.collect();
+        let entries: Vec<RaftEntry> = entries.collect();
         let shard = ShardId::CATALOG;
         let mut log = GroupLog::open(shard, Arc::new(MemoryLog::new())).unwrap();
         run(async { log.append(entries, IOFlushed::<TypeConfig>::noop()).await.unwrap() });
@@ -295,7 +296,7 @@ mod tests {
             epoch: 4,
             ..Catalog::default()
         };
-        let row = Space { shard, generation: 0 }.extra(b"catalog");
+        let row = KeySpace { shard, generation: 0 }.extra(b"catalog");
         let rows = [
             (keys::meta(shard), codec::encode(&meta)),
             (row, codec::encode(&catalog)),
@@ -307,15 +308,15 @@ mod tests {
 
     /// A node that was killed right after it had let in the first other one knows it from its log only.
     #[test]
-    fn a_catalog_is_as_late_as_its_log_can_make_it() {
+    fn latest_epoch_counts_unapplied_entries() {
         assert_eq!(epoch_with(&[]), 4);
         assert_eq!(epoch_with(&[drain(), audited(drain()), drain()]), 7);
     }
 
     /// Or an older copy would pass for as late as the others' catalog, by what was noted in it.
     #[test]
-    fn what_changes_no_catalog_makes_none_later() {
-        let noted = CatalogCommand::Noted {
+    fn unrelated_entries_do_not_raise_epoch() {
+        let noted = CatalogCommand::AuditNotes {
             at: Timestamp(1),
             keep: KEEP,
             notes: Vec::new(),

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stall_begins_with_one_old_write_and_ends_after_a_quiet_period() {
+    fn stall_starts_with_one_slow_write_and_ends_after_healthy_period() {
         let mut stall = DiskStall::default();
         for (now_ms, age_ms, stalled) in [
             (0, 4_999, false),

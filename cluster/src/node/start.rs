@@ -5,52 +5,54 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use actors::device::RootId;
-use actors::id::{Gateway, NodeId};
+use actors::id::{GatewayId, NodeId};
 use actors::level::Level;
-use actors::shell::supervisor::{Restart, StopSignal, Supervisor, SupervisorHandle, Task, TaskError};
+use actors::shell::supervisor::{RestartPolicy, StopSignal, SupervisedTask, Supervisor, SupervisorHandle, TaskError};
 use actors::time::Clock;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use tokio::sync::watch;
 
 use super::catching_up::CatalogMonitor;
-use super::disk::{self, Opening, Stores};
-use super::feed_keeper::FeedKeeper;
-use super::fit::FitnessMonitor;
+use super::disk::{self, OpenContext, Stores};
+use super::feed_retention::FeedRetentionTask;
 use super::flusher::{Flusher, FLUSH_BYTES};
+use super::health_monitor::HealthMonitor;
 use super::heartbeat::Heartbeat;
-use super::image_keeper::ImageKeeper;
+use super::image_sync::ImageSyncTask;
 use super::leader_announcer::LeaderAnnouncer;
 use super::leader_balancer::LeaderBalancer;
-use super::levels::Levels;
-use super::peers::{PeerHandler, Peers};
+use super::levels::FeatureLevelTask;
+use super::peers::{PeerHandler, PeerRegistry};
 use super::policy_installer::PolicyInstaller;
 use super::reachability::ReachabilityMonitor;
 use super::rebalancer::Rebalancer;
-use super::replicas::{run_on, Replicas};
-use super::scrub::Scrub;
+use super::replicas::{run_on, ReplicaManager};
+use super::scrub::ScrubTask;
 use super::slow_links::SlowLinks;
 use super::stagger::own_limit;
 use super::tombstone_purger::TombstonePurger;
-use crate::address::Address;
-use crate::admin::Admin;
-use crate::api::{DownlinkSink, StartError};
-use crate::background::Background;
-use crate::catalog::{on_disk, Access, Catalog, Definitions, Images, Jobs, Stage, Tenants, Watched};
-use crate::clock::{ClusterClock, Keeping};
+use crate::address::NodeAddress;
+use crate::admin::CatalogAdmin;
+use crate::api::{ClusterStartError, DownlinkSink};
+use crate::background::BackgroundWorker;
+use crate::catalog::{
+    on_disk, AccessControl, Catalog, CatalogWatches, Definitions, ImageRegistry, JobRegistry, NodeStage, Tenants,
+};
+use crate::clock::{ClockSyncTask, ClusterClock};
 use crate::config::ClusterConfig;
 use crate::disk::DiskGuard;
-use crate::fatal::{Fatal, OnFatal};
+use crate::fatal::{FatalError, OnFatal};
 use crate::faults::{DrillClock, Faults};
-use crate::figures::LastHour;
-use crate::fitness::Reason;
+use crate::fitness::UnhealthyReason;
 use crate::freshness::CatalogState;
 use crate::images::ImageStore;
-use crate::quota::{AskUse, Ledger, Meters, Resource};
-use crate::raft::vouches::Timing;
-use crate::requests::node::Used;
-use crate::requests::Asking;
-use crate::requests::{Service, SENDING_MAX};
+use crate::metrics_history::MetricsHistory;
+use crate::quota::{Meters, QuotaTracker, Resource, UsageFetcher};
+use crate::raft::leader_liveness::HeartbeatTiming;
+use crate::requests::node::GetTenantUsage;
+use crate::requests::RpcClient;
+use crate::requests::{RequestService, SNAPSHOT_SENDS_MAX};
 use crate::router::Router;
 use crate::shard::runtime::ShardEnv;
 use crate::storage::fault::DiskFaults;
@@ -58,15 +60,15 @@ use crate::storage::identity::DirLock;
 use crate::storage::known_peers::KnownPeers;
 use crate::storage::{LogStore, StateStore};
 use crate::transport::tls::TlsConnector;
-use crate::transport::{Connector, Nonces, TcpConnector, Transport, TransportConfig};
+use crate::transport::{NonceSource, PeerConnector, TcpConnector, Transport, TransportConfig};
 
 /// How long a node that has just started waits for shards without a leader; then it serves the others.
-const ELECTIONS_MAX: Duration = Duration::from_secs(10);
+const STARTUP_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Politeness of the thread that looks through many rows.
 const SCANS_NICE: i32 = 10;
 
 /// Of a task that can go on by itself.
-const RESTART: Restart = Restart::Always {
+const RESTART: RestartPolicy = RestartPolicy::Always {
     max: 5,
     within_ms: 60_000,
 };
@@ -75,7 +77,7 @@ const RESTART: Restart = Restart::Always {
 macro_rules! kept {
     ($name:literal, $part:ident) => {{
         let part = $part.clone();
-        Task {
+        SupervisedTask {
             name: $name,
             restart: RESTART,
             start: Box::new(move |stop| {
@@ -87,53 +89,56 @@ macro_rules! kept {
 }
 
 /// The parts of a running node, as `Cluster` needs them.
-pub struct Running {
+pub struct RunningNode {
     pub config: ClusterConfig,
-    pub me: Gateway,
+    pub me: GatewayId,
     pub router: Arc<Router>,
-    pub service: Arc<Service>,
-    pub asking: Arc<Asking>,
-    pub peers: Arc<Peers>,
+    pub service: Arc<RequestService>,
+    pub rpc: Arc<RpcClient>,
+    pub peers: Arc<PeerRegistry>,
     pub leader_balancer: Arc<LeaderBalancer>,
-    pub fitness_monitor: Arc<FitnessMonitor>,
+    pub health_monitor: Arc<HealthMonitor>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
-    pub access: watch::Receiver<Arc<Access>>,
+    pub access: watch::Receiver<Arc<AccessControl>>,
     pub tenants: watch::Receiver<Arc<Tenants>>,
-    pub images: watch::Receiver<Arc<Images>>,
+    pub images: watch::Receiver<Arc<ImageRegistry>>,
     /// The feature level that is used.
     pub level: watch::Receiver<Level>,
     pub root: watch::Receiver<Option<RootId>>,
-    pub jobs: watch::Receiver<Arc<Jobs>>,
+    pub jobs: watch::Receiver<Arc<JobRegistry>>,
     pub definitions: watch::Receiver<Arc<Definitions>>,
-    pub quotas: Arc<Ledger>,
+    pub quotas: Arc<QuotaTracker>,
     pub transport: Transport,
     pub faults: Arc<Faults>,
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
-    pub background: Arc<Background>,
-    pub replicas: Arc<Replicas>,
+    pub background: Arc<BackgroundWorker>,
+    pub replicas: Arc<ReplicaManager>,
     pub supervisor: tokio::sync::Mutex<Option<SupervisorHandle>>,
     pub arbiters: Mutex<Vec<actix_rt::Arbiter>>,
     pub arbiter_handles: Vec<actix_rt::ArbiterHandle>,
     pub stop: watch::Sender<bool>,
-    pub fatal: watch::Receiver<Option<Fatal>>,
-    pub again: watch::Receiver<Option<String>>,
+    pub fatal: watch::Receiver<Option<FatalError>>,
+    pub restart_reason: watch::Receiver<Option<String>>,
     pub lock: Mutex<Option<DirLock>>,
 }
 
 /// # Errors
-/// See [`StartError`]; nothing is left running but threads that end with the handles.
+/// See [`ClusterStartError`]; nothing is left running but threads that end with the handles.
 pub async fn start(
     config: ClusterConfig,
     machine_clock: Arc<dyn Clock>,
     downlinks: Arc<dyn DownlinkSink>,
-) -> Result<Running, StartError> {
+) -> Result<RunningNode, ClusterStartError> {
     let faults = Faults::new(config.node_id, config.allow_drills, machine_clock.clone());
-    let time = Arc::new(ClusterClock::new(clock_of(&faults, machine_clock), &config.data_dir));
+    let time = Arc::new(ClusterClock::new(
+        clock_with_faults(&faults, machine_clock),
+        &config.data_dir,
+    ));
     let clock: Arc<dyn Clock> = time.clone();
     let mut rng = StdRng::from_seed(config.seed);
     let (fatal_tx, fatal_rx) = watch::channel(None);
-    let fatal: OnFatal = Arc::new(move |reason: Fatal| {
+    let fatal: OnFatal = Arc::new(move |reason: FatalError| {
         tracing::error!(%reason, "this node must stop");
         fatal_tx.send_if_modified(|first| {
             let new = first.is_none();
@@ -143,7 +148,7 @@ pub async fn start(
             new
         });
     });
-    let opened = disk::open(Opening {
+    let opened = disk::open(OpenContext {
         config: &config,
         clock: clock.clone(),
         rng: &mut rng,
@@ -153,7 +158,7 @@ pub async fn start(
     let (disk, quarantined) = (opened.stores, opened.quarantine.is_some());
     metrics::gauge!("holdfast_node_quarantined").set(f64::from(u8::from(quarantined)));
     let thread = |name| {
-        Background::start(name).map_err(|source| StartError::Disk {
+        BackgroundWorker::start(name).map_err(|source| ClusterStartError::Disk {
             what: "starting a thread".into(),
             source,
         })
@@ -164,7 +169,7 @@ pub async fn start(
     let images_dir = (!quarantined).then_some(&*config.data_dir);
     let image_store = ImageStore::open(images_dir, disk.guard.clone())
         .map(Arc::new)
-        .map_err(|source| StartError::Disk {
+        .map_err(|source| ClusterStartError::Disk {
             what: "opening the images of firmware".into(),
             source,
         })?;
@@ -174,12 +179,12 @@ pub async fn start(
             tracing::warn!(%error, "searches run at the priority of everything else");
         }
     });
-    let me = Gateway {
+    let me = GatewayId {
         node: config.node_id,
         boot: rng.random_range(1..=u64::MAX),
     };
     let router = Arc::new(Router::new(config.node_id, config.shards));
-    let service = Arc::new(Service {
+    let service = Arc::new(RequestService {
         router: router.clone(),
         catalog: Arc::default(),
         freshness: Arc::default(),
@@ -188,26 +193,26 @@ pub async fn start(
         admin: OnceLock::new(),
         rebuilds: Arc::default(),
         quarantine: opened.quarantine,
-        aftermath: disk.aftermath.clone(),
+        repair_summary: disk.aftermath.clone(),
         scrubbing: Arc::default(),
-        flush_wanted: Arc::default(),
-        sending: Arc::new(tokio::sync::Semaphore::new(SENDING_MAX)),
+        flush_requested: Arc::default(),
+        snapshot_permits: Arc::new(tokio::sync::Semaphore::new(SNAPSHOT_SENDS_MAX)),
         meters: Arc::new(Meters::new(tokio::time::Instant::now().into_std())),
         images: image_store.clone(),
         scans,
-        scan_turn: tokio::sync::Mutex::default(),
+        scan_lock: tokio::sync::Mutex::default(),
         feeds,
-        doors: OnceLock::new(),
-        last_hour: LastHour::load(&config.data_dir),
+        listeners: OnceLock::new(),
+        metrics_history: MetricsHistory::load(&config.data_dir),
         delivery_errors: Default::default(),
         policy: config.policy.clone(),
     });
-    let asking = Arc::new(Asking {
+    let rpc = Arc::new(RpcClient {
         router: router.clone(),
         service: service.clone(),
     });
     let arbiters: Vec<actix_rt::Arbiter> = (0..config.workers.max(1)).map(|_| actix_rt::Arbiter::new()).collect();
-    let peers = Arc::new(Peers::new(
+    let peers = Arc::new(PeerRegistry::new(
         me,
         clock.clone(),
         router.clone(),
@@ -218,7 +223,7 @@ pub async fn start(
     let _ = peers.time.set(time.clone());
     let arbiter_handles: Vec<actix_rt::ArbiterHandle> = arbiters.iter().map(actix_rt::Arbiter::handle).collect();
     let rng = Mutex::new(rng);
-    let nonces: Nonces = Arc::new(move || {
+    let nonces: NonceSource = Arc::new(move || {
         let mut nonce = [0; 16];
         rng.lock()
             .expect("no holder of this lock panics")
@@ -226,16 +231,23 @@ pub async fn start(
         nonce
     });
     router.level.raise(disk.level);
-    let way = (&disk, quarantined, nonces.clone());
-    let transport = start_transport(&config, (&clock, &faults), way, &peers, &arbiter_handles[0]).await?;
+    let transport_inputs = (&disk, quarantined, nonces.clone());
+    let transport = start_transport(
+        &config,
+        (&clock, &faults),
+        transport_inputs,
+        &peers,
+        &arbiter_handles[0],
+    )
+    .await?;
     if faults.allowed() {
-        arbiter_handles[0].spawn(faults.clone().watch_time());
+        arbiter_handles[0].spawn(faults.clone().run_expiry());
     }
     router.connect(transport.clone());
 
     let (stop, stopped) = watch::channel(false);
     let env = shard_env(&config, &clock, &peers, &transport, (&disk.guard, &fatal), stopped);
-    let replicas = Arc::new(Replicas {
+    let replicas = Arc::new(ReplicaManager {
         env,
         peers: peers.clone(),
         transport: transport.clone(),
@@ -244,16 +256,16 @@ pub async fn start(
         background: background.clone(),
         hashing,
         arbiters: arbiter_handles.clone(),
-        asking: asking.clone(),
+        rpc: rpc.clone(),
         node_uuid: disk.node_uuid,
         fresh: disk.fresh,
         damage_handler: disk.damage_handler.clone(),
         ledger: disk.ledger.clone(),
         catalog: tokio::sync::Mutex::default(),
         open: tokio::sync::Mutex::default(),
-        lacking: Mutex::default(),
+        pending_rebuilds: Mutex::default(),
     });
-    let Watched {
+    let CatalogWatches {
         catalog,
         access,
         tenants,
@@ -264,18 +276,18 @@ pub async fn start(
         definitions,
     } = replicas
         .read_catalog()
-        .map_err(|error| match disk.damage_handler.again.borrow().clone() {
+        .map_err(|error| match disk.damage_handler.restart_reason.borrow().clone() {
             // Written down; the next start knows what to do.
-            Some(reason) => StartError::BeginAnew(reason),
+            Some(reason) => ClusterStartError::RestartRequired(reason),
             None => error,
         })?;
-    if catalog.borrow().stage(config.node_id) == Some(Stage::Removed) {
+    if catalog.borrow().stage(config.node_id) == Some(NodeStage::Removed) {
         let reason = format!(
             "node {} was removed from this cluster, and an id is never used twice; a new node joins with a \
              token (cluster.join)",
             config.node_id
         );
-        return Err(StartError::Identity(reason));
+        return Err(ClusterStartError::Identity(reason));
     }
     let installer = Arc::new(PolicyInstaller {
         tenants: tenants.clone(),
@@ -290,12 +302,12 @@ pub async fn start(
     installer.install();
     let catalog_monitor = Arc::new(CatalogMonitor {
         peers: peers.clone(),
-        asking: asking.clone(),
+        asking: rpc.clone(),
         installer: installer.clone(),
         ahead: Mutex::default(),
     });
     let connected = peers.clone();
-    let admin = Admin {
+    let admin = CatalogAdmin {
         catalog: catalog.clone(),
         access: access.clone(),
         tenants: tenants.clone(),
@@ -312,7 +324,7 @@ pub async fn start(
         by: None,
     };
     let _ = service.admin.set(admin);
-    let rebalancer = Arc::new(Rebalancer::new(catalog.clone(), peers.clone(), asking.clone()));
+    let rebalancer = Arc::new(Rebalancer::new(catalog.clone(), peers.clone(), rpc.clone()));
     let leader_announcer = Arc::new(LeaderAnnouncer {
         peers: peers.clone(),
         transport: transport.clone(),
@@ -320,13 +332,13 @@ pub async fn start(
     let heartbeat = Arc::new(Heartbeat {
         peers: peers.clone(),
         transport: transport.clone(),
-        interval: Timing::of(&config).beat(),
+        interval: HeartbeatTiming::from_config(&config).node_interval(),
     });
-    let quotas = Arc::new(Ledger::new(
+    let quotas = Arc::new(QuotaTracker::new(
         (tenants.clone(), catalog.clone()),
         service.meters.clone(),
         (config.node_id, config.shards),
-        asks_use(asking.clone()),
+        usage_fetcher(rpc.clone()),
     ));
     let leader_balancer = Arc::new(LeaderBalancer {
         peers: peers.clone(),
@@ -334,18 +346,18 @@ pub async fn start(
         draining: AtomicBool::new(false),
         drained: AtomicBool::new(false),
         leaving: AtomicBool::new(false),
-        catalog_hand_over: Mutex::default(),
+        catalog_transfer: Mutex::default(),
         obstructed: Mutex::default(),
     });
-    let fitness_monitor = Arc::new(FitnessMonitor {
+    let health_monitor = Arc::new(HealthMonitor {
         peers: peers.clone(),
         catalog: catalog.clone(),
         disk: disk.guard.clone(),
         log: disk.log.clone(),
         disk_stall: Mutex::default(),
-        slow_links: Mutex::new(SlowLinks::new(Timing::of(&config))),
-        disowned: Mutex::default(),
-        told: Mutex::default(),
+        slow_links: Mutex::new(SlowLinks::new(HeartbeatTiming::from_config(&config))),
+        rejections: Mutex::default(),
+        reported: Mutex::default(),
     });
     let flusher = Arc::new(Flusher {
         peers: peers.clone(),
@@ -354,13 +366,13 @@ pub async fn start(
         disk: disk.guard.clone(),
         bytes_max: own_limit(config.node_id, FLUSH_BYTES),
         interval: config.flush_interval,
-        wanted: service.flush_wanted.clone(),
+        flush_requested: service.flush_requested.clone(),
         dir: config.data_dir.clone(),
-        seen: Arc::default(),
+        pending_watermarks: Arc::default(),
         state: disk.state.clone(),
         background: background.clone(),
     });
-    let scrub = Arc::new(Scrub {
+    let scrub = Arc::new(ScrubTask {
         scrubbing: service.scrubbing.clone(),
         peers: peers.clone(),
         log: disk.log.clone(),
@@ -368,14 +380,14 @@ pub async fn start(
         background: replicas.hashing.clone(),
         interval: config.scrub_interval,
     });
-    let levels = Arc::new(Levels {
+    let levels = Arc::new(FeatureLevelTask {
         peers: peers.clone(),
         catalog: catalog.clone(),
         level: level.clone(),
         dir: config.data_dir.clone(),
-        spoken: Mutex::default(),
+        supported_since: Mutex::default(),
     });
-    let feed_keeper = Arc::new(FeedKeeper {
+    let feed_retention = Arc::new(FeedRetentionTask {
         config: config.clone(),
         peers: peers.clone(),
         clock: clock.clone(),
@@ -392,46 +404,46 @@ pub async fn start(
         kept!("heartbeat", heartbeat),
         kept!("leader_balancer", leader_balancer),
         kept!("scrub", scrub),
-        kept!("fitness_monitor", fitness_monitor),
+        kept!("fitness_monitor", health_monitor),
         kept!("rebalancer", rebalancer),
         kept!("leader_announcer", leader_announcer),
         kept!("quotas", quotas),
         kept!("levels", levels),
         kept!("policy_installer", installer),
         kept!("catalog_monitor", catalog_monitor),
-        kept!("feeds", feed_keeper),
+        kept!("feeds", feed_retention),
         kept!("tombstones", tombstone_purger),
     ]);
     if !quarantined {
-        let image_keeper = Arc::new(ImageKeeper {
+        let image_sync = Arc::new(ImageSyncTask {
             store: image_store,
-            named: images.clone(),
+            registered: images.clone(),
             catalog: catalog.clone(),
             peers: peers.clone(),
-            asking: asking.clone(),
-            unnamed: Mutex::default(),
+            rpc: rpc.clone(),
+            unreferenced: Mutex::default(),
             turn: AtomicUsize::new(0),
         });
-        tasks.push(kept!("images", image_keeper));
+        tasks.push(kept!("images", image_sync));
         let reachability = Arc::new(ReachabilityMonitor {
             peers: peers.clone(),
-            asking: asking.clone(),
+            rpc: rpc.clone(),
             catalog: catalog.clone(),
         });
         tasks.push(kept!("reachability", reachability));
     }
-    let keeping = Arc::new(Keeping {
+    let clock_sync = Arc::new(ClockSyncTask {
         clock: time.clone(),
         transport: transport.clone(),
-        fitness: peers.fitness.clone(),
+        fitness: peers.health.clone(),
         dir: config.data_dir.clone(),
     });
-    tasks.push(kept!("time", keeping));
-    let ends = fatal.clone();
+    tasks.push(kept!("time", clock_sync));
+    let on_fatal = fatal.clone();
     let supervisor_clock = clock.clone();
     let supervisor = run_on(&arbiter_handles[0], async move {
         Supervisor::start(tasks, supervisor_clock, move |escalated| {
-            ends(Fatal::passing(format!(
+            on_fatal(FatalError::transient(format!(
                 "{} failed for good: {}",
                 escalated.task, escalated.reason
             )));
@@ -441,37 +453,39 @@ pub async fn start(
     });
     let supervisor = supervisor
         .await
-        .map_err(|e| StartError::Other(e.to_string()))?
-        .map_err(StartError::Other)?;
+        .map_err(|e| ClusterStartError::Other(e.to_string()))?
+        .map_err(ClusterStartError::Other)?;
     let mut catalog_state = service.freshness.state_changes();
     let starting = peers.clone();
     match &service.quarantine {
-        Some(reason) => starting.fitness.note(Reason::Quarantined, Some(reason.clone())),
-        None => starting.fitness.note(Reason::Starting, Some(String::new())),
+        Some(reason) => starting
+            .health
+            .report(UnhealthyReason::Quarantined, Some(reason.clone())),
+        None => starting.health.report(UnhealthyReason::Starting, Some(String::new())),
     }
     arbiter_handles[0].spawn(async move {
         let _ = catalog_state.wait_for(|state| *state != CatalogState::Starting).await;
-        let all_led = starting.router.wait_all_led();
-        if tokio::time::timeout(ELECTIONS_MAX, all_led).await.is_err() {
+        let all_led = starting.router.wait_for_all_leaders();
+        if tokio::time::timeout(STARTUP_ELECTION_TIMEOUT, all_led).await.is_err() {
             tracing::warn!("not every shard has a leader");
         }
-        starting.fitness.note(Reason::Starting, None);
+        starting.health.report(UnhealthyReason::Starting, None);
     });
     for (number, arbiter) in arbiter_handles.iter().enumerate() {
         arbiter.spawn(peers.lag.clone().run(number));
     }
-    if let Err(error) = fitness_monitor.start_watchdog() {
+    if let Err(error) = health_monitor.start_watchdog() {
         tracing::warn!(%error, "failed to start the watchdog thread; only /readyz will report a hung disk");
     }
-    Ok(Running {
+    Ok(RunningNode {
         config,
         me,
         router,
         service,
-        asking,
+        rpc,
         peers,
         leader_balancer,
-        fitness_monitor,
+        health_monitor,
         catalog,
         access,
         tenants,
@@ -492,13 +506,13 @@ pub async fn start(
         arbiter_handles,
         stop,
         fatal: fatal_rx,
-        again: disk.damage_handler.again.subscribe(),
+        restart_reason: disk.damage_handler.restart_reason.subscribe(),
         lock: Mutex::new(Some(opened.lock)),
     })
 }
 
 /// What the machine says, as everything but the leases themselves hears it.
-fn clock_of(faults: &Arc<Faults>, machine: Arc<dyn Clock>) -> Arc<dyn Clock> {
+fn clock_with_faults(faults: &Arc<Faults>, machine: Arc<dyn Clock>) -> Arc<dyn Clock> {
     match faults.allowed() {
         true => Arc::new(DrillClock::new(machine, faults.clone())),
         false => machine,
@@ -512,10 +526,10 @@ fn disk_faults(faults: &Arc<Faults>) -> Option<Arc<dyn DiskFaults>> {
 async fn start_transport(
     config: &ClusterConfig,
     (clock, faults): (&Arc<dyn Clock>, &Arc<Faults>),
-    (disk, quarantined, nonces): (&Stores, bool, Nonces),
-    peers: &Arc<Peers>,
+    (disk, quarantined, nonces): (&Stores, bool, NonceSource),
+    peers: &Arc<PeerRegistry>,
     arbiter: &actix_rt::ArbiterHandle,
-) -> Result<Transport, StartError> {
+) -> Result<Transport, ClusterStartError> {
     let listen = config.listen;
     let settings = TransportConfig {
         cluster_id: config.cluster_id.clone(),
@@ -535,7 +549,7 @@ async fn start_transport(
         level: peers.router.level.clone(),
         nonces,
     };
-    let connector: Arc<dyn Connector> = match &config.peer_tls {
+    let connector: Arc<dyn PeerConnector> = match &config.peer_tls {
         Some(tls) => Arc::new(TlsConnector::new(TcpConnector::default(), tls.clone())),
         None => Arc::new(TcpConnector::default()),
     };
@@ -543,18 +557,21 @@ async fn start_transport(
     let ledger = disk.ledger.clone();
     let peers = peers.clone();
     let started = run_on(arbiter, async move {
-        peers.runs_here();
+        peers.bind_runtime();
         Transport::start(settings, connector, handler, ledger)
     });
-    let started = started.await.map_err(|e| StartError::Other(e.to_string()))?;
-    started.map_err(|source| StartError::Listen { addr: listen, source })
+    let started = started.await.map_err(|e| ClusterStartError::Other(e.to_string()))?;
+    started.map_err(|source| ClusterStartError::Listen { addr: listen, source })
 }
 
 /// Whom to dial before the catalog is known: those it named last, else the founders. What this
 /// node's own configuration says of an address is newer than what was written down.
-fn known_peers(config: &ClusterConfig, state: &dyn StateStore) -> Result<Vec<(NodeId, Address)>, StartError> {
+fn known_peers(
+    config: &ClusterConfig,
+    state: &dyn StateStore,
+) -> Result<Vec<(NodeId, NodeAddress)>, ClusterStartError> {
     let dir = &config.data_dir;
-    let founders = config.members.iter().map(|member| (member.id, member.peer.clone()));
+    let initial_members = config.members.iter().map(|member| (member.id, member.peer.clone()));
     let stored = match KnownPeers::read(dir) {
         Ok(stored) => stored,
         // It is a copy of what the catalog says, and written again once that is heard.
@@ -567,17 +584,17 @@ fn known_peers(config: &ClusterConfig, state: &dyn StateStore) -> Result<Vec<(No
             }
         }
         Err(source) => {
-            return Err(StartError::Disk {
+            return Err(ClusterStartError::Disk {
                 what: format!("reading the nodes' addresses in {}", dir.display()),
                 source,
             })
         }
     };
     if stored.peers.is_empty() {
-        return Ok(founders.collect());
+        return Ok(initial_members.collect());
     }
     let mut known = stored.peers;
-    for (id, at) in founders {
+    for (id, at) in initial_members {
         known.entry(id).and_modify(|known| *known = at);
     }
     Ok(known.into_iter().collect())
@@ -586,7 +603,7 @@ fn known_peers(config: &ClusterConfig, state: &dyn StateStore) -> Result<Vec<(No
 fn shard_env(
     config: &ClusterConfig,
     clock: &Arc<dyn Clock>,
-    peers: &Arc<Peers>,
+    peers: &Arc<PeerRegistry>,
     transport: &Transport,
     (disk, fatal): (&Arc<DiskGuard>, &OnFatal),
     stop: watch::Receiver<bool>,
@@ -597,7 +614,7 @@ fn shard_env(
         config: config.clone(),
         clock: clock.clone(),
         downlink: Arc::new(move |note| notes.deliver(note, &transport)),
-        gateway_life: Arc::new(move |gateway| life.gateway_life(gateway)),
+        gateway_liveness: Arc::new(move |gateway| life.gateway_life(gateway)),
         role_changed: Arc::new(move |shard, role| {
             metrics::gauge!("holdfast_raft_leader", "shard" => shard.to_string())
                 .set(f64::from(u8::from(role.leading)));
@@ -607,7 +624,7 @@ fn shard_env(
             }
             roles.role_changed(shard, role);
         }),
-        share_refused: Arc::new(move |tenant, count| {
+        on_queue_share_exceeded: Arc::new(move |tenant, count| {
             if let Some(admin) = service.admin.get() {
                 Resource::ShardQueue.count_refusals(&admin.tenants.borrow(), tenant, count);
             }
@@ -623,30 +640,34 @@ fn shard_env(
     })
 }
 
-fn asks_use(asking: Arc<Asking>) -> AskUse {
-    Box::new(move |node, patience| {
-        let asking = asking.clone();
-        let round_trip = asking.router.transport().map(|transport| transport.round_trip(node));
-        let patience = patience + round_trip.unwrap_or_default();
-        Box::pin(async move { asking.node(node, Used, patience).await })
+fn usage_fetcher(rpc: Arc<RpcClient>) -> UsageFetcher {
+    Box::new(move |node, timeout| {
+        let rpc = rpc.clone();
+        let round_trip = rpc.router.transport().map(|transport| transport.round_trip(node));
+        let timeout = timeout + round_trip.unwrap_or_default();
+        Box::pin(async move { rpc.node(node, GetTenantUsage, timeout).await })
     })
 }
 
 /// Logs why a task failed, while the error still has its type: the supervisor gets a text.
-fn told(what: &str, done: Result<(), TaskError>, (stop, fatal): (&StopSignal, &OnFatal)) -> Result<(), TaskError> {
+fn escalate_failure(
+    what: &str,
+    done: Result<(), TaskError>,
+    (stop, fatal): (&StopSignal, &OnFatal),
+) -> Result<(), TaskError> {
     match &done {
-        Err(error) if !stop.is_stopped() => fatal(Fatal::of(what, &**error)),
+        Err(error) if !stop.is_stopped() => fatal(FatalError::from_error(what, &**error)),
         _ => {}
     }
     done
 }
 
 fn supervisor_tasks(
-    replicas: &Arc<Replicas>,
+    replicas: &Arc<ReplicaManager>,
     (flusher, fatal): (&Arc<Flusher>, &OnFatal),
     watched: &watch::Receiver<Arc<Catalog>>,
     router: &Arc<Router>,
-) -> Vec<Task> {
+) -> Vec<SupervisedTask> {
     let (replicas, flusher, router) = (replicas.clone(), flusher.clone(), router.clone());
     let (watched, epochs) = (watched.clone(), watched.clone());
     let guard = replicas.clone();
@@ -656,7 +677,7 @@ fn supervisor_tasks(
         Box::pin(crate::raft::group::seeded(replicas.peers.me.boot, async move {
             tokio::select! {
                 () = stop.stopped() => Ok(()),
-                done = replicas.run(watched) => told("the replicas cannot go on", done, (&stop, &fatal)),
+                done = replicas.run(watched) => escalate_failure("the replicas cannot go on", done, (&stop, &fatal)),
             }
         }))
     };
@@ -664,7 +685,7 @@ fn supervisor_tasks(
         let (flusher, fatal) = (flusher.clone(), flushing.clone());
         Box::pin(async move {
             let done = flusher.run(stop.clone()).await;
-            told("state cannot be flushed", done, (&stop, &fatal))
+            escalate_failure("state cannot be flushed", done, (&stop, &fatal))
         })
     };
     let stale_data = move |stop| -> futures::future::BoxFuture<'static, _> {
@@ -685,23 +706,23 @@ fn supervisor_tasks(
     };
     vec![
         // Its failure means damaged bytes or a broken invariant: the node must not serve.
-        Task {
+        SupervisedTask {
             name: "replicas",
-            restart: Restart::Escalate,
+            restart: RestartPolicy::Escalate,
             start: Box::new(bring_up),
         },
         // A failed flush leaves unknown what is durable.
-        Task {
+        SupervisedTask {
             name: "flusher",
-            restart: Restart::Escalate,
+            restart: RestartPolicy::Escalate,
             start: Box::new(flush),
         },
-        Task {
+        SupervisedTask {
             name: "stale_data",
             restart: RESTART,
             start: Box::new(stale_data),
         },
-        Task {
+        SupervisedTask {
             name: "epoch",
             restart: RESTART,
             start: Box::new(epoch),

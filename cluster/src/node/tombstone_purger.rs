@@ -10,12 +10,12 @@ use actors::device::Command;
 use actors::id::{DeviceKey, ShardId};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
-use actors::rules::RuleAsk;
+use actors::rules::RuleRequest;
 use actors::shell::supervisor::{StopSignal, TaskError};
 use futures::future::join_all;
 use tokio::sync::{oneshot, watch};
 
-use crate::requests::Service;
+use crate::requests::RequestService;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
 use crate::shard::tombstones::{self, Tombstone};
 
@@ -28,12 +28,12 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_ROUNDS_MAX: u32 = 60;
 
 pub struct TombstonePurger {
-    pub service: Arc<Service>,
+    pub service: Arc<RequestService>,
     pub level: watch::Receiver<Level>,
 }
 
 /// The last complete scan of a shard.
-struct Scan {
+struct TombstoneScan {
     /// The term and the shard's count of written tombstones when the scan started.
     marker: (u64, u64),
     /// Rounds until the retry; `None` if no tombstone remained.
@@ -59,7 +59,7 @@ impl TombstonePurger {
     }
 
     /// Scans a shard after a change of leader, after deletions, and with backoff while tombstones remain.
-    async fn round(&self, scans: &mut BTreeMap<ShardId, Scan>) {
+    async fn round(&self, scans: &mut BTreeMap<ShardId, TombstoneScan>) {
         if *self.level.borrow() < Level::TOMBSTONE_PURGE {
             return;
         }
@@ -83,7 +83,7 @@ impl TombstonePurger {
             }
             match self.purge_shard(&handle).await {
                 Ok(remaining) => {
-                    let scan = Scan {
+                    let scan = TombstoneScan {
                         marker,
                         backoff: (remaining > 0).then_some(backoff),
                         rounds_waited: 0,
@@ -129,7 +129,7 @@ impl TombstonePurger {
 async fn purge(handle: &ShardHandle, tombstone: &Tombstone) -> Result<bool, CallError> {
     if tombstone.has_rule_state {
         // Closes alarms that are still open, as after an erasure during a restore by an earlier version.
-        call(handle, &tombstone.key, Command::Rules(RuleAsk::Tend)).await?;
+        call(handle, &tombstone.key, Command::Rules(RuleRequest::Reevaluate)).await?;
     }
     let reply = call(handle, &tombstone.key, Command::PurgeTombstone).await?;
     Ok(reply.receipt.is_some())

@@ -225,7 +225,7 @@ mod tests {
                 },
                 at: Timestamp(1),
             };
-            tenants.changed(&create).unwrap()
+            tenants.with_change(&create).unwrap()
         })
     }
 
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn a_tenant_above_its_share_does_not_block_the_reservation_of_a_new_one() {
         let (limit, tenants) = (SharedLimit::new(120), tenants(3, 0));
-        let [old, new] = ["t1", "t2"].map(|name| tenants.named(name).unwrap().id);
+        let [old, new] = ["t1", "t2"].map(|name| tenants.by_name(name).unwrap().id);
         assert!(!limit.admits(&tenants, (old, 1), [(old, 100)]));
         assert!(limit.admits(&tenants, (new, 20), [(old, 100)]));
     }
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn a_pool_admits_a_waiting_tenant_when_capacity_is_released() {
         let tenants = tenants(2, 0);
-        let (busy, quiet) = (TenantId::DEFAULT, tenants.named("t1").unwrap().id);
+        let (busy, quiet) = (TenantId::DEFAULT, tenants.by_name("t1").unwrap().id);
         let pool = TenantPool::new(Resource::MethodCalls, 8, watch::channel(Arc::new(tenants)).1);
         let mut held = pool.try_acquire(busy, 6).unwrap();
         assert!(pool.try_acquire(busy, 1).is_none());

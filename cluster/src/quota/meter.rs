@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use actors::id::TenantId;
 
-use super::{Counted, Use};
+use super::{QuotaKind, TenantUsage};
 
 /// What may come at once, though it is more than the rate allows: half a second's worth …
 const BURST: Duration = Duration::from_millis(500);
@@ -18,14 +18,14 @@ const BURST: Duration = Duration::from_millis(500);
 const BURST_MESSAGES: u64 = 10;
 /// How long a connection beyond the quota is not read: as long as this, and longer with each
 /// connection of the tenant, so that to refuse costs the node the same, however many there are.
-const REST_MIN: Duration = Duration::from_millis(250);
-const REST_PER_CONNECTION: Duration = Duration::from_millis(1);
-const REST_MAX: Duration = Duration::from_secs(5);
+const THROTTLE_MIN: Duration = Duration::from_millis(250);
+const THROTTLE_PER_CONNECTION: Duration = Duration::from_millis(1);
+const THROTTLE_MAX: Duration = Duration::from_secs(5);
 /// What one message may carry and still count as one; Azure's IoT Hub draws the line there, too.
 const MESSAGE_BYTES: usize = 4 * 1024;
 
 /// As how many messages one counts that carries so many bytes: one for each 4 KiB begun.
-pub fn messages_in(bytes: usize) -> u64 {
+pub fn billable_messages(bytes: usize) -> u64 {
     bytes.div_ceil(MESSAGE_BYTES).max(1) as u64
 }
 
@@ -38,7 +38,7 @@ pub struct Meter {
     /// What was refused because of each quota, since the start of the process.
     refused: [AtomicU64; 3],
     /// Nanoseconds between two messages at the rate that is allowed here; 0: any rate.
-    apart_ns: AtomicU64,
+    interval_ns: AtomicU64,
     /// Until when, in nanoseconds from `start`, what was let in uses up the rate.
     paid_ns: AtomicU64,
     /// Messages a second, as its bits.
@@ -53,7 +53,7 @@ impl Meter {
             connections: AtomicU64::new(0),
             messages: AtomicU64::new(0),
             refused: Default::default(),
-            apart_ns: AtomicU64::new(0),
+            interval_ns: AtomicU64::new(0),
             paid_ns: AtomicU64::new(0),
             rate: AtomicU64::new(0),
             counted: AtomicU64::new(0),
@@ -62,24 +62,24 @@ impl Meter {
 
     /// How long until one more message is let in; `None`: it is now.
     pub fn wait(&self, now: Instant) -> Option<Duration> {
-        let apart = self.apart_ns.load(Ordering::Relaxed);
-        if apart == 0 {
+        let interval = self.interval_ns.load(Ordering::Relaxed);
+        if interval == 0 {
             return None;
         }
         let ahead = self.paid_ns.load(Ordering::Relaxed).saturating_sub(self.nanos(now));
-        let burst = nanos(BURST).max(apart.saturating_mul(BURST_MESSAGES - 1));
+        let burst = nanos(BURST).max(interval.saturating_mul(BURST_MESSAGES - 1));
         (ahead > burst).then(|| Duration::from_nanos(ahead - burst))
     }
 
     /// Messages were let in. They may be more than one, and more than the rate allows at once: then
     /// the next ones wait for longer.
     pub fn take(&self, messages: u64, now: Instant) {
-        let apart = self.apart_ns.load(Ordering::Relaxed);
-        if apart == 0 {
+        let interval = self.interval_ns.load(Ordering::Relaxed);
+        if interval == 0 {
             return;
         }
         let now = self.nanos(now);
-        let pay = |paid: u64| Some(paid.max(now).saturating_add(apart.saturating_mul(messages)));
+        let pay = |paid: u64| Some(paid.max(now).saturating_add(interval.saturating_mul(messages)));
         let _ = self.paid_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
     }
 
@@ -89,18 +89,18 @@ impl Meter {
     }
 
     /// For the figures: something was refused because of a quota.
-    pub fn refused(&self, what: Counted) {
-        self.refused[what as usize].fetch_add(1, Ordering::Relaxed);
+    pub fn refused(&self, kind: QuotaKind) {
+        self.refused[kind as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn refusals(&self, what: Counted) -> u64 {
-        self.refused[what as usize].load(Ordering::Relaxed)
+    pub fn refusals(&self, kind: QuotaKind) -> u64 {
+        self.refused[kind as usize].load(Ordering::Relaxed)
     }
 
     /// How long a connection that was refused a message is not read.
-    pub fn rest(&self) -> Duration {
+    pub fn throttle_delay(&self) -> Duration {
         let connections = u32::try_from(self.connections.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
-        (REST_MIN + REST_PER_CONNECTION.saturating_mul(connections)).min(REST_MAX)
+        (THROTTLE_MIN + THROTTLE_PER_CONNECTION.saturating_mul(connections)).min(THROTTLE_MAX)
     }
 
     /// A connection of the tenant, for as long as the returned value lives.
@@ -120,18 +120,18 @@ impl Meter {
 
     /// Lets in so many messages a second from now on; `None`: any number.
     pub(super) fn set_rate(&self, per_sec: Option<f64>, now: Instant) {
-        let apart = per_sec.map_or(0, |rate| (1e9 / rate.max(1e-6)) as u64);
-        let former = self.apart_ns.swap(apart, Ordering::Relaxed);
-        if former == apart {
+        let interval = per_sec.map_or(0, |rate| (1e9 / rate.max(1e-6)) as u64);
+        let previous = self.interval_ns.swap(interval, Ordering::Relaxed);
+        if previous == interval {
             return;
         }
         // What is not paid yet is so many messages, whatever each costs.
         let now = self.nanos(now);
-        let price = match former {
+        let scale = match previous {
             0 => 0.0,
-            former => apart as f64 / former as f64,
+            previous => interval as f64 / previous as f64,
         };
-        let pay = |paid: u64| Some(now + (paid.saturating_sub(now) as f64 * price) as u64);
+        let pay = |paid: u64| Some(now + (paid.saturating_sub(now) as f64 * scale) as u64);
         let _ = self.paid_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
     }
 
@@ -151,8 +151,8 @@ impl Meter {
     }
 
     /// Without devices, which no connection needs.
-    pub fn used(&self) -> Use {
-        Use {
+    pub fn used(&self) -> TenantUsage {
+        TenantUsage {
             devices: 0,
             connections: self.connections.load(Ordering::Relaxed),
             messages_per_sec: self.rate(),
@@ -188,25 +188,25 @@ impl Drop for ConnectionSlot {
 #[derive(Debug)]
 pub struct Meters {
     start: Instant,
-    of: RwLock<BTreeMap<TenantId, Arc<Meter>>>,
+    by_tenant: RwLock<BTreeMap<TenantId, Arc<Meter>>>,
 }
 
 impl Meters {
     pub fn new(start: Instant) -> Self {
         Self {
             start,
-            of: RwLock::default(),
+            by_tenant: RwLock::default(),
         }
     }
 
     /// The tenant's, made by `prepare` if it is the first time that it is asked for.
     pub(super) fn get(&self, tenant: TenantId, prepare: impl FnOnce(&Meter)) -> Arc<Meter> {
-        let known = self.of.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(meter) = known.get(&tenant) {
             return meter.clone();
         }
         drop(known);
-        let mut known = self.of.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.by_tenant.write().unwrap_or_else(PoisonError::into_inner);
         let new = || {
             let meter = Meter::new(self.start);
             prepare(&meter);
@@ -216,7 +216,7 @@ impl Meters {
     }
 
     pub fn all(&self) -> Vec<(TenantId, Arc<Meter>)> {
-        let known = self.of.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner);
         known.iter().map(|(tenant, meter)| (*tenant, meter.clone())).collect()
     }
 }
@@ -241,7 +241,7 @@ mod tests {
 
     /// Ten times as much as it may: it gets its rate, and the burst once.
     #[test]
-    fn a_rate_is_kept_however_much_comes() {
+    fn rate_is_enforced_under_overload() {
         let start = Instant::now();
         let meter = Meter::new(start);
         let (ten_secs, every_ms) = (Duration::from_secs(10), Duration::from_millis(1));
@@ -265,7 +265,7 @@ mod tests {
 
     /// A batch larger than the burst is let in whole; what comes after it pays.
     #[test]
-    fn a_batch_is_paid_for_afterwards() {
+    fn large_batch_delays_later_messages() {
         let start = Instant::now();
         let meter = Meter::new(start);
         meter.set_rate(Some(100.0), start);
@@ -283,14 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn a_message_counts_once_for_each_4_kib_begun() {
+    fn message_counts_per_started_4_kib() {
         for (bytes, messages) in [(0, 1), (1, 1), (4096, 1), (4097, 2), (8192, 2), (256 * 1024, 64)] {
-            assert_eq!(messages_in(bytes), messages, "{bytes} bytes");
+            assert_eq!(billable_messages(bytes), messages, "{bytes} bytes");
         }
     }
 
     #[test]
-    fn a_connection_is_counted_while_it_is_there() {
+    fn connection_is_counted_until_dropped() {
         let meter = Arc::new(Meter::new(Instant::now()));
         let (one, two) = (meter.acquire(), meter.acquire());
         assert_eq!(meter.used().connections, 2);

@@ -1,7 +1,7 @@
 //! What tenants use and how much they may: each node counts what it lets in and holds it back at the
-//! first hop; [`Ledger`] asks the others what they count. [`SharedLimit`] divides the limits that all tenants share.
+//! first hop; [`QuotaTracker`] asks the others what they count. [`SharedLimit`] divides the limits that all tenants share.
 //!
-//! Nothing here is replicated or lasts: quotas are the tenants' ([`crate::catalog::Quota`]), and
+//! Nothing here is replicated or lasts: quotas are the tenants' ([`crate::catalog::TenantQuota`]), and
 //! what is used is counted anew by every run of a node.
 
 mod fair_share;
@@ -16,23 +16,23 @@ use actors::id::TenantId;
 use serde::{Deserialize, Serialize};
 
 pub use fair_share::{ShareExceeded, SharedLimit, TenantPermit, TenantPool};
-pub use ledger::{AskUse, Ledger};
-pub use meter::{messages_in, ConnectionSlot, Meter, Meters};
+pub use ledger::{QuotaTracker, UsageFetcher};
+pub use meter::{billable_messages, ConnectionSlot, Meter, Meters};
 pub use resource::Resource;
 pub use slot_pool::{SlotPool, TenantSlot};
 
-use crate::catalog::Quota;
+use crate::catalog::TenantQuota;
 
 /// What a tenant uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Use {
+pub struct TenantUsage {
     pub devices: u64,
     pub connections: u64,
-    /// Over about the last second, as [`messages_in`] counts them.
+    /// Over about the last second, as [`billable_messages`] counts them.
     pub messages_per_sec: f64,
 }
 
-impl Use {
+impl TenantUsage {
     fn add(&mut self, other: &Self) {
         self.devices += other.devices;
         self.connections += other.connections;
@@ -42,31 +42,31 @@ impl Use {
 
 /// What tenants use of one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct NodeUse {
+pub struct NodeUsage {
     /// How many shards it leads; their devices are counted here.
     pub led: u16,
-    pub tenants: BTreeMap<TenantId, Use>,
+    pub tenants: BTreeMap<TenantId, TenantUsage>,
 }
 
-impl NodeUse {
+impl NodeUsage {
     /// What it had when it last answered, but for what another node may count by now.
     fn without_devices(&self) -> Self {
-        let mut left = self.clone();
-        left.led = 0;
-        left.tenants.values_mut().for_each(|used| used.devices = 0);
-        left
+        let mut usage = self.clone();
+        usage.led = 0;
+        usage.tenants.values_mut().for_each(|used| used.devices = 0);
+        usage
     }
 }
 
 /// What a quota is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Counted {
+pub enum QuotaKind {
     Devices,
     Connections,
     Messages,
 }
 
-impl Counted {
+impl QuotaKind {
     pub const ALL: [Self; 3] = [Self::Devices, Self::Connections, Self::Messages];
 
     /// As it is called in quotas and figures.
@@ -78,7 +78,7 @@ impl Counted {
         }
     }
 
-    pub fn bound(self, quota: &Quota) -> Option<u64> {
+    pub fn limit(self, quota: &TenantQuota) -> Option<u64> {
         match self {
             Self::Devices => quota.devices,
             Self::Connections => quota.connections,
@@ -86,7 +86,7 @@ impl Counted {
         }
     }
 
-    fn used(self, used: &Use) -> f64 {
+    fn used(self, used: &TenantUsage) -> f64 {
         match self {
             Self::Devices => used.devices as f64,
             Self::Connections => used.connections as f64,

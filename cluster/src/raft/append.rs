@@ -15,11 +15,11 @@ use openraft::OptionalSend;
 use super::network::GroupLink;
 use super::types::{LogId, TypeConfig};
 
-type Request = AppendEntriesRequest<TypeConfig>;
-type Answered = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
-pub(super) type Answers<'s> = BoxFuture<'s, Result<BoxStream<'s, Answered>, RPCError<TypeConfig>>>;
+type RaftAppendRequest = AppendEntriesRequest<TypeConfig>;
+type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type AppendResponseStream<'s> = BoxFuture<'s, Result<BoxStream<'s, AppendOutcome>, RPCError<TypeConfig>>>;
 
-struct Appending<'s, S> {
+struct AppendStreamState<'s, S> {
     link: &'s mut GroupLink,
     requests: S,
     option: RPCOption,
@@ -30,81 +30,81 @@ struct Appending<'s, S> {
 }
 
 /// Sends each request once the one before has been answered; ends with the first that fails.
-pub(super) fn stream<'s, S>(link: &'s mut GroupLink, requests: S, option: RPCOption) -> Answers<'s>
+pub(super) fn stream<'s, S>(link: &'s mut GroupLink, requests: S, option: RPCOption) -> AppendResponseStream<'s>
 where
-    S: Stream<Item = Request> + OptionalSend + Unpin + 'static,
+    S: Stream<Item = RaftAppendRequest> + OptionalSend + Unpin + 'static,
 {
-    let appending = Appending {
+    let state = AppendStreamState {
         link,
         requests,
         option,
         sent_entries: false,
         ended: false,
     };
-    let answers = futures::stream::unfold(Some(appending), |appending| async move {
-        let mut appending = appending?;
-        let request = appending.next().await?;
-        let (answer, goes_on) = appending.send(request).await;
-        Some((answer, goes_on.then_some(appending)))
+    let responses = futures::stream::unfold(Some(state), |state| async move {
+        let mut state = state?;
+        let request = state.next().await?;
+        let (response, should_continue) = state.send(request).await;
+        Some((response, should_continue.then_some(state)))
     });
-    Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, Answered>) })
+    Box::pin(async move { Ok(Box::pin(responses) as BoxStream<'s, AppendOutcome>) })
 }
 
-impl<S: Stream<Item = Request> + Unpin> Appending<'_, S> {
+impl<S: Stream<Item = RaftAppendRequest> + Unpin> AppendStreamState<'_, S> {
     /// The next request that is worth sending.
     ///
     /// One that is passed over is never answered; whatever openraft notes of it is covered by the
     /// answer to the one that overtook it.
-    async fn next(&mut self) -> Option<Request> {
+    async fn next(&mut self) -> Option<RaftAppendRequest> {
         if self.ended {
             return None;
         }
-        let mut held: Option<Request> = None;
+        let mut pending: Option<RaftAppendRequest> = None;
         let linger = tokio::time::sleep(self.link.commit_linger());
         tokio::pin!(linger);
         loop {
             let request = tokio::select! {
                 biased;
                 request = self.requests.next() => request,
-                () = &mut linger, if held.is_some() => return held,
+                () = &mut linger, if pending.is_some() => return pending,
             };
             match request {
                 Some(request) if request.entries.is_empty() && self.sent_entries => {
-                    if held.is_none() {
+                    if pending.is_none() {
                         linger
                             .as_mut()
                             .reset(tokio::time::Instant::now() + self.link.commit_linger());
                     }
-                    held = Some(request);
+                    pending = Some(request);
                 }
                 Some(request) => return Some(request),
                 // The end of the stream: nothing more will overtake it.
                 None => {
                     self.ended = true;
-                    return held;
+                    return pending;
                 }
             }
         }
     }
 
-    async fn send(&mut self, request: Request) -> (Answered, bool) {
+    async fn send(&mut self, request: RaftAppendRequest) -> (AppendOutcome, bool) {
         self.sent_entries |= !request.entries.is_empty();
         let prev = request.prev_log_id;
         let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
         match RaftNetworkV2::append_entries(self.link, request, self.option.clone()).await {
-            Ok(answer) => {
-                let whole = is_whole(&answer, last);
-                let result = answer.into_stream_result(prev, last);
-                let goes_on = result.is_ok() && whole;
-                (Ok(result), goes_on)
+            Ok(response) => {
+                let complete = is_complete(&response, last);
+                let result = response.into_stream_result(prev, last);
+                let should_continue = result.is_ok() && complete;
+                (Ok(result), should_continue)
             }
             Err(error) => (Err(error), false),
         }
     }
 }
 
-fn is_whole(answer: &AppendEntriesResponse<TypeConfig>, last: Option<LogId>) -> bool {
-    match answer {
+fn is_complete(response: &AppendEntriesResponse<TypeConfig>, last: Option<LogId>) -> bool {
+    match response {
         AppendEntriesResponse::PartialSuccess(until) => *until == last,
         _ => true,
     }

@@ -12,29 +12,29 @@ use actors::id::NodeId;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::time::Instant;
 
-use super::group::Group;
+use super::group::RaftGroup;
 use super::runtime::allowance;
 use super::types::TypeConfig;
 
 /// How long a voter gives way, besides the allowance for the round trip.
-const GIVE_WAY: Duration = Duration::from_millis(50);
+const YIELD_TIME: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct ElectionState {
-    /// A leader's message has arrived since [`Group::heard_leader_within`] was called last.
+    /// A leader's message has arrived since [`RaftGroup::has_leader_contact_within`] was called last.
     leader_message: AtomicBool,
-    times: Mutex<Times>,
+    times: Mutex<ElectionTimes>,
 }
 
 #[derive(Default)]
-struct Times {
-    leader_heard: Option<Instant>,
+struct ElectionTimes {
+    last_leader_contact: Option<Instant>,
     /// The last term in which this voter gave way, and until when.
-    gives_way: Option<(u64, Instant)>,
+    yielded: Option<(u64, Instant)>,
 }
 
 impl ElectionState {
-    fn lock(&self) -> MutexGuard<'_, Times> {
+    fn lock(&self) -> MutexGuard<'_, ElectionTimes> {
         self.times.lock().expect("no holder of this lock panics")
     }
 
@@ -42,20 +42,20 @@ impl ElectionState {
         self.leader_message.store(true, Relaxed);
     }
 
-    fn give_way(&self, term: u64, until: Instant) {
+    fn yield_until(&self, term: u64, until: Instant) {
         let mut times = self.lock();
-        if times.gives_way.is_none_or(|(last, _)| last < term) {
-            times.gives_way = Some((term, until));
+        if times.yielded.is_none_or(|(last, _)| last < term) {
+            times.yielded = Some((term, until));
         }
     }
 
     /// Whether grants for this voter's own pre-vote are ignored.
-    pub fn gives_way(&self, now: Instant) -> bool {
-        self.lock().gives_way.is_some_and(|(_, until)| now < until)
+    pub fn is_yielding(&self, now: Instant) -> bool {
+        self.lock().yielded.is_some_and(|(_, until)| now < until)
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// Answers the pre-vote of `candidate`. `None`: the group has stopped.
     pub(super) async fn pre_vote(
         &self,
@@ -67,20 +67,20 @@ impl Group {
         // Between equal logs the order differs from group to group, so that leaders spread.
         let priority = |node: NodeId| node ^ u64::from(self.shard.0);
         if response.vote_granted && (last_log, priority(candidate)) > (response.last_log_id, priority(self.node)) {
-            let until = Instant::now() + GIVE_WAY + allowance(self.transport.round_trip_max());
-            self.rest.election.give_way(term, until);
+            let until = Instant::now() + YIELD_TIME + allowance(self.transport.round_trip_max());
+            self.quiescence.election.yield_until(term, until);
         }
         Some(response)
     }
 
     /// Whether a leader's message has reached this replica within `age`. A message counts from the first call after it.
-    pub fn heard_leader_within(&self, age: Duration) -> bool {
-        let election = &self.rest.election;
+    pub fn has_leader_contact_within(&self, age: Duration) -> bool {
+        let election = &self.quiescence.election;
         let mut times = election.lock();
         if election.leader_message.swap(false, Relaxed) {
-            times.leader_heard = Some(Instant::now());
+            times.last_leader_contact = Some(Instant::now());
         }
-        times.leader_heard.is_some_and(|at| at.elapsed() <= age)
+        times.last_leader_contact.is_some_and(|at| at.elapsed() <= age)
     }
 }
 
@@ -89,18 +89,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_gives_way_once_per_term() {
+    fn voter_yields_once_per_term() {
         let (state, start) = (ElectionState::default(), Instant::now());
-        let at = |steps: u32| start + GIVE_WAY * steps;
-        assert!(!state.gives_way(at(0)));
-        state.give_way(5, at(1));
-        assert!(state.gives_way(at(0)) && !state.gives_way(at(1)));
-        state.give_way(5, at(3));
+        let at = |steps: u32| start + YIELD_TIME * steps;
+        assert!(!state.is_yielding(at(0)));
+        state.yield_until(5, at(1));
+        assert!(state.is_yielding(at(0)) && !state.is_yielding(at(1)));
+        state.yield_until(5, at(3));
         assert!(
-            !state.gives_way(at(2)),
+            !state.is_yielding(at(2)),
             "a candidate that cannot win must not block the others"
         );
-        state.give_way(6, at(3));
-        assert!(state.gives_way(at(2)));
+        state.yield_until(6, at(3));
+        assert!(state.is_yielding(at(2)));
     }
 }

@@ -21,22 +21,24 @@ use openraft::{Config, LinearizerOption, RaftMetrics, ReadPolicy, ServerState, S
 use openraft_rt::deterministic_rng::DeterministicRng;
 use serde::Serialize;
 
+use super::leader_liveness::HeartbeatTiming;
 use super::log::GroupLog;
 use super::machine::{
-    Apply, GroupMachine, GroupShared, Position, PAYLOAD_BARRIER, PAYLOAD_DIGEST, PAYLOAD_FEED, PAYLOAD_FORGET,
+    GroupApplication, GroupMachine, GroupShared, RaftPosition, PAYLOAD_BARRIER, PAYLOAD_DELETE_JOB, PAYLOAD_DIGEST,
+    PAYLOAD_FEED,
 };
 use super::network::GroupNetworkFactory;
-use super::rest::Rest;
-use super::retire::{retired, Retired};
+use super::quiescence::Quiescence;
+use super::retire::{retired, RetiredReplica};
 use super::rpc;
 use super::runtime::{allowance, RaftRuntime};
-use super::snapshot::{Into, Receiver, Sender, TransferError};
+use super::snapshot::{SnapshotReceiver, SnapshotSender, SnapshotTarget, TransferError};
 use super::types::{
-    term_of, ClientWriteError, Entry, EntryPayload, OnComplete, Payload, Raft, TypeConfig, WriteResult,
+    term_of, ClientWriteError, CompletionCallback, EntryPayload, RaftEntry, RaftHandle, RaftPayload, TypeConfig,
+    WriteResult,
 };
-use super::vouches::Timing;
 use crate::config::ClusterConfig;
-use crate::fatal::Fatal;
+use crate::fatal::FatalError;
 use crate::storage::disk_space::HasSpace;
 use crate::storage::reserve::DiskLevel;
 use crate::storage::LogStore;
@@ -49,7 +51,7 @@ const LOG_ENTRIES_TO_KEEP: u64 = 500;
 const LOG_BYTES_TO_KEEP: usize = 2 * 1024 * 1024;
 
 /// Somebody who follows the log and has not read for so long is not waited for.
-const FOLLOWER_PATIENCE: Duration = Duration::from_secs(10);
+const LOG_READER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Log entries kept above that for a learner that is being copied to; beyond, it is sent the rows
 /// again.
@@ -62,36 +64,36 @@ pub fn seeded<F: Future>(seed: u64, task: F) -> impl Future<Output = F::Output> 
 
 /// One replica of one group.
 #[derive(Clone)]
-pub struct Group(Arc<Opened>);
+pub struct RaftGroup(Arc<RaftGroupInner>);
 
-impl std::ops::Deref for Group {
-    type Target = Opened;
+impl std::ops::Deref for RaftGroup {
+    type Target = RaftGroupInner;
 
-    fn deref(&self) -> &Opened {
+    fn deref(&self) -> &RaftGroupInner {
         &self.0
     }
 }
 
 /// What all handles of a replica share.
-pub struct Opened {
+pub struct RaftGroupInner {
     pub shard: ShardId,
     pub node: NodeId,
     pub shared: Arc<GroupShared>,
-    pub(super) raft: Raft,
+    pub(super) raft: RaftHandle,
     log: GroupLog,
-    receiver: Receiver,
+    receiver: SnapshotReceiver,
     pub(super) transport: Transport,
-    pub(super) rest: Arc<Rest>,
+    pub(super) quiescence: Arc<Quiescence>,
     /// What this node once gave back of this group; see [`super::retire`].
-    retired: Option<Retired>,
+    retired: Option<RetiredReplica>,
     /// It is known to have all of that again, if there is any.
     restored: AtomicBool,
     /// How far somebody has read who wants all of the log, and when.
-    follower: Mutex<Option<(u64, tokio::time::Instant)>>,
+    log_reader: Mutex<Option<(u64, tokio::time::Instant)>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Role {
+pub struct RaftRole {
     pub leader: Option<NodeId>,
     pub term: u64,
     /// This replica is the leader.
@@ -104,14 +106,14 @@ pub enum ProposeError {
     /// Never appended: nothing was committed.
     Rejected { leader: Option<NodeId> },
     /// Never appended: this leader has not heard from a quorum lately. It may be proposed again.
-    NotNow,
+    LeaseExpired,
     /// Appended, then leadership was lost: it may commit.
     Unknown,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
-    pub at: Position,
+pub struct CommitOutcome {
+    pub at: RaftPosition,
     /// Items that changed nothing, and never will.
     pub mismatched: Vec<u32>,
     /// Items whose device was quarantined by them.
@@ -120,31 +122,31 @@ pub struct Committed {
 
 /// How far another replica is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(super) struct ReplicationProgress {
     /// Entries it is behind.
     pub lag: u64,
     /// It is known to have something.
-    pub begun: bool,
+    pub has_matched: bool,
 }
 
 /// An entry of the log, without openraft's types.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Logged {
+pub struct PlainLogEntry {
     pub index: u64,
     pub term: u64,
     /// `None` for what is openraft's own.
     pub payload: Option<Bytes>,
 }
 
-pub type Proposed = Result<Committed, ProposeError>;
+pub type ProposeResult = Result<CommitOutcome, ProposeError>;
 
 /// What it takes to open a replica.
-pub struct Parts {
+pub struct RaftGroupDeps {
     pub shard: ShardId,
     pub log: Arc<dyn LogStore>,
     pub shared: Arc<GroupShared>,
     pub transport: Transport,
-    pub app: Box<dyn Apply>,
+    pub app: Box<dyn GroupApplication>,
     /// Whether the disk has room for another's state.
     pub has_space: HasSpace,
 }
@@ -193,36 +195,36 @@ fn raft_config(config: &ClusterConfig) -> Config {
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// Recovers the replica from disk and starts it. Must run where its tasks shall run, inside
     /// [`seeded`].
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub async fn open(config: &ClusterConfig, parts: Parts) -> Result<Self, GroupError> {
+    pub async fn open(config: &ClusterConfig, parts: RaftGroupDeps) -> Result<Self, GroupError> {
         let shard = parts.shard;
         let disk = |source| GroupError::Disk { shard, source };
         let raft_error = |reason: String| GroupError::Raft { shard, reason };
         let retired = retired(&*parts.log, shard).map_err(disk)?;
         let log = GroupLog::open(shard, parts.log).map_err(disk)?;
-        let restored = has_again(&log, retired.as_ref());
+        let restored = has_caught_up(&log, retired.as_ref());
         let settings = Config {
             enable_elect: restored,
             ..raft_config(config)
         };
         let settings = settings.validate().map_err(|e| raft_error(e.to_string()))?;
-        let rest = Rest::new(Timing::of(config));
+        let quiescence = Quiescence::new(HeartbeatTiming::from_config(config));
         let network = GroupNetworkFactory {
-            rest: rest.clone(),
+            quiescence: quiescence.clone(),
             transport: parts.transport.clone(),
             shared: parts.shared.clone(),
         };
         let machine = GroupMachine::new(parts.shared.clone(), parts.app);
-        let raft = Raft::new(config.node_id, Arc::new(settings), network, log.clone(), machine)
+        let raft = RaftHandle::new(config.node_id, Arc::new(settings), network, log.clone(), machine)
             .await
             .map_err(|e| raft_error(e.to_string()))?;
-        let receiver = Receiver::new(parts.shared.clone(), parts.has_space);
-        Ok(Self(Arc::new(Opened {
+        let receiver = SnapshotReceiver::new(parts.shared.clone(), parts.has_space);
+        Ok(Self(Arc::new(RaftGroupInner {
             shard,
             node: config.node_id,
             shared: parts.shared,
@@ -230,10 +232,10 @@ impl Group {
             log,
             receiver,
             transport: parts.transport,
-            rest,
+            quiescence,
             retired,
             restored: AtomicBool::new(restored),
-            follower: Mutex::default(),
+            log_reader: Mutex::default(),
         })))
     }
 
@@ -258,23 +260,23 @@ impl Group {
 
     /// Proposes bytes (see the first-byte rule of [`super::machine`]); `done` runs once, in the
     /// order of proposals.
-    pub async fn propose(&self, payload: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
+    pub async fn propose(&self, payload: Bytes, done: impl FnOnce(ProposeResult) + Send + 'static) {
         // A stopping core drops what it was given.
-        let done = always(done);
-        let open = self.rest.open();
-        if let Err(leader) = self.rise().await {
+        let done = with_drop_guard(done);
+        let open = self.quiescence.track_operation();
+        if let Err(leader) = self.renew_lease().await {
             return done(Err(ProposeError::Rejected { leader }));
         }
-        let responder = OnComplete::new(move |result: WriteResult| {
+        let responder = CompletionCallback::new(move |result: WriteResult| {
             drop(open);
             done(translate(result));
         });
-        if let Err(error) = self.raft.client_write_ff(Payload(payload), Some(responder)).await {
+        if let Err(error) = self.raft.client_write_ff(RaftPayload(payload), Some(responder)).await {
             tracing::warn!(shard = %self.shard, %error, "proposal not taken, the group has stopped");
         }
     }
 
-    async fn propose_and_wait(&self, payload: Bytes) -> Proposed {
+    async fn propose_and_wait(&self, payload: Bytes) -> ProposeResult {
         let (tx, rx) = tokio::sync::oneshot::channel();
         self.propose(payload, move |result| {
             let _ = tx.send(result);
@@ -287,7 +289,7 @@ impl Group {
     ///
     /// # Errors
     /// This node does not lead, or no longer.
-    pub async fn barrier(&self) -> Proposed {
+    pub async fn barrier(&self) -> ProposeResult {
         self.propose_and_wait(Bytes::from_static(&[PAYLOAD_BARRIER])).await
     }
 
@@ -295,7 +297,7 @@ impl Group {
     ///
     /// # Errors
     /// This node does not lead, or no longer.
-    pub async fn renumber(&self, now: actors::time::Timestamp) -> Proposed {
+    pub async fn renumber(&self, now: actors::time::Timestamp) -> ProposeResult {
         let mut payload = vec![super::machine::PAYLOAD_RENUMBER];
         codec::encode_into(&mut payload, &now);
         self.propose_and_wait(Bytes::from(payload)).await
@@ -305,8 +307,8 @@ impl Group {
     ///
     /// # Errors
     /// This node does not lead, or no longer.
-    pub async fn forget_job(&self, job: (TenantId, JobId)) -> Proposed {
-        let mut payload = vec![PAYLOAD_FORGET];
+    pub async fn delete_job(&self, job: (TenantId, JobId)) -> ProposeResult {
+        let mut payload = vec![PAYLOAD_DELETE_JOB];
         codec::encode_into(&mut payload, &job);
         self.propose_and_wait(Bytes::from(payload)).await
     }
@@ -316,7 +318,7 @@ impl Group {
     ///
     /// # Errors
     /// This node does not lead, or no longer.
-    pub async fn change_feeds(&self, change: &impl Serialize) -> Proposed {
+    pub async fn change_feeds(&self, change: &impl Serialize) -> ProposeResult {
         let mut payload = vec![PAYLOAD_FEED];
         codec::encode_into(&mut payload, change);
         self.propose_and_wait(Bytes::from(payload)).await
@@ -326,7 +328,7 @@ impl Group {
     ///
     /// # Errors
     /// This node does not lead, or no longer.
-    pub async fn digest_marker(&self) -> Proposed {
+    pub async fn digest_marker(&self) -> ProposeResult {
         self.propose_and_wait(Bytes::from_static(&[PAYLOAD_DIGEST])).await
     }
 
@@ -340,7 +342,7 @@ impl Group {
         if actors::planted::is(actors::planted::Planted::StaleRead) && self.role().leading {
             return Ok(());
         }
-        let _open = self.rest.open();
+        let _open = self.quiescence.track_operation();
         match self.raft.ensure_linearizable(self.read_index_option()).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error.forward_to_leader().and_then(|f| f.leader_id)),
@@ -349,14 +351,14 @@ impl Group {
 
     /// A read index waits for the heartbeat in flight and then for its own.
     pub(super) fn read_index_option(&self) -> LinearizerOption {
-        let timeout = self.rest.timing.election_max + allowance(self.transport.round_trip_max());
+        let timeout = self.quiescence.timing.election_max + allowance(self.transport.round_trip_max());
         LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout)
     }
 
-    pub fn role(&self) -> Role {
+    pub fn role(&self) -> RaftRole {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        Role {
+        RaftRole {
             leader: metrics.current_leader,
             term: metrics.vote.leader_id.term,
             leading: metrics.state == ServerState::Leader && metrics.current_leader == Some(self.node),
@@ -365,7 +367,7 @@ impl Group {
 
     /// Whether this replica may stand for election by itself when it does not hear its leader. To
     /// be called again and again: one that was given back once does not before it has caught up.
-    pub fn stand_for_election(&self, allowed: bool) {
+    pub fn allow_election(&self, allowed: bool) {
         self.raft.runtime_config().elect(allowed && self.is_restored());
     }
 
@@ -374,7 +376,7 @@ impl Group {
     /// While it has less, its log may end in a membership from long ago. If that names this node
     /// alone, nobody else's vote would be needed to lead, and to commit what contradicts the others.
     fn is_restored(&self) -> bool {
-        if !self.restored.load(Ordering::Relaxed) && has_again(&self.log, self.retired.as_ref()) {
+        if !self.restored.load(Ordering::Relaxed) && has_caught_up(&self.log, self.retired.as_ref()) {
             self.restored.store(true, Ordering::Relaxed);
         }
         self.restored.load(Ordering::Relaxed)
@@ -382,7 +384,7 @@ impl Group {
 
     /// Calls `each` with the role now and after every change, until the group stops or `each`
     /// returns `false`.
-    pub async fn follow_role(&self, mut each: impl FnMut(Role) -> bool) {
+    pub async fn follow_role(&self, mut each: impl FnMut(RaftRole) -> bool) {
         let mut metrics = self.raft.server_metrics();
         let mut last = None;
         loop {
@@ -401,12 +403,12 @@ impl Group {
 
     /// The dead leader's lease no longer binds this voter; with `elect`, it starts a pre-vote at once.
     /// Without the pre-vote, a voter with a shorter log would use up the term that the next one needs.
-    pub async fn give_up_on(&self, dead: NodeId, elect: bool) {
+    pub async fn abandon_leader(&self, dead: NodeId, elect: bool) {
         let vote = self.raft.metrics().borrow_watched().vote;
         if vote.leader_id.voted_for != dead {
             return;
         }
-        self.rest.release();
+        self.quiescence.release();
         // A transfer to another node only ends the lease here: safety is in the votes.
         let request = TransferLeaderRequest::new(vote, dead, None);
         let mut done = self.raft.handle_transfer_leader(request).await.map(drop);
@@ -420,7 +422,7 @@ impl Group {
 
     /// Asks `to` to take over. Returns at once; watch the role.
     pub async fn start_transfer(&self, to: NodeId) {
-        self.rest.hand_over(self.role().term);
+        self.quiescence.record_transfer(self.role().term);
         let _ = self.raft.trigger().transfer_leader(to).await;
     }
 
@@ -436,8 +438,8 @@ impl Group {
 
     /// Called now and then: what was not used since the last time leaves memory.
     pub fn shed_memory(&self) {
-        self.shared.rest();
-        self.log.rest();
+        self.shared.evict_unused();
+        self.log.evict_unused();
     }
 
     /// Lets openraft purge the log up to what is durable.
@@ -446,15 +448,15 @@ impl Group {
     }
 
     /// Somebody who wants all of the log has read up to `index`, and comes again.
-    pub fn note_follower(&self, index: u64) {
-        *self.follower.lock().expect("no holder of this lock panics") = Some((index, tokio::time::Instant::now()));
+    pub fn record_log_reader(&self, index: u64) {
+        *self.log_reader.lock().expect("no holder of this lock panics") = Some((index, tokio::time::Instant::now()));
     }
 
     /// How far whoever follows the log has read.
-    pub(super) fn followed(&self) -> Option<u64> {
-        let follower = *self.follower.lock().expect("no holder of this lock panics");
-        follower
-            .filter(|(_, at)| at.elapsed() < FOLLOWER_PATIENCE)
+    pub(super) fn log_reader_position(&self) -> Option<u64> {
+        let log_reader = *self.log_reader.lock().expect("no holder of this lock panics");
+        log_reader
+            .filter(|(_, at)| at.elapsed() < LOG_READER_TIMEOUT)
             .map(|(index, _)| index)
     }
 
@@ -464,7 +466,9 @@ impl Group {
         let Some(first_kept) = self.log.newest_within(LOG_BYTES_TO_KEEP) else {
             return;
         };
-        let first_kept = self.followed().map_or(first_kept, |read| first_kept.min(read + 1));
+        let first_kept = self
+            .log_reader_position()
+            .map_or(first_kept, |read| first_kept.min(read + 1));
         let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         let needs_more = last.saturating_sub(first_kept)..=LOG_ENTRIES_TO_KEEP;
         if self.learners().is_empty() && !self.lag().values().any(|lag| needs_more.contains(lag)) {
@@ -512,13 +516,13 @@ impl Group {
 
     /// What a leader knows of the others, in metrics that are at hand: whoever holds them must not
     /// ask for them again, a writer may be waiting in between.
-    pub(super) fn progress_in(&self, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<NodeId, Progress> {
+    pub(super) fn progress_in(&self, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<NodeId, ReplicationProgress> {
         let last = metrics.last_log_index.unwrap_or(0);
         let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != self.node);
         let progress = others.map(|(id, matched)| {
-            let progress = Progress {
+            let progress = ReplicationProgress {
                 lag: last.saturating_sub(matched.map_or(0, |matched| matched.index)),
-                begun: matched.is_some(),
+                has_matched: matched.is_some(),
             };
             (*id, progress)
         });
@@ -527,7 +531,7 @@ impl Group {
 
     /// A new replica is being brought in, or somebody follows the log, and still needs what a purge would take. Not while the disk
     /// needs the room more: its rows are sent again.
-    pub fn holds_log(&self, disk: DiskLevel) -> bool {
+    pub fn must_retain_log(&self, disk: DiskLevel) -> bool {
         if disk > DiskLevel::Ample {
             return false;
         }
@@ -539,7 +543,9 @@ impl Group {
         let purged = metrics.purged.map_or(0, |id| id.index);
         let held = metrics.last_log_index.unwrap_or(0).saturating_sub(purged);
         let applied = self.applied_index();
-        let is_followed_behind = self.followed().is_some_and(|read| read + LOG_ENTRIES_TO_KEEP < applied);
+        let is_followed_behind = self
+            .log_reader_position()
+            .is_some_and(|read| read + LOG_ENTRIES_TO_KEEP < applied);
         held < LOG_HELD_MAX && (is_followed_behind || learners.iter().any(behind))
     }
 
@@ -552,9 +558,9 @@ impl Group {
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn logged(&self, from: u64, to: u64, bytes_max: usize) -> std::io::Result<Vec<Logged>> {
+    pub fn log_entries(&self, from: u64, to: u64, bytes_max: usize) -> std::io::Result<Vec<PlainLogEntry>> {
         let entries = self.log.entries(from, to, bytes_max)?;
-        let logged = |entry: Entry| Logged {
+        let logged = |entry: RaftEntry| PlainLogEntry {
             index: entry.log_id.index,
             term: term_of(&entry.log_id),
             payload: match entry.payload {
@@ -589,13 +595,15 @@ impl Group {
 
     /// Why the process must end when this group has stopped, or its task has ended. What a store said is a
     /// text by now.
-    pub fn ended(&self, what: &str) -> Fatal {
+    pub fn fatal_error(&self, what: &str) -> FatalError {
         let metrics = self.raft.metrics();
         let running = metrics.borrow_watched().running_state.clone();
         match running {
-            Err(RaftFatal::StorageError(error)) => Fatal::of(what, &std::io::Error::other(error.to_string())),
-            Err(other) => Fatal::passing(format!("{what}: {other}")),
-            Ok(()) => Fatal::passing(what),
+            Err(RaftFatal::StorageError(error)) => {
+                FatalError::from_error(what, &std::io::Error::other(error.to_string()))
+            }
+            Err(other) => FatalError::transient(format!("{what}: {other}")),
+            Ok(()) => FatalError::transient(what),
         }
     }
 
@@ -604,12 +612,12 @@ impl Group {
         let answer = match kind {
             rpc::KIND_APPEND => {
                 let request = rpc::decode_append(body)?;
-                self.rest.election.record_leader_message();
+                self.quiescence.election.record_leader_message();
                 codec::encode(&self.raft.append_entries(request).await.ok()?)
             }
             rpc::KIND_VOTE | rpc::KIND_PRE_VOTE => {
-                let request = self.candidacy(&body)?;
-                codec::encode(&match self.refusal(&request) {
+                let request = self.decode_vote_request(&body)?;
+                codec::encode(&match self.reject_candidate(&request) {
                     Some(refusal) => refusal,
                     None if kind == rpc::KIND_VOTE => self.raft.vote(request).await.ok()?,
                     None => self.pre_vote(from, request).await?,
@@ -617,12 +625,12 @@ impl Group {
             }
             rpc::KIND_TRANSFER if self.is_restored() => {
                 let request = codec::decode(&body).ok()?;
-                self.rest.release();
+                self.quiescence.release();
                 codec::encode(&self.raft.handle_transfer_leader(request).await.ok()?)
             }
             rpc::KIND_SNAPSHOT_BEGIN | rpc::KIND_SNAPSHOT_CHUNK | rpc::KIND_SNAPSHOT_END => {
                 // In a box: every append would keep room for it.
-                return Some(Box::pin(self.receiver.serve(Into::Raft(&self.raft), from, kind, body)).await);
+                return Some(Box::pin(self.receiver.serve(SnapshotTarget::Raft(&self.raft), from, kind, body)).await);
             }
             _ => return None,
         };
@@ -637,7 +645,7 @@ impl Group {
         let snapshot = self.shared.snapshot()?;
         let snapshot = snapshot.ok_or_else(|| TransferError::Refused("there is no state here either".into()))?;
         let vote = self.raft.metrics().borrow_watched().vote;
-        let sender = Sender {
+        let sender = SnapshotSender {
             transport: &self.transport,
             shared: &self.shared,
             target: to,
@@ -647,11 +655,11 @@ impl Group {
 
     /// The entry up to which `node` is known to have this group's log on its disk, and the term of
     /// the leader, this replica, that knows it. `None` where this one does not lead.
-    pub fn acked_by(&self, node: NodeId) -> Option<(u64, Position)> {
+    pub fn acked_by(&self, node: NodeId) -> Option<(u64, RaftPosition)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = (*metrics.replication.as_ref()?.get(&node)?)?;
-        let at = Position {
+        let at = RaftPosition {
             term: term_of(&matched),
             index: matched.index,
         };
@@ -659,21 +667,22 @@ impl Group {
     }
 
     /// Whether `node` has answered this leader within `age`.
-    pub fn hears_from(&self, node: NodeId, age: Duration) -> bool {
+    pub fn has_contact_with(&self, node: NodeId, age: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let heard = metrics
             .heartbeat
             .as_ref()
             .and_then(|heard| heard.get(&node)?.as_ref().map(|at| at.elapsed()));
-        let is_vouched =
-            || metrics.state == ServerState::Leader && self.rest.hears_from(metrics.current_term, node, age);
-        heard.is_some_and(|silent| silent <= age) || is_vouched()
+        let has_node_heartbeat = || {
+            metrics.state == ServerState::Leader && self.quiescence.has_contact_with(metrics.current_term, node, age)
+        };
+        heard.is_some_and(|silent| silent <= age) || has_node_heartbeat()
     }
 
     /// A request for a vote, unless it is one of a candidate that lacks what this node had before
     /// it gave its replica back.
-    fn candidacy(&self, body: &[u8]) -> Option<VoteRequest<TypeConfig>> {
+    fn decode_vote_request(&self, body: &[u8]) -> Option<VoteRequest<TypeConfig>> {
         let request: VoteRequest<TypeConfig> = codec::decode(body).ok()?;
         let floor = self.retired.as_ref().and_then(|retired| retired.floor);
         (request.last_log_id >= floor).then_some(request)
@@ -687,15 +696,15 @@ impl Group {
 }
 
 /// An error counts as no: its log cannot be read, and it must not lead.
-fn has_again(log: &GroupLog, retired: Option<&Retired>) -> bool {
+fn has_caught_up(log: &GroupLog, retired: Option<&RetiredReplica>) -> bool {
     let floor = retired.and_then(|retired| retired.floor);
     floor.is_none() || log.last_id().is_ok_and(|last| last >= floor)
 }
 
-fn translate(result: WriteResult) -> Proposed {
+fn translate(result: WriteResult) -> ProposeResult {
     match result {
-        Ok(done) => Ok(Committed {
-            at: Position {
+        Ok(done) => Ok(CommitOutcome {
+            at: RaftPosition {
                 term: term_of(&done.log_id),
                 index: done.log_id.index,
             },
@@ -703,7 +712,7 @@ fn translate(result: WriteResult) -> Proposed {
             quarantined: done.data.quarantined,
         }),
         Err(ClientWriteError::ForwardToLeader(forward)) if forward.reason == ForwardReason::LeaseExpired => {
-            Err(ProposeError::NotNow)
+            Err(ProposeError::LeaseExpired)
         }
         Err(ClientWriteError::ForwardToLeader(forward)) => Err(ProposeError::Rejected {
             leader: forward.leader_id,
@@ -713,23 +722,25 @@ fn translate(result: WriteResult) -> Proposed {
 }
 
 /// `done`, which also hears when nobody calls it: `Unknown`, as soon as it is dropped.
-pub fn always(done: impl FnOnce(Proposed) + Send + 'static) -> impl FnOnce(Proposed) + Send + 'static {
-    let done = AnswerOnce(Some(done));
+pub fn with_drop_guard(
+    done: impl FnOnce(ProposeResult) + Send + 'static,
+) -> impl FnOnce(ProposeResult) + Send + 'static {
+    let done = CompletionGuard(Some(done));
     move |result| done.call(result)
 }
 
 /// Calls its closure exactly once: with `Unknown` if it is dropped.
-struct AnswerOnce<F: FnOnce(Proposed)>(Option<F>);
+struct CompletionGuard<F: FnOnce(ProposeResult)>(Option<F>);
 
-impl<F: FnOnce(Proposed)> AnswerOnce<F> {
-    fn call(mut self, result: Proposed) {
+impl<F: FnOnce(ProposeResult)> CompletionGuard<F> {
+    fn call(mut self, result: ProposeResult) {
         if let Some(done) = self.0.take() {
             done(result);
         }
     }
 }
 
-impl<F: FnOnce(Proposed)> Drop for AnswerOnce<F> {
+impl<F: FnOnce(ProposeResult)> Drop for CompletionGuard<F> {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
             done(Err(ProposeError::Unknown));

@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 use actors::id::ShardId;
 use actors::wire::codec;
 use bytes::Bytes;
-use openraft::entry::RaftEntry;
+use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
-use super::tail::Tail;
-use super::types::{Entry, EntryPayload, LogId, Membership, Payload, TypeConfig, Vote};
+use super::tail::LogTailCache;
+use super::types::{EntryPayload, LogId, RaftEntry, RaftMembership, RaftPayload, RaftVote, TypeConfig};
 use crate::storage::shard_watermarks::{ShardWatermark, ShardWatermarks};
 use crate::storage::{LogOp, LogRecord, LogStore};
 
@@ -31,14 +31,14 @@ const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub struct GroupLog {
     shard: ShardId,
     store: Arc<dyn LogStore>,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<GroupLogState>>,
 }
 
-struct Shared {
-    vote: Option<Vote>,
+struct GroupLogState {
+    vote: Option<RaftVote>,
     purged: Option<LogId>,
     committed: Option<LogId>,
-    tail: Tail,
+    tail: LogTailCache,
 }
 
 impl GroupLog {
@@ -48,11 +48,11 @@ impl GroupLog {
         let vote = read_record(&*store, shard, LogRecord::Vote)?;
         let purged = read_record(&*store, shard, LogRecord::Purged)?;
         let committed = read_record::<Option<LogId>>(&*store, shard, LogRecord::Committed)?.flatten();
-        let shared = Shared {
+        let shared = GroupLogState {
             vote,
             purged,
             committed,
-            tail: Tail::default(),
+            tail: LogTailCache::default(),
         };
         Ok(Self {
             shard,
@@ -61,7 +61,7 @@ impl GroupLog {
         })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Shared> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, GroupLogState> {
         self.shared.lock().expect("no holder of this lock panics")
     }
 
@@ -108,9 +108,9 @@ impl GroupLog {
         self.lock().tail.newest_within(bytes_max)
     }
 
-    /// See [`Tail::rest`].
-    pub fn rest(&self) {
-        self.lock().tail.rest();
+    /// See [`LogTailCache::evict_unused`].
+    pub fn evict_unused(&self) {
+        self.lock().tail.evict_unused();
     }
 
     /// The payload of a normal entry that is there.
@@ -126,7 +126,7 @@ impl GroupLog {
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    pub fn entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         self.read(from, to, bytes_max)
     }
 
@@ -144,7 +144,7 @@ impl GroupLog {
         }
     }
 
-    fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         if from >= to {
             return Ok(Vec::new());
         }
@@ -161,15 +161,15 @@ impl GroupLog {
 /// # Errors
 /// The disk failed, or holds bytes that are not a log of ours.
 pub fn watermark(store: &dyn LogStore, shard: ShardId) -> io::Result<ShardWatermark> {
-    let vote: Option<Vote> = read_record(store, shard, LogRecord::Vote)?;
+    let vote: Option<RaftVote> = read_record(store, shard, LogRecord::Vote)?;
     let committed: Option<LogId> = read_record::<Option<LogId>>(store, shard, LogRecord::Committed)?.flatten();
     let last = match store.last_index(shard)? {
         Some(index) => entry_at(store, shard, index)?.map(|entry| entry.log_id),
         None => None,
     };
     // What was given back on purpose is not lost.
-    let given_back = super::retire::retired(store, shard)?.and_then(|retired| retired.floor);
-    let furthest = [last, purged(store, shard)?, given_back].into_iter().flatten();
+    let retired_floor = super::retire::retired(store, shard)?.and_then(|retired| retired.floor);
+    let furthest = [last, purged(store, shard)?, retired_floor].into_iter().flatten();
     let furthest = furthest.max_by_key(|id| id.index);
     Ok(ShardWatermark {
         term: vote.map_or(0, |vote| vote.leader_id.term),
@@ -194,18 +194,18 @@ pub fn watermarks(store: &dyn LogStore, shards: &[ShardId]) -> io::Result<ShardW
 ///
 /// # Errors
 /// As [`watermark`].
-pub fn lost_beginning(store: &dyn LogStore, shard: ShardId) -> io::Result<Option<String>> {
+pub fn missing_prefix(store: &dyn LogStore, shard: ShardId) -> io::Result<Option<String>> {
     let found = store.entries(shard, 0..u64::MAX, 1)?;
     let Some((first, _)) = found.first() else {
         return Ok(None);
     };
-    let begins = purged(store, shard)?.map_or(0, |id| id.index.saturating_add(1));
-    Ok((*first != begins).then(|| {
-        format!("the log of shard {shard} begins with entry {first} instead of {begins}: a part of it was lost")
+    let expected_first = purged(store, shard)?.map_or(0, |id| id.index.saturating_add(1));
+    Ok((*first != expected_first).then(|| {
+        format!("the log of shard {shard} begins with entry {first} instead of {expected_first}: a part of it was lost")
     }))
 }
 
-fn entry_at(store: &dyn LogStore, shard: ShardId, index: u64) -> io::Result<Option<Entry>> {
+fn entry_at(store: &dyn LogStore, shard: ShardId, index: u64) -> io::Result<Option<RaftEntry>> {
     let found = store.entries(shard, index..index.saturating_add(1), 1)?;
     found.first().map(|(_, bytes)| decode_entry(bytes)).transpose()
 }
@@ -223,7 +223,7 @@ pub fn purged(store: &dyn LogStore, shard: ShardId) -> io::Result<Option<LogId>>
 ///
 /// # Errors
 /// As [`watermark`].
-pub fn holds(store: &dyn LogStore, shard: ShardId, term: u64, index: u64) -> io::Result<Option<bool>> {
+pub fn contains_entry(store: &dyn LogStore, shard: ShardId, term: u64, index: u64) -> io::Result<Option<bool>> {
     if purged(store, shard)?.is_some_and(|id| id.index >= index) {
         return Ok(None);
     }
@@ -238,10 +238,10 @@ pub fn holds(store: &dyn LogStore, shard: ShardId, term: u64, index: u64) -> io:
 ///
 /// # Errors
 /// The disk failed.
-pub async fn make_way(store: &dyn LogStore, shard: ShardId, applied: LogId) -> io::Result<()> {
+pub async fn truncate_conflicts(store: &dyn LogStore, shard: ShardId, applied: LogId) -> io::Result<()> {
     let term = super::types::term_of(&applied);
     let ahead = store.last_index(shard)?.is_some_and(|last| last >= applied.index);
-    if !ahead || holds(store, shard, term, applied.index)? != Some(false) {
+    if !ahead || contains_entry(store, shard, term, applied.index)? != Some(false) {
         return Ok(());
     }
     let (tx, rx) = tokio::sync::oneshot::channel();
@@ -272,20 +272,20 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<RaftEntry>> {
         let (from, to) = bounds(&range);
         self.read(from, to, usize::MAX)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         let found = self.read(start, end, READ_BYTES_MAX)?;
         // What was purged meanwhile is missing in front, and a follower must not be sent a gap. Nothing at all is
         // sent as a heartbeat, and asked for again.
-        let is_whole = found.first().is_some_and(|first| first.log_id.index == start);
-        Ok(if is_whole { found } else { Vec::new() })
+        let is_contiguous = found.first().is_some_and(|first| first.log_id.index == start);
+        Ok(if is_contiguous { found } else { Vec::new() })
     }
 
-    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+    async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
         Ok(self.lock().vote)
     }
 }
@@ -307,7 +307,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+    async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         let value = Bytes::from(codec::encode(vote));
         #[cfg(feature = "planted")]
         if actors::planted::is(actors::planted::Planted::VoteNotSynced) {
@@ -348,7 +348,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut first_index = None;
@@ -434,7 +434,7 @@ const KIND_MEMBERSHIP: u8 = 2;
 
 /// `kind u8 | term u64 LE | index u64 LE | body`; the body of a normal entry is its payload as is.
 /// The store adds version and checksum.
-pub(super) fn encode_entry(entry: &Entry) -> Bytes {
+pub(super) fn encode_entry(entry: &RaftEntry) -> Bytes {
     let (kind, body) = entry_body(entry);
     let mut out = Vec::with_capacity(ENTRY_HEADER_LEN + body.len());
     put_entry(&mut out, &entry.log_id, kind, &body);
@@ -445,7 +445,7 @@ pub(super) fn encode_entry(entry: &Entry) -> Bytes {
 pub(super) const ENTRY_HEADER_LEN: usize = 17;
 
 /// Kind and body of an entry; a payload is not copied.
-pub(super) fn entry_body(entry: &Entry) -> (u8, Bytes) {
+pub(super) fn entry_body(entry: &RaftEntry) -> (u8, Bytes) {
     match &entry.payload {
         EntryPayload::Blank => (KIND_BLANK, Bytes::new()),
         EntryPayload::Normal(payload) => (KIND_NORMAL, payload.0.clone()),
@@ -460,7 +460,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, id: &LogId, kind: u8, body: &[u8]) {
     out.extend_from_slice(body);
 }
 
-pub(super) fn decode_entry(bytes: &Bytes) -> io::Result<Entry> {
+pub(super) fn decode_entry(bytes: &Bytes) -> io::Result<RaftEntry> {
     if bytes.len() < ENTRY_HEADER_LEN {
         return Err(invalid("log entry is too short"));
     }
@@ -469,11 +469,11 @@ pub(super) fn decode_entry(bytes: &Bytes) -> io::Result<Entry> {
     let body = bytes.slice(ENTRY_HEADER_LEN..);
     let payload = match bytes[0] {
         KIND_BLANK => EntryPayload::Blank,
-        KIND_NORMAL => EntryPayload::Normal(Payload(body)),
-        KIND_MEMBERSHIP => EntryPayload::Membership(codec::decode::<Membership>(&body).map_err(invalid)?),
+        KIND_NORMAL => EntryPayload::Normal(RaftPayload(body)),
+        KIND_MEMBERSHIP => EntryPayload::Membership(codec::decode::<RaftMembership>(&body).map_err(invalid)?),
         other => return Err(invalid(format!("log entry of unknown kind {other}"))),
     };
-    Ok(Entry { log_id, payload })
+    Ok(RaftEntry { log_id, payload })
 }
 
 pub fn log_id(term: u64, index: u64) -> LogId {

@@ -11,8 +11,8 @@ use openraft::errors::{ChangeMembershipError, RaftError};
 use openraft::{ChangeMembers, Precondition};
 use serde::{Deserialize, Serialize};
 
-use super::group::Group;
-use super::machine::Position;
+use super::group::RaftGroup;
+use super::machine::RaftPosition;
 use super::types::{term_of, ClientWriteError, TypeConfig};
 
 /// How long a change of voters waits for the backup writer, which reads the log once a second.
@@ -21,12 +21,12 @@ const BACKUP_POLL: Duration = Duration::from_millis(50);
 
 /// A group as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Membership {
+pub struct GroupMembership {
     pub shard: ShardId,
     pub leader: NodeId,
     pub term: u64,
     /// Of the entry that made it what it is.
-    pub at: Position,
+    pub at: RaftPosition,
     /// That entry is committed.
     pub committed: bool,
     /// One set of voters, or two while a change of them is under way.
@@ -37,7 +37,7 @@ pub struct Membership {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub enum MembershipStep {
     AddLearner(NodeId),
     RemoveLearner(NodeId),
     /// From the present voters to these, through a joint membership; each must be a learner or a
@@ -56,9 +56,9 @@ pub enum StepError {
     Refused(String),
 }
 
-impl Group {
+impl RaftGroup {
     /// `None` unless this node leads.
-    pub fn membership(&self) -> Option<Membership> {
+    pub fn membership(&self) -> Option<GroupMembership> {
         let role = self.role();
         if !role.leading {
             return None;
@@ -68,19 +68,19 @@ impl Group {
         let stored = &metrics.membership_config;
         let at = (*stored.log_id())?;
         let progress = self.progress_in(&metrics).into_iter();
-        let begun = progress.filter(|(_, progress)| progress.begun);
-        Some(Membership {
+        let matched = progress.filter(|(_, progress)| progress.has_matched);
+        Some(GroupMembership {
             shard: self.shard,
             leader: self.node,
             term: role.term,
-            at: Position {
+            at: RaftPosition {
                 term: term_of(&at),
                 index: at.index,
             },
             committed: metrics.cluster_committed.is_some_and(|committed| committed >= at),
             voters: stored.membership().get_joint_config().clone(),
             learners: stored.membership().learner_ids().collect(),
-            lag: begun.map(|(id, progress)| (id, progress.lag)).collect(),
+            lag: matched.map(|(id, progress)| (id, progress.lag)).collect(),
         })
     }
 
@@ -90,24 +90,26 @@ impl Group {
     /// # Errors
     /// The membership is another one by now, this node does not lead, or a former step is not
     /// committed yet.
-    pub async fn step(&self, from: Position, step: Step) -> Result<(), StepError> {
-        if matches!(step, Step::Voters(_)) {
+    pub async fn change_membership(&self, from: RaftPosition, step: MembershipStep) -> Result<(), StepError> {
+        if matches!(step, MembershipStep::Voters(_)) {
             self.wait_for_backup().await;
         }
         let (changes, retain) = match step {
-            Step::AddLearner(node) => (ChangeMembers::AddNodes(BTreeMap::from([(node, ())])), true),
-            Step::RemoveLearner(node) => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
-            Step::Voters(voters) => (ChangeMembers::ReplaceAllVoters(voters), false),
-            Step::Finish => (ChangeMembers::AddVoterIds(BTreeSet::new()), false),
+            MembershipStep::AddLearner(node) => (ChangeMembers::AddNodes(BTreeMap::from([(node, ())])), true),
+            MembershipStep::RemoveLearner(node) => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
+            MembershipStep::Voters(voters) => (ChangeMembers::ReplaceAllVoters(voters), false),
+            MembershipStep::Finish => (ChangeMembers::AddVoterIds(BTreeSet::new()), false),
         };
         let unchanged = Precondition::LastMembershipLogId {
             last_membership_log_id: Some(super::log::log_id(from.term, from.index)),
         };
-        let _open = self.rest.open();
-        self.rise().await.map_err(|leader| StepError::NotLeader { leader })?;
+        let _open = self.quiescence.track_operation();
+        self.renew_lease()
+            .await
+            .map_err(|leader| StepError::NotLeader { leader })?;
         match self.raft.change_membership_if(changes, retain, [unchanged]).await {
             Ok(_) => Ok(()),
-            Err(error) => Err(refusal(error)),
+            Err(error) => Err(to_step_error(error)),
         }
     }
 
@@ -115,13 +117,13 @@ impl Group {
     /// far, the backup would have a gap.
     async fn wait_for_backup(&self) {
         let (applied, deadline) = (self.applied_index(), tokio::time::Instant::now() + BACKUP_WAIT_MAX);
-        while self.followed().is_some_and(|read| read < applied) && tokio::time::Instant::now() < deadline {
+        while self.log_reader_position().is_some_and(|read| read < applied) && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(BACKUP_POLL).await;
         }
     }
 }
 
-fn refusal(error: RaftError<TypeConfig, ClientWriteError>) -> StepError {
+fn to_step_error(error: RaftError<TypeConfig, ClientWriteError>) -> StepError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => StepError::NotLeader {
             leader: forward.leader_id,

@@ -22,24 +22,24 @@ use serde::Serialize;
 
 use super::append;
 use super::machine::GroupShared;
-use super::rest::Rest;
+use super::quiescence::Quiescence;
 use super::rpc;
 use super::runtime::allowance;
-use super::snapshot::{describe, Sender, SnapshotData, TransferError};
-use super::types::{TypeConfig, Vote};
-use crate::transport::{Class, SendError, Transport};
+use super::snapshot::{describe, RaftSnapshotPayload, SnapshotSender, TransferError};
+use super::types::{RaftVote, TypeConfig};
+use crate::transport::{SendError, TrafficClass, Transport};
 
 /// Makes the connections of one group.
 pub struct GroupNetworkFactory {
-    pub(super) rest: Arc<Rest>,
+    pub(super) quiescence: Arc<Quiescence>,
     pub transport: Transport,
     pub shared: Arc<GroupShared>,
 }
 
 impl GroupNetworkFactory {
-    fn link(&self, target: NodeId, class: Class) -> GroupLink {
+    fn link(&self, target: NodeId, class: TrafficClass) -> GroupLink {
         GroupLink {
-            rest: self.rest.clone(),
+            quiescence: self.quiescence.clone(),
             transport: self.transport.clone(),
             shared: self.shared.clone(),
             target,
@@ -52,25 +52,25 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetworkFactory {
     type Network = GroupLink;
 
     async fn new_client(&mut self, target: NodeId, _node: &()) -> GroupLink {
-        self.link(target, Class::Append)
+        self.link(target, TrafficClass::Append)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, _node: &()) -> GroupLink {
-        self.link(target, Class::Control)
+        self.link(target, TrafficClass::Control)
     }
 
     async fn new_snapshot_client(&mut self, target: NodeId, _node: &()) -> GroupLink {
-        self.link(target, Class::Snapshot)
+        self.link(target, TrafficClass::Snapshot)
     }
 }
 
 /// One group's way to one replica. `class` is where its appends go.
 pub struct GroupLink {
-    rest: Arc<Rest>,
+    quiescence: Arc<Quiescence>,
     transport: Transport,
     shared: Arc<GroupShared>,
     target: NodeId,
-    class: Class,
+    class: TrafficClass,
 }
 
 /// How much later a follower may learn that something was committed, if somebody waits for that.
@@ -79,20 +79,26 @@ const COMMIT_LINGER: Duration = Duration::from_millis(10);
 impl GroupLink {
     /// How long news of a commit waits for entries to travel with. Every node acts on the catalog at once.
     pub(super) fn commit_linger(&self) -> Duration {
-        match self.shared.shard != ShardId::CATALOG && self.rest.is_unread(self.target) {
-            true => self.rest.timing.heartbeat,
+        match self.shared.shard != ShardId::CATALOG && self.quiescence.has_no_readers(self.target) {
+            true => self.quiescence.timing.heartbeat,
             false => COMMIT_LINGER,
         }
     }
 
-    async fn send(&self, class: Class, kind: u8, body: Bytes, ttl: Duration) -> Result<Bytes, RPCError<TypeConfig>> {
+    async fn send(
+        &self,
+        class: TrafficClass,
+        kind: u8,
+        body: Bytes,
+        ttl: Duration,
+    ) -> Result<Bytes, RPCError<TypeConfig>> {
         let ttl = ttl + allowance(self.transport.round_trip(self.target));
         self.transport
             .request(self.target, class, kind, body, ttl)
             .await
             .map_err(|e| match e {
                 SendError::NotSent(_) => RPCError::Unreachable(Unreachable::new(&e)),
-                SendError::NoAnswer(_) => RPCError::Network(NetworkError::new(&e)),
+                SendError::NoResponse(_) => RPCError::Network(NetworkError::new(&e)),
             })
     }
 
@@ -103,13 +109,13 @@ impl GroupLink {
         ttl: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
         let body = rpc::envelope(self.shared.shard, &codec::encode(request));
-        let answer = self.send(Class::Control, kind, body, ttl).await?;
-        codec::decode(&answer).map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        let response = self.send(TrafficClass::Control, kind, body, ttl).await?;
+        codec::decode(&response).map_err(|e| RPCError::Network(NetworkError::new(&e)))
     }
 }
 
 impl RaftNetworkV2<TypeConfig> for GroupLink {
-    type SnapshotData = SnapshotData;
+    type SnapshotData = RaftSnapshotPayload;
 
     async fn append_entries(
         &mut self,
@@ -119,7 +125,7 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         let body = rpc::encode_append(self.shared.shard, &rpc);
         // A heartbeat carries no entries wherever it comes from; it must not queue behind appends.
         let class = if rpc.entries.is_empty() {
-            Class::Control
+            TrafficClass::Control
         } else {
             self.class
         };
@@ -130,11 +136,11 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
             // A large entry, such as a table, must also pass a slow link.
             option.hard_ttl().max(APPEND_DEADLINE) + APPEND_DEADLINE_PER_MIB * (body.len() >> 20) as u32
         };
-        let answer = self.send(class, rpc::KIND_APPEND, body, ttl).await?;
-        codec::decode(&answer).map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        let response = self.send(class, rpc::KIND_APPEND, body, ttl).await?;
+        codec::decode(&response).map_err(|e| RPCError::Network(NetworkError::new(&e)))
     }
 
-    fn stream_append<'s, S>(&'s mut self, requests: S, option: RPCOption) -> append::Answers<'s>
+    fn stream_append<'s, S>(&'s mut self, requests: S, option: RPCOption) -> append::AppendResponseStream<'s>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -155,18 +161,18 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut response: VoteResponse<TypeConfig> = self.control(rpc::KIND_PRE_VOTE, &rpc, option.hard_ttl()).await?;
-        response.vote_granted &= !self.rest.election.gives_way(tokio::time::Instant::now());
+        response.vote_granted &= !self.quiescence.election.is_yielding(tokio::time::Instant::now());
         Ok(response)
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+        vote: RaftVote,
+        snapshot: SnapshotOf<TypeConfig, RaftSnapshotPayload>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let sender = Sender {
+        let sender = SnapshotSender {
             transport: &self.transport,
             shared: &self.shared,
             target: self.target,
@@ -202,16 +208,16 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
 }
 
 /// How long a refused snapshot is not offered again: what was in its way takes a while to change.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 async fn send(
-    sender: &Sender<'_>,
-    vote: Vote,
-    snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-) -> Result<Vote, TransferError> {
+    sender: &SnapshotSender<'_>,
+    vote: RaftVote,
+    snapshot: SnapshotOf<TypeConfig, RaftSnapshotPayload>,
+) -> Result<RaftVote, TransferError> {
     let sent = sender.send(vote, snapshot).await;
     if let Err(TransferError::Refused(_)) = &sent {
-        tokio::time::sleep(REFUSED_PAUSE).await;
+        tokio::time::sleep(REJECTED_RETRY_DELAY).await;
     }
     sent
 }

@@ -10,14 +10,14 @@ use actors::id::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 
-use super::group::Group;
+use super::group::RaftGroup;
 use super::log::log_id;
-use super::types::Vote;
+use super::types::RaftVote;
 
 /// How lately a majority must have answered a leader: its writes would wait in vain.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
-impl Group {
+impl RaftGroup {
     /// Whether this replica leads and can commit, as far as it knows. One that is cut off takes itself for the leader
     /// until it hears of another one.
     pub fn leads(&self) -> bool {
@@ -29,24 +29,24 @@ impl Group {
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().get_joint_config().clone()
         };
-        let answers = |id: &&NodeId| **id == self.node || self.hears_from(**id, ANSWERED_WITHIN);
-        let has_majority = |voters: &BTreeSet<NodeId>| 2 * voters.iter().filter(answers).count() > voters.len();
+        let is_responsive = |id: &&NodeId| **id == self.node || self.has_contact_with(**id, ANSWERED_WITHIN);
+        let has_majority = |voters: &BTreeSet<NodeId>| 2 * voters.iter().filter(is_responsive).count() > voters.len();
         configs.iter().all(has_majority)
     }
 
     /// Whether this leader keeps others from electing one: no more than half of the voters, itself
     /// included, have answered it within `age`, and the others may need the vote of a follower that
     /// has and refuses all candidates. That takes four voters or more. Names one that was not heard.
-    pub fn obstructs(&self, age: Duration) -> Option<NodeId> {
+    pub fn blocks_election(&self, age: Duration) -> Option<NodeId> {
         if !self.role().leading {
             return None;
         }
         let voters = self.voters();
         let others = voters.iter().copied().filter(|id| *id != self.node);
-        let (heard, silent): (Vec<_>, Vec<_>) = others.partition(|id| self.hears_from(*id, age));
-        let reaches = heard.len() + usize::from(voters.contains(&self.node));
-        let obstructs = !heard.is_empty() && 2 * reaches <= voters.len();
-        silent.first().copied().filter(|_| obstructs)
+        let (responsive, unresponsive): (Vec<_>, Vec<_>) = others.partition(|id| self.has_contact_with(*id, age));
+        let reachable = responsive.len() + usize::from(voters.contains(&self.node));
+        let blocks_election = !responsive.is_empty() && 2 * reachable <= voters.len();
+        unresponsive.first().copied().filter(|_| blocks_election)
     }
 
     /// Ends this leadership by granting the vote of the next term to `other`, which is always safe.
@@ -58,7 +58,7 @@ impl Group {
         }
         let term = vote.leader_id.term.saturating_add(1);
         // The log id is only compared with ours; it need not exist.
-        let mut request = VoteRequest::new(Vote::new(term, other), Some(log_id(term, u64::MAX)));
+        let mut request = VoteRequest::new(RaftVote::new(term, other), Some(log_id(term, u64::MAX)));
         request.leadership_transfer = true;
         if let Err(error) = self.raft.vote(request).await {
             tracing::warn!(shard = %self.shard, %error, "cannot step down");

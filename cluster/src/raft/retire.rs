@@ -22,7 +22,7 @@ use crate::storage::{keys, LogOp, LogRecord, LogStore, StateBatch, StateOp, Stat
 
 /// What is kept of a replica that was given back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Retired {
+pub struct RetiredReplica {
     /// The last entry it is known to have had.
     pub floor: Option<LogId>,
     /// Deleting was begun and may not be finished.
@@ -31,7 +31,7 @@ pub struct Retired {
 
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn retired(log: &dyn LogStore, shard: ShardId) -> io::Result<Option<Retired>> {
+pub fn retired(log: &dyn LogStore, shard: ShardId) -> io::Result<Option<RetiredReplica>> {
     read_record(log, shard, LogRecord::Retired)
 }
 
@@ -39,14 +39,14 @@ pub fn retired(log: &dyn LogStore, shard: ShardId) -> io::Result<Option<Retired>
 ///
 /// # Errors
 /// As [`retired`].
-pub fn holds_any(log: &dyn LogStore, state: &dyn StateStore, shard: ShardId) -> io::Result<bool> {
+pub fn has_data(log: &dyn LogStore, state: &dyn StateStore, shard: ShardId) -> io::Result<bool> {
     Ok(is_half_wiped(log, shard)?
         || log.last_index(shard)?.is_some()
         || log.record(shard, LogRecord::Purged)?.is_some()
         || state.get(&keys::meta(shard))?.is_some())
 }
 
-/// Whether [`give_back`] was interrupted and must run again before the replica may be opened.
+/// Whether [`delete_replica`] was interrupted and must run again before the replica may be opened.
 ///
 /// # Errors
 /// As [`retired`].
@@ -59,7 +59,7 @@ pub fn is_half_wiped(log: &dyn LogStore, shard: ShardId) -> io::Result<bool> {
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub async fn give_back<F>(
+pub async fn delete_replica<F>(
     shard: ShardId,
     log: Arc<dyn LogStore>,
     state: &dyn StateStore,
@@ -68,20 +68,20 @@ pub async fn give_back<F>(
 where
     F: std::future::Future<Output = io::Result<()>>,
 {
-    let former = retired(&*log, shard)?.unwrap_or_default();
+    let previous = retired(&*log, shard)?.unwrap_or_default();
     let last = GroupLog::open(shard, log.clone())?.get_log_state().await?.last_log_id;
     let applied = match state.get(&keys::meta(shard))? {
         Some(bytes) => codec::decode::<GroupMeta>(&bytes).ok().and_then(|meta| meta.applied),
         None => None,
     };
-    let floor = former.floor.max(last).max(applied);
-    let record = |wiping| Bytes::from(codec::encode(&Retired { floor, wiping }));
-    let begun = LogOp::Put {
+    let floor = previous.floor.max(last).max(applied);
+    let record = |wiping| Bytes::from(codec::encode(&RetiredReplica { floor, wiping }));
+    let started = LogOp::Put {
         shard,
         record: LogRecord::Retired,
         value: record(true),
     };
-    durable(&*log, begun).await?;
+    durable(&*log, started).await?;
     let rows = keys::all_generations(shard);
     state.write(StateBatch {
         ops: vec![
@@ -93,7 +93,7 @@ where
         ],
     })?;
     flush().await?;
-    let done = LogOp::Forget {
+    let done = LogOp::Retire {
         shard,
         record: record(false),
     };

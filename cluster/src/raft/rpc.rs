@@ -7,7 +7,7 @@ use openraft::raft::AppendEntriesRequest;
 use serde::{Deserialize, Serialize};
 
 use super::log::{decode_entry, entry_body, put_entry, ENTRY_HEADER_LEN};
-use super::types::{LogId, TypeConfig, Vote};
+use super::types::{LogId, RaftVote, TypeConfig};
 
 pub const KIND_APPEND: u8 = 1;
 pub const KIND_VOTE: u8 = 2;
@@ -21,7 +21,7 @@ pub const KIND_HEARTBEAT: u8 = 8;
 
 #[derive(Serialize, Deserialize)]
 struct AppendHead {
-    vote: Vote,
+    vote: RaftVote,
     prev_log_id: Option<LogId>,
     leader_commit: Option<LogId>,
     entries: u32,

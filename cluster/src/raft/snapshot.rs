@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::{GroupMeta, GroupShared};
 use super::rpc;
-use super::types::{Raft, SnapshotMeta, TypeConfig, Vote};
+use super::types::{RaftHandle, RaftVote, SnapshotMeta, TypeConfig};
 use crate::storage::disk_space::HasSpace;
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateView};
-use crate::transport::{Class, SendError, Transport};
+use crate::transport::{SendError, TrafficClass, Transport};
 
 /// Bytes of rows in one chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -29,7 +29,7 @@ const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
 
 /// What openraft carries between our own functions.
-pub enum SnapshotData {
+pub enum RaftSnapshotPayload {
     /// To be sent: a view of one moment.
     View {
         view: Box<dyn StateView>,
@@ -39,36 +39,36 @@ pub enum SnapshotData {
     /// Received in whole, under a generation that does not count yet.
     Received { generation: u32, terms: Vec<(u64, u64)> },
     /// Only the metadata matters (nothing was copied).
-    Described,
+    MetadataOnly,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Begin {
+struct SnapshotHeader {
     session: u64,
-    vote: Vote,
+    vote: RaftVote,
     meta: SnapshotMeta,
     terms: Vec<(u64, u64)>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Chunk {
+struct SnapshotChunk {
     session: u64,
     number: u64,
     rows: Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf)>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct End {
+struct SnapshotTrailer {
     session: u64,
     chunks: u64,
     digest: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-enum Answer {
+enum SnapshotReply {
     Ok,
     Refused(String),
-    Installed(Vote),
+    Installed(RaftVote),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -82,21 +82,21 @@ pub enum TransferError {
 }
 
 /// Streams one snapshot to one follower.
-pub struct Sender<'a> {
+pub struct SnapshotSender<'a> {
     pub transport: &'a Transport,
     pub shared: &'a GroupShared,
     pub target: NodeId,
 }
 
-impl Sender<'_> {
+impl SnapshotSender<'_> {
     /// # Errors
     /// The follower is away or refused; openraft tries again later, from the start.
     pub async fn send(
         &self,
-        vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-    ) -> Result<Vote, TransferError> {
-        let SnapshotData::View {
+        vote: RaftVote,
+        snapshot: SnapshotOf<TypeConfig, RaftSnapshotPayload>,
+    ) -> Result<RaftVote, TransferError> {
+        let RaftSnapshotPayload::View {
             view,
             generation,
             terms,
@@ -106,18 +106,18 @@ impl Sender<'_> {
         };
         // A receiver compares it, and the sender's id, for equality.
         let session = self.shared.next_session();
-        let begin = Begin {
+        let begin = SnapshotHeader {
             session,
             vote,
             meta: snapshot.meta,
             terms,
         };
-        self.ask(rpc::KIND_SNAPSHOT_BEGIN, &begin, CHUNK_DEADLINE).await?;
+        self.request(rpc::KIND_SNAPSHOT_BEGIN, &begin, CHUNK_DEADLINE).await?;
         let (chunks, digest) = self.send_rows(session, view, generation).await?;
         match self
-            .ask(
+            .request(
                 rpc::KIND_SNAPSHOT_END,
-                &End {
+                &SnapshotTrailer {
                     session,
                     chunks,
                     digest,
@@ -126,7 +126,7 @@ impl Sender<'_> {
             )
             .await?
         {
-            Answer::Installed(vote) => Ok(vote),
+            SnapshotReply::Installed(vote) => Ok(vote),
             _ => Err(TransferError::Refused("the receiver did not install".into())),
         }
     }
@@ -137,7 +137,7 @@ impl Sender<'_> {
         mut view: Box<dyn StateView>,
         generation: u32,
     ) -> Result<(u64, u64), TransferError> {
-        let KeyRange { mut from, to } = Space {
+        let KeyRange { mut from, to } = KeySpace {
             shard: self.shared.shard,
             generation,
         }
@@ -156,10 +156,11 @@ impl Sender<'_> {
                 .await?;
             let (rows, next) = read?;
             view = returned;
-            let chunk = Chunk { session, number, rows };
+            let chunk = SnapshotChunk { session, number, rows };
             let body = codec::encode(&chunk);
             hasher.update(&body);
-            self.ask_bytes(rpc::KIND_SNAPSHOT_CHUNK, &body, CHUNK_DEADLINE).await?;
+            self.request_bytes(rpc::KIND_SNAPSHOT_CHUNK, &body, CHUNK_DEADLINE)
+                .await?;
             number += 1;
             match next {
                 Some(key) => from = key,
@@ -168,19 +169,24 @@ impl Sender<'_> {
         }
     }
 
-    async fn ask<T: Serialize>(&self, kind: u8, value: &T, deadline: Duration) -> Result<Answer, TransferError> {
-        self.ask_bytes(kind, &codec::encode(value), deadline).await
+    async fn request<T: Serialize>(
+        &self,
+        kind: u8,
+        value: &T,
+        deadline: Duration,
+    ) -> Result<SnapshotReply, TransferError> {
+        self.request_bytes(kind, &codec::encode(value), deadline).await
     }
 
-    async fn ask_bytes(&self, kind: u8, body: &[u8], deadline: Duration) -> Result<Answer, TransferError> {
+    async fn request_bytes(&self, kind: u8, body: &[u8], deadline: Duration) -> Result<SnapshotReply, TransferError> {
         let body = rpc::envelope(self.shared.shard, body);
         let bytes = self
             .transport
-            .request(self.target, Class::Snapshot, kind, body, deadline)
+            .request(self.target, TrafficClass::Snapshot, kind, body, deadline)
             .await?;
         match codec::decode(&bytes) {
-            Ok(Answer::Refused(reason)) => Err(TransferError::Refused(reason)),
-            Ok(answer) => Ok(answer),
+            Ok(SnapshotReply::Refused(reason)) => Err(TransferError::Refused(reason)),
+            Ok(reply) => Ok(reply),
             Err(e) => Err(TransferError::Refused(e.to_string())),
         }
     }
@@ -211,11 +217,11 @@ fn read_chunk(view: &dyn StateView, from: &[u8], to: &[u8]) -> io::Result<(Chunk
 }
 
 /// Takes in at most one snapshot at a time for its group.
-pub struct Receiver {
+pub struct SnapshotReceiver {
     shared: Arc<GroupShared>,
     /// Whether the disk has room for it.
     has_space: HasSpace,
-    incoming: Mutex<Option<Incoming>>,
+    incoming: Mutex<Option<IncomingSnapshot>>,
     /// The last generation given to a snapshot. Never given twice: an earlier one may still be on
     /// its way to being installed.
     last_generation: AtomicU32,
@@ -226,22 +232,22 @@ pub struct Receiver {
 }
 
 /// Where a snapshot that has arrived in whole goes.
-pub enum Into<'a> {
+pub enum SnapshotTarget<'a> {
     /// A running group, which decides whether it wants it.
-    Raft(&'a Raft),
+    Raft(&'a RaftHandle),
     /// The state store, of a replica whose group does not run yet.
     Store,
 }
 
-struct Incoming {
+struct IncomingSnapshot {
     from: NodeId,
-    begin: Begin,
+    begin: SnapshotHeader,
     generation: u32,
     next: u64,
     hasher: xxhash_rust::xxh3::Xxh3,
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     pub fn new(shared: Arc<GroupShared>, has_space: HasSpace) -> Self {
         Self {
             shared,
@@ -254,14 +260,14 @@ impl Receiver {
     }
 
     /// Serves one snapshot message; returns the answer's bytes.
-    pub async fn serve(&self, into: Into<'_>, from: NodeId, kind: u8, body: Bytes) -> Bytes {
+    pub async fn serve(&self, into: SnapshotTarget<'_>, from: NodeId, kind: u8, body: Bytes) -> Bytes {
         let result = match kind {
             rpc::KIND_SNAPSHOT_BEGIN => self.begin(from, &body),
             rpc::KIND_SNAPSHOT_CHUNK => self.chunk(from, &body),
             _ => self.end(into, from, &body).await,
         };
-        let answer = result.unwrap_or_else(Answer::Refused);
-        Bytes::from(codec::encode(&answer))
+        let reply = result.unwrap_or_else(SnapshotReply::Refused);
+        Bytes::from(codec::encode(&reply))
     }
 
     pub fn bytes_received(&self) -> u64 {
@@ -269,8 +275,8 @@ impl Receiver {
     }
 
     /// A new snapshot replaces one that was not finished.
-    fn begin(&self, from: NodeId, body: &[u8]) -> Result<Answer, String> {
-        let begin: Begin = codec::decode(body).map_err(|e| e.to_string())?;
+    fn begin(&self, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
+        let begin: SnapshotHeader = codec::decode(body).map_err(|e| e.to_string())?;
         let current = self.shared.with_meta(|meta| meta.generation);
         let generation = self
             .last_generation
@@ -278,10 +284,10 @@ impl Receiver {
             .max(current)
             .saturating_add(1);
         self.last_generation.store(generation, Ordering::Relaxed);
-        self.give_up()?;
-        self.check_room()?;
+        self.abort()?;
+        self.check_space()?;
         self.delete(generation)?;
-        let incoming = Incoming {
+        let incoming = IncomingSnapshot {
             from,
             begin,
             generation,
@@ -289,32 +295,32 @@ impl Receiver {
             hasher: xxhash_rust::xxh3::Xxh3::new(),
         };
         *self.lock() = Some(incoming);
-        Ok(Answer::Ok)
+        Ok(SnapshotReply::Ok)
     }
 
     /// Deletes what has come of a snapshot that was not finished.
-    fn give_up(&self) -> Result<(), String> {
+    fn abort(&self) -> Result<(), String> {
         let unfinished = self.lock().take();
         unfinished.map_or(Ok(()), |incoming| self.delete(incoming.generation))
     }
 
     fn delete(&self, generation: u32) -> Result<(), String> {
         let shard = self.shared.shard;
-        let KeyRange { from, to } = Space { shard, generation }.all();
+        let KeyRange { from, to } = KeySpace { shard, generation }.all();
         self.write(vec![StateOp::DeleteRange { from, to }])
     }
 
     /// A copy must not take the room that this node's own devices need.
-    fn check_room(&self) -> Result<(), String> {
+    fn check_space(&self) -> Result<(), String> {
         if (self.has_space)() {
             return Ok(());
         }
-        self.give_up()?;
+        self.abort()?;
         Err("its disk is nearly full; free some space there".into())
     }
 
-    fn chunk(&self, from: NodeId, body: &[u8]) -> Result<Answer, String> {
-        let chunk: Chunk = codec::decode(body).map_err(|e| e.to_string())?;
+    fn chunk(&self, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
+        let chunk: SnapshotChunk = codec::decode(body).map_err(|e| e.to_string())?;
         let generation = {
             let mut slot = self.lock();
             let incoming = slot
@@ -328,9 +334,9 @@ impl Receiver {
             incoming.hasher.update(body);
             incoming.generation
         };
-        self.check_room()?;
+        self.check_space()?;
         self.bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
-        let prefix = Space {
+        let prefix = KeySpace {
             shard: self.shared.shard,
             generation,
         }
@@ -345,11 +351,11 @@ impl Receiver {
             }
         });
         self.write(ops.collect())?;
-        Ok(Answer::Ok)
+        Ok(SnapshotReply::Ok)
     }
 
-    async fn end(&self, into: Into<'_>, from: NodeId, body: &[u8]) -> Result<Answer, String> {
-        let end: End = codec::decode(body).map_err(|e| e.to_string())?;
+    async fn end(&self, into: SnapshotTarget<'_>, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
+        let end: SnapshotTrailer = codec::decode(body).map_err(|e| e.to_string())?;
         let incoming = {
             let mut slot = self.lock();
             slot.take().filter(|i| i.from == from && i.begin.session == end.session)
@@ -359,11 +365,11 @@ impl Receiver {
             return Err("the snapshot arrived incomplete".into());
         }
         let raft = match into {
-            Into::Raft(raft) => raft,
-            Into::Store => {
+            SnapshotTarget::Raft(raft) => raft,
+            SnapshotTarget::Store => {
                 let vote = incoming.begin.vote;
                 self.adopt(incoming).await.map_err(|e| e.to_string())?;
-                return Ok(Answer::Installed(vote));
+                return Ok(SnapshotReply::Installed(vote));
             }
         };
         // What was sent for a rebuild may come late, under the vote of whoever led then: of this very
@@ -373,11 +379,11 @@ impl Receiver {
             self.delete(incoming.generation)?;
             return Err("it does not come from the leader".into());
         }
-        let data = SnapshotData::Received {
+        let data = RaftSnapshotPayload::Received {
             generation: incoming.generation,
             terms: incoming.begin.terms,
         };
-        let snapshot = SnapshotOf::<TypeConfig, SnapshotData> {
+        let snapshot = SnapshotOf::<TypeConfig, RaftSnapshotPayload> {
             meta: incoming.begin.meta,
             snapshot: data,
         };
@@ -385,10 +391,10 @@ impl Receiver {
             .install_full_snapshot(incoming.begin.vote, snapshot)
             .await
             .map_err(|e| e.to_string())?;
-        Ok(Answer::Installed(response.vote))
+        Ok(SnapshotReply::Installed(response.vote))
     }
 
-    async fn adopt(&self, incoming: Incoming) -> io::Result<()> {
+    async fn adopt(&self, incoming: IncomingSnapshot) -> io::Result<()> {
         let mut adopted = self.adopted.lock().await;
         if *adopted {
             return Err(io::Error::other("another replica has sent its state already"));
@@ -408,7 +414,7 @@ impl Receiver {
         self.shared.write(StateBatch { ops }).map_err(|e| e.to_string())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Incoming>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<IncomingSnapshot>> {
         self.incoming.lock().expect("no holder of this lock panics")
     }
 }

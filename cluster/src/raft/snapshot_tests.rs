@@ -6,18 +6,18 @@ use std::collections::BTreeSet;
 use openraft::storage::RaftStateMachine;
 
 use super::*;
-use crate::background::Background;
+use crate::background::BackgroundWorker;
 use crate::raft::machine::GroupMachine;
 use crate::shard::apply::ShardApply;
-use crate::storage::disk_space::unwatched;
+use crate::storage::disk_space::unmonitored;
 use crate::storage::memory::MemoryState;
 use crate::storage::{keys, StateStore};
-use crate::testing::fleet::Fleet;
-use crate::testing::tape::{wrecks, Mark, TapedState};
+use crate::testing::fleet::TestFleet;
+use crate::testing::tape::{crash_images, RecordingState, StoreEvent};
 use crate::testing::{fingerprint, normal, rows_of, run, SHARD};
 
-fn background() -> Arc<Background> {
-    Arc::new(Background::start("test background").unwrap())
+fn background() -> Arc<BackgroundWorker> {
+    Arc::new(BackgroundWorker::start("test background").unwrap())
 }
 
 fn open(state: Arc<dyn StateStore>) -> (Arc<GroupShared>, GroupMachine) {
@@ -28,7 +28,7 @@ fn open(state: Arc<dyn StateStore>) -> (Arc<GroupShared>, GroupMachine) {
 
 /// Applies `entries` rows of telemetry from index 1 on.
 async fn fill(machine: &mut GroupMachine, entries: u64) {
-    let mut fleet = Fleet::default();
+    let mut fleet = TestFleet::default();
     let all = (1..=entries).map(|index| {
         let body = vec![index as u8; 8_000];
         Ok((normal(1, index, fleet.report(&format!("d{}", index % 7), body)), None))
@@ -37,9 +37,9 @@ async fn fill(machine: &mut GroupMachine, entries: u64) {
 }
 
 /// What a leader at index 100 would send.
-async fn sent(from: &mut GroupMachine) -> (Begin, Vec<Vec<u8>>) {
+async fn sent(from: &mut GroupMachine) -> (SnapshotHeader, Vec<Vec<u8>>) {
     let snapshot = from.get_current_snapshot().await.unwrap().unwrap();
-    let SnapshotData::View {
+    let RaftSnapshotPayload::View {
         view,
         generation,
         terms,
@@ -47,13 +47,13 @@ async fn sent(from: &mut GroupMachine) -> (Begin, Vec<Vec<u8>>) {
     else {
         panic!("a leader sends a view");
     };
-    let begin = Begin {
+    let begin = SnapshotHeader {
         session: 100,
-        vote: Vote::new(1, 1),
+        vote: RaftVote::new(1, 1),
         meta: snapshot.meta,
         terms,
     };
-    let range = Space {
+    let range = KeySpace {
         shard: SHARD,
         generation,
     }
@@ -62,7 +62,7 @@ async fn sent(from: &mut GroupMachine) -> (Begin, Vec<Vec<u8>>) {
     loop {
         let (rows, next) = read_chunk(&*view, &from, &range.to).unwrap();
         let number = chunks.len() as u64;
-        chunks.push(codec::encode(&Chunk {
+        chunks.push(codec::encode(&SnapshotChunk {
             session: 100,
             number,
             rows,
@@ -88,7 +88,7 @@ fn generations(state: &dyn StateStore) -> BTreeSet<u32> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
+enum InstallStage {
     Ingesting,
     IngestedNotFlipped,
     FlippedNotFlushed,
@@ -97,39 +97,43 @@ enum Stage {
 }
 
 /// How far the disk of a crashed follower had come: the marks before the crash and the batches it kept.
-fn stage(marks: &[Mark], base: usize, batches: usize, chunks: usize) -> Option<Stage> {
-    let flushed = marks.iter().rposition(|m| matches!(m, Mark::Flushed { .. }));
+fn stage(marks: &[StoreEvent], base: usize, batches: usize, chunks: usize) -> Option<InstallStage> {
+    let flushed = marks.iter().rposition(|m| matches!(m, StoreEvent::Flushed { .. }));
     let ingested = base + 1 + chunks;
     let flip = ingested + 1;
     Some(match batches {
         b if b <= base => return None,
-        b if b < ingested => Stage::Ingesting,
-        b if b == ingested => Stage::IngestedNotFlipped,
-        b if b == flip && flushed.is_some_and(|at| at > flip) => Stage::FlushedNotDeleted,
-        b if b == flip => Stage::FlippedNotFlushed,
-        _ => Stage::Deleted,
+        b if b < ingested => InstallStage::Ingesting,
+        b if b == ingested => InstallStage::IngestedNotFlipped,
+        b if b == flip && flushed.is_some_and(|at| at > flip) => InstallStage::FlushedNotDeleted,
+        b if b == flip => InstallStage::FlippedNotFlushed,
+        _ => InstallStage::Deleted,
     })
 }
 
 /// G: after a crash at any point of an install, a replica has all of the old state or all of the
 /// new one, the applied index says which, and nothing of other generations stays behind.
 #[test]
-fn a_crash_during_an_install_leaves_the_old_state_or_the_new() {
+fn crash_during_install_leaves_old_or_new_state() {
     run(async {
         let (_, mut leader) = open(Arc::new(MemoryState::new()));
         fill(&mut leader, 100).await;
         let (begin, chunks) = sent(&mut leader).await;
         assert!(chunks.len() >= 3, "several chunks are needed to stand between them");
 
-        let state = Arc::new(TapedState::default());
-        let tape = state.tape.clone();
+        let state = Arc::new(RecordingState::default());
+        let tape = state.recorder.clone();
         let (shared, mut follower) = open(state.clone());
         fill(&mut follower, 10).await;
-        shared.settle().unwrap();
+        shared.write_back().unwrap();
         state.flush().unwrap();
         let old = fingerprint(&rows_of(&*state, 0));
-        let base = tape.marks().iter().filter(|m| matches!(m, Mark::State(_))).count();
-        let receiver = Receiver::new(shared.clone(), unwatched());
+        let base = tape
+            .events()
+            .iter()
+            .filter(|m| matches!(m, StoreEvent::State(_)))
+            .count();
+        let receiver = SnapshotReceiver::new(shared.clone(), unmonitored());
         let (meta, terms) = (begin.meta.clone(), begin.terms.clone());
         receiver.begin(1, &codec::encode(&begin)).unwrap();
         for chunk in &chunks {
@@ -137,23 +141,26 @@ fn a_crash_during_an_install_leaves_the_old_state_or_the_new() {
         }
         let generation = receiver.lock().take().unwrap().generation;
         follower
-            .install_snapshot(&meta, SnapshotData::Received { generation, terms })
+            .install_snapshot(&meta, RaftSnapshotPayload::Received { generation, terms })
             .await
             .unwrap();
         let new = fingerprint(&rows_of(&*state, generation));
         assert_ne!(old, new);
 
-        let marks = tape.marks();
-        let first = marks.iter().position(|m| matches!(m, Mark::Flushed { .. })).unwrap();
+        let marks = tape.events();
+        let first = marks
+            .iter()
+            .position(|m| matches!(m, StoreEvent::Flushed { .. }))
+            .unwrap();
         let mut seen = BTreeSet::new();
         // At every moment any prefix of what was written since the last flush may be on the disk.
-        for written in wrecks(&marks, |at| at >= first) {
+        for written in crash_images(&marks, |at| at >= first) {
             let stage = stage(&marks[..written.at], base, written.batches, chunks.len());
             seen.extend(stage);
             let (shared, _) = open(written.state.clone());
             let meta = shared.meta();
             let rows = fingerprint(&rows_of(&*written.state, meta.generation));
-            let expected = if stage >= Some(Stage::FlippedNotFlushed) {
+            let expected = if stage >= Some(InstallStage::FlippedNotFlushed) {
                 (100, new)
             } else {
                 (10, old)
@@ -164,14 +171,18 @@ fn a_crash_during_an_install_leaves_the_old_state_or_the_new() {
                 BTreeSet::from([meta.generation]),
                 "{stage:?}"
             );
-            assert_eq!(shared.note().unwrap().map(|n| n.0.index), Some(expected.0), "{stage:?}");
+            assert_eq!(
+                shared.checkpoint().unwrap().map(|n| n.0.index),
+                Some(expected.0),
+                "{stage:?}"
+            );
         }
         let all = [
-            Stage::Ingesting,
-            Stage::IngestedNotFlipped,
-            Stage::FlippedNotFlushed,
-            Stage::FlushedNotDeleted,
-            Stage::Deleted,
+            InstallStage::Ingesting,
+            InstallStage::IngestedNotFlipped,
+            InstallStage::FlippedNotFlushed,
+            InstallStage::FlushedNotDeleted,
+            InstallStage::Deleted,
         ];
         assert_eq!(seen, BTreeSet::from(all));
     });
@@ -179,20 +190,20 @@ fn a_crash_during_an_install_leaves_the_old_state_or_the_new() {
 
 /// A flip whose flush failed may or may not be on disk; the group stops instead of purging on it.
 #[test]
-fn an_install_whose_flush_fails_is_not_reported_as_done() {
+fn install_fails_if_flush_fails() {
     run(async {
         let (_, mut leader) = open(Arc::new(MemoryState::new()));
         fill(&mut leader, 20).await;
         let (begin, chunks) = sent(&mut leader).await;
         let state = Arc::new(MemoryState::new());
         let (shared, mut follower) = open(state.clone());
-        let receiver = Receiver::new(shared.clone(), unwatched());
+        let receiver = SnapshotReceiver::new(shared.clone(), unmonitored());
         receiver.begin(1, &codec::encode(&begin)).unwrap();
         for chunk in &chunks {
             receiver.chunk(1, chunk).unwrap();
         }
         state.fail_next_sync();
-        let data = SnapshotData::Received {
+        let data = RaftSnapshotPayload::Received {
             generation: 1,
             terms: begin.terms.clone(),
         };
@@ -204,13 +215,13 @@ fn an_install_whose_flush_fails_is_not_reported_as_done() {
 
 /// Chunks of one snapshot arrive in order, from whoever began it, or not at all.
 #[test]
-fn chunks_out_of_turn_are_refused() {
+fn out_of_order_chunks_are_rejected() {
     run(async {
         let (_, mut leader) = open(Arc::new(MemoryState::new()));
         fill(&mut leader, 100).await;
         let (begin, chunks) = sent(&mut leader).await;
         let (shared, _follower) = open(Arc::new(MemoryState::new()));
-        let receiver = Receiver::new(shared, unwatched());
+        let receiver = SnapshotReceiver::new(shared, unmonitored());
         assert!(receiver.chunk(1, &chunks[0]).is_err(), "nothing was begun");
         receiver.begin(1, &codec::encode(&begin)).unwrap();
         assert!(receiver.chunk(1, &chunks[1]).is_err(), "a chunk is missing before it");
@@ -224,7 +235,7 @@ fn chunks_out_of_turn_are_refused() {
 /// Between the end of one snapshot and its flip another may begin (a new leader's). What is about
 /// to count must not be touched by it.
 #[test]
-fn a_snapshot_that_begins_during_an_install_does_not_touch_it() {
+fn new_snapshot_does_not_affect_pending_install() {
     run(async {
         let source = Arc::new(MemoryState::new());
         let (_leading, mut leader) = open(source.clone());
@@ -232,7 +243,7 @@ fn a_snapshot_that_begins_during_an_install_does_not_touch_it() {
         let (begin, chunks) = sent(&mut leader).await;
         let state = Arc::new(MemoryState::new());
         let (shared, mut follower) = open(state.clone());
-        let receiver = Receiver::new(shared.clone(), unwatched());
+        let receiver = SnapshotReceiver::new(shared.clone(), unmonitored());
         receiver.begin(1, &codec::encode(&begin)).unwrap();
         for chunk in &chunks {
             receiver.chunk(1, chunk).unwrap();
@@ -241,7 +252,7 @@ fn a_snapshot_that_begins_during_an_install_does_not_touch_it() {
         let ended = receiver.lock().take().unwrap();
         receiver.begin(2, &codec::encode(&begin)).unwrap();
         receiver.chunk(2, &chunks[0]).unwrap();
-        let data = SnapshotData::Received {
+        let data = RaftSnapshotPayload::Received {
             generation: ended.generation,
             terms: ended.begin.terms,
         };
@@ -254,7 +265,7 @@ fn a_snapshot_that_begins_during_an_install_does_not_touch_it() {
 
 /// A copy of somebody else's devices must not fill the disk that this node's own ones need.
 #[test]
-fn a_snapshot_waits_for_room_and_leaves_nothing_behind_meanwhile() {
+fn snapshot_is_rejected_and_deleted_when_disk_is_low() {
     run(async {
         let (_, mut leader) = open(Arc::new(MemoryState::new()));
         fill(&mut leader, 100).await;
@@ -263,8 +274,8 @@ fn a_snapshot_waits_for_room_and_leaves_nothing_behind_meanwhile() {
         let state = Arc::new(MemoryState::new());
         let (shared, _follower) = open(state.clone());
         let ample = Arc::new(std::sync::atomic::AtomicBool::new(true));
-        let room = ample.clone();
-        let receiver = Receiver::new(shared, Arc::new(move || room.load(Ordering::Relaxed)));
+        let has_space = ample.clone();
+        let receiver = SnapshotReceiver::new(shared, Arc::new(move || has_space.load(Ordering::Relaxed)));
         receiver.begin(1, &begin).unwrap();
         receiver.chunk(1, &chunks[0]).unwrap();
         assert!(generations(&*state).contains(&1));
@@ -282,7 +293,7 @@ fn a_snapshot_waits_for_room_and_leaves_nothing_behind_meanwhile() {
 
 /// What is still cached is of the former state, and must not be written among the rows of the new one.
 #[test]
-fn nothing_is_written_after_an_install_that_failed() {
+fn no_writes_after_failed_install() {
     run(async {
         let (_, mut leader) = open(Arc::new(MemoryState::new()));
         fill(&mut leader, 20).await;
@@ -290,18 +301,18 @@ fn nothing_is_written_after_an_install_that_failed() {
         let state = Arc::new(MemoryState::new());
         let (shared, mut follower) = open(state.clone());
         fill(&mut follower, 10).await;
-        shared.settle().unwrap();
-        let receiver = Receiver::new(shared.clone(), unwatched());
+        shared.write_back().unwrap();
+        let receiver = SnapshotReceiver::new(shared.clone(), unmonitored());
         receiver.begin(1, &codec::encode(&begin)).unwrap();
         for chunk in &chunks {
             receiver.chunk(1, chunk).unwrap();
         }
         state.fail_next_write();
-        let data = SnapshotData::Received {
+        let data = RaftSnapshotPayload::Received {
             generation: 1,
             terms: begin.terms.clone(),
         };
         assert!(follower.install_snapshot(&begin.meta, data).await.is_err());
-        assert!(shared.settle().is_err());
+        assert!(shared.write_back().is_err());
     });
 }

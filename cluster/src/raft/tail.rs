@@ -2,26 +2,26 @@
 
 use std::collections::VecDeque;
 
-use super::types::Entry;
+use super::types::RaftEntry;
 
 const ENTRIES_MAX: usize = 4096;
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
 #[derive(Default)]
-pub(super) struct Tail {
+pub(super) struct LogTailCache {
     /// The index after the newest entry.
     end: u64,
     /// Bytes of each entry up to there. They outlast the entries: how much of the log is kept depends on them.
     lens: VecDeque<usize>,
     bytes: usize,
     /// The newest of those.
-    entries: VecDeque<Entry>,
-    /// The oldest index that was pushed or read since the last [`Self::rest`].
+    entries: VecDeque<RaftEntry>,
+    /// The oldest index that was pushed or read since the last [`Self::evict_unused`].
     used_from: u64,
 }
 
-impl Tail {
-    pub fn push(&mut self, entry: Entry, len: usize) {
+impl LogTailCache {
+    pub fn push(&mut self, entry: RaftEntry, len: usize) {
         if entry.log_id.index != self.end {
             *self = Self::default();
         }
@@ -43,7 +43,7 @@ impl Tail {
 
     /// Called now and then: entries that nobody has used since the last time leave memory, so that a quiet group holds
     /// none. What is offered again and again to a follower that is away stays.
-    pub fn rest(&mut self) {
+    pub fn evict_unused(&mut self) {
         let until = std::mem::replace(&mut self.used_from, self.end);
         let old = self.entries.partition_point(|entry| entry.log_id.index < until);
         self.entries.drain(..old);
@@ -77,7 +77,7 @@ impl Tail {
     }
 
     /// At least one entry if any, then up to `bytes_max` bytes. `None` when the start of the range is not held.
-    pub fn range(&mut self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub fn range(&mut self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<RaftEntry>> {
         let skip = usize::try_from(from.checked_sub(self.entries.front()?.log_id.index)?).ok()?;
         self.used_from = self.used_from.min(from);
         let lens = self.lens.range(self.lens.len() - self.entries.len()..);
@@ -101,37 +101,37 @@ mod tests {
     use super::*;
     use crate::testing::normal;
 
-    fn push(tail: &mut Tail, indexes: std::ops::Range<u64>) {
+    fn push(tail: &mut LogTailCache, indexes: std::ops::Range<u64>) {
         indexes.for_each(|index| tail.push(normal(1, index, Bytes::new()), 100));
     }
 
-    fn held(tail: &Tail) -> Vec<u64> {
+    fn cached(tail: &LogTailCache) -> Vec<u64> {
         tail.entries.iter().map(|entry| entry.log_id.index).collect()
     }
 
     #[test]
-    fn entries_leave_memory_at_the_second_rest_and_their_lengths_stay() {
-        let mut tail = Tail::default();
+    fn second_eviction_drops_entries_but_keeps_lengths() {
+        let mut tail = LogTailCache::default();
         push(&mut tail, 5..8);
-        tail.rest();
+        tail.evict_unused();
         push(&mut tail, 8..10);
-        assert_eq!(held(&tail), [5, 6, 7, 8, 9]);
-        tail.rest();
-        assert_eq!(held(&tail), [8, 9]);
-        tail.rest();
+        assert_eq!(cached(&tail), [5, 6, 7, 8, 9]);
+        tail.evict_unused();
+        assert_eq!(cached(&tail), [8, 9]);
+        tail.evict_unused();
         assert_eq!((tail.range(9, 10, usize::MAX), tail.entries.capacity()), (None, 0));
         let begins = [399, 499, 500].map(|bytes_max| tail.newest_within(bytes_max));
         assert_eq!(begins, [Some(7), Some(6), None]);
     }
 
     #[test]
-    fn entries_stay_while_somebody_reads_them() {
-        let mut tail = Tail::default();
+    fn entries_stay_cached_while_read() {
+        let mut tail = LogTailCache::default();
         push(&mut tail, 5..10);
         for _ in 0..3 {
             assert!(tail.range(7, 8, usize::MAX).is_some());
-            tail.rest();
+            tail.evict_unused();
         }
-        assert_eq!(held(&tail), [7, 8, 9]);
+        assert_eq!(cached(&tail), [7, 8, 9]);
     }
 }

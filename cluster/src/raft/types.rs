@@ -14,18 +14,18 @@ use super::runtime::RaftRuntime;
 pub struct TypeConfig {}
 
 impl openraft::RaftTypeConfig for TypeConfig {
-    type D = Payload;
-    type R = Applied;
+    type D = RaftPayload;
+    type R = ApplyResult;
     type NodeId = u64;
     type Node = ();
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Payload, u64, ()>;
+    type Payload = openraft::EntryPayload<RaftPayload, u64, ()>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = DeterministicRng<RaftRuntime>;
     type Responder<T>
-        = OnComplete<T>
+        = CompletionCallback<T>
     where
         T: openraft::OptionalSend + 'static;
     type Batch<T>
@@ -36,13 +36,13 @@ impl openraft::RaftTypeConfig for TypeConfig {
 }
 
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
-pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
-pub type EntryPayload = openraft::EntryPayload<Payload, u64, ()>;
-pub type Membership = openraft::Membership<u64, ()>;
+pub type RaftVote = openraft::type_config::alias::VoteOf<TypeConfig>;
+pub type RaftEntry = openraft::type_config::alias::EntryOf<TypeConfig>;
+pub type EntryPayload = openraft::EntryPayload<RaftPayload, u64, ()>;
+pub type RaftMembership = openraft::Membership<u64, ()>;
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
-pub type Raft = openraft::Raft<TypeConfig, super::machine::GroupMachine>;
+pub type RaftHandle = openraft::Raft<TypeConfig, super::machine::GroupMachine>;
 pub type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 pub type ClientWriteError = openraft::errors::ClientWriteError<TypeConfig>;
 
@@ -52,15 +52,15 @@ pub fn term_of(id: &LogId) -> u64 {
 
 /// What a group's machine is asked to apply: bytes, encoded once by the leader.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Payload(#[serde(with = "serde_bytes_shared")] pub Bytes);
+pub struct RaftPayload(#[serde(with = "serde_bytes_shared")] pub Bytes);
 
-impl fmt::Debug for Payload {
+impl fmt::Debug for RaftPayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Payload({} bytes)", self.0.len())
     }
 }
 
-impl fmt::Display for Payload {
+impl fmt::Display for RaftPayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
@@ -68,7 +68,7 @@ impl fmt::Display for Payload {
 
 /// What applying one entry came to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
+pub struct ApplyResult {
     /// Positions, within the batch, of items whose version did not match their device; they changed nothing.
     pub mismatched: Vec<u32>,
     /// Positions of items that were applied in part and quarantined their device.
@@ -76,15 +76,15 @@ pub struct Applied {
 }
 
 /// Hands a write's outcome straight to whoever proposed it, without a channel per write.
-pub struct OnComplete<T>(Box<dyn FnOnce(T) + Send>);
+pub struct CompletionCallback<T>(Box<dyn FnOnce(T) + Send>);
 
-impl<T> OnComplete<T> {
+impl<T> CompletionCallback<T> {
     pub fn new(done: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Box::new(done))
     }
 }
 
-impl<T: openraft::OptionalSend + 'static> Responder<TypeConfig, T> for OnComplete<T> {
+impl<T: openraft::OptionalSend + 'static> Responder<TypeConfig, T> for CompletionCallback<T> {
     fn on_complete(self, result: T) {
         (self.0)(result);
     }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use actors::expr::{Expr, Words};
+use actors::expr::{Expr, ExprDialect};
 use actors::id::{ShardId, TenantId};
 use actors::ports::CallError;
-use actors::rules::Tracks;
+use actors::rules::DeviceRuleState;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::service::barrier;
-use super::{Request, Service};
-use crate::api::{AlarmPage, AlarmQuery, DeviceNotices, NoticePage, NoticeQuery, RuleWatch};
+use super::{NodeRequest, RequestService};
+use crate::api::{AlarmPage, AlarmQuery, DeviceNotifications, NotificationPage, NotificationQuery, RuleNodeStats};
 use crate::raft::machine::GroupShared;
 use crate::shard::alarms;
 use crate::storage::keys::{self, DueKind, KeyRange};
@@ -22,16 +22,16 @@ pub struct ListAlarms {
     pub query: AlarmQuery,
 }
 
-impl Request for ListAlarms {
-    type Answer = AlarmPage;
+impl NodeRequest for ListAlarms {
+    type Response = AlarmPage;
 
-    async fn answer(self, service: &Service) -> Result<AlarmPage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<AlarmPage, CallError> {
         let Self { shard, query } = self;
         let filter = match query.filter.as_str() {
             "" => None,
-            text => Some(Expr::received(text, Words::Device).map_err(|_| CallError::Unknown)?),
+            text => Some(Expr::parse_from_peer(text, ExprDialect::Device).map_err(|_| CallError::Unknown)?),
         };
-        let handle = service.led(shard)?;
+        let handle = service.shard_handle(shard)?;
         barrier(&handle).await?;
         let read = move || {
             let (space, view) = handle.group.shared.pinned()?;
@@ -44,12 +44,12 @@ impl Request for ListAlarms {
 /// Of all shards that the node leads. Says what it has applied, without asking whether it leads still: who is told twice
 /// can tell.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListNotices(pub NoticeQuery);
+pub struct ListNotifications(pub NotificationQuery);
 
-impl Request for ListNotices {
-    type Answer = NoticePage;
+impl NodeRequest for ListNotifications {
+    type Response = NotificationPage;
 
-    async fn answer(self, service: &Service) -> Result<NoticePage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<NotificationPage, CallError> {
         let Self(query) = self;
         let first = query.after.as_ref().map_or(ShardId(0), |(shard, ..)| *shard);
         let groups = service.groups().into_iter();
@@ -58,9 +58,9 @@ impl Request for ListNotices {
             .collect();
         led.sort_by_key(|group| group.shard);
         let read = move || {
-            let mut page = NoticePage::default();
+            let mut page = NotificationPage::default();
             for group in led {
-                if !read_notices(&group.shared, &query, &mut page)? {
+                if !read_notifications(&group.shared, &query, &mut page)? {
                     break;
                 }
             }
@@ -72,33 +72,33 @@ impl Request for ListNotices {
 
 /// What the node knows of a rule at work, in the shards that it leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WatchOf {
+pub struct GetRuleStatus {
     pub tenant: TenantId,
     pub rule: String,
 }
 
-impl Request for WatchOf {
-    type Answer = RuleWatch;
+impl NodeRequest for GetRuleStatus {
+    type Response = RuleNodeStats;
 
-    async fn answer(self, service: &Service) -> Result<RuleWatch, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<RuleNodeStats, CallError> {
         let Self { tenant, rule } = self;
         let groups = service.groups().into_iter();
         let led = groups.filter(|group| group.shard != ShardId::CATALOG && group.role().leading);
         let led: Vec<_> = led.collect();
         let known = service.policy.get().rules;
-        let known = known.of(tenant).and_then(|rules| rules.get(&rule));
-        let mut watch = RuleWatch {
-            is_aside: known.is_some_and(|rule| rule.is_aside()),
-            undecided: known.map_or(Some(0), |rule| rule.doubts.undecided()),
-            ..RuleWatch::default()
+        let known = known.for_tenant(tenant).and_then(|rules| rules.get(&rule));
+        let mut watch = RuleNodeStats {
+            is_quarantined: known.is_some_and(|rule| rule.is_quarantined()),
+            undecided: known.map_or(Some(0), |rule| rule.undecided.undecided()),
+            ..RuleNodeStats::default()
         };
         let read = move || {
             for group in led {
                 let (space, view) = group.shared.pinned()?;
                 let KeyRange { from, to } = space.rules_of(tenant);
                 view.scan(&from, &to, &mut |_, value| {
-                    let tracks = codec::decode::<Tracks>(value).ok();
-                    if let Some(track) = tracks.as_ref().and_then(|tracks| tracks.of(&rule)) {
+                    let tracks = codec::decode::<DeviceRuleState>(value).ok();
+                    if let Some(track) = tracks.as_ref().and_then(|tracks| tracks.get(&rule)) {
                         watch.late += u64::from(track.head.untimely.late);
                         watch.early += u64::from(track.head.untimely.early);
                         watch.alarms += u64::from(track.alarm.is_some());
@@ -112,40 +112,44 @@ impl Request for WatchOf {
     }
 }
 
-/// Is answered once the node's devices go by the definitions of this version, or after [`Self::PATIENCE`].
+/// Is answered once the node's devices go by the definitions of this version, or after [`Self::TIMEOUT`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AwaitRules(pub u64);
 
 impl AwaitRules {
-    pub const PATIENCE: Duration = Duration::from_secs(2);
-    const PAUSE: Duration = Duration::from_millis(2);
+    pub const TIMEOUT: Duration = Duration::from_secs(2);
+    const POLL_INTERVAL: Duration = Duration::from_millis(2);
 }
 
-impl Request for AwaitRules {
-    type Answer = ();
+impl NodeRequest for AwaitRules {
+    type Response = ();
 
-    async fn answer(self, service: &Service) -> Result<(), CallError> {
+    async fn handle(self, service: &RequestService) -> Result<(), CallError> {
         let known = async {
-            while service.policy.get().rules.defined < self.0 {
-                tokio::time::sleep(Self::PAUSE).await;
+            while service.policy.get().rules.definitions_version < self.0 {
+                tokio::time::sleep(Self::POLL_INTERVAL).await;
             }
         };
-        let known = tokio::time::timeout(Self::PATIENCE, known).await;
+        let known = tokio::time::timeout(Self::TIMEOUT, known).await;
         known.map_err(|_| CallError::Unknown)
     }
 }
 
 /// Whether the page has room for those of the next shard.
-fn read_notices(shared: &GroupShared, query: &NoticeQuery, page: &mut NoticePage) -> std::io::Result<bool> {
+fn read_notifications(
+    shared: &GroupShared,
+    query: &NotificationQuery,
+    page: &mut NotificationPage,
+) -> std::io::Result<bool> {
     let (space, view) = shared.pinned()?;
     let KeyRange { mut from, to } = match query.with_dead {
-        true => space.due_of(DueKind::Notices),
-        false => space.due_until(DueKind::Notices, actors::time::Timestamp(u64::MAX / 8)),
+        true => space.due_of(DueKind::Notifications),
+        false => space.due_until(DueKind::Notifications, actors::time::Timestamp(u64::MAX / 8)),
     };
     if let Some((_, at, device)) = query.after.as_ref().filter(|(shard, ..)| *shard == shared.shard) {
         let last = space.due(&keys::DueRow {
             at: *at,
-            what: DueKind::Notices,
+            kind: DueKind::Notifications,
             device: device.clone(),
         });
         from = [last, vec![0]].concat();
@@ -165,12 +169,12 @@ fn read_notices(shared: &GroupShared, query: &NoticeQuery, page: &mut NoticePage
         if query.tenant.is_some_and(|tenant| tenant != row.device.tenant) {
             continue;
         }
-        let Some(tracks) = alarms::tracks(&*view, space, &row.device)? else {
+        let Some(tracks) = alarms::read_rule_state(&*view, space, &row.device)? else {
             continue;
         };
-        page.devices.push(DeviceNotices {
+        page.devices.push(DeviceNotifications {
             device: row.device,
-            owed: tracks.owed,
+            pending: tracks.pending,
             dead: if query.with_dead { tracks.dead } else { Vec::new() },
         });
     }

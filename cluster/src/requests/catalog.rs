@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::id::{NodeId, ShardId};
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
-use super::protocol::Refused;
+use super::protocol::RequestRejection;
 use super::service::barrier;
-use super::{Request, Service};
-use crate::admin::{AdminAsk, AdminDone, Denied};
-use crate::audit::{self, AuditAsk, AuditTold, Note};
+use super::{NodeRequest, RequestService};
+use crate::admin::{AdminRejection, AnyAdminRequest, AnyAdminResponse};
+use crate::audit::{self, AuditEvent, AuditReadRequest, AuditReadResponse};
 use crate::catalog::CatalogCommand;
 use crate::freshness::FreshnessReport;
 
@@ -19,140 +19,142 @@ use crate::freshness::FreshnessReport;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChangeCatalog(pub CatalogCommand);
 
-impl Request for ChangeCatalog {
-    type Answer = Result<(), Refused>;
+impl NodeRequest for ChangeCatalog {
+    type Response = Result<(), RequestRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
         accepted(service.admin()?.write(self.0).await?)
     }
 
-    fn acts_twice(&self) -> bool {
+    fn is_retry_unsafe(&self) -> bool {
         matches!(self.0, CatalogCommand::SetDraining { .. })
     }
 }
 
 /// The same, for somebody of whom the audit log shall tell.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ChangeCatalogFor {
-    pub by: Box<By>,
+pub struct AuditedCatalogChange {
+    pub by: Box<AuditOrigin>,
     pub command: Box<CatalogCommand>,
 }
 
-impl Request for ChangeCatalogFor {
-    type Answer = Result<(), Refused>;
+impl NodeRequest for AuditedCatalogChange {
+    type Response = Result<(), RequestRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
         accepted(service.admin()?.on_behalf_of(*self.by).write(*self.command).await?)
     }
 
-    fn acts_twice(&self) -> bool {
+    fn is_retry_unsafe(&self) -> bool {
         matches!(*self.command, CatalogCommand::SetDraining { .. })
     }
 }
 
-fn accepted(accepted: bool) -> Result<Result<(), Refused>, CallError> {
+fn accepted(accepted: bool) -> Result<Result<(), RequestRejection>, CallError> {
     Ok(match accepted {
         true => Ok(()),
-        false => Err(Refused("the catalog refused the change".into())),
+        false => Err(RequestRejection("the catalog refused the change".into())),
     })
 }
 
 /// Who may have a replica of the shard, certainly not out of date.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Holders {
+pub struct GetShardHolders {
     pub shard: ShardId,
 }
 
-impl Request for Holders {
-    type Answer = BTreeSet<NodeId>;
+impl NodeRequest for GetShardHolders {
+    type Response = BTreeSet<NodeId>;
 
-    async fn answer(self, service: &Service) -> Result<BTreeSet<NodeId>, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<BTreeSet<NodeId>, CallError> {
         let admin = service.admin()?;
-        admin.up_to_date().await?;
-        let catalog = admin.now();
+        admin.sync_catalog().await?;
+        let catalog = admin.current_catalog();
         let holders = catalog.placement(self.shard).map(|placement| placement.holders.clone());
         Ok(holders.unwrap_or_default())
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AskAdmin(pub AdminAsk);
+pub struct AdminCall(pub AnyAdminRequest);
 
-impl Request for AskAdmin {
-    type Answer = Result<AdminDone, Denied>;
+impl NodeRequest for AdminCall {
+    type Response = Result<AnyAdminResponse, AdminRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
-        service.admin()?.answer(self.0).await
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
+        service.admin()?.execute(self.0).await
     }
 
-    fn acts_twice(&self) -> bool {
-        self.0.acts_twice()
+    fn is_retry_unsafe(&self) -> bool {
+        self.0.is_retry_unsafe()
     }
 }
 
 /// The same, for somebody of whom the audit log shall tell.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AskAdminFor {
-    pub by: Box<By>,
-    pub ask: Box<AdminAsk>,
+pub struct AuditedAdminCall {
+    pub by: Box<AuditOrigin>,
+    pub ask: Box<AnyAdminRequest>,
 }
 
-impl Request for AskAdminFor {
-    type Answer = Result<AdminDone, Denied>;
+impl NodeRequest for AuditedAdminCall {
+    type Response = Result<AnyAdminResponse, AdminRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
-        service.admin()?.on_behalf_of(*self.by).answer(*self.ask).await
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
+        service.admin()?.on_behalf_of(*self.by).execute(*self.ask).await
     }
 
-    fn acts_twice(&self) -> bool {
-        self.ask.acts_twice()
+    fn is_retry_unsafe(&self) -> bool {
+        self.ask.is_retry_unsafe()
     }
 }
 
 /// For the audit log, into the catalog's group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WriteNotes(pub Vec<Note>);
+pub struct WriteAuditRecords(pub Vec<AuditEvent>);
 
-impl Request for WriteNotes {
-    type Answer = ();
+impl NodeRequest for WriteAuditRecords {
+    type Response = ();
 
-    async fn answer(self, service: &Service) -> Result<(), CallError> {
-        service.admin()?.note(self.0).await
+    async fn handle(self, service: &RequestService) -> Result<(), CallError> {
+        service.admin()?.append_audit(self.0).await
     }
 }
 
 /// What the audit log says: of the group's leader, or of this replica as it is.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadAudit {
-    pub ask: AuditAsk,
+    pub ask: AuditReadRequest,
     pub replica: bool,
 }
 
-impl Request for ReadAudit {
-    type Answer = AuditTold;
+impl NodeRequest for ReadAudit {
+    type Response = AuditReadResponse;
 
-    async fn answer(self, service: &Service) -> Result<AuditTold, CallError> {
-        let Self { ask, replica } = self;
-        let shared = match ask.shard() {
+    async fn handle(self, service: &RequestService) -> Result<AuditReadResponse, CallError> {
+        let Self { ask: request, replica } = self;
+        let shared = match request.shard() {
             ShardId::CATALOG => {
                 let group = service.group(ShardId::CATALOG)?;
                 if !replica {
-                    service.admin()?.up_to_date().await?;
+                    service.admin()?.sync_catalog().await?;
                 }
                 group.shared.clone()
             }
             shard => {
-                let handle = service.led(shard)?;
+                let handle = service.shard_handle(shard)?;
                 if !replica {
                     barrier(&handle).await?;
                 }
                 handle.group.shared.clone()
             }
         };
-        let rows = service.scan(move || match ask {
-            AuditAsk::Heads { tenants, .. } => audit::heads(&shared, &tenants).map(AuditTold::Heads),
-            AuditAsk::Page { chain, after, limit } => audit::page(&shared, chain, after, limit).map(AuditTold::Page),
-            AuditAsk::Find { search, .. } => audit::find(&shared, &search).map(AuditTold::Found),
+        let rows = service.scan(move || match request {
+            AuditReadRequest::Heads { tenants, .. } => audit::heads(&shared, &tenants).map(AuditReadResponse::Heads),
+            AuditReadRequest::Page { chain, after, limit } => {
+                audit::page(&shared, chain, after, limit).map(AuditReadResponse::Page)
+            }
+            AuditReadRequest::Find { search, .. } => audit::find(&shared, &search).map(AuditReadResponse::Found),
         });
         rows.await
     }
@@ -160,13 +162,13 @@ impl Request for ReadAudit {
 
 /// An index up to which the leader has applied all that was committed before.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HowFar;
+pub struct GetCatalogReadIndex;
 
-impl Request for HowFar {
-    type Answer = u64;
+impl NodeRequest for GetCatalogReadIndex {
+    type Response = u64;
 
-    async fn answer(self, service: &Service) -> Result<u64, CallError> {
-        service.admin()?.up_to_date().await?;
+    async fn handle(self, service: &RequestService) -> Result<u64, CallError> {
+        service.admin()?.sync_catalog().await?;
         Ok(service.group(ShardId::CATALOG)?.applied_index())
     }
 }
@@ -176,10 +178,10 @@ impl Request for HowFar {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReportFreshness;
 
-impl Request for ReportFreshness {
-    type Answer = FreshnessReport;
+impl NodeRequest for ReportFreshness {
+    type Response = FreshnessReport;
 
-    async fn answer(self, service: &Service) -> Result<FreshnessReport, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<FreshnessReport, CallError> {
         Ok(service.freshness.report())
     }
 }

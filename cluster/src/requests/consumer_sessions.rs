@@ -6,9 +6,9 @@ use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
 use super::feed::{group_limit_reached, propose};
-use super::protocol::Refused;
+use super::protocol::RequestRejection;
 use super::service::barrier;
-use super::{Request, Service};
+use super::{NodeRequest, RequestService};
 use crate::api::{FeedGroupKey, SessionAction, SessionCommit};
 use crate::feed::FeedChange;
 
@@ -19,21 +19,21 @@ pub struct CommitSession {
     pub commit: SessionCommit,
 }
 
-impl Request for CommitSession {
-    type Answer = Result<(), Refused>;
+impl NodeRequest for CommitSession {
+    type Response = Result<(), RequestRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
         let Self { shard, group, commit } = self;
         if service.router.level.get() < Level::CONSUMER_SESSIONS {
             return Err(CallError::NotLeader { shard, leader: None });
         }
-        let handle = service.led(shard)?;
+        let handle = service.shard_handle(shard)?;
         let (action, at) = (commit.action, service.admin()?.clock.now());
         let change = FeedChange::CommitSession { group, at, commit };
         Ok(match (propose(&handle.group, &change).await?, action) {
             (true, _) => Ok(()),
             (false, SessionAction::Open) => Err(group_limit_reached()),
-            (false, _) => Err(Refused("the session was taken over or deleted".to_owned())),
+            (false, _) => Err(RequestRejection("the session was taken over or deleted".to_owned())),
         })
     }
 }
@@ -48,11 +48,11 @@ pub struct ReadSessionOwner {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionOwner(pub Option<String>);
 
-impl Request for ReadSessionOwner {
-    type Answer = SessionOwner;
+impl NodeRequest for ReadSessionOwner {
+    type Response = SessionOwner;
 
-    async fn answer(self, service: &Service) -> Result<SessionOwner, CallError> {
-        let handle = service.led(self.shard)?;
+    async fn handle(self, service: &RequestService) -> Result<SessionOwner, CallError> {
+        let handle = service.shard_handle(self.shard)?;
         barrier(&handle).await?;
         let session = handle.group.shared.consumer_session(&self.group);
         Ok(SessionOwner(session.map(|session| session.owner)))

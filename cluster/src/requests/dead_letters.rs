@@ -5,12 +5,12 @@ use actors::level::Level;
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
-use super::protocol::Refused;
+use super::protocol::RequestRejection;
 use super::service::barrier;
-use super::{Request, Service};
+use super::{NodeRequest, RequestService};
 use crate::api::{DeadLetterChange, DeadLetterCounts, DeadLetterPage, DeadLetterQuery, RouteKey};
 use crate::feed::{dead_letters, FeedChange};
-use crate::raft::group::{Group, ProposeError};
+use crate::raft::group::{ProposeError, RaftGroup};
 
 /// For the shard's leader. Refused if the dead letter does not exist, or if the device of a new one is deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -20,28 +20,30 @@ pub struct ChangeDeadLetters {
     pub change: DeadLetterChange,
 }
 
-impl Request for ChangeDeadLetters {
-    type Answer = Result<(), Refused>;
+impl NodeRequest for ChangeDeadLetters {
+    type Response = Result<(), RequestRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
         let Self { shard, route, change } = self;
         if service.router.level.get() < Level::DEAD_LETTERS {
             return Err(CallError::NotLeader { shard, leader: None });
         }
-        let handle = service.led(shard)?;
+        let handle = service.shard_handle(shard)?;
         let change = FeedChange::DeadLetters { route, change };
         let committed = handle.group.change_feeds(&change).await.map_err(|error| match error {
             ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
-            ProposeError::NotNow => CallError::NotLeader { shard, leader: None },
+            ProposeError::LeaseExpired => CallError::NotLeader { shard, leader: None },
             ProposeError::Unknown => CallError::Unknown,
         })?;
         Ok(match committed.mismatched.is_empty() {
             true => Ok(()),
-            false => Err(Refused("the dead letter or its device does not exist".to_owned())),
+            false => Err(RequestRejection(
+                "the dead letter or its device does not exist".to_owned(),
+            )),
         })
     }
 
-    fn acts_twice(&self) -> bool {
+    fn is_retry_unsafe(&self) -> bool {
         true
     }
 }
@@ -53,12 +55,12 @@ pub struct ListDeadLetters {
     pub query: DeadLetterQuery,
 }
 
-impl Request for ListDeadLetters {
-    type Answer = DeadLetterPage;
+impl NodeRequest for ListDeadLetters {
+    type Response = DeadLetterPage;
 
-    async fn answer(self, service: &Service) -> Result<DeadLetterPage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<DeadLetterPage, CallError> {
         let Self { shard, query } = self;
-        let handle = service.led(shard)?;
+        let handle = service.shard_handle(shard)?;
         barrier(&handle).await?;
         let read = move || {
             let (space, view) = handle.group.shared.pinned()?;
@@ -75,13 +77,13 @@ pub struct CountDeadLetters {
     pub shard: Option<ShardId>,
 }
 
-impl Request for CountDeadLetters {
-    type Answer = DeadLetterCounts;
+impl NodeRequest for CountDeadLetters {
+    type Response = DeadLetterCounts;
 
-    async fn answer(self, service: &Service) -> Result<DeadLetterCounts, CallError> {
-        let groups: Vec<Group> = match self.shard {
+    async fn handle(self, service: &RequestService) -> Result<DeadLetterCounts, CallError> {
+        let groups: Vec<RaftGroup> = match self.shard {
             Some(shard) => {
-                let handle = service.led(shard)?;
+                let handle = service.shard_handle(shard)?;
                 barrier(&handle).await?;
                 vec![handle.group]
             }

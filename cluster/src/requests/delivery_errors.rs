@@ -10,7 +10,7 @@ use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Request, Service};
+use super::{NodeRequest, RequestService};
 
 /// Twice the longest backoff of the sender: an error that is not repeated in this time is outdated.
 pub const RETENTION: Duration = Duration::from_secs(600);
@@ -28,10 +28,10 @@ pub struct SetDeliveryError {
     pub reason: Option<String>,
 }
 
-impl Request for SetDeliveryError {
-    type Answer = ();
+impl NodeRequest for SetDeliveryError {
+    type Response = ();
 
-    async fn answer(self, service: &Service) -> Result<(), CallError> {
+    async fn handle(self, service: &RequestService) -> Result<(), CallError> {
         let mut errors = service.delivery_errors.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (self.tenant, self.destination);
         errors.retain(|known, (_, at)| *known != key && at.elapsed() < RETENTION);
@@ -48,15 +48,17 @@ pub struct ListDeliveryErrors(pub Option<TenantId>);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DeliveryErrors(pub BTreeMap<(TenantId, String), String>);
 
-impl Request for ListDeliveryErrors {
-    type Answer = DeliveryErrors;
+impl NodeRequest for ListDeliveryErrors {
+    type Response = DeliveryErrors;
 
-    async fn answer(self, service: &Service) -> Result<DeliveryErrors, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<DeliveryErrors, CallError> {
         let errors = service.delivery_errors.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = errors
+        let matching = errors
             .iter()
-            .filter(|((tenant, _), (_, at))| self.0.is_none_or(|wanted| wanted == *tenant) && at.elapsed() < RETENTION)
+            .filter(|((tenant, _), (_, at))| {
+                self.0.is_none_or(|requested| requested == *tenant) && at.elapsed() < RETENTION
+            })
             .map(|(key, (reason, _))| (key.clone(), reason.clone()));
-        Ok(DeliveryErrors(own.collect()))
+        Ok(DeliveryErrors(matching.collect()))
     }
 }

@@ -2,38 +2,38 @@
 
 use std::io;
 
-use actors::device::{Answer, Command, Event};
+use actors::device::{Command, CommandResponse, Event};
 use actors::id::{DeviceKey, ShardId};
 use actors::ports::CallError;
 use actors::wire::receipt::Receipt;
 use serde::{Deserialize, Serialize};
 
 use super::service::{barrier, read};
-use super::{Request, Service};
+use super::{NodeRequest, RequestService};
 use crate::api::{
     DeviceCount, DevicePage, DeviceQuery, FeedbackPage, FindQuery, FoundPage, ListQuery, LivePage, LiveQuery,
-    MessagePage, MessageQuery, MessagesTaken, ReceiptState, SentCountQuery, TakeMessages, TelemetryPage,
-    TelemetryQuery,
+    MessagePage, MessageQuery, MessagesTaken, ReceiptState, TakeMessages, TelemetryPage, TelemetryQuery,
+    WireCountQuery,
 };
-use crate::raft::group::Group;
+use crate::raft::group::RaftGroup;
 use crate::raft::machine::PAYLOAD_APP;
-use crate::shard::search::Ground;
+use crate::shard::search::SearchContext;
 use crate::shard::{batch, live, messages, reads};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Telemetry {
+pub struct ReadTelemetry {
     pub key: DeviceKey,
     pub query: TelemetryQuery,
 }
 
-impl Request for Telemetry {
-    type Answer = TelemetryPage;
+impl NodeRequest for ReadTelemetry {
+    type Response = TelemetryPage;
 
-    async fn answer(self, service: &Service) -> Result<TelemetryPage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<TelemetryPage, CallError> {
         let Self { key, query } = self;
         // The look at the device orders the read behind everything acknowledged, and proves that
         // the device exists; the rows are read once it is answered.
-        let rows = service.then_read(key, Command::ReadDevice, move |shared, key, _| {
+        let rows = service.call_then_read(key, Command::ReadDevice, move |shared, key, _| {
             reads::telemetry(shared, key, &query)
         });
         rows.await
@@ -46,12 +46,12 @@ pub struct ListDevices {
     pub query: ListQuery,
 }
 
-impl Request for ListDevices {
-    type Answer = DevicePage;
+impl NodeRequest for ListDevices {
+    type Response = DevicePage;
 
-    async fn answer(self, service: &Service) -> Result<DevicePage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<DevicePage, CallError> {
         let query: DeviceQuery = self.query.into();
-        let handle = service.led(self.shard)?;
+        let handle = service.shard_handle(self.shard)?;
         barrier(&handle).await?;
         let devices = move || reads::devices(&handle.group.shared, &query, reads::SCAN_ROWS_MAX);
         service.scan(devices).await
@@ -65,14 +65,14 @@ pub struct FindDevices {
     pub query: FindQuery,
 }
 
-impl Request for FindDevices {
-    type Answer = FoundPage;
+impl NodeRequest for FindDevices {
+    type Response = FoundPage;
 
-    async fn answer(self, service: &Service) -> Result<FoundPage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<FoundPage, CallError> {
         let (work, twins) = (self.query.work as usize, self.query.twin_bytes);
-        let query = self.query.read().ok_or(CallError::Unknown)?;
+        let query = self.query.parse().ok_or(CallError::Unknown)?;
         let twins = twins.map(|bytes| bytes as usize);
-        look(service, self.shard, move |ground| {
+        scan_shard(service, self.shard, move |ground| {
             reads::find(ground, &query, twins, work)
         })
         .await
@@ -83,52 +83,54 @@ impl Request for FindDevices {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CountDevices {
     pub shard: ShardId,
-    pub query: SentCountQuery,
+    pub query: WireCountQuery,
 }
 
-impl Request for CountDevices {
-    type Answer = DeviceCount;
+impl NodeRequest for CountDevices {
+    type Response = DeviceCount;
 
-    async fn answer(self, service: &Service) -> Result<DeviceCount, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<DeviceCount, CallError> {
         let work = self.query.work as usize;
-        let query = self.query.read().ok_or(CallError::Unknown)?;
-        look(service, self.shard, move |ground| reads::count(ground, &query, work)).await
+        let query = self.query.parse().ok_or(CallError::Unknown)?;
+        scan_shard(service, self.shard, move |ground| reads::count(ground, &query, work)).await
     }
 }
 
 /// Reads many rows of a shard that is led here, everything that was acknowledged before included.
-async fn look<T: Send + 'static>(
-    service: &Service,
+async fn scan_shard<T: Send + 'static>(
+    service: &RequestService,
     shard: ShardId,
-    rows: impl FnOnce(Ground<'_>) -> io::Result<T> + Send + 'static,
+    rows: impl FnOnce(SearchContext<'_>) -> io::Result<T> + Send + 'static,
 ) -> Result<T, CallError> {
-    let handle = service.led(shard)?;
+    let handle = service.shard_handle(shard)?;
     barrier(&handle).await?;
     // Not on the thread for scans, whose turn comes late on a busy machine: nothing is applied while rows are settled.
     let shared = handle.group.shared.clone();
     let (space, view) = read(|| shared.pinned())?;
-    service.scan(move || rows(reads::ground(&shared, space, &*view)?)).await
+    service
+        .scan(move || rows(reads::search_context(&shared, space, &*view)?))
+        .await
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadReceipt(pub Receipt);
 
-impl Request for ReadReceipt {
-    type Answer = ReceiptState;
+impl NodeRequest for ReadReceipt {
+    type Response = ReceiptState;
 
-    async fn answer(self, service: &Service) -> Result<ReceiptState, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<ReceiptState, CallError> {
         let Self(receipt) = self;
-        let handle = service.led(receipt.shard)?;
+        let handle = service.shard_handle(receipt.shard)?;
         barrier(&handle).await?;
         let state = reads::receipt_state(&handle.group.shared, &receipt);
-        let wrong = state == ReceiptState::Committed && names_another_seq(&handle.group, &receipt);
-        Ok(if wrong { ReceiptState::Absent } else { state })
+        let is_mismatch = state == ReceiptState::Committed && has_seq_mismatch(&handle.group, &receipt);
+        Ok(if is_mismatch { ReceiptState::Absent } else { state })
     }
 }
 
 /// Whether the entry is still in the log and holds no telemetry of the receipt's seq. Once it is
 /// purged only term and index can be checked.
-fn names_another_seq(group: &Group, receipt: &Receipt) -> bool {
+fn has_seq_mismatch(group: &RaftGroup, receipt: &Receipt) -> bool {
     let Some(payload) = group.payload_at(receipt.index) else {
         return false;
     };
@@ -141,30 +143,30 @@ fn names_another_seq(group: &Group, receipt: &Receipt) -> bool {
 
 /// What happened on a shard the receiver has a replica of; waits for something new.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Live(pub LiveQuery);
+pub struct ReadLiveEvents(pub LiveQuery);
 
-impl Request for Live {
-    type Answer = LivePage;
+impl NodeRequest for ReadLiveEvents {
+    type Response = LivePage;
 
-    async fn answer(self, service: &Service) -> Result<LivePage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<LivePage, CallError> {
         let group = service.group(self.0.shard)?;
         live::page(&group, &self.0).await
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Messages {
+pub struct ReadDeviceMessages {
     pub key: DeviceKey,
     pub query: MessageQuery,
 }
 
-impl Request for Messages {
-    type Answer = MessagePage;
+impl NodeRequest for ReadDeviceMessages {
+    type Response = MessagePage;
 
-    async fn answer(self, service: &Service) -> Result<MessagePage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<MessagePage, CallError> {
         let Self { key, query } = self;
-        let rows = service.then_read(key, Command::ReadMessages, move |shared, key, answer| {
-            let Answer::Messages(view) = answer else {
+        let rows = service.call_then_read(key, Command::ReadMessages, move |shared, key, answer| {
+            let CommandResponse::Messages(view) = answer else {
                 return Ok(MessagePage::default());
             };
             messages::page(shared, key, *view, &query)
@@ -174,18 +176,18 @@ impl Request for Messages {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Feedback {
+pub struct ReadFeedback {
     pub key: DeviceKey,
     pub after_seq: u64,
     pub limit: u32,
 }
 
-impl Request for Feedback {
-    type Answer = FeedbackPage;
+impl NodeRequest for ReadFeedback {
+    type Response = FeedbackPage;
 
-    async fn answer(self, service: &Service) -> Result<FeedbackPage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<FeedbackPage, CallError> {
         let Self { key, after_seq, limit } = self;
-        let rows = service.then_read(key, Command::ReadDevice, move |shared, key, _| {
+        let rows = service.call_then_read(key, Command::ReadDevice, move |shared, key, _| {
             messages::feedback(shared, key, after_seq, limit)
         });
         rows.await
@@ -194,23 +196,23 @@ impl Request for Feedback {
 
 /// Hands messages over to a connection. The content is read once it is committed that the connection has it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HandOver {
+pub struct TakeDeviceMessages {
     pub key: DeviceKey,
     pub take: TakeMessages,
 }
 
-impl Request for HandOver {
-    type Answer = MessagesTaken;
+impl NodeRequest for TakeDeviceMessages {
+    type Response = MessagesTaken;
 
-    async fn answer(self, service: &Service) -> Result<MessagesTaken, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<MessagesTaken, CallError> {
         let Self { key, take } = self;
         let command = Command::TakeMessages {
             generation: take.generation,
             held: take.held,
             count_max: take.count_max,
         };
-        let rows = service.then_read(key, command, |shared, key, answer| {
-            let Answer::MessagesTaken { taken, more, ended } = answer else {
+        let rows = service.call_then_read(key, command, |shared, key, answer| {
+            let CommandResponse::MessagesTaken { taken, more, ended } = answer else {
                 return Ok(MessagesTaken::default());
             };
             let messages = messages::contents(shared, key, taken)?;

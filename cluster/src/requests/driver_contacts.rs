@@ -27,11 +27,11 @@ impl DriverContacts {
     /// Replaces the shard's permits, and returns those that were not used.
     pub fn record(&self, shard: ShardId, permits: Permits) -> Permits {
         let has_permits = permits.values().any(|count| *count > 0);
-        let former = self.shards().insert(shard, (Instant::now(), permits));
+        let previous = self.shards().insert(shard, (Instant::now(), permits));
         if has_permits {
             self.granted.notify_one();
         }
-        former.map(|(_, unused)| unused).unwrap_or_default()
+        previous.map(|(_, unused)| unused).unwrap_or_default()
     }
 
     pub fn is_recent(&self, shard: ShardId) -> bool {
@@ -43,15 +43,15 @@ impl DriverContacts {
     /// Takes all permits that the shard has for the job.
     pub fn take_permits(&self, shard: ShardId, job: JobKey) -> u32 {
         let mut shards = self.shards();
-        let held = shards.get_mut(&shard).and_then(|(_, permits)| permits.get_mut(&job));
-        held.map_or(0, std::mem::take)
+        let available = shards.get_mut(&shard).and_then(|(_, permits)| permits.get_mut(&job));
+        available.map_or(0, std::mem::take)
     }
 
     /// Returns permits that started no execution.
     pub fn refund(&self, shard: ShardId, job: JobKey, count: u32) {
         let mut shards = self.shards();
-        if let Some(held) = shards.get_mut(&shard).and_then(|(_, permits)| permits.get_mut(&job)) {
-            *held = held.saturating_add(count);
+        if let Some(available) = shards.get_mut(&shard).and_then(|(_, permits)| permits.get_mut(&job)) {
+            *available = available.saturating_add(count);
         }
     }
 

@@ -7,24 +7,24 @@ use actors::level::Level;
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
-use super::protocol::Refused;
+use super::protocol::RequestRejection;
 use super::service::barrier;
-use super::{Request, Service};
-use crate::api::{FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, FEED_GROUPS_MAX};
+use super::{NodeRequest, RequestService};
+use crate::api::{FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart, FEED_GROUPS_MAX};
 use crate::feed::{self, FeedChange};
-use crate::raft::group::{Group, ProposeError};
+use crate::raft::group::{ProposeError, RaftGroup};
 
 /// Waits for something new.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadFeed(pub FeedQuery);
 
-impl Request for ReadFeed {
-    type Answer = FeedPage;
+impl NodeRequest for ReadFeed {
+    type Response = FeedPage;
 
-    async fn answer(self, service: &Service) -> Result<FeedPage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<FeedPage, CallError> {
         let Self(mut query) = self;
-        let handle = service.led(query.shard)?;
-        if query.from == FeedFrom::End {
+        let handle = service.shard_handle(query.shard)?;
+        if query.from == FeedStart::End {
             // Only the leader knows it.
             barrier(&handle).await?;
         }
@@ -46,9 +46,9 @@ impl Request for ReadFeed {
     }
 }
 
-impl Service {
+impl RequestService {
     /// Whether this node's replica receives new entries: it leads a majority, or is connected to its leader.
-    pub(crate) fn is_current(&self, replica: &Group) -> bool {
+    pub(crate) fn is_current(&self, replica: &RaftGroup) -> bool {
         match replica.role().leader {
             None => false,
             Some(leader) if leader == replica.node => replica.leads(),
@@ -62,20 +62,20 @@ impl Service {
 
 /// A consumer group has come so far, or is to be forgotten.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct MoveGroup {
+pub struct UpdateGroupOffsets {
     pub shard: ShardId,
     pub group: FeedGroupKey,
     /// `None`: forget it.
-    pub cursors: Option<BTreeMap<FeedPart, FeedCursor>>,
+    pub cursors: Option<BTreeMap<FeedPartition, FeedCursor>>,
 }
 
-impl Request for MoveGroup {
-    type Answer = Result<(), Refused>;
+impl NodeRequest for UpdateGroupOffsets {
+    type Response = Result<(), RequestRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
         let Self { shard, group, cursors } = self;
-        let handle = service.led(shard)?;
-        let is_forgotten = cursors.is_none();
+        let handle = service.shard_handle(shard)?;
+        let is_deletion = cursors.is_none();
         let change = match cursors {
             Some(cursors) => {
                 let at = service.admin()?.clock.now();
@@ -84,9 +84,9 @@ impl Request for MoveGroup {
                     false => FeedChange::Advance { group, at, cursors },
                 }
             }
-            None => FeedChange::Forget { group },
+            None => FeedChange::DeleteGroup { group },
         };
-        Ok(match propose(&handle.group, &change).await? || is_forgotten {
+        Ok(match propose(&handle.group, &change).await? || is_deletion {
             true => Ok(()),
             false => Err(group_limit_reached()),
         })
@@ -101,34 +101,34 @@ pub struct CheckGroupInactive {
     pub group: FeedGroupKey,
 }
 
-impl Request for CheckGroupInactive {
-    type Answer = Result<(), Refused>;
+impl NodeRequest for CheckGroupInactive {
+    type Response = Result<(), RequestRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
-        let handle = service.led(self.shard)?;
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
+        let handle = service.shard_handle(self.shard)?;
         barrier(&handle).await?;
         if service.active_consumers.has_members(&self.group) {
             let reason = "the group has active Kafka members, whose next commit would undo the change; stop them \
                           first. A member that crashed is removed after its session.timeout.ms";
-            return Ok(Err(Refused(reason.to_owned())));
+            return Ok(Err(RequestRejection(reason.to_owned())));
         }
         Ok(Ok(()))
     }
 }
 
 /// Returns whether the shard accepted the committed change.
-pub(super) async fn propose(replica: &Group, change: &FeedChange) -> Result<bool, CallError> {
+pub(super) async fn propose(replica: &RaftGroup, change: &FeedChange) -> Result<bool, CallError> {
     let shard = replica.shard;
     let committed = replica.change_feeds(change).await.map_err(|error| match error {
         ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
-        ProposeError::NotNow => CallError::NotLeader { shard, leader: None },
+        ProposeError::LeaseExpired => CallError::NotLeader { shard, leader: None },
         ProposeError::Unknown => CallError::Unknown,
     })?;
     Ok(committed.mismatched.is_empty())
 }
 
-pub(super) fn group_limit_reached() -> Refused {
-    Refused(format!(
+pub(super) fn group_limit_reached() -> RequestRejection {
+    RequestRejection(format!(
         "there are {FEED_GROUPS_MAX} consumer groups already; `holdfast group delete` makes room"
     ))
 }
@@ -143,14 +143,14 @@ pub struct ListGroups {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupsTold(pub Vec<(FeedGroupKey, FeedGroup)>);
+pub struct ConsumerGroupList(pub Vec<(FeedGroupKey, FeedGroup)>);
 
-impl Request for ListGroups {
-    type Answer = GroupsTold;
+impl NodeRequest for ListGroups {
+    type Response = ConsumerGroupList;
 
-    async fn answer(self, service: &Service) -> Result<GroupsTold, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<ConsumerGroupList, CallError> {
         let Self { shard, tenant, name } = self;
-        let handle = service.led(shard)?;
+        let handle = service.shard_handle(shard)?;
         barrier(&handle).await?;
         let shared = &handle.group.shared;
         let mut groups: Vec<_> = match name {
@@ -164,6 +164,6 @@ impl Request for ListGroups {
         for (_, group) in &mut groups {
             group.remove_unset_cursors();
         }
-        Ok(GroupsTold(groups))
+        Ok(ConsumerGroupList(groups))
     }
 }

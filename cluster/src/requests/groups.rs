@@ -2,13 +2,13 @@
 
 use actors::id::{ShardId, TenantId};
 use actors::ports::CallError;
-use actors::rules::{is_group, merged, GroupWindow, Tracks};
+use actors::rules::{is_group, merged, DeviceRuleState, GroupWindow};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::service::barrier;
-use super::{Request, Service};
-use crate::api::{GroupSums, RULE_GROUPS_MAX};
+use super::{NodeRequest, RequestService};
+use crate::api::{GroupAggregates, RULE_GROUPS_MAX};
 use crate::storage::keys::{self, KeyRange};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,54 +18,61 @@ pub struct SumGroups {
     pub window: GroupWindow,
 }
 
-impl Request for SumGroups {
-    type Answer = GroupSums;
+impl NodeRequest for SumGroups {
+    type Response = GroupAggregates;
 
-    async fn answer(self, service: &Service) -> Result<GroupSums, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<GroupAggregates, CallError> {
         let Self { shard, tenant, window } = self;
-        let handle = service.led(shard)?;
+        let handle = service.shard_handle(shard)?;
         barrier(&handle).await?;
-        let book = service.policy.get().rules;
-        let rule = book.of(tenant).and_then(|rules| rules.get(&window.rule)).cloned();
+        let rule_set = service.policy.get().rules;
+        let rule = rule_set
+            .for_tenant(tenant)
+            .and_then(|rules| rules.get(&window.rule))
+            .cloned();
         let read = move || {
             let (space, view) = handle.group.shared.pinned()?;
             let KeyRange { from, to } = space.rules_of(tenant);
-            let (mut found, mut damaged) = (GroupSums::default(), false);
+            let (mut totals, mut is_corrupt) = (GroupAggregates::default(), false);
             view.scan(&from, &to, &mut |key, value| {
-                let (Some(device), Ok(tracks)) = (keys::parse_rules(key), codec::decode::<Tracks>(value)) else {
-                    damaged = true;
+                let (Some(device), Ok(tracks)) = (keys::parse_rules(key), codec::decode::<DeviceRuleState>(value))
+                else {
+                    is_corrupt = true;
                     return false;
                 };
                 if is_group(&device.device) {
-                    let alarm = tracks.of(&window.rule).and_then(|track| track.alarm.as_ref());
-                    found.alarmed.extend(alarm.and_then(|alarm| alarm.group.clone()));
-                } else if let Some((group, sums)) = window.across_edits(rule.as_deref(), &tracks).part(&tracks) {
-                    found.add(group, &sums);
+                    let alarm = tracks.get(&window.rule).and_then(|track| track.alarm.as_ref());
+                    totals.alarmed.extend(alarm.and_then(|alarm| alarm.group.clone()));
+                } else if let Some((group, sums)) = window
+                    .across_edits(rule.as_deref(), &tracks)
+                    .partial_aggregates(&tracks)
+                {
+                    totals.add(group, &sums);
                 }
-                found.groups.len() <= RULE_GROUPS_MAX
+                totals.groups.len() <= RULE_GROUPS_MAX
             })?;
-            match damaged {
+            match is_corrupt {
                 true => Err(std::io::Error::new(
                     std::io::ErrorKind::InvalidData,
                     "what rules remember of a device cannot be read",
                 )),
-                false => Ok(found),
+                false => Ok(totals),
             }
         };
         service.scan(read).await
     }
 }
 
-impl GroupSums {
-    fn add(&mut self, group: &str, sums: &[Option<actors::sums::Sums>]) {
+impl GroupAggregates {
+    fn add(&mut self, group: &str, sums: &[Option<actors::sums::RunningStats>]) {
         match self.groups.get_mut(group) {
-            Some(known) => *known = merged(std::mem::take(known), sums),
+            Some(existing) => *existing = merged(std::mem::take(existing), sums),
             None => drop(self.groups.insert(group.to_owned(), sums.to_vec())),
         }
     }
 
     /// What another shard says of the same window.
-    pub fn and(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         for (group, sums) in &other.groups {
             self.add(group, sums);
         }

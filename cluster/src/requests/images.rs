@@ -5,26 +5,26 @@ use actors::ports::CallError;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Request, Service};
+use super::{NodeRequest, RequestService};
 
 /// Bytes that are asked for at once.
-pub const PIECE_BYTES: u32 = 256 << 10;
+pub const CHUNK_BYTES: u32 = 256 << 10;
 
 /// Which of these images the node has, whole.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HeldImages(pub Vec<ImageId>);
+pub struct ListStoredImages(pub Vec<ImageId>);
 
-impl Request for HeldImages {
-    type Answer = Vec<ImageId>;
+impl NodeRequest for ListStoredImages {
+    type Response = Vec<ImageId>;
 
-    async fn answer(self, service: &Service) -> Result<Vec<ImageId>, CallError> {
-        let mut held = self.0;
-        held.retain(|id| service.images.size(*id).is_some());
-        Ok(held)
+    async fn handle(self, service: &RequestService) -> Result<Vec<ImageId>, CallError> {
+        let mut stored = self.0;
+        stored.retain(|id| service.images.size(*id).is_some());
+        Ok(stored)
     }
 }
 
-/// A piece of an image, at most [`PIECE_BYTES`] long.
+/// A piece of an image, at most [`CHUNK_BYTES`] long.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadImage {
     pub id: ImageId,
@@ -34,17 +34,17 @@ pub struct ReadImage {
 
 /// `None`: the node does not have the image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ImagePiece(pub Option<Bytes>);
+pub struct ImageChunk(pub Option<Bytes>);
 
-impl Request for ReadImage {
-    type Answer = ImagePiece;
+impl NodeRequest for ReadImage {
+    type Response = ImageChunk;
 
-    async fn answer(self, service: &Service) -> Result<ImagePiece, CallError> {
-        let bytes = self.bytes.min(PIECE_BYTES) as usize;
+    async fn handle(self, service: &RequestService) -> Result<ImageChunk, CallError> {
+        let bytes = self.bytes.min(CHUNK_BYTES) as usize;
         let read = service.images.read(self.id, self.offset, bytes).await;
         if let Err(error) = &read {
             tracing::debug!(id = %self.id, %error, "a piece of an image cannot be given to a peer");
         }
-        Ok(ImagePiece(read.ok()))
+        Ok(ImageChunk(read.ok()))
     }
 }

@@ -1,6 +1,6 @@
 //! Questions about the shares of jobs, for the leader of each shard.
 
-use actors::device::Why;
+use actors::device::ExecutionReason;
 use actors::id::ShardId;
 use actors::level::Level;
 use actors::ports::CallError;
@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use super::driver_contacts::Permits;
 use super::service::barrier;
-use super::{Request, Service};
-use crate::api::{SharePage, ShareQuery, ShareTold};
-use crate::catalog::jobs::{JobKey, Tally};
+use super::{NodeRequest, RequestService};
+use crate::api::{JobExecutionEntry, JobExecutionPage, JobExecutionQuery};
+use crate::catalog::jobs::{JobKey, JobTotals};
 use crate::raft::machine::GroupShared;
-use crate::shard::shares;
+use crate::shard::job_executions;
 
 /// Shares that may begin and have not, as far as they are counted.
 const QUEUED_MAX: usize = 1_000;
 /// Places that one shard tells.
-const PLACES_MAX: usize = 1_000;
+const POSITIONS_MAX: usize = 1_000;
 
 /// How many shares of each job are in which state, behind everything acknowledged.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,12 +27,12 @@ pub struct TallyJobs {
     pub jobs: Vec<(JobKey, u64)>,
 }
 
-impl Request for TallyJobs {
-    type Answer = Vec<Tally>;
+impl NodeRequest for TallyJobs {
+    type Response = Vec<JobTotals>;
 
-    async fn answer(self, service: &Service) -> Result<Vec<Tally>, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Vec<JobTotals>, CallError> {
         let Self { shard, jobs } = self;
-        let handle = service.led(shard)?;
+        let handle = service.shard_handle(shard)?;
         barrier(&handle).await?;
         let counted = service.scan(move || tallies(&handle.group.shared, &jobs)).await?;
         // Below that level the driver's requests look like any other.
@@ -53,100 +53,103 @@ pub struct TallyForDriver {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverReport {
-    pub tallies: Vec<Tally>,
+    pub tallies: Vec<JobTotals>,
     /// The permits of the previous request that started no execution.
     pub unused: Permits,
 }
 
-impl Request for TallyForDriver {
-    type Answer = DriverReport;
+impl NodeRequest for TallyForDriver {
+    type Response = DriverReport;
 
-    async fn answer(self, service: &Service) -> Result<DriverReport, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<DriverReport, CallError> {
         let shard = self.request.shard;
-        let tallies = self.request.answer(service).await?;
+        let tallies = self.request.handle(service).await?;
         let unused = service.driver_contacts.record(shard, self.permits);
         Ok(DriverReport { tallies, unused })
     }
 }
 
-fn tallies(shared: &GroupShared, jobs: &[(JobKey, u64)]) -> std::io::Result<Vec<Tally>> {
-    let mut told: Vec<Tally> = Vec::with_capacity(jobs.len());
+fn tallies(shared: &GroupShared, jobs: &[(JobKey, u64)]) -> std::io::Result<Vec<JobTotals>> {
+    let mut result: Vec<JobTotals> = Vec::with_capacity(jobs.len());
     let mut pinned = None;
-    for ((tenant, job), opened) in jobs {
-        let counts = shared.tally(*tenant, *job);
+    for ((tenant, job), start_limit) in jobs {
+        let counts = shared.job_counts(*tenant, *job);
         let mut queued = 0;
-        if *opened > 0 && counts.0.contains_key(&Why::Turn) {
+        if *start_limit > 0 && counts.0.contains_key(&ExecutionReason::Queued) {
             let (space, view) = match &pinned {
                 Some(pinned) => pinned,
                 None => pinned.insert(shared.pinned()?),
             };
-            queued = shares::turns(&**view, *space, (*tenant, *job, *opened), QUEUED_MAX)?.len() as u64;
+            queued = job_executions::startable_devices(&**view, *space, (*tenant, *job, *start_limit), QUEUED_MAX)?
+                .len() as u64;
         }
-        told.push(Tally { counts, queued });
+        result.push(JobTotals { counts, queued });
     }
-    Ok(told)
+    Ok(result)
 }
 
 /// The lowest places of shares that wait for their turn.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LowestPlaces {
+pub struct LowestRolloutPositions {
     pub shard: ShardId,
     pub at: JobKey,
     pub count: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Places(pub Vec<u32>);
+pub struct RolloutPositions(pub Vec<u32>);
 
-impl Request for LowestPlaces {
-    type Answer = Places;
+impl NodeRequest for LowestRolloutPositions {
+    type Response = RolloutPositions;
 
-    async fn answer(self, service: &Service) -> Result<Places, CallError> {
-        let handle = service.led(self.shard)?;
+    async fn handle(self, service: &RequestService) -> Result<RolloutPositions, CallError> {
+        let handle = service.shard_handle(self.shard)?;
         barrier(&handle).await?;
         let (tenant, job) = self.at;
-        let count = (self.count as usize).min(PLACES_MAX);
-        let places = service.scan(move || {
+        let count = (self.count as usize).min(POSITIONS_MAX);
+        let positions = service.scan(move || {
             let (space, view) = handle.group.shared.pinned()?;
-            shares::turns(&*view, space, (tenant, job, u64::MAX), count)
+            job_executions::startable_devices(&*view, space, (tenant, job, u64::MAX), count)
         });
-        Ok(Places(places.await?.into_iter().map(|(place, _)| place).collect()))
+        Ok(RolloutPositions(
+            positions.await?.into_iter().map(|(position, _)| position).collect(),
+        ))
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListShares {
+pub struct ListJobExecutions {
     pub shard: ShardId,
-    pub query: ShareQuery,
+    pub query: JobExecutionQuery,
 }
 
-impl Request for ListShares {
-    type Answer = SharePage;
+impl NodeRequest for ListJobExecutions {
+    type Response = JobExecutionPage;
 
-    async fn answer(self, service: &Service) -> Result<SharePage, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<JobExecutionPage, CallError> {
         /// Rows that one page may look at.
-        const LOOKED_AT_MAX: usize = 20_000;
+        const SCANNED_ROWS_MAX: usize = 20_000;
         let Self { shard, query } = self;
-        let handle = service.led(shard)?;
+        let handle = service.shard_handle(shard)?;
         barrier(&handle).await?;
         let read = move || {
             let (space, view) = handle.group.shared.pinned()?;
             let limit = query.limit.clamp(1, 1000) as usize;
-            let mut page = SharePage::default();
-            let (mut seen, mut last) = (0, None);
+            let mut page = JobExecutionPage::default();
+            let (mut scanned, mut last) = (0, None);
             let from = (query.tenant, query.job, query.after.as_ref());
-            shares::each(&*view, space, from, &mut |key, row| {
-                if page.shares.len() == limit || seen == LOOKED_AT_MAX {
+            job_executions::scan(&*view, space, from, &mut |key, row| {
+                if page.executions.len() == limit || scanned == SCANNED_ROWS_MAX {
                     page.next = last.take();
                     return false;
                 }
-                seen += 1;
+                scanned += 1;
                 last = Some(key.device.clone());
-                if query.whys.is_empty() || query.whys.contains(&row.share.why) {
-                    page.shares.push(ShareTold {
+                if query.reasons.is_empty() || query.reasons.contains(&row.share.reason) {
+                    page.executions.push(JobExecutionEntry {
                         device: key.device,
                         receipt: row.receipt(shard),
-                        share: row.share,
+                        execution: row.share,
                     });
                 }
                 true

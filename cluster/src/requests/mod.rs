@@ -1,11 +1,11 @@
 //! What nodes ask of one another besides Raft.
 //!
-//! A question is a type of its own, tied to its answer by [`Request`], which also says how a node answers it. To add
-//! one, write it beside those of its kind and append it to [`protocol::Ask`].
+//! A question is a type of its own, tied to its answer by [`NodeRequest`], which also says how a node answers it. To add
+//! one, write it beside those of its kind and append it to [`protocol::Query`].
 
 pub mod alarms;
-mod asking;
 pub mod catalog;
+mod client;
 pub mod consumer_sessions;
 pub mod dead_letters;
 pub mod delivery_errors;
@@ -29,23 +29,23 @@ use std::future::Future;
 
 use actors::ports::CallError;
 
-pub use asking::Asking;
-use protocol::{Ask, Told};
+pub use client::RpcClient;
+use protocol::{AnyRequest, AnyResponse};
 pub(crate) use service::barrier;
-pub use service::{Service, SENDING_MAX};
+pub use service::{RequestService, SNAPSHOT_SENDS_MAX};
 
 /// A question to one node; its fields are what is sent.
-pub trait Request: Into<Ask> + Clone + Send + Sync + 'static {
-    type Answer: Into<Told> + TryFrom<Told>;
+pub trait NodeRequest: Into<AnyRequest> + Clone + Send + Sync + 'static {
+    type Response: Into<AnyResponse> + TryFrom<AnyResponse>;
 
     /// Answers as this node.
     ///
     /// # Errors
     /// `NotLeader` when this node is not the one to ask; nothing was done then.
-    fn answer(self, service: &Service) -> impl Future<Output = Result<Self::Answer, CallError>> + Send;
+    fn handle(self, service: &RequestService) -> impl Future<Output = Result<Self::Response, CallError>> + Send;
 
     /// Whether a late first attempt could undo, or do again, what somebody saw done since.
-    fn acts_twice(&self) -> bool {
+    fn is_retry_unsafe(&self) -> bool {
         false
     }
 }

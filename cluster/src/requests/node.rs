@@ -6,20 +6,20 @@ use actors::id::{NodeId, ShardId};
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
-use super::{Request, Service};
-use crate::api::{Doors, ScrubReport, ShardStatus};
-use crate::figures::Figures;
-use crate::quota::NodeUse;
-use crate::raft::group::Group;
+use super::{NodeRequest, RequestService};
+use crate::api::{ListenerAddresses, ScrubReport, ShardGroupStatus};
+use crate::metrics_history::MetricsSample;
+use crate::quota::NodeUsage;
+use crate::raft::group::RaftGroup;
 
 /// The shard leaders that this node is connected to. Sent from [`actors::level::Level::REACHABLE_LEADERS`] on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReachableLeaders;
 
-impl Request for ReachableLeaders {
-    type Answer = BTreeSet<NodeId>;
+impl NodeRequest for ReachableLeaders {
+    type Response = BTreeSet<NodeId>;
 
-    async fn answer(self, service: &Service) -> Result<BTreeSet<NodeId>, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<BTreeSet<NodeId>, CallError> {
         let transport = service.router.transport();
         let is_connected = |leader: &NodeId| transport.is_some_and(|transport| transport.boot_of(*leader).is_some());
         Ok(service.router.shard_leaders().filter(is_connected).collect())
@@ -28,14 +28,14 @@ impl Request for ReachableLeaders {
 
 /// What this node knows of itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Report;
+pub struct GetNodeReport;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeReport {
     pub node: NodeId,
-    pub shards: Vec<ShardStatus>,
-    pub catalog: Option<ShardStatus>,
-    pub condition: Condition,
+    pub shards: Vec<ShardGroupStatus>,
+    pub catalog: Option<ShardGroupStatus>,
+    pub condition: NodeCondition,
     /// What there is to know of damage that is repaired.
     pub aftermath: Option<String>,
     pub scrub: ScrubReport,
@@ -43,19 +43,19 @@ pub struct NodeReport {
 
 /// How a node is, as it sees itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Condition {
+pub enum NodeCondition {
     #[default]
-    Whole,
+    Intact,
     /// Some of its replicas are without state, and are given it.
     Rebuilding,
     /// It takes no part in anything, for this reason.
-    Damaged(String),
+    Quarantined(String),
 }
 
-impl Request for Report {
-    type Answer = NodeReport;
+impl NodeRequest for GetNodeReport {
+    type Response = NodeReport;
 
-    async fn answer(self, service: &Service) -> Result<NodeReport, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<NodeReport, CallError> {
         let (catalog, rebuilding): (Vec<_>, Vec<_>) = service
             .rebuilds
             .status()
@@ -68,24 +68,24 @@ impl Request for Report {
             shards: running.chain(rebuilding).collect(),
             catalog: service.catalog.get().map(status_of).or(catalog.into_iter().next()),
             condition: condition(service),
-            aftermath: service.aftermath.clone(),
+            aftermath: service.repair_summary.clone(),
             scrub: service.scrubbing.report(),
         })
     }
 }
 
-fn condition(service: &Service) -> Condition {
+fn condition(service: &RequestService) -> NodeCondition {
     match &service.quarantine {
-        Some(reason) => Condition::Damaged(reason.clone()),
-        None if !service.rebuilds.is_empty() => Condition::Rebuilding,
-        None => Condition::Whole,
+        Some(reason) => NodeCondition::Quarantined(reason.clone()),
+        None if !service.rebuilds.is_empty() => NodeCondition::Rebuilding,
+        None => NodeCondition::Intact,
     }
 }
 
 /// One replica as it sees itself.
-pub fn status_of(group: &Group) -> ShardStatus {
+pub fn status_of(group: &RaftGroup) -> ShardGroupStatus {
     let role = group.role();
-    ShardStatus {
+    ShardGroupStatus {
         id: group.shard,
         // A leader without a majority leads nobody.
         leader: role.leader.filter(|leader| *leader != group.node || group.leads()),
@@ -104,75 +104,75 @@ pub fn status_of(group: &Group) -> ShardStatus {
     }
 }
 
-/// Read everything stored, now; answered at once. Progress is in the node's [`Report`].
+/// Read everything stored, now; answered at once. Progress is in the node's [`GetNodeReport`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Scrub;
+pub struct StartScrub;
 
-impl Request for Scrub {
-    type Answer = ScrubReport;
+impl NodeRequest for StartScrub {
+    type Response = ScrubReport;
 
-    async fn answer(self, service: &Service) -> Result<ScrubReport, CallError> {
-        Ok(service.scrubbing.begin())
+    async fn handle(self, service: &RequestService) -> Result<ScrubReport, CallError> {
+        Ok(service.scrubbing.start())
     }
 }
 
 /// Write what is applied to the disk, and let the log go up to there; answered at once. A node does so by itself now
 /// and then.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Flush;
+pub struct StartFlush;
 
-impl Request for Flush {
-    type Answer = ();
+impl NodeRequest for StartFlush {
+    type Response = ();
 
-    async fn answer(self, service: &Service) -> Result<(), CallError> {
-        service.flush_wanted.notify_one();
+    async fn handle(self, service: &RequestService) -> Result<(), CallError> {
+        service.flush_requested.notify_one();
         Ok(())
     }
 }
 
 /// Where this node takes clients in.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TellDoors;
+pub struct GetListenerAddresses;
 
-impl Request for TellDoors {
-    type Answer = Doors;
+impl NodeRequest for GetListenerAddresses {
+    type Response = ListenerAddresses;
 
-    async fn answer(self, service: &Service) -> Result<Doors, CallError> {
-        Ok(service.doors.get().cloned().unwrap_or_default())
+    async fn handle(self, service: &RequestService) -> Result<ListenerAddresses, CallError> {
+        Ok(service.listeners.get().cloned().unwrap_or_default())
     }
 }
 
 /// How this node was in the last hour.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LookBack;
+pub struct GetMetricsHistory;
 
-impl Request for LookBack {
-    type Answer = Vec<Figures>;
+impl NodeRequest for GetMetricsHistory {
+    type Response = Vec<MetricsSample>;
 
-    async fn answer(self, service: &Service) -> Result<Vec<Figures>, CallError> {
-        Ok(service.last_hour.of(service.router.node))
+    async fn handle(self, service: &RequestService) -> Result<Vec<MetricsSample>, CallError> {
+        Ok(service.metrics_history.samples_of(service.router.node))
     }
 }
 
 /// What tenants use of this node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Used;
+pub struct GetTenantUsage;
 
-impl Request for Used {
-    type Answer = NodeUse;
+impl NodeRequest for GetTenantUsage {
+    type Response = NodeUsage;
 
-    async fn answer(self, service: &Service) -> Result<NodeUse, CallError> {
-        let mut told = NodeUse::default();
+    async fn handle(self, service: &RequestService) -> Result<NodeUsage, CallError> {
+        let mut usage = NodeUsage::default();
         for (tenant, meter) in service.meters.all() {
-            told.tenants.insert(tenant, meter.used());
+            usage.tenants.insert(tenant, meter.used());
         }
         let handles = service.router.handles();
         for led in handles.iter().filter(|handle| handle.group.role().leading) {
-            told.led += 1;
-            for (tenant, devices) in led.group.shared.census() {
-                told.tenants.entry(tenant).or_default().devices += devices;
+            usage.led += 1;
+            for (tenant, devices) in led.group.shared.device_counts() {
+                usage.tenants.entry(tenant).or_default().devices += devices;
             }
         }
-        Ok(told)
+        Ok(usage)
     }
 }

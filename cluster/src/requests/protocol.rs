@@ -11,54 +11,64 @@ use actors::rules::SkipCount;
 use actors::wire::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
-use super::alarms::{AwaitRules, ListAlarms, ListNotices, WatchOf};
+use super::alarms::{AwaitRules, GetRuleStatus, ListAlarms, ListNotifications};
 use super::catalog::{
-    AskAdmin, AskAdminFor, ChangeCatalog, ChangeCatalogFor, Holders, HowFar, ReadAudit, ReportFreshness, WriteNotes,
+    AdminCall, AuditedAdminCall, AuditedCatalogChange, ChangeCatalog, GetCatalogReadIndex, GetShardHolders, ReadAudit,
+    ReportFreshness, WriteAuditRecords,
 };
 use super::consumer_sessions::{CommitSession, ReadSessionOwner, SessionOwner};
 use super::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
 use super::delivery_errors::{DeliveryErrors, ListDeliveryErrors, SetDeliveryError};
 use super::devices::{
-    CountDevices, Feedback, FindDevices, HandOver, ListDevices, Live, Messages, ReadReceipt, Telemetry,
+    CountDevices, FindDevices, ListDevices, ReadDeviceMessages, ReadFeedback, ReadLiveEvents, ReadReceipt,
+    ReadTelemetry, TakeDeviceMessages,
 };
-use super::feed::{CheckGroupInactive, GroupsTold, ListGroups, MoveGroup, ReadFeed};
+use super::feed::{CheckGroupInactive, ConsumerGroupList, ListGroups, ReadFeed, UpdateGroupOffsets};
 use super::groups::SumGroups;
-use super::images::{HeldImages, ImagePiece, ReadImage};
-use super::jobs::{DriverReport, ListShares, LowestPlaces, Places, TallyForDriver, TallyJobs};
-use super::node::{Flush, LookBack, NodeReport, ReachableLeaders, Report, Scrub, TellDoors, Used};
-use super::replicas::{Acked, AckedBy, DigestAt, MarkDigest, Memberships, SendState, TakeStep};
+use super::images::{ImageChunk, ListStoredImages, ReadImage};
+use super::jobs::{
+    DriverReport, ListJobExecutions, LowestRolloutPositions, RolloutPositions, TallyForDriver, TallyJobs,
+};
+use super::node::{
+    GetListenerAddresses, GetMetricsHistory, GetNodeReport, GetTenantUsage, NodeReport, ReachableLeaders, StartFlush,
+    StartScrub,
+};
+use super::replicas::{
+    AckedEntry, ApplyMembershipStep, GetDigest, ListAckedEntries, ListMemberships, MarkDigest, SendState,
+};
 use super::unevaluated::CountUnevaluated;
-use super::{Request, Service};
-use crate::admin::{AdminDone, Denied};
+use super::{NodeRequest, RequestService};
+use crate::admin::{AdminRejection, AnyAdminResponse};
 use crate::api::{
-    AlarmPage, DeviceCount, DevicePage, Doors, FeedPage, FeedbackPage, FoundPage, GroupSums, LivePage, MessagePage,
-    MessagesTaken, NoticePage, ReceiptState, ReplicaDigest, RuleWatch, ScrubReport, SharePage, TelemetryPage,
+    AlarmPage, DeviceCount, DevicePage, FeedPage, FeedbackPage, FoundPage, GroupAggregates, JobExecutionPage,
+    ListenerAddresses, LivePage, MessagePage, MessagesTaken, NotificationPage, ReceiptState, ReplicaStateDigest,
+    RuleNodeStats, ScrubReport, TelemetryPage,
 };
 use crate::api::{DeadLetterCounts, DeadLetterPage};
-use crate::audit::AuditTold;
-use crate::catalog::jobs::Tally;
-use crate::figures::Figures;
+use crate::audit::AuditReadResponse;
+use crate::catalog::jobs::JobTotals;
 use crate::freshness::FreshnessReport;
+use crate::metrics_history::MetricsSample;
 use crate::one_of::one_of;
-use crate::quota::NodeUse;
-use crate::raft::membership::Membership;
-use crate::router::protocol::Form;
-use crate::transport::Class;
+use crate::quota::NodeUsage;
+use crate::raft::membership::GroupMembership;
+use crate::router::protocol::WireFormat;
+use crate::transport::TrafficClass;
 
 macro_rules! requests {
     ($($request:ident,)*) => {
         one_of! {
-            /// Any [`Request`].
-            Ask { $($request($request),)* }
+            /// Any [`NodeRequest`].
+            AnyRequest { $($request($request),)* }
         }
 
-        impl Ask {
+        impl AnyRequest {
             /// # Errors
-            /// As [`Request::answer`].
-            pub async fn answer(self, service: &Service) -> AskResult {
+            /// As [`NodeRequest::answer`].
+            pub async fn answer(self, service: &RequestService) -> RpcResult {
                 // Boxed, or whoever asks anything would contain the futures of all requests.
                 match self {
-                    $(Self::$request(request) => Box::pin(request.answer(service)).await.map(Told::from),)*
+                    $(Self::$request(request) => Box::pin(request.handle(service)).await.map(AnyResponse::from),)*
                 }
             }
         }
@@ -66,47 +76,47 @@ macro_rules! requests {
 }
 
 requests! {
-    Telemetry,
+    ReadTelemetry,
     ListDevices,
     ReadReceipt,
     MarkDigest,
-    DigestAt,
-    Report,
+    GetDigest,
+    GetNodeReport,
     ChangeCatalog,
     SendState,
-    AckedBy,
-    Scrub,
-    Live,
-    Messages,
-    Feedback,
-    HandOver,
-    Memberships,
-    TakeStep,
-    Holders,
-    AskAdmin,
-    AskAdminFor,
-    ChangeCatalogFor,
-    WriteNotes,
+    ListAckedEntries,
+    StartScrub,
+    ReadLiveEvents,
+    ReadDeviceMessages,
+    ReadFeedback,
+    TakeDeviceMessages,
+    ListMemberships,
+    ApplyMembershipStep,
+    GetShardHolders,
+    AdminCall,
+    AuditedAdminCall,
+    AuditedCatalogChange,
+    WriteAuditRecords,
     ReadAudit,
-    Used,
-    Flush,
-    HowFar,
+    GetTenantUsage,
+    StartFlush,
+    GetCatalogReadIndex,
     FindDevices,
     TallyJobs,
-    LowestPlaces,
-    ListShares,
-    HeldImages,
+    LowestRolloutPositions,
+    ListJobExecutions,
+    ListStoredImages,
     ReadImage,
     CountDevices,
     ReadFeed,
-    MoveGroup,
+    UpdateGroupOffsets,
     ListGroups,
-    TellDoors,
+    GetListenerAddresses,
     ListAlarms,
-    ListNotices,
+    ListNotifications,
     SumGroups,
-    WatchOf,
-    LookBack,
+    GetRuleStatus,
+    GetMetricsHistory,
     AwaitRules,
     ReportFreshness,
     TallyForDriver,
@@ -123,42 +133,42 @@ requests! {
 }
 
 one_of! {
-    /// The answer to any [`Request`].
-    Told {
+    /// The answer to any [`NodeRequest`].
+    AnyResponse {
         Telemetry(TelemetryPage),
         Devices(DevicePage),
         Receipt(ReceiptState),
         Index(u64),
-        Digest(ReplicaDigest),
+        Digest(ReplicaStateDigest),
         Report(NodeReport),
         Done(()),
-        Acked(Vec<Acked>),
+        Acked(Vec<AckedEntry>),
         Scrub(ScrubReport),
         Live(LivePage),
         Messages(MessagePage),
         Feedback(FeedbackPage),
         MessagesTaken(MessagesTaken),
-        Memberships(Vec<Membership>),
+        Memberships(Vec<GroupMembership>),
         Holders(BTreeSet<NodeId>),
-        Refused(Refused),
-        Admin(Result<AdminDone, Denied>),
-        Audit(AuditTold),
-        Used(NodeUse),
-        Tallies(Vec<Tally>),
-        Places(Places),
-        Shares(SharePage),
+        Refused(RequestRejection),
+        Admin(Result<AnyAdminResponse, AdminRejection>),
+        Audit(AuditReadResponse),
+        Used(NodeUsage),
+        Tallies(Vec<JobTotals>),
+        Places(RolloutPositions),
+        Shares(JobExecutionPage),
         HeldImages(Vec<ImageId>),
-        ImagePiece(ImagePiece),
+        ImagePiece(ImageChunk),
         Found(FoundPage),
         DeviceCount(DeviceCount),
         Feed(FeedPage),
-        FeedGroups(GroupsTold),
-        Doors(Doors),
+        FeedGroups(ConsumerGroupList),
+        Doors(ListenerAddresses),
         Alarms(AlarmPage),
-        Notices(NoticePage),
-        GroupSums(GroupSums),
-        RuleWatch(RuleWatch),
-        Figures(Vec<Figures>),
+        Notices(NotificationPage),
+        GroupSums(GroupAggregates),
+        RuleWatch(RuleNodeStats),
+        Figures(Vec<MetricsSample>),
         Freshness(FreshnessReport),
         DriverReport(DriverReport),
         DeadLetters(DeadLetterPage),
@@ -169,35 +179,35 @@ one_of! {
     }
 }
 
-impl Ask {
+impl AnyRequest {
     /// Over which connection it travels: what is large and can wait keeps nothing else waiting.
-    pub fn class(&self) -> Class {
+    pub fn class(&self) -> TrafficClass {
         match self {
-            Self::ReadImage(_) => Class::Snapshot,
-            _ => Class::Device,
+            Self::ReadImage(_) => TrafficClass::Snapshot,
+            _ => TrafficClass::Device,
         }
     }
 }
 
-pub type AskResult = Result<Told, CallError>;
+pub type RpcResult = Result<AnyResponse, CallError>;
 
 /// Why something was not done.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Refused(pub String);
+pub struct RequestRejection(pub String);
 
-impl From<Result<(), Refused>> for Told {
-    fn from(done: Result<(), Refused>) -> Self {
+impl From<Result<(), RequestRejection>> for AnyResponse {
+    fn from(done: Result<(), RequestRejection>) -> Self {
         done.map_or_else(Self::Refused, Self::Done)
     }
 }
 
-impl TryFrom<Told> for Result<(), Refused> {
-    type Error = Told;
+impl TryFrom<AnyResponse> for Result<(), RequestRejection> {
+    type Error = AnyResponse;
 
-    fn try_from(told: Told) -> Result<Self, Told> {
-        match told {
-            Told::Done(()) => Ok(Ok(())),
-            Told::Refused(refused) => Ok(Err(refused)),
+    fn try_from(response: AnyResponse) -> Result<Self, AnyResponse> {
+        match response {
+            AnyResponse::Done(()) => Ok(Ok(())),
+            AnyResponse::Refused(refused) => Ok(Err(refused)),
             other => Err(other),
         }
     }
@@ -205,31 +215,31 @@ impl TryFrom<Told> for Result<(), Refused> {
 
 /// What answers have gained since their bytes were fixed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ToldMore {
+pub struct RpcResponseExtension {
     /// [`actors::device::DeviceView::messages`] of a page of devices.
     messages: Vec<u32>,
 }
 
-impl Form {
-    pub fn encode_told(self, result: &AskResult) -> Vec<u8> {
+impl WireFormat {
+    pub fn encode_response(self, result: &RpcResult) -> Vec<u8> {
         let mut out = codec::encode(result);
-        if self == Self::More {
+        if self == Self::Extended {
             let messages = match result {
-                Ok(Told::Devices(page)) => page.devices.iter().map(|device| device.messages).collect(),
+                Ok(AnyResponse::Devices(page)) => page.devices.iter().map(|device| device.messages).collect(),
                 _ => Vec::new(),
             };
-            codec::encode_into(&mut out, &ToldMore { messages });
+            codec::encode_into(&mut out, &RpcResponseExtension { messages });
         }
         out
     }
 
     /// # Errors
     /// As [`codec::decode`].
-    pub fn decode_told(self, bytes: &[u8]) -> Result<AskResult, CodecError> {
+    pub fn decode_response(self, bytes: &[u8]) -> Result<RpcResult, CodecError> {
         match self {
-            Self::First => codec::decode(bytes),
-            Self::More => codec::decode(bytes).map(|(mut result, more): (AskResult, ToldMore)| {
-                if let Ok(Told::Devices(page)) = &mut result {
+            Self::Original => codec::decode(bytes),
+            Self::Extended => codec::decode(bytes).map(|(mut result, more): (RpcResult, RpcResponseExtension)| {
+                if let Ok(AnyResponse::Devices(page)) = &mut result {
                     let counted = page.devices.iter_mut().zip(more.messages);
                     counted.for_each(|(device, messages)| device.messages = messages);
                 }

@@ -7,34 +7,34 @@ use std::sync::{Arc, Mutex};
 use actors::id::{NodeId, ShardId};
 use bytes::Bytes;
 
-use crate::api::ShardStatus;
+use crate::api::ShardGroupStatus;
 use crate::raft::machine::GroupShared;
 use crate::raft::rpc;
-use crate::raft::snapshot::{Into, Receiver};
+use crate::raft::snapshot::{SnapshotReceiver, SnapshotTarget};
 
 /// One replica that is being rebuilt, or waits for its turn.
-pub struct Rebuild {
+pub struct ReplicaRebuild {
     pub shared: Arc<GroupShared>,
-    pub receiver: Receiver,
+    pub receiver: SnapshotReceiver,
     /// The state must reach this index; what is below is in no log of this node any more.
-    pub needed: u64,
+    pub required_index: u64,
     /// Who sends; 0 for nobody yet.
     pub source: AtomicU64,
     /// All others can be asked, and none of them has it either.
-    pub nobody_has_it: AtomicBool,
+    pub has_no_source: AtomicBool,
 }
 
-impl Rebuild {
+impl ReplicaRebuild {
     pub fn is_done(&self) -> bool {
-        self.shared.with_meta(|meta| meta.applied.map(|id| id.index)) >= Some(self.needed)
+        self.shared.with_meta(|meta| meta.applied.map(|id| id.index)) >= Some(self.required_index)
     }
 
     pub fn describe(&self) -> String {
         match self.source.load(Ordering::Relaxed) {
-            0 if self.nobody_has_it.load(Ordering::Relaxed) => format!(
+            0 if self.has_no_source.load(Ordering::Relaxed) => format!(
                 "rebuilding: its state was lost, and no other replica has it as far as entry {}: were these directories \
                  copied while their nodes worked? Copy them while the nodes are stopped",
-                self.needed
+                self.required_index
             ),
             0 => "rebuilding: its state was lost, waiting for another replica to send it".to_owned(),
             source => format!(
@@ -47,16 +47,16 @@ impl Rebuild {
 
 /// The replicas of this node that are being rebuilt.
 #[derive(Default)]
-pub struct Rebuilds {
-    running: Mutex<BTreeMap<ShardId, Arc<Rebuild>>>,
+pub struct RebuildRegistry {
+    running: Mutex<BTreeMap<ShardId, Arc<ReplicaRebuild>>>,
 }
 
-impl Rebuilds {
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ShardId, Arc<Rebuild>>> {
+impl RebuildRegistry {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ShardId, Arc<ReplicaRebuild>>> {
         self.running.lock().expect("no holder of this lock panics")
     }
 
-    pub fn add(&self, rebuild: Arc<Rebuild>) {
+    pub fn add(&self, rebuild: Arc<ReplicaRebuild>) {
         let mut running = self.lock();
         running.insert(rebuild.shared.shard, rebuild);
         metrics::gauge!("holdfast_replicas_rebuilding").set(running.len() as f64);
@@ -85,16 +85,16 @@ impl Rebuilds {
             rpc::KIND_SNAPSHOT_BEGIN | rpc::KIND_SNAPSHOT_CHUNK | rpc::KIND_SNAPSHOT_END
         );
         let rebuild = self.lock().get(&shard).filter(|_| snapshot).cloned()?;
-        Some(async move { rebuild.receiver.serve(Into::Store, from, kind, body).await })
+        Some(async move { rebuild.receiver.serve(SnapshotTarget::Store, from, kind, body).await })
     }
 
     /// The replicas as they see themselves.
-    pub fn status(&self) -> Vec<ShardStatus> {
+    pub fn status(&self) -> Vec<ShardGroupStatus> {
         let running = self.lock();
-        let rows = running.iter().map(|(shard, rebuild)| ShardStatus {
+        let rows = running.iter().map(|(shard, rebuild)| ShardGroupStatus {
             applied: rebuild.shared.with_meta(crate::raft::machine::GroupMeta::applied_index),
             fault: Some(rebuild.describe()),
-            ..ShardStatus::unknown(*shard)
+            ..ShardGroupStatus::unknown(*shard)
         });
         rows.collect()
     }

@@ -6,12 +6,12 @@ use actors::id::{NodeId, ShardId};
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
-use super::protocol::Refused;
-use super::{Request, Service};
-use crate::api::ReplicaDigest;
+use super::protocol::RequestRejection;
+use super::{NodeRequest, RequestService};
+use crate::api::ReplicaStateDigest;
 use crate::raft::group::{seeded, ProposeError};
-use crate::raft::machine::{Digest, Position};
-use crate::raft::membership::{Membership, Step, StepError};
+use crate::raft::machine::{DigestStatus, RaftPosition};
+use crate::raft::membership::{GroupMembership, MembershipStep, StepError};
 
 /// How long a replica waits for a digest's index to be applied, and for the hashing.
 const DIGEST_WAIT: Duration = Duration::from_secs(60);
@@ -22,15 +22,15 @@ pub struct MarkDigest {
     pub shard: ShardId,
 }
 
-impl Request for MarkDigest {
-    type Answer = u64;
+impl NodeRequest for MarkDigest {
+    type Response = u64;
 
-    async fn answer(self, service: &Service) -> Result<u64, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<u64, CallError> {
         let shard = self.shard;
         match service.group(shard)?.digest_marker().await {
             Ok(committed) => Ok(committed.at.index),
             Err(ProposeError::Rejected { leader }) => Err(CallError::NotLeader { shard, leader }),
-            Err(ProposeError::NotNow) => Err(CallError::NotLeader { shard, leader: None }),
+            Err(ProposeError::LeaseExpired) => Err(CallError::NotLeader { shard, leader: None }),
             Err(ProposeError::Unknown) => Err(CallError::Unknown),
         }
     }
@@ -38,21 +38,21 @@ impl Request for MarkDigest {
 
 /// This replica's digest at an index.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct DigestAt {
+pub struct GetDigest {
     pub shard: ShardId,
     pub index: u64,
 }
 
-impl Request for DigestAt {
-    type Answer = ReplicaDigest;
+impl NodeRequest for GetDigest {
+    type Response = ReplicaStateDigest;
 
-    async fn answer(self, service: &Service) -> Result<ReplicaDigest, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<ReplicaStateDigest, CallError> {
         let wait = tokio::time::timeout(DIGEST_WAIT, self.digest(service));
         let digest = wait
             .await
             .unwrap_or(Err("the replica did not reach the index in time".into()));
         let error = digest.as_ref().err().cloned();
-        Ok(ReplicaDigest {
+        Ok(ReplicaStateDigest {
             node: service.router.node,
             applied: digest.is_ok().then_some(self.index),
             digest: digest.ok(),
@@ -61,17 +61,17 @@ impl Request for DigestAt {
     }
 }
 
-impl DigestAt {
-    async fn digest(&self, service: &Service) -> Result<String, String> {
+impl GetDigest {
+    async fn digest(&self, service: &RequestService) -> Result<String, String> {
         let group = service.group(self.shard);
         let group = group.map_err(|_| "no replica of this shard here")?;
         loop {
             let applied = group.applied_index();
             match group.shared.digest_at(self.index) {
-                Some(Digest::Done(digest)) => return Ok(digest),
-                Some(Digest::Failed(reason)) => return Err(reason),
+                Some(DigestStatus::Done(digest)) => return Ok(digest),
+                Some(DigestStatus::Failed(reason)) => return Err(reason),
                 None if applied >= self.index => return Err("no digest is remembered for this index".into()),
-                Some(Digest::Pending) | None => tokio::time::sleep(Duration::from_millis(10)).await,
+                Some(DigestStatus::Pending) | None => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         }
     }
@@ -86,22 +86,22 @@ pub struct SendState {
     pub at_least: u64,
 }
 
-impl Request for SendState {
-    type Answer = ();
+impl NodeRequest for SendState {
+    type Response = ();
 
-    async fn answer(self, service: &Service) -> Result<(), CallError> {
+    async fn handle(self, service: &RequestService) -> Result<(), CallError> {
         let Self { shard, to, at_least } = self;
         let group = service.group(shard)?;
         if group.applied_index() < at_least {
             return Err(CallError::NotLeader { shard, leader: None });
         }
-        let Ok(turn) = service.sending.clone().try_acquire_owned() else {
+        let Ok(permit) = service.snapshot_permits.clone().try_acquire_owned() else {
             let what = "states being sent".into();
             return Err(CallError::Overloaded { what });
         };
         tracing::info!(%shard, to, "sending state to a replica that lost its own");
         tokio::spawn(seeded(to, async move {
-            let _turn = turn;
+            let _permit = permit;
             match group.send_state(to).await {
                 Ok(()) => tracing::info!(%shard, to, "state sent"),
                 Err(error) => tracing::warn!(%shard, to, %error, "state not sent"),
@@ -113,25 +113,25 @@ impl Request for SendState {
 
 /// What this node, as a leader, knows to be on `node`'s disk.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AckedBy {
+pub struct ListAckedEntries {
     pub node: NodeId,
 }
 
 /// An entry that a replica has acknowledged to the leader of `term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Acked {
+pub struct AckedEntry {
     pub shard: ShardId,
     pub term: u64,
-    pub at: Position,
+    pub at: RaftPosition,
 }
 
-impl Request for AckedBy {
-    type Answer = Vec<Acked>;
+impl NodeRequest for ListAckedEntries {
+    type Response = Vec<AckedEntry>;
 
-    async fn answer(self, service: &Service) -> Result<Vec<Acked>, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Vec<AckedEntry>, CallError> {
         let acked = service.groups().into_iter().filter_map(|group| {
             let (term, at) = group.acked_by(self.node)?;
-            Some(Acked {
+            Some(AckedEntry {
                 shard: group.shard,
                 term,
                 at,
@@ -143,12 +143,12 @@ impl Request for AckedBy {
 
 /// The groups this node leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Memberships;
+pub struct ListMemberships;
 
-impl Request for Memberships {
-    type Answer = Vec<Membership>;
+impl NodeRequest for ListMemberships {
+    type Response = Vec<GroupMembership>;
 
-    async fn answer(self, service: &Service) -> Result<Vec<Membership>, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Vec<GroupMembership>, CallError> {
         let groups = service.groups().into_iter();
         Ok(groups.filter_map(|group| group.membership()).collect())
     }
@@ -156,21 +156,21 @@ impl Request for Memberships {
 
 /// A step of a group this node leads, from the membership made at `from`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TakeStep {
+pub struct ApplyMembershipStep {
     pub shard: ShardId,
-    pub from: Position,
-    pub step: Step,
+    pub from: RaftPosition,
+    pub step: MembershipStep,
 }
 
-impl Request for TakeStep {
-    type Answer = Result<(), Refused>;
+impl NodeRequest for ApplyMembershipStep {
+    type Response = Result<(), RequestRejection>;
 
-    async fn answer(self, service: &Service) -> Result<Self::Answer, CallError> {
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
         let Self { shard, from, step } = self;
-        match service.group(shard)?.step(from, step).await {
+        match service.group(shard)?.change_membership(from, step).await {
             Ok(()) => Ok(Ok(())),
             Err(StepError::NotLeader { leader }) => Err(CallError::NotLeader { shard, leader }),
-            Err(StepError::Refused(reason)) => Ok(Err(Refused(reason))),
+            Err(StepError::Refused(reason)) => Ok(Err(RequestRejection(reason))),
         }
     }
 }

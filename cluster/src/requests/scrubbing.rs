@@ -8,26 +8,26 @@ use crate::api::ScrubReport;
 
 /// How a scrub is asked for, and what came of the last one.
 #[derive(Default)]
-pub struct Scrubbing {
-    pub wanted: Notify,
+pub struct ScrubControl {
+    pub requested: Notify,
     pub running: AtomicBool,
     pub passes: AtomicU64,
     pub bytes: AtomicU64,
     /// The disk has no room for files that nobody but a pass still needs.
-    pub crowded: watch::Sender<bool>,
+    pub disk_low: watch::Sender<bool>,
 }
 
-impl Scrubbing {
+impl ScrubControl {
     /// Whoever watches the disk says whether it is nearly full; as long as it is, a pass waits.
-    pub fn note_crowded(&self, crowded: bool) {
-        self.crowded
-            .send_if_modified(|was| std::mem::replace(was, crowded) != crowded);
+    pub fn set_disk_low(&self, disk_low: bool) {
+        self.disk_low
+            .send_if_modified(|previous| std::mem::replace(previous, disk_low) != disk_low);
     }
 
     /// Asks for a pass now; one that runs already counts.
-    pub fn begin(&self) -> ScrubReport {
+    pub fn start(&self) -> ScrubReport {
         if !self.running.swap(true, Ordering::AcqRel) {
-            self.wanted.notify_one();
+            self.requested.notify_one();
         }
         self.report()
     }

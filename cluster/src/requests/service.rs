@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use actors::device::{Answer, Command};
+use actors::device::{Command, CommandResponse};
 use actors::id::{DeviceKey, ShardId};
 use actors::ports::{CallError, ReplyTo};
 use actors::shell::LivePolicy;
@@ -11,78 +11,78 @@ use tokio::sync::{oneshot, Notify, Semaphore};
 
 use super::delivery_errors::DeliveryErrorLog;
 use super::driver_contacts::DriverContacts;
-use super::rebuilds::Rebuilds;
-use super::scrubbing::Scrubbing;
+use super::rebuilds::RebuildRegistry;
+use super::scrubbing::ScrubControl;
 use crate::active_consumers::ActiveConsumers;
-use crate::admin::Admin;
-use crate::api::Doors;
-use crate::background::Background;
-use crate::figures::LastHour;
+use crate::admin::CatalogAdmin;
+use crate::api::ListenerAddresses;
+use crate::background::BackgroundWorker;
 use crate::freshness::Freshness;
 use crate::images::ImageStore;
+use crate::metrics_history::MetricsHistory;
 use crate::quota::Meters;
-use crate::raft::group::Group;
+use crate::raft::group::RaftGroup;
 use crate::raft::machine::GroupShared;
 use crate::router::Router;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
 
 /// How long a read of many rows waits for its turn; whoever asks does so again until its own deadline.
-const SCAN_PATIENCE: Duration = Duration::from_secs(2);
+const SCAN_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// States this node sends at the same time.
-pub const SENDING_MAX: usize = 4;
+pub const SNAPSHOT_SENDS_MAX: usize = 4;
 
 /// Answers as this node.
-pub struct Service {
+pub struct RequestService {
     pub router: Arc<Router>,
     /// Of the catalog; not open yet at the very start, and never in quarantine.
-    pub catalog: Arc<OnceLock<Group>>,
+    pub catalog: Arc<OnceLock<RaftGroup>>,
     /// How current this node's catalog is.
     pub freshness: Arc<Freshness>,
     pub driver_contacts: DriverContacts,
     pub active_consumers: ActiveConsumers,
-    pub rebuilds: Arc<Rebuilds>,
+    pub rebuilds: Arc<RebuildRegistry>,
     /// Why this node takes no part in anything, if it does not.
     pub quarantine: Option<String>,
     /// What there is to know of damage that is repaired.
-    pub aftermath: Option<String>,
-    pub scrubbing: Arc<Scrubbing>,
+    pub repair_summary: Option<String>,
+    pub scrubbing: Arc<ScrubControl>,
     /// Somebody wants a flush now.
-    pub flush_wanted: Arc<Notify>,
+    pub flush_requested: Arc<Notify>,
     /// States being sent to replicas that lost theirs.
-    pub sending: Arc<Semaphore>,
-    pub admin: OnceLock<Admin>,
+    pub snapshot_permits: Arc<Semaphore>,
+    pub admin: OnceLock<CatalogAdmin>,
     pub meters: Arc<Meters>,
     pub images: Arc<ImageStore>,
     /// For reads of many rows, one at a time.
-    pub scans: Background,
-    pub scan_turn: tokio::sync::Mutex<()>,
+    pub scans: BackgroundWorker,
+    pub scan_lock: tokio::sync::Mutex<()>,
     /// For records of feeds that are not in memory any more.
-    pub feeds: Background,
+    pub feeds: BackgroundWorker,
     /// Where this node takes clients in, beside those that the catalog tells of.
-    pub doors: OnceLock<Doors>,
-    pub last_hour: LastHour,
+    pub listeners: OnceLock<ListenerAddresses>,
+    pub metrics_history: MetricsHistory,
     pub delivery_errors: DeliveryErrorLog,
     /// What devices go by on this node.
     pub policy: LivePolicy,
 }
 
-impl Service {
-    pub(super) fn admin(&self) -> Result<&Admin, CallError> {
-        let unknown = CallError::NotLeader {
+impl RequestService {
+    pub(super) fn admin(&self) -> Result<&CatalogAdmin, CallError> {
+        let not_ready = CallError::NotLeader {
             shard: ShardId::CATALOG,
             leader: None,
         };
-        self.admin.get().ok_or(unknown)
+        self.admin.get().ok_or(not_ready)
     }
 
-    pub(super) fn led(&self, shard: ShardId) -> Result<ShardHandle, CallError> {
+    pub(super) fn shard_handle(&self, shard: ShardId) -> Result<ShardHandle, CallError> {
         self.router
             .handle(shard)
             .ok_or(CallError::NotLeader { shard, leader: None })
     }
 
-    pub(super) fn group(&self, shard: ShardId) -> Result<Group, CallError> {
+    pub(super) fn group(&self, shard: ShardId) -> Result<RaftGroup, CallError> {
         if shard == ShardId::CATALOG {
             return self
                 .catalog
@@ -90,11 +90,11 @@ impl Service {
                 .cloned()
                 .ok_or(CallError::NotLeader { shard, leader: None });
         }
-        self.led(shard).map(|handle| handle.group)
+        self.shard_handle(shard).map(|handle| handle.group)
     }
 
     /// All of this node, the catalog's last.
-    pub(super) fn groups(&self) -> Vec<Group> {
+    pub(super) fn groups(&self) -> Vec<RaftGroup> {
         let shards = self.router.handles().into_iter().map(|handle| handle.group);
         shards.chain(self.catalog.get().cloned()).collect()
     }
@@ -104,8 +104,8 @@ impl Service {
         &self,
         rows: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, CallError> {
-        let turn = tokio::time::timeout(SCAN_PATIENCE, self.scan_turn.lock()).await;
-        let _turn = turn.map_err(|_| CallError::Overloaded {
+        let guard = tokio::time::timeout(SCAN_QUEUE_TIMEOUT, self.scan_lock.lock()).await;
+        let _guard = guard.map_err(|_| CallError::Overloaded {
             what: "reads of many rows".into(),
         })?;
         let scanned = self.scans.call(rows).await;
@@ -113,19 +113,19 @@ impl Service {
     }
 
     /// Runs a command of a device, and reads rows of it once it is answered.
-    pub(super) async fn then_read<T: Send + 'static>(
+    pub(super) async fn call_then_read<T: Send + 'static>(
         &self,
         key: DeviceKey,
         command: Command,
-        rows: impl FnOnce(&GroupShared, &DeviceKey, Answer) -> std::io::Result<T> + Send + 'static,
+        rows: impl FnOnce(&GroupShared, &DeviceKey, CommandResponse) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, CallError> {
-        let handle = self.led(self.router.shard_of(&key))?;
+        let handle = self.shard_handle(self.router.shard_of(&key))?;
         let shared = handle.group.shared.clone();
         let (tx, rx) = oneshot::channel();
-        let asked = key.clone();
+        let read_key = key.clone();
         let reply = ReplyTo::new(move |result| {
-            let told = result.and_then(|reply| read(|| rows(&shared, &asked, reply.answer)));
-            let _ = tx.send(told);
+            let response = result.and_then(|reply| read(|| rows(&shared, &read_key, reply.answer)));
+            let _ = tx.send(response);
         });
         handle.send(ShardMsg::Call {
             key,

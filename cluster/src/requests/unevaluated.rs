@@ -5,7 +5,7 @@ use actors::ports::CallError;
 use actors::rules::SkipCount;
 use serde::{Deserialize, Serialize};
 
-use super::{Request, Service};
+use super::{NodeRequest, RequestService};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CountUnevaluated {
@@ -13,12 +13,12 @@ pub struct CountUnevaluated {
     pub rule: String,
 }
 
-impl Request for CountUnevaluated {
-    type Answer = Vec<SkipCount>;
+impl NodeRequest for CountUnevaluated {
+    type Response = Vec<SkipCount>;
 
-    async fn answer(self, service: &Service) -> Result<Vec<SkipCount>, CallError> {
-        let book = service.policy.get().rules;
-        let rule = book.of(self.tenant).and_then(|rules| rules.get(&self.rule));
+    async fn handle(self, service: &RequestService) -> Result<Vec<SkipCount>, CallError> {
+        let rule_set = service.policy.get().rules;
+        let rule = rule_set.for_tenant(self.tenant).and_then(|rules| rules.get(&self.rule));
         Ok(rule.map(|rule| rule.unevaluated.counts()).unwrap_or_default())
     }
 }

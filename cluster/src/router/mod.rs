@@ -3,7 +3,7 @@
 //! Knows who leads what (from this node's own replicas), forwards what is led elsewhere, and
 //! turns every way a request can end into an outcome, a retryable refusal, or *unknown*.
 
-mod leads;
+mod leaders;
 pub mod protocol;
 
 use std::collections::BTreeMap;
@@ -18,12 +18,12 @@ use actors::ports::{CallError, ReplyTo};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::raft::group::Role;
+use crate::raft::group::RaftRole;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
 use crate::shard::stages;
-use crate::transport::{Class, SendError, Transport};
-use leads::KnownLead;
-use protocol::{Form, ForwardedCall, Lead};
+use crate::transport::{SendError, TrafficClass, Transport};
+use leaders::LeaderTracker;
+use protocol::{ForwardedCall, ShardLeadership, WireFormat};
 
 /// How long a forwarded command may stay unanswered. A change of leadership ends it earlier.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ const CALL_BYTES: usize = 512;
 /// Where forwarded commands wait for their answer, by shard, so that a change of leadership can
 /// end those the former leader will not answer any more.
 #[derive(Default)]
-struct Outstanding {
+struct OutstandingCalls {
     calls: BTreeMap<(ShardId, u64), (NodeId, ReplyTo)>,
     next: u64,
 }
@@ -50,10 +50,10 @@ pub struct Router {
     shards: u16,
     handles: RwLock<BTreeMap<ShardId, ShardHandle>>,
     /// By shard; the catalog's is the last.
-    leads: Vec<KnownLead>,
+    leaders: Vec<LeaderTracker>,
     changes: watch::Sender<u64>,
     transport: OnceLock<Transport>,
-    outstanding: Arc<Mutex<Outstanding>>,
+    outstanding: Arc<Mutex<OutstandingCalls>>,
     epoch: AtomicU64,
     /// What all members can read.
     pub level: Arc<CurrentLevel>,
@@ -66,7 +66,7 @@ impl Router {
             node,
             shards,
             handles: RwLock::default(),
-            leads: (0..=shards).map(|_| KnownLead::default()).collect(),
+            leaders: (0..=shards).map(|_| LeaderTracker::default()).collect(),
             changes: watch::channel(0).0,
             transport: OnceLock::new(),
             outstanding: Arc::default(),
@@ -105,7 +105,7 @@ impl Router {
             .write()
             .expect("no holder of this lock panics")
             .remove(&shard);
-        self.learn(shard, KnownLead::closed);
+        self.update_leader(shard, LeaderTracker::on_replica_closed);
     }
 
     pub fn handle(&self, shard: ShardId) -> Option<ShardHandle> {
@@ -137,15 +137,15 @@ impl Router {
         self.epoch.load(Ordering::Relaxed)
     }
 
-    fn known(&self, shard: ShardId) -> Option<&KnownLead> {
+    fn tracker(&self, shard: ShardId) -> Option<&LeaderTracker> {
         if shard == ShardId::CATALOG {
-            return self.leads.last();
+            return self.leaders.last();
         }
-        self.leads.get(usize::from(shard.0)).filter(|_| shard.0 < self.shards)
+        self.leaders.get(usize::from(shard.0)).filter(|_| shard.0 < self.shards)
     }
 
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        self.known(shard)?.leader()
+        self.tracker(shard)?.leader()
     }
 
     pub fn leadership_changes(&self) -> watch::Receiver<u64> {
@@ -153,22 +153,22 @@ impl Router {
     }
 
     /// Returns once every shard is known to have a leader.
-    pub async fn wait_all_led(&self) {
+    pub async fn wait_for_all_leaders(&self) {
         let mut changes = self.leadership_changes();
-        while !self.all_led() && changes.changed().await.is_ok() {}
+        while !self.all_have_leaders() && changes.changed().await.is_ok() {}
     }
 
     /// Whether every shard is known to have a leader.
-    pub fn all_led(&self) -> bool {
-        let shards = &self.leads[..usize::from(self.shards)];
-        shards.iter().all(|known| known.leader().is_some())
+    pub fn all_have_leaders(&self) -> bool {
+        let shards = &self.leaders[..usize::from(self.shards)];
+        shards.iter().all(|tracker| tracker.leader().is_some())
     }
 
     /// The leader of each shard that is known to have one.
     pub fn shard_leaders(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.leads[..usize::from(self.shards)]
+        self.leaders[..usize::from(self.shards)]
             .iter()
-            .filter_map(KnownLead::leader)
+            .filter_map(LeaderTracker::leader)
     }
 
     /// Whether the leader of any shard is known and `reached`.
@@ -178,28 +178,28 @@ impl Router {
     }
 
     /// A replica of this node saw its group's role change.
-    pub fn role_changed(&self, shard: ShardId, role: &Role) {
-        self.learn(shard, |known| known.seen(role.term, role.leader));
+    pub fn role_changed(&self, shard: ShardId, role: &RaftRole) {
+        self.update_leader(shard, |tracker| tracker.observed(role.term, role.leader));
     }
 
     /// A peer says which shards it leads; counts where this node has no replica that knows better.
-    pub fn told(&self, peer: NodeId, leads: &[Lead]) {
+    pub fn on_peer_leaderships(&self, peer: NodeId, leads: &[ShardLeadership]) {
         for lead in leads {
-            self.learn(lead.shard, |known| known.told(lead.term, peer));
+            self.update_leader(lead.shard, |tracker| tracker.announced(lead.term, peer));
         }
     }
 
     /// The process of a peer is gone, and with it what it led.
-    pub fn gone(&self, peer: NodeId) {
+    pub fn on_peer_exit(&self, peer: NodeId) {
         for shard in (0..self.shards).map(ShardId) {
-            self.learn(shard, |known| known.gone(peer));
+            self.update_leader(shard, |tracker| tracker.on_peer_exit(peer));
         }
     }
 
     /// What this node's own replicas lead, for its peers.
-    pub fn led_here(&self) -> Vec<Lead> {
+    pub fn local_leaderships(&self) -> Vec<ShardLeadership> {
         let lead = |handle: ShardHandle| {
-            handle.group.leads().then(|| Lead {
+            handle.group.leads().then(|| ShardLeadership {
                 shard: handle.group.shard,
                 term: handle.group.role().term,
             })
@@ -207,20 +207,20 @@ impl Router {
         self.handles().into_iter().filter_map(lead).collect()
     }
 
-    fn learn(&self, shard: ShardId, news: impl FnOnce(&KnownLead) -> Option<Option<NodeId>>) {
-        let Some(changed) = self.known(shard).and_then(news) else {
+    fn update_leader(&self, shard: ShardId, update: impl FnOnce(&LeaderTracker) -> Option<Option<NodeId>>) {
+        let Some(changed) = self.tracker(shard).and_then(update) else {
             return;
         };
         self.changes.send_modify(|n| *n += 1);
         if let Some(leader) = changed {
-            self.give_up_on_former(shard, leader);
+            self.expire_former_leader_calls(shard, leader);
         }
     }
 
     /// The former leader may be paused for long; whoever still waits for it after a while can ask
     /// the new one. One that is alive has answered by then. What is asked from now on is left alone:
     /// leadership may have gone on, or back, in the meantime.
-    fn give_up_on_former(&self, shard: ShardId, leader: NodeId) {
+    fn expire_former_leader_calls(&self, shard: ShardId, leader: NodeId) {
         let outstanding = self.outstanding.clone();
         let last = self.lock().next;
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
@@ -228,13 +228,13 @@ impl Router {
         };
         runtime.spawn(async move {
             tokio::time::sleep(FORMER_LEADER_GRACE).await;
-            for reply in take_former(&outstanding, shard, leader, last) {
+            for reply in take_former_leader_calls(&outstanding, shard, leader, last) {
                 reply.send(Err(CallError::Unknown));
             }
         });
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Outstanding> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, OutstandingCalls> {
         self.outstanding.lock().expect("no holder of this lock panics")
     }
 
@@ -244,12 +244,12 @@ impl Router {
         let command = command.at_level(self.level.get());
         match self.leader(shard) {
             Some(leader) if leader != self.node => self.forward(leader, shard, key, command, reply),
-            _ => self.submit_here(shard, key, command, reply),
+            _ => self.submit_local(shard, key, command, reply),
         }
     }
 
     /// To this node's own replica, whoever leads.
-    pub fn submit_here(&self, shard: ShardId, key: DeviceKey, command: Command, reply: ReplyTo) {
+    pub fn submit_local(&self, shard: ShardId, key: DeviceKey, command: Command, reply: ReplyTo) {
         let handles = self.handles.read().expect("no holder of this lock panics");
         match handles.get(&shard) {
             Some(handle) => handle.send(ShardMsg::Call {
@@ -272,7 +272,7 @@ impl Router {
             key,
             command,
         };
-        let form = Form::at(self.level.get());
+        let form = WireFormat::at(self.level.get());
         let mut body = Vec::with_capacity(CALL_BYTES);
         form.encode_call(&mut body, &call);
         let body = Bytes::from(body);
@@ -292,14 +292,14 @@ impl Router {
                 .remove(&id);
             let Some((_, reply)) = waiting else { return };
             reply.send(match result {
-                Ok(bytes) => form.decode_answer(&bytes).unwrap_or(Err(CallError::Unknown)),
+                Ok(bytes) => form.decode_call_result(&bytes).unwrap_or(Err(CallError::Unknown)),
                 Err(SendError::NotSent(_)) => Err(CallError::NotLeader { shard, leader: None }),
-                Err(SendError::NoAnswer(_)) => Err(CallError::Unknown),
+                Err(SendError::NoResponse(_)) => Err(CallError::Unknown),
             });
         };
         transport.request_with(
             leader,
-            Class::Device,
+            TrafficClass::Device,
             form.call_kind(),
             body,
             FORWARD_DEADLINE,
@@ -309,7 +309,12 @@ impl Router {
 }
 
 /// Takes out what waits for another node than `leader`, up to the `last` call.
-fn take_former(outstanding: &Mutex<Outstanding>, shard: ShardId, leader: NodeId, last: u64) -> Vec<ReplyTo> {
+fn take_former_leader_calls(
+    outstanding: &Mutex<OutstandingCalls>,
+    shard: ShardId,
+    leader: NodeId,
+    last: u64,
+) -> Vec<ReplyTo> {
     let mut outstanding = outstanding.lock().expect("no holder of this lock panics");
     let ids: Vec<_> = outstanding
         .calls

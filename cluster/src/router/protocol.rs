@@ -1,6 +1,6 @@
 //! What nodes send one another besides Raft, on the Device class: its kinds, and what the router sends.
 
-use actors::device::{AnswerMore, Command, CommandMore};
+use actors::device::{Command, CommandExtension, ResponseExtension};
 use actors::id::{DeviceKey, ShardId};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult};
@@ -9,37 +9,37 @@ use serde::{Deserialize, Serialize};
 
 /// A [`ForwardedCall`] for a device whose shard the receiver leads; answered with a `CallResult`.
 pub const KIND_CALL: u8 = 32;
-/// The same from level 1 on: [`CommandMore`] follows the call, [`AnswerMore`] the answer.
-pub const KIND_CALL_MORE: u8 = 42;
-/// An [`Ask`](crate::requests::protocol::Ask); answered with a `Result<Told, CallError>`.
-pub const KIND_ASK: u8 = 33;
-/// The same from level 1 on: a [`ToldMore`](crate::requests::protocol::ToldMore) follows the answer.
-pub const KIND_ASK_MORE: u8 = 43;
+/// The same from level 1 on: [`CommandExtension`] follows the call, [`ResponseExtension`] the answer.
+pub const KIND_CALL_EXTENDED: u8 = 42;
+/// An [`AnyRequest`](crate::requests::protocol::AnyRequest); answered with a `Result<Told, CallError>`.
+pub const KIND_REQUEST: u8 = 33;
+/// The same from level 1 on: a [`RpcResponseExtension`](crate::requests::protocol::ToldMore) follows the answer.
+pub const KIND_REQUEST_EXTENDED: u8 = 43;
 /// A `Downlink`, without an answer.
 pub const KIND_DOWNLINK: u8 = 34;
 /// A `MethodCall`; answered with a `MethodResult`.
 pub const KIND_METHOD: u8 = 40;
 /// A `Vec<Lead>`, without an answer: what the sender leads.
-pub const KIND_LEADS: u8 = 35;
-/// A [`crate::clock::TimeTold`], without an answer.
+pub const KIND_LEADERSHIPS: u8 = 35;
+/// A [`crate::clock::TimeReport`], without an answer.
 pub const KIND_TIME: u8 = 41;
 
 /// A `Vec<Unfit>`, without an answer: what holds the sender back. Who has nothing to say falls silent.
-pub const KIND_UNFIT: u8 = 36;
+pub const KIND_UNHEALTHY: u8 = 36;
 
 /// What a node tells every peer now and then.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Leads {
+pub struct LeadershipAnnouncement {
     /// Of the sender's process.
     pub boot: u64,
     /// Downlinks sent to this peer since the process started.
     pub downlinks_sent: u64,
-    pub leads: Vec<Lead>,
+    pub leads: Vec<ShardLeadership>,
 }
 
 /// A shard that the sender leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lead {
+pub struct ShardLeadership {
     pub shard: ShardId,
     pub term: u64,
 }
@@ -56,37 +56,37 @@ pub struct ForwardedCall {
 
 /// In which form requests and their answers travel: the asker chooses, by what all members can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
-    First,
-    More,
+pub enum WireFormat {
+    Original,
+    Extended,
 }
 
-impl Form {
+impl WireFormat {
     pub fn at(level: Level) -> Self {
         match level >= Level::GOODBYE {
-            true => Self::More,
-            false => Self::First,
+            true => Self::Extended,
+            false => Self::Original,
         }
     }
 
     pub fn call_kind(self) -> u8 {
         match self {
-            Self::First => KIND_CALL,
-            Self::More => KIND_CALL_MORE,
+            Self::Original => KIND_CALL,
+            Self::Extended => KIND_CALL_EXTENDED,
         }
     }
 
-    pub fn ask_kind(self) -> u8 {
+    pub fn request_kind(self) -> u8 {
         match self {
-            Self::First => KIND_ASK,
-            Self::More => KIND_ASK_MORE,
+            Self::Original => KIND_REQUEST,
+            Self::Extended => KIND_REQUEST_EXTENDED,
         }
     }
 
     pub fn encode_call(self, out: &mut Vec<u8>, call: &ForwardedCall) {
         codec::encode_into(out, call);
-        if self == Self::More {
-            codec::encode_into(out, &CommandMore::of(&call.command));
+        if self == Self::Extended {
+            codec::encode_into(out, &CommandExtension::extract(&call.command));
         }
     }
 
@@ -94,27 +94,27 @@ impl Form {
     /// As [`codec::decode`].
     pub fn decode_call(self, bytes: &[u8]) -> Result<ForwardedCall, CodecError> {
         match self {
-            Self::First => codec::decode(bytes),
-            Self::More => codec::decode(bytes).map(|(mut call, more): (ForwardedCall, CommandMore)| {
-                more.add_to(&mut call.command);
+            Self::Original => codec::decode(bytes),
+            Self::Extended => codec::decode(bytes).map(|(mut call, extension): (ForwardedCall, CommandExtension)| {
+                extension.merge_into(&mut call.command);
                 call
             }),
         }
     }
 
-    pub fn encode_answer(self, result: &CallResult) -> Vec<u8> {
+    pub fn encode_call_result(self, result: &CallResult) -> Vec<u8> {
         match (self, result) {
-            (Self::First, Err(CallError::Refused(refusal))) => {
-                codec::encode::<CallResult>(&Err(CallError::Refused(refusal.as_first_said())))
+            (Self::Original, Err(CallError::Refused(refusal))) => {
+                codec::encode::<CallResult>(&Err(CallError::Refused(refusal.downgraded())))
             }
-            (Self::First, _) => codec::encode(result),
-            (Self::More, _) => {
+            (Self::Original, _) => codec::encode(result),
+            (Self::Extended, _) => {
                 let mut out = codec::encode(result);
                 codec::encode_into(
                     &mut out,
                     &result
                         .as_ref()
-                        .map(|done| AnswerMore::of(&done.answer))
+                        .map(|done| ResponseExtension::extract(&done.answer))
                         .unwrap_or_default(),
                 );
                 out
@@ -124,12 +124,12 @@ impl Form {
 
     /// # Errors
     /// As [`codec::decode`].
-    pub fn decode_answer(self, bytes: &[u8]) -> Result<CallResult, CodecError> {
+    pub fn decode_call_result(self, bytes: &[u8]) -> Result<CallResult, CodecError> {
         match self {
-            Self::First => codec::decode(bytes),
-            Self::More => codec::decode(bytes).map(|(mut result, more): (CallResult, AnswerMore)| {
+            Self::Original => codec::decode(bytes),
+            Self::Extended => codec::decode(bytes).map(|(mut result, extension): (CallResult, ResponseExtension)| {
                 if let Ok(done) = &mut result {
-                    more.add_to(&mut done.answer);
+                    extension.merge_into(&mut done.answer);
                 }
                 result
             }),

@@ -2,23 +2,23 @@
 
 use std::sync::Mutex;
 
-use actors::device::Answer;
-use actors::ports::{CallResult, Reply};
+use actors::device::CommandResponse;
+use actors::ports::{CallReply, CallResult};
 
 use super::*;
 use crate::testing::fleet::device;
 use crate::testing::run;
-use crate::transport::tests::harness::{eventually, pair, Node, DROP, ECHO, HOLD};
+use crate::transport::tests::harness::{eventually, pair, TransportTestNode, DROP, ECHO, HOLD};
 
-fn first_lead(_: NodeId) -> protocol::Lead {
-    protocol::Lead {
+fn first_term_leadership(_: NodeId) -> protocol::ShardLeadership {
+    protocol::ShardLeadership {
         shard: ShardId(0),
         term: 1,
     }
 }
 
-fn sees(router: &Router, shard: u16, term: u64, leader: Option<NodeId>) {
-    let role = Role {
+fn observe_leader(router: &Router, shard: u16, term: u64, leader: Option<NodeId>) {
+    let role = RaftRole {
         leader,
         term,
         leading: false,
@@ -26,43 +26,43 @@ fn sees(router: &Router, shard: u16, term: u64, leader: Option<NodeId>) {
     router.role_changed(ShardId(shard), &role);
 }
 
-type Answers = Arc<Mutex<Vec<CallResult>>>;
+type RecordedResults = Arc<Mutex<Vec<CallResult>>>;
 
 /// Also called while a failed test unwinds: then nobody reads it any more.
-fn write_down(answers: &Answers, result: CallResult) {
-    if let Ok(mut answers) = answers.lock() {
-        answers.push(result);
+fn record(results: &RecordedResults, result: CallResult) {
+    if let Ok(mut results) = results.lock() {
+        results.push(result);
     }
 }
 
-fn router(node: &Node, leader: NodeId) -> Router {
+fn router(node: &TransportTestNode, leader: NodeId) -> Router {
     let router = Router::new(node.id, 1);
     router.connect(node.transport.clone());
-    router.told(leader, &[first_lead(leader)]);
+    router.on_peer_leaderships(leader, &[first_term_leadership(leader)]);
     router
 }
 
-fn call(router: &Router) -> Answers {
-    let answers = Answers::default();
-    let seen = answers.clone();
-    let reply = ReplyTo::new(move |result| write_down(&seen, result));
+fn call(router: &Router) -> RecordedResults {
+    let results = RecordedResults::default();
+    let recorder = results.clone();
+    let reply = ReplyTo::new(move |result| record(&recorder, result));
     router.submit(device("lamp"), Command::ReadDevice, reply);
-    answers
+    results
 }
 
-async fn answered(answers: &Answers) -> CallResult {
-    eventually("the call is answered", || !answers.lock().unwrap().is_empty()).await;
-    let answers = answers.lock().unwrap();
-    assert_eq!(answers.len(), 1, "answered twice");
-    answers[0].clone()
+async fn wait_for_result(results: &RecordedResults) -> CallResult {
+    eventually("the call is answered", || !results.lock().unwrap().is_empty()).await;
+    let results = results.lock().unwrap();
+    assert_eq!(results.len(), 1, "answered twice");
+    results[0].clone()
 }
 
 #[test]
-fn what_never_left_was_not_committed() {
+fn unsent_call_is_reported_as_not_committed() {
     run(async {
         let (one, two) = pair().await;
         let router = router(&one, 9);
-        let refused = answered(&call(&router)).await;
+        let refused = wait_for_result(&call(&router)).await;
         assert_eq!(
             refused,
             Err(CallError::NotLeader {
@@ -76,46 +76,46 @@ fn what_never_left_was_not_committed() {
 }
 
 #[test]
-fn a_shard_that_is_nowhere_here_is_refused() {
+fn call_to_unreachable_shard_is_rejected() {
     let router = Router::new(1, 1);
-    let answers = call(&router);
+    let results = call(&router);
     let expected = Err(CallError::NotLeader {
         shard: ShardId(0),
         leader: None,
     });
     assert_eq!(
-        *answers.lock().unwrap(),
+        *results.lock().unwrap(),
         vec![expected.clone()],
         "no leader, no replica"
     );
-    router.told(2, &[first_lead(2)]);
+    router.on_peer_leaderships(2, &[first_term_leadership(2)]);
     assert_eq!(*call(&router).lock().unwrap(), vec![expected], "no transport yet");
 }
 
 /// The other node's handler keeps calls until told (a call's kind is none of its kinds: it echoes),
 /// so what it echoes is not an answer, and its silence is not one either.
 #[test]
-fn an_answer_that_cannot_be_read_leaves_the_outcome_unknown() {
+fn undecodable_response_yields_unknown() {
     run(async {
-        for form in [Form::First, Form::More] {
+        for form in [WireFormat::Original, WireFormat::Extended] {
             assert!(![ECHO, HOLD, DROP].contains(&form.call_kind()));
         }
         let (one, two) = pair().await;
         let router = router(&one, two.id);
-        assert_eq!(answered(&call(&router)).await, Err(CallError::Unknown));
+        assert_eq!(wait_for_result(&call(&router)).await, Err(CallError::Unknown));
         assert_eq!(router.lock().calls.len(), 0, "nothing stays outstanding");
     });
 }
 
 #[test]
-fn a_lost_connection_leaves_the_outcome_unknown_or_certainly_undone() {
+fn lost_connection_yields_unknown_or_not_leader() {
     run(async {
         let (one, two) = pair().await;
         let router = router(&one, two.id);
         let calls: Vec<_> = (0..20).map(|_| call(&router)).collect();
         two.transport.shutdown();
-        for answers in &calls {
-            let result = answered(answers).await;
+        for results in &calls {
+            let result = wait_for_result(results).await;
             assert!(
                 matches!(result, Err(CallError::Unknown | CallError::NotLeader { .. })),
                 "{result:?}"
@@ -126,50 +126,50 @@ fn a_lost_connection_leaves_the_outcome_unknown_or_certainly_undone() {
 }
 
 /// A call at `peer` that nobody answers.
-fn unanswered(router: &Router, peer: NodeId) -> Answers {
-    let answers = Answers::default();
-    let seen = answers.clone();
-    let reply = ReplyTo::new(move |result| write_down(&seen, result));
+fn pending_call(router: &Router, peer: NodeId) -> RecordedResults {
+    let results = RecordedResults::default();
+    let recorder = results.clone();
+    let reply = ReplyTo::new(move |result| record(&recorder, result));
     let mut outstanding = router.lock();
     outstanding.next += 1;
     let id = (ShardId(0), outstanding.next);
     outstanding.calls.insert(id, (peer, reply));
-    answers
+    results
 }
 
 /// An outstanding call at a paused former leader ends when another leader is known, once.
 #[test]
-fn a_change_of_leadership_ends_what_the_former_leader_was_asked() {
+fn leadership_change_fails_calls_to_former_leader() {
     run(async {
         let (one, two) = pair().await;
         let router = router(&one, two.id);
-        let answers = unanswered(&router, two.id);
-        sees(&router, 0, 1, Some(two.id));
-        sees(&router, 0, 1, None);
+        let results = pending_call(&router, two.id);
+        observe_leader(&router, 0, 1, Some(two.id));
+        observe_leader(&router, 0, 1, None);
         assert!(
-            answers.lock().unwrap().is_empty(),
+            results.lock().unwrap().is_empty(),
             "the same leader, or none known: it may still answer"
         );
-        sees(&router, 0, 2, Some(3));
+        observe_leader(&router, 0, 2, Some(3));
         // A former leader that is alive gets a moment to answer what it was asked.
-        let ended = answers.clone();
+        let ended = results.clone();
         eventually("the call ends", move || !ended.lock().unwrap().is_empty()).await;
-        assert_eq!(*answers.lock().unwrap(), vec![Err(CallError::Unknown)]);
+        assert_eq!(*results.lock().unwrap(), vec![Err(CallError::Unknown)]);
         assert_eq!(router.lock().calls.len(), 0);
     });
 }
 
 /// A drain that ends at once takes a shard away from a node and gives it back.
 #[test]
-fn who_leads_again_is_not_taken_for_the_former_leader() {
+fn reelected_leader_is_not_treated_as_former() {
     run(async {
         let (one, two) = pair().await;
         let router = router(&one, two.id);
-        sees(&router, 0, 1, Some(two.id));
-        let before = unanswered(&router, two.id);
-        sees(&router, 0, 2, Some(3));
-        sees(&router, 0, 3, Some(two.id));
-        let since = unanswered(&router, two.id);
+        observe_leader(&router, 0, 1, Some(two.id));
+        let before = pending_call(&router, two.id);
+        observe_leader(&router, 0, 2, Some(3));
+        observe_leader(&router, 0, 3, Some(two.id));
+        let since = pending_call(&router, two.id);
         eventually("the first call ends", move || !before.lock().unwrap().is_empty()).await;
         assert_eq!(router.lock().calls.len(), 1);
         assert!(since.lock().unwrap().is_empty());
@@ -177,22 +177,22 @@ fn who_leads_again_is_not_taken_for_the_former_leader() {
 }
 
 #[test]
-fn followers_of_leadership_hear_of_changes_only() {
+fn leadership_watchers_see_only_changes() {
     let router = Router::new(1, 2);
     let changes = router.leadership_changes();
-    router.told(2, &[first_lead(2)]);
-    router.told(2, &[first_lead(2)]);
-    sees(&router, 7, 1, Some(2));
+    router.on_peer_leaderships(2, &[first_term_leadership(2)]);
+    router.on_peer_leaderships(2, &[first_term_leadership(2)]);
+    observe_leader(&router, 7, 1, Some(2));
     assert_eq!(*changes.borrow(), 1);
-    assert!(!router.all_led());
-    sees(&router, 1, 1, Some(1));
-    assert!(router.all_led());
-    sees(&router, 1, 2, None);
-    assert!(!router.all_led());
+    assert!(!router.all_have_leaders());
+    observe_leader(&router, 1, 1, Some(1));
+    assert!(router.all_have_leaders());
+    observe_leader(&router, 1, 2, None);
+    assert!(!router.all_have_leaders());
 }
 
 #[test]
-fn a_map_never_goes_back_to_an_older_epoch() {
+fn epoch_never_decreases() {
     let router = Router::new(1, 1);
     router.set_epoch(5);
     router.set_epoch(3);
@@ -200,10 +200,10 @@ fn a_map_never_goes_back_to_an_older_epoch() {
 }
 
 #[test]
-fn outcomes_survive_the_way_over_the_wire() {
+fn call_results_round_trip() {
     let outcomes: [CallResult; 4] = [
-        Ok(Reply {
-            answer: Answer::Done,
+        Ok(CallReply {
+            answer: CommandResponse::Done,
             receipt: None,
         }),
         Err(CallError::Unknown),
@@ -216,8 +216,11 @@ fn outcomes_survive_the_way_over_the_wire() {
         }),
     ];
     for outcome in outcomes {
-        for form in [Form::First, Form::More] {
-            assert_eq!(form.decode_answer(&form.encode_answer(&outcome)).unwrap(), outcome);
+        for form in [WireFormat::Original, WireFormat::Extended] {
+            assert_eq!(
+                form.decode_call_result(&form.encode_call_result(&outcome)).unwrap(),
+                outcome
+            );
         }
     }
 }

@@ -8,7 +8,7 @@ use actors::device::Command;
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::CallError;
-use actors::rules::{group_id, GroupVerdict, Rule, RuleAsk, Rules};
+use actors::rules::{group_id, GroupVerdict, Rule, RuleRequest, TenantRules};
 use actors::time::Timestamp;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 
@@ -16,14 +16,14 @@ use super::window_queue::{PendingWindow, WindowQueue};
 use crate::api::RULE_GROUPS_MAX;
 use crate::catalog::group_windows::{self, GroupWindows};
 use crate::catalog::{write_catalog, CatalogCommand};
-use crate::raft::group::Group;
+use crate::raft::group::RaftGroup;
 use crate::requests::groups::SumGroups;
 use crate::Cluster;
 
 const TICK: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Shards that are queried, and groups that get a verdict, at once.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// Works on the catalog's leader. After a change of leaders the last window may be evaluated twice, which changes
 /// nothing.
@@ -32,7 +32,7 @@ pub async fn run(cluster: Cluster) {
     // On every node, because any may become the leader.
     let mut available_since = cluster.clock().now();
     loop {
-        crate::grid::sleep(TICK).await;
+        crate::aligned_tick::sleep(TICK).await;
         let mut shards = (0..cluster.shard_count()).map(ShardId);
         if !cluster.caught_up() || shards.any(|shard| cluster.leader(shard).is_none()) {
             available_since = cluster.clock().now();
@@ -76,17 +76,17 @@ impl GroupEvaluator {
 
     /// `available_since`: the end of the last known outage of any shard. A shard that does not answer advances it.
     async fn round(&mut self, cluster: &Cluster, available_since: &mut Timestamp) {
-        let book = cluster.policy().get().rules;
-        let rules = book
+        let rule_set = cluster.policy().get().rules;
+        let rules = rule_set
             .enabled_tenants()
             .flat_map(|(tenant, rules)| rules.all.iter().map(move |rule| (tenant, rules, rule)));
-        let mut former = std::mem::take(&mut self.queues);
+        let mut previous = std::mem::take(&mut self.queues);
         // A shard that fails costs a round one timeout, however many rules there are.
         let mut unavailable = BTreeSet::new();
-        for (tenant, rules, rule) in rules.filter(|(_, _, rule)| rule.per.is_some() && !rule.is_aside()) {
+        for (tenant, rules, rule) in rules.filter(|(_, _, rule)| rule.per.is_some() && !rule.is_quarantined()) {
             let at = (tenant, rule.name.clone());
             let now = cluster.clock().now();
-            let known = former.remove(&at).map(|queue| queue.migrated(rule, now));
+            let known = previous.remove(&at).map(|queue| queue.migrated(rule, now));
             let mut queue = known.unwrap_or_else(|| WindowQueue::new(rule.revision, None));
             if queue.extend(rule, now, cluster.shard_count()) {
                 tracing::warn!(
@@ -119,7 +119,7 @@ impl GroupEvaluator {
         }
     }
 
-    async fn record(&mut self, cluster: &Cluster, catalog: &Group) {
+    async fn record(&mut self, cluster: &Cluster, catalog: &RaftGroup) {
         let queues = self.queues.iter();
         let progress = queues.filter_map(|(at, queue)| Some((at.clone(), (queue.revision, queue.evaluated?))));
         let progress: GroupWindows = progress.collect();
@@ -145,13 +145,13 @@ async fn collect(
     let requests = shards.into_iter().map(|shard| async move {
         let window = window.clone();
         let request = SumGroups { shard, tenant, window };
-        (shard, cluster.running.asking.leader(shard, request, DEADLINE).await)
+        (shard, cluster.running.rpc.leader(shard, request, DEADLINE).await)
     });
-    let mut answers = stream::iter(requests).buffer_unordered(AT_ONCE);
-    while let Some((shard, answer)) = answers.next().await {
-        match answer {
+    let mut responses = stream::iter(requests).buffer_unordered(CONCURRENCY);
+    while let Some((shard, response)) = responses.next().await {
+        match response {
             Ok(sums) => {
-                pending.sums.and(sums);
+                pending.sums.merge(sums);
                 pending.missing.remove(&shard);
             }
             Err(error) => {
@@ -164,7 +164,7 @@ async fn collect(
 
 async fn evaluate(
     cluster: &Cluster,
-    (tenant, rules, rule): (TenantId, &Rules, &Rule),
+    (tenant, rules, rule): (TenantId, &TenantRules, &Rule),
     pending: &PendingWindow,
     complete_since: Timestamp,
     raised: &mut BTreeSet<String>,
@@ -194,10 +194,13 @@ async fn evaluate(
     let calls = verdicts.into_iter().map(|verdict| async move {
         let group = DeviceKey::new(tenant, group_id(&verdict.rule, &verdict.group));
         let command = Command::Rules(match has_event_time {
-            true => RuleAsk::GroupAt(verdict, window.1),
-            false => RuleAsk::Group(verdict),
+            true => RuleRequest::GroupAt(verdict, window.1),
+            false => RuleRequest::Group(verdict),
         });
         cluster.call(&group, command, DEADLINE).await.map(drop)
     });
-    stream::iter(calls).buffer_unordered(AT_ONCE).try_collect::<()>().await
+    stream::iter(calls)
+        .buffer_unordered(CONCURRENCY)
+        .try_collect::<()>()
+        .await
 }

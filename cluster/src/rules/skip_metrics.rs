@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::rules::Book;
+use actors::rules::RuleSet;
 
 use crate::catalog::Tenants;
 use crate::Cluster;
@@ -12,19 +12,19 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(cluster: Cluster) {
     let mut previous = cluster.policy().get().rules;
     loop {
-        crate::grid::sleep(INTERVAL).await;
-        let (book, tenants) = (cluster.policy().get().rules, cluster.tenants().borrow().clone());
+        crate::aligned_tick::sleep(INTERVAL).await;
+        let (rule_set, tenants) = (cluster.policy().get().rules, cluster.tenants().borrow().clone());
         // A rule that was just replaced may have counted since the last export.
-        if previous.version != book.version {
+        if previous.version != rule_set.version {
             export(&previous, &tenants);
         }
-        export(&book, &tenants);
-        previous = book;
+        export(&rule_set, &tenants);
+        previous = rule_set;
     }
 }
 
-fn export(book: &Book, tenants: &Tenants) {
-    for (tenant, rules) in book.tenants() {
+fn export(rule_set: &RuleSet, tenants: &Tenants) {
+    for (tenant, rules) in rule_set.tenants() {
         let Some(tenant) = tenants.get(tenant) else { continue };
         for rule in &rules.all {
             rule.unevaluated.take_increments(|reason, increment| {

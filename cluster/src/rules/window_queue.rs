@@ -5,17 +5,17 @@ use std::collections::{BTreeSet, VecDeque};
 
 use actors::id::ShardId;
 use actors::rules::{GroupWindow, Rule};
-use actors::sums::Sums;
+use actors::sums::RunningStats;
 use actors::time::Timestamp;
 
-use crate::api::GroupSums;
+use crate::api::GroupAggregates;
 
 /// Windows of one rule that wait for a shard. Beyond that, the oldest ones and the latest are kept.
 const WINDOWS_MAX: usize = 64;
 
 pub struct PendingWindow {
     pub window: GroupWindow,
-    pub sums: GroupSums,
+    pub sums: GroupAggregates,
     /// Shards whose sums are missing.
     pub missing: BTreeSet<ShardId>,
     /// A later window had ended when this one was queued, so devices may have discarded its data.
@@ -25,7 +25,10 @@ pub struct PendingWindow {
 impl PendingWindow {
     /// The groups that get a verdict. An empty window is evaluated only if it began at or after `complete_since`:
     /// before that, an outage or an edit may be the reason why it is empty.
-    pub fn conclusive_groups(&self, complete_since: Timestamp) -> impl Iterator<Item = (&String, &Vec<Option<Sums>>)> {
+    pub fn conclusive_groups(
+        &self,
+        complete_since: Timestamp,
+    ) -> impl Iterator<Item = (&String, &Vec<Option<RunningStats>>)> {
         let is_complete = !self.is_late && self.window.from >= complete_since;
         let groups = self.sums.groups.iter();
         groups.filter(move |(_, sums)| is_complete || sums.iter().any(Option::is_some))
@@ -94,7 +97,7 @@ impl WindowQueue {
     fn push(&mut self, window: GroupWindow, shards: u16, is_late: bool) {
         self.pending.push_back(PendingWindow {
             window,
-            sums: GroupSums::default(),
+            sums: GroupAggregates::default(),
             missing: (0..shards).map(ShardId).collect(),
             is_late,
         });
@@ -118,7 +121,7 @@ mod tests {
 
     /// The ends of the pending windows in seconds, and whether one was dropped.
     fn queued(queue: &mut WindowQueue, rule: &str, now_secs: u64) -> (Vec<u64>, bool) {
-        let rule = Rule::read("r", 1, rule).unwrap().unwrap();
+        let rule = Rule::compile("r", 1, rule).unwrap().unwrap();
         let has_dropped = queue.extend(&rule, Timestamp(now_secs * 1000), 2);
         let ends = queue.pending.iter().map(|pending| pending.window.to.0 / 1000);
         (ends.collect(), has_dropped)
@@ -140,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_continues_after_the_recorded_window_within_the_bound() {
+    fn new_leader_resumes_after_recorded_window_within_limit() {
         let mut queue = WindowQueue::new(1, Some(Timestamp(100_000)));
         for now in [100_005, 100_015] {
             let (ends, has_dropped) = queued(&mut queue, WINDOWED, now);
@@ -157,7 +160,7 @@ mod tests {
         let mut queue = WindowQueue::new(1, None);
         queued(&mut queue, WINDOWED, 105);
         let pending = &mut queue.pending[0];
-        let reading = Some(Sums::of(Timestamp(95_000), 1.0));
+        let reading = Some(RunningStats::of(Timestamp(95_000), 1.0));
         pending.sums.groups = [("empty".to_owned(), vec![]), ("heard".to_owned(), vec![reading])].into();
         for (outage_end, expected) in [(90_000, &["empty", "heard"][..]), (90_001, &["heard"][..])] {
             let groups = pending.conclusive_groups(Timestamp(outage_end));
@@ -167,14 +170,14 @@ mod tests {
 
     #[test]
     fn pending_windows_survive_an_edit_that_keeps_the_sums() {
-        let (first, now) = (Rule::read("r", 1, WINDOWED).unwrap().unwrap(), Timestamp(106_000));
+        let (first, now) = (Rule::compile("r", 1, WINDOWED).unwrap().unwrap(), Timestamp(106_000));
         for (text, expected) in [
             (WINDOWED.replace("50", "60"), (1, Timestamp(0))),
             (WINDOWED.replace("body.t", "body.p"), (0, now)),
         ] {
             let mut queue = WindowQueue::new(1, None);
             queued(&mut queue, WINDOWED, 105);
-            let edited = Rule::read("r", 2, &text).unwrap().unwrap().replacing(&first, now);
+            let edited = Rule::compile("r", 2, &text).unwrap().unwrap().replacing(&first, now);
             let queue = queue.migrated(&edited, now);
             assert_eq!((queue.pending.len(), queue.reset_at), expected, "{text}");
         }

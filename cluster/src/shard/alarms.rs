@@ -5,18 +5,18 @@ use std::io;
 use actors::device::DeviceState;
 use actors::expr::Expr;
 use actors::id::{DeviceId, DeviceKey, TenantId};
-use actors::rules::{Alarm, AlarmChanged, AlarmState, Tracks};
+use actors::rules::{Alarm, AlarmChanged, AlarmState, DeviceRuleState};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::rows::{self, invalid};
-use crate::api::{AlarmPage, AlarmQuery, AlarmTold, DeviceAlarms};
-use crate::raft::machine::Rows;
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::api::{AlarmEntry, AlarmPage, AlarmQuery, DeviceAlarms};
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Rows that one page may look at.
-const LOOKED_AT_MAX: usize = 20_000;
+const SCANNED_ROWS_MAX: usize = 20_000;
 
 #[derive(Serialize, Deserialize)]
 struct AlarmRow {
@@ -25,16 +25,16 @@ struct AlarmRow {
 }
 
 /// Of what rules remember, once devices are settled.
-pub fn write_tracks(state: &DeviceState, key: &DeviceKey, rows: &mut Rows<'_>) {
+pub fn write_rule_state(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let row = rows.space.rules(key);
     match &state.rules {
-        Some(tracks) => rows.put(row, codec::encode(tracks)),
+        Some(read_rule_state) => rows.put(row, codec::encode(read_rule_state)),
         None => rows.delete(row),
     }
 }
 
 /// `gone`: the ended one that gives way to it, by rule and number.
-pub fn write(changed: &AlarmChanged, gone: Option<(Box<str>, u64)>, key: &DeviceKey, rows: &mut Rows<'_>) {
+pub fn write(changed: &AlarmChanged, evicted: Option<(Box<str>, u64)>, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let space = rows.space;
     let open = space.alarm(key, &changed.rule);
     let row = || {
@@ -47,11 +47,11 @@ pub fn write(changed: &AlarmChanged, gone: Option<(Box<str>, u64)>, key: &Device
         return rows.put(open, row());
     }
     rows.delete(open);
-    if let Some((rule, number)) = gone {
-        rows.delete(space.ended_alarm(key, &rule, number));
+    if let Some((rule, number)) = evicted {
+        rows.delete(space.cleared_alarm(key, &rule, number));
     }
-    if changed.is_kept {
-        rows.put(space.ended_alarm(key, &changed.rule, changed.alarm.number), row());
+    if changed.is_retained {
+        rows.put(space.cleared_alarm(key, &changed.rule, changed.alarm.number), row());
     }
 }
 
@@ -59,63 +59,67 @@ pub fn write(changed: &AlarmChanged, gone: Option<(Box<str>, u64)>, key: &Device
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn list(view: &dyn StateView, space: Space, query: &AlarmQuery, filter: Option<&Expr>) -> io::Result<AlarmPage> {
+pub fn list(view: &dyn StateView, space: KeySpace, query: &AlarmQuery, filter: Option<&Expr>) -> io::Result<AlarmPage> {
     let limit = query.limit.clamp(1, 1000) as usize;
-    let KeyRange { from, to } = match &query.of {
-        Some(device) => space.alarms_of_one(&DeviceKey::new(query.tenant, device.clone()), query.ended),
+    let KeyRange { from, to } = match &query.device {
+        Some(device) => space.alarms_of_device(&DeviceKey::new(query.tenant, device.clone()), query.ended),
         None => space.alarms_of(query.tenant, query.after.as_ref(), query.ended),
     };
-    let (mut page, mut seen, mut damaged) = (AlarmPage::default(), 0, None);
+    let (mut page, mut scanned, mut corruption) = (AlarmPage::default(), 0, None);
     let mut last: Option<DeviceId> = None;
     view.scan(&from, &to, &mut |key, value| {
         let (Some((device, rule)), Ok(AlarmRow { revision, alarm })) = (keys::parse_alarm(key), codec::decode(value))
         else {
-            damaged = Some(invalid("an alarm cannot be read"));
+            corruption = Some(invalid("an alarm cannot be read"));
             return false;
         };
         let is_next = last.as_ref() != Some(&device.device);
-        if is_next && (page.devices.len() >= limit || seen >= LOOKED_AT_MAX) {
+        if is_next && (page.devices.len() >= limit || scanned >= SCANNED_ROWS_MAX) {
             page.next = last.take();
             return false;
         }
-        seen += 1;
+        scanned += 1;
         last = Some(device.device.clone());
-        if !query.wants(&rule, &alarm) {
+        if !query.matches(&rule, &alarm) {
             return true;
         }
-        let told = AlarmTold { rule, revision, alarm };
-        match page.devices.last_mut().filter(|known| known.device == device.device) {
-            Some(known) => known.alarms.push(told),
+        let entry = AlarmEntry { rule, revision, alarm };
+        match page
+            .devices
+            .last_mut()
+            .filter(|existing| existing.device == device.device)
+        {
+            Some(existing) => existing.alarms.push(entry),
             None => page.devices.push(DeviceAlarms {
                 device: device.device,
-                alarms: vec![told],
+                alarms: vec![entry],
             }),
         }
         true
     })?;
-    if let Some(error) = damaged {
+    if let Some(error) = corruption {
         return Err(error);
     }
     if let Some(filter) = filter {
-        let mut fitting = Vec::with_capacity(page.devices.len());
+        let mut matching = Vec::with_capacity(page.devices.len());
         for device in std::mem::take(&mut page.devices) {
-            if is_of(view, space, (query.tenant, &device.device), filter)? {
-                fitting.push(device);
+            if matches_filter(view, space, (query.tenant, &device.device), filter)? {
+                matching.push(device);
             }
         }
-        page.devices = fitting;
+        page.devices = matching;
     }
     Ok(page)
 }
 
-fn is_of(
+fn matches_filter(
     view: &dyn StateView,
-    space: Space,
+    space: KeySpace,
     (tenant, device): (TenantId, &DeviceId),
     filter: &Expr,
 ) -> io::Result<bool> {
     let state = rows::load(view, space, &DeviceKey::new(tenant, device.clone()))?;
-    let Some(told) = actors::device::device_view(device, &state) else {
+    let Some(device_view) = actors::device::device_view(device, &state) else {
         return Ok(false);
     };
     let read = |section| -> Result<serde_json::Value, io::Error> {
@@ -125,14 +129,14 @@ fn is_of(
             |json| serde_json::from_str(json).map_err(invalid),
         )
     };
-    filter.selects(&told, read)
+    filter.selects(&device_view, read)
 }
 
 /// What rules remember of a device.
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn tracks(view: &dyn StateView, space: Space, key: &DeviceKey) -> io::Result<Option<Tracks>> {
+pub fn read_rule_state(view: &dyn StateView, space: KeySpace, key: &DeviceKey) -> io::Result<Option<DeviceRuleState>> {
     let bytes = view.get(&space.rules(key))?;
     bytes.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use actors::audit::Audited;
-use actors::device::jobs::Counts;
-use actors::device::{apply, DeviceState, Event, JobId, Section, VersionFloor};
-use actors::expr::Print;
+use actors::audit::AuditedChange;
+use actors::device::jobs::ExecutionCounts;
+use actors::device::{apply, DeviceState, Event, JobId, TwinSection, VersionFloor};
+use actors::expr::Fingerprint;
 use actors::feed::FeedId;
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::time::Timestamp;
@@ -15,38 +15,38 @@ use actors::wire::codec;
 use bytes::Bytes;
 
 use super::alarms;
-use super::batch::Item;
-use super::batch_reader::Reader;
-use super::cache::{Bounds, Held, StateCache};
-use super::census::Census;
+use super::batch::ShardBatchItem;
+use super::batch_reader::BatchReader;
+use super::cache::{CacheLimits, CachedDeviceState, StateCache};
+use super::census::TenantDeviceCounts;
+use super::job_executions;
 use super::messages;
 use super::packs::{self, OpenPack};
 use super::renumbering::Renumbering;
-use super::rows::{self, Indexed};
-use super::shares;
+use super::rows::{self, DeviceIndexEntries};
 use super::tallies::Tallies;
 use super::tombstones::VersionFloors;
 use crate::api::{ConsumerSession, DeadLetterChange, DeadLetterCount, FeedGroup, FeedGroupKey, RouteKey};
-use crate::audit::chains::Chains;
-use crate::audit::{Kind, Lane, Record};
+use crate::audit::chains::AuditChains;
+use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
 use crate::feed::dead_letters::DeadLetters;
-use crate::feed::{FeedChange, Feeds, Groups};
-use crate::raft::machine::{Apply, FeedEnd, GroupShared, Position, Rows, Telling};
-use crate::raft::types::Applied;
+use crate::feed::{ConsumerGroupStore, FeedChange, FeedWriter};
+use crate::raft::machine::{CanonicalScan, FeedEnd, GroupApplication, GroupShared, RaftPosition, RowWriter};
+use crate::raft::types::ApplyResult;
 use crate::skip_index::SkipIndex;
-use crate::storage::keys::{KeyRange, Space};
+use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::StateStore;
 
 /// What one shard keeps decoded of the applied state of its devices.
-const CACHED_MAX: Bounds = Bounds {
+const CACHE_LIMITS: CacheLimits = CacheLimits {
     devices: 8192,
     bytes: 64 * 1024 * 1024,
 };
 
 /// How an item met its device.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fit {
-    Fits,
+enum ItemOutcome {
+    Applied,
     /// Another version than expected, or a quarantined device: nothing changed.
     Mismatch,
     /// An event could not be applied, and the device is quarantined now.
@@ -56,14 +56,14 @@ enum Fit {
 pub struct ShardApply {
     store: Arc<dyn StateStore>,
     cache: StateCache,
-    chains: Chains,
-    census: Census,
+    chains: AuditChains,
+    census: TenantDeviceCounts,
     tallies: Tallies,
     floors: VersionFloors,
-    /// See [`Apply::tombstones_written`].
+    /// See [`GroupApplication::tombstones_written`].
     tombstones_written: u64,
-    feeds: Feeds,
-    groups: Groups,
+    feeds: FeedWriter,
+    groups: ConsumerGroupStore,
     renumbering: Option<Renumbering>,
     dead_letters: DeadLetters,
     index: Arc<SkipIndex>,
@@ -76,14 +76,14 @@ impl ShardApply {
     pub fn new(shared: &GroupShared) -> io::Result<Self> {
         Ok(Self {
             store: shared.store.clone(),
-            cache: StateCache::new(CACHED_MAX),
-            chains: Chains::new(shared.store.clone(), shared.shard),
-            census: Census::read(&*shared.store, shared.space())?,
+            cache: StateCache::new(CACHE_LIMITS),
+            chains: AuditChains::new(shared.store.clone(), shared.shard),
+            census: TenantDeviceCounts::read(&*shared.store, shared.space())?,
             tallies: Tallies::read(&*shared.store, shared.space())?,
             floors: VersionFloors::read(&*shared.store, shared.space())?,
             tombstones_written: 0,
-            feeds: Feeds::read(&*shared.store, shared.space())?,
-            groups: Groups::read(&*shared.store, shared.space())?,
+            feeds: FeedWriter::read(&*shared.store, shared.space())?,
+            groups: ConsumerGroupStore::read(&*shared.store, shared.space())?,
             renumbering: Renumbering::read(&*shared.store, shared.space())?,
             dead_letters: DeadLetters::read(&*shared.store, shared.space())?,
             index: shared.index.clone(),
@@ -92,40 +92,46 @@ impl ShardApply {
     }
 
     /// `position`: of the item within its entry.
-    fn apply_item(&mut self, (at, position): (Position, u32), item: &Item, rows: &mut Rows<'_>) -> io::Result<Fit> {
+    fn apply_item(
+        &mut self,
+        (at, position): (RaftPosition, u32),
+        item: &ShardBatchItem,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<ItemOutcome> {
         let (store, space) = (&*self.store, rows.space);
         let (census, tallies, feeds) = (&mut self.census, &mut self.tallies, &mut self.feeds);
         let index = &self.index;
         let (floors, tombstones_written) = (&mut self.floors, &mut self.tombstones_written);
-        let fit = self.cache.with(
+        let outcome = self.cache.with(
             &item.key,
             || rows::load(store, space, &item.key),
-            |held| {
-                let before = held.state.registration.is_some();
-                let prints = is_more_than_telemetry(item).then(|| Print::of_state(&held.state));
-                let purged = matches!(item.events[..], [Event::TombstonePurged]).then(|| VersionFloor::of(&held.state));
-                let fit = change(held, (at, position), item, (tallies, feeds, rows));
-                census.count(item.key.tenant, before, held.state.registration.is_some());
-                if let Some(floor) = purged.filter(|_| fit == Fit::Fits) {
+            |cached| {
+                let before = cached.state.registration.is_some();
+                let fingerprints = is_more_than_telemetry(item).then(|| Fingerprint::of_state(&cached.state));
+                let purged = matches!(item.events[..], [Event::TombstonePurged])
+                    .then(|| VersionFloor::from_state(&cached.state));
+                let outcome = change(cached, (at, position), item, (tallies, feeds, rows));
+                census.count(item.key.tenant, before, cached.state.registration.is_some());
+                if let Some(floor) = purged.filter(|_| outcome == ItemOutcome::Applied) {
                     floors.raise(item.key.tenant, &floor);
                 }
                 let is_inherited = matches!(item.events[..], [Event::VersionsInherited(_)]);
-                if held.state.is_tombstone() && (before || held.state.rules.is_none()) && !is_inherited {
+                if cached.state.is_tombstone() && (before || cached.state.rules.is_none()) && !is_inherited {
                     *tombstones_written += 1;
                 }
-                if let Some(prints) = prints {
-                    tell_index(index, at.index, item, (prints, &held.state), space);
+                if let Some(fingerprints) = fingerprints {
+                    update_skip_index(index, at.index, item, (fingerprints, &cached.state), space);
                 }
-                (fit, fit != Fit::Mismatch)
+                (outcome, outcome != ItemOutcome::Mismatch)
             },
         )?;
-        if let (Fit::Fits, Some(Event::Audited(audited))) = (fit, item.events.last()) {
+        if let (ItemOutcome::Applied, Some(Event::Audited(audited))) = (outcome, item.events.last()) {
             self.record(item, audited, rows)?;
         }
-        if fit == Fit::Fits && item.events.iter().any(|event| matches!(event, Event::DeviceDeleted)) {
+        if outcome == ItemOutcome::Applied && item.events.iter().any(|event| matches!(event, Event::DeviceDeleted)) {
             self.dead_letters.remove_device(&item.key, rows);
         }
-        Ok(fit)
+        Ok(outcome)
     }
 
     /// The feed retains the records of a deleted device, but they do not become dead letters: nothing would remove them.
@@ -133,7 +139,7 @@ impl ShardApply {
         &mut self,
         route: &RouteKey,
         change: DeadLetterChange,
-        rows: &mut Rows<'_>,
+        rows: &mut RowWriter<'_>,
     ) -> io::Result<bool> {
         if let DeadLetterChange::Add { letter, .. } = &change {
             let key = DeviceKey::new(route.0, letter.header.device.clone());
@@ -141,7 +147,7 @@ impl ShardApply {
             let is_registered = self.cache.with(
                 &key,
                 || rows::load(store, space, &key),
-                |held| (held.state.registration.is_some(), false),
+                |cached| (cached.state.registration.is_some(), false),
             )?;
             // The alarms of groups belong to devices that are never registered.
             if !is_registered && !actors::rules::is_group(&key.device) {
@@ -152,130 +158,151 @@ impl ShardApply {
     }
 
     /// In the same write as what it tells of, or not at all.
-    fn record(&mut self, item: &Item, audited: &Audited, rows: &mut Rows<'_>) -> io::Result<()> {
+    fn record(&mut self, item: &ShardBatchItem, audited: &AuditedChange, rows: &mut RowWriter<'_>) -> io::Result<()> {
         let kind = if item.events.len() > 1 {
-            Kind::Changed
+            AuditRecordKind::Changed
         } else {
-            Kind::Read
+            AuditRecordKind::Read
         };
         let object = format!("device {}", item.key.device);
-        let told = (object, audited.before.clone(), audited.after.clone());
-        let record = Record::of(kind, audited.by.clone(), item.at, told);
+        let details = (object, audited.before.clone(), audited.after.clone());
+        let record = AuditRecord::of(kind, audited.by.clone(), item.at, details);
         self.chains
-            .append((item.key.tenant, Lane::Changes), record, audited.keep, rows)
+            .append((item.key.tenant, AuditChainKind::Changes), record, audited.keep, rows)
     }
 }
 
-fn is_of_rules(event: &Event) -> bool {
+fn affects_rule_state(event: &Event) -> bool {
     matches!(
         event,
-        Event::RuleMoved(_)
+        Event::RuleStateChanged(_)
             | Event::AlarmChanged(_)
-            | Event::NoticesSettled(_)
+            | Event::NotificationsSettled(_)
             | Event::DeviceDeleted
             | Event::TombstonePurged
     )
 }
 
 /// Most items hold telemetry and what rules gather from it, and nothing else.
-fn is_more_than_telemetry(item: &Item) -> bool {
+fn is_more_than_telemetry(item: &ShardBatchItem) -> bool {
     !item
         .events
         .iter()
-        .all(|event| matches!(event, Event::TelemetryRecorded(_) | Event::RuleMoved(_)))
+        .all(|event| matches!(event, Event::TelemetryRecorded(_) | Event::RuleStateChanged(_)))
 }
 
 /// What the device has become by the item, and was not before.
-fn tell_index(index: &SkipIndex, at: u64, item: &Item, (before, after): ([Print; 4], &DeviceState), space: Space) {
+fn update_skip_index(
+    index: &SkipIndex,
+    at: u64,
+    item: &ShardBatchItem,
+    (before, after): ([Fingerprint; 4], &DeviceState),
+    space: KeySpace,
+) {
     let documents = || {
         item.events.iter().filter_map(|event| match event {
             Event::TwinSectionChanged(change) => Some(change),
             _ => None,
         })
     };
-    let after = Print::of_state(after);
+    let after = Fingerprint::of_state(after);
     if before == after && documents().next().is_none() {
         return;
     }
     index.add(at, || {
-        let mut prints = after.to_vec();
+        let mut fingerprints = after.to_vec();
         for change in documents() {
             // A document that cannot be read is found by nobody.
-            let _ = Print::of_document(change.section, &change.json, &mut prints);
+            let _ = Fingerprint::of_document(change.section, &change.json, &mut fingerprints);
         }
-        (space.device(&item.key), prints)
+        (space.device(&item.key), fingerprints)
     });
 }
 
-type Written<'a, 'r> = (&'a mut Tallies, &'a mut Feeds, &'a mut Rows<'r>);
+type ApplyOutputs<'a, 'r> = (&'a mut Tallies, &'a mut FeedWriter, &'a mut RowWriter<'r>);
 
 fn change(
-    held: &mut Held,
-    (at, position): (Position, u32),
-    item: &Item,
-    (tallies, feeds, rows): Written<'_, '_>,
-) -> Fit {
-    if held.state.quarantined || held.state.version != item.prev_version {
+    cached: &mut CachedDeviceState,
+    (at, position): (RaftPosition, u32),
+    item: &ShardBatchItem,
+    (tallies, feeds, rows): ApplyOutputs<'_, '_>,
+) -> ItemOutcome {
+    if cached.state.quarantined || cached.state.version != item.prev_version {
         metrics::counter!("holdfast_apply_mismatch_total").increment(1);
-        return Fit::Mismatch;
+        return ItemOutcome::Mismatch;
     }
-    let before = Indexed::of(&held.state);
-    let mut fit = Fit::Fits;
+    let before = DeviceIndexEntries::of(&cached.state);
+    let mut outcome = ItemOutcome::Applied;
     let mut queue_changed = false;
     for (number, event) in (0u32..).zip(&item.events) {
-        let first_seq = held.state.telemetry.first_seq;
-        let effect = messages::effect(&held.state, event);
-        let share = shares::before(&held.state, event);
-        let forgotten = held
+        let first_seq = cached.state.telemetry.first_seq;
+        let effect = messages::effect(&cached.state, event);
+        let execution = job_executions::before(&cached.state, event);
+        let evicted = cached
             .state
             .rules
             .as_deref()
-            .and_then(|tracks| tracks.gives_way_to(event));
-        held.has_new_rejections |= match event {
-            Event::DeviceDeleted => held.state.rejections.is_some(),
+            .and_then(|tracks| tracks.evicted_by(event));
+        cached.has_new_rejections |= match event {
+            Event::DeviceDeleted => cached.state.rejections.is_some(),
             event => matches!(event, Event::Rejections(_)),
         };
-        if let Err(reason) = apply(&mut held.state, event, item.at) {
+        if let Err(reason) = apply(&mut cached.state, event, item.at) {
             // Every replica sees the same event and the same state, and does the same.
             tracing::error!(device = %item.key, index = at.index, %reason, "device quarantined");
             metrics::counter!("holdfast_devices_quarantined_total").increment(1);
-            held.state.quarantined = true;
-            fit = Fit::Quarantined;
+            cached.state.quarantined = true;
+            outcome = ItemOutcome::Quarantined;
             break;
         }
-        project(at, item, event, first_seq, &mut held.pack, (feeds, rows));
-        feeds.changed(&item.key, held.state.version, (item.at, at, (position, number)), event);
+        project(at, item, event, first_seq, &mut cached.pack, (feeds, rows));
+        feeds.append_change(
+            &item.key,
+            cached.state.version,
+            (item.at, at, (position, number)),
+            event,
+        );
         #[cfg(feature = "planted")]
-        again(at, item, event, held, (feeds, rows));
+        apply_duplicate(at, item, event, cached, (feeds, rows));
         if let Some(effect) = effect {
             effect.write((item.at, at), &item.key, rows);
             queue_changed = true;
         }
-        held.has_new_tracks |= is_of_rules(event);
+        cached.is_rule_state_dirty |= affects_rule_state(event);
         if let Event::AlarmChanged(changed) = event {
-            alarms::write(changed, forgotten, &item.key, rows);
+            alarms::write(changed, evicted, &item.key, rows);
         }
-        if let Event::ShareChanged(after) = event {
-            shares::write((share.as_ref(), after), at, &item.key, rows);
-            tallies.count((item.key.tenant, after.job), share.map(|share| share.why), after.why);
+        if let Event::JobExecutionChanged(after) = event {
+            job_executions::write((execution.as_ref(), after), at, &item.key, rows);
+            tallies.count(
+                (item.key.tenant, after.job),
+                execution.map(|execution| execution.reason),
+                after.reason,
+            );
         }
     }
-    if is_more_than_telemetry(item) || held.has_new_tracks {
-        held.measure();
+    if is_more_than_telemetry(item) || cached.is_rule_state_dirty {
+        cached.measure();
     }
-    if item.events.iter().any(shares::is_in_head) {
-        shares::write_head(&held.state, &item.key, rows);
+    if item.events.iter().any(job_executions::affects_head) {
+        job_executions::write_head(&cached.state, &item.key, rows);
     }
     if queue_changed {
-        messages::write_head(&held.state, &item.key, rows);
+        messages::write_head(&cached.state, &item.key, rows);
     }
-    before.update(&Indexed::of(&held.state), &item.key, rows);
-    fit
+    before.update(&DeviceIndexEntries::of(&cached.state), &item.key, rows);
+    outcome
 }
 
 /// The same message once more, as the next one.
 #[cfg(feature = "planted")]
-fn again(at: Position, item: &Item, event: &Event, held: &mut Held, (feeds, rows): (&mut Feeds, &mut Rows<'_>)) {
+fn apply_duplicate(
+    at: RaftPosition,
+    item: &ShardBatchItem,
+    event: &Event,
+    cached: &mut CachedDeviceState,
+    (feeds, rows): (&mut FeedWriter, &mut RowWriter<'_>),
+) {
     use actors::planted::{is, Planted};
     let Event::TelemetryRecorded(recorded) = event else {
         return;
@@ -283,33 +310,33 @@ fn again(at: Position, item: &Item, event: &Event, held: &mut Held, (feeds, rows
     if !at.index.is_multiple_of(64) || !is(Planted::ApplyTwice) {
         return;
     }
-    let mut twice = recorded.clone();
-    (twice.seq, twice.ordinal, twice.will) = (recorded.seq + 1, 0, false);
-    let twice = Event::TelemetryRecorded(twice);
-    let first_seq = held.state.telemetry.first_seq;
-    if apply(&mut held.state, &twice, item.at).is_ok() {
-        project(at, item, &twice, first_seq, &mut held.pack, (feeds, rows));
+    let mut duplicate = recorded.clone();
+    (duplicate.seq, duplicate.ordinal, duplicate.will) = (recorded.seq + 1, 0, false);
+    let duplicate = Event::TelemetryRecorded(duplicate);
+    let first_seq = cached.state.telemetry.first_seq;
+    if apply(&mut cached.state, &duplicate, item.at).is_ok() {
+        project(at, item, &duplicate, first_seq, &mut cached.pack, (feeds, rows));
     }
 }
 
 /// What an event writes besides the device's core row.
 fn project(
-    at: Position,
-    item: &Item,
+    at: RaftPosition,
+    item: &ShardBatchItem,
     event: &Event,
     first_seq: u64,
     pack: &mut OpenPack,
-    (feeds, rows): (&mut Feeds, &mut Rows<'_>),
+    (feeds, rows): (&mut FeedWriter, &mut RowWriter<'_>),
 ) {
     let (space, key) = (rows.space, &item.key);
     match event {
         Event::TelemetryRecorded(recorded) => {
-            let (seq, place) = (recorded.seq, (recorded.seq, item.at, at, recorded.will));
-            let feed = |encoded: &[u8]| feeds.sent(key, seq, item.at, encoded);
-            pack.push(key, place, &recorded.telemetry, rows, feed);
+            let (seq, metadata) = (recorded.seq, (recorded.seq, item.at, at, recorded.will));
+            let feed = |encoded: &[u8]| feeds.append_telemetry(key, seq, item.at, encoded);
+            pack.push(key, metadata, &recorded.telemetry, rows, feed);
         }
         Event::TelemetryTrimmed { before_seq, .. } => {
-            pack.forget_below(*before_seq);
+            pack.discard_below(*before_seq);
             let from = space.telemetry(key, first_seq);
             rows.delete_range(KeyRange {
                 from,
@@ -322,46 +349,46 @@ fn project(
         Event::DeviceDeleted => {
             *pack = OpenPack::default();
             rows.delete_range(space.telemetry_of(key));
-            rows.delete_range(space.alarms_of_one(key, true));
-            for section in Section::ALL {
+            rows.delete_range(space.alarms_of_device(key, true));
+            for section in TwinSection::ALL {
                 rows.delete(space.twin(key, section as u8));
             }
         }
         // The cache deletes the core row and the row of rule state.
-        Event::TombstonePurged => rows.delete(space.shares(key)),
+        Event::TombstonePurged => rows.delete(space.job_state(key)),
         _ => {}
     }
 }
 
-impl Apply for ShardApply {
-    fn apply(&mut self, at: Position, payload: &Bytes, rows: &mut Rows<'_>) -> io::Result<Applied> {
-        let mut applied = Applied::default();
-        let mut items = Reader::new(payload);
+impl GroupApplication for ShardApply {
+    fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
+        let mut applied = ApplyResult::default();
+        let mut items = BatchReader::new(payload);
         for position in 0u32.. {
             let Some(item) = items.read() else { break };
-            let fit = match item {
+            let outcome = match item {
                 Ok(item) => self.apply_item((at, position), item, rows)?,
                 Err(error) => {
                     // Past the log's checksums, so every replica skips the same bytes.
                     tracing::error!(index = at.index, %error, "rest of a batch cannot be read");
-                    Fit::Mismatch
+                    ItemOutcome::Mismatch
                 }
             };
-            match fit {
-                Fit::Fits => {}
-                Fit::Mismatch => applied.mismatched.push(position),
-                Fit::Quarantined => applied.quarantined.push(position),
+            match outcome {
+                ItemOutcome::Applied => {}
+                ItemOutcome::Mismatch => applied.mismatched.push(position),
+                ItemOutcome::Quarantined => applied.quarantined.push(position),
             }
         }
         Ok(applied)
     }
 
     /// Feeds hold telemetry a second time: they shall not have devices written twice as often.
-    fn held_bytes(&self) -> usize {
-        self.cache.held_bytes().max(self.feeds.held_bytes())
+    fn buffered_bytes(&self) -> usize {
+        self.cache.buffered_bytes().max(self.feeds.buffered_bytes())
     }
 
-    fn drain(&mut self, rows: &mut Rows<'_>) {
+    fn drain(&mut self, rows: &mut RowWriter<'_>) {
         self.cache.drain(rows);
         self.chains.drain(rows);
         self.census.drain(rows);
@@ -371,9 +398,9 @@ impl Apply for ShardApply {
         self.groups.drain(rows);
     }
 
-    fn rest(&mut self) {
-        self.cache.rest();
-        self.feeds.rest();
+    fn evict_unused(&mut self) {
+        self.cache.evict_idle();
+        self.feeds.release_stored_batches();
     }
 
     fn device(&self, key: &DeviceKey) -> Option<DeviceState> {
@@ -385,7 +412,7 @@ impl Apply for ShardApply {
         Some(registration.created_at)
     }
 
-    fn census(&self) -> BTreeMap<TenantId, u64> {
+    fn device_counts(&self) -> BTreeMap<TenantId, u64> {
         self.census.counts().clone()
     }
 
@@ -397,24 +424,24 @@ impl Apply for ShardApply {
         self.tombstones_written
     }
 
-    fn tally(&self, tenant: TenantId, job: JobId) -> Counts {
+    fn job_counts(&self, tenant: TenantId, job: JobId) -> ExecutionCounts {
         self.tallies.of(tenant, job)
     }
 
-    fn tallied(&self) -> Vec<(TenantId, JobId)> {
+    fn jobs_with_executions(&self) -> Vec<(TenantId, JobId)> {
         self.tallies.jobs().collect()
     }
 
-    fn forget(&mut self, (tenant, job): (TenantId, JobId), rows: &mut Rows<'_>) {
-        self.tallies.forget((tenant, job), rows);
-        rows.delete_range(rows.space.shares_of(tenant, job, None));
-        rows.delete_range(rows.space.turns_below(tenant, job, u64::MAX));
+    fn delete_job(&mut self, (tenant, job): (TenantId, JobId), rows: &mut RowWriter<'_>) {
+        self.tallies.remove((tenant, job), rows);
+        rows.delete_range(rows.space.job_executions(tenant, job, None));
+        rows.delete_range(rows.space.queued_executions_below(tenant, job, u64::MAX));
     }
 
-    fn change_feeds(&mut self, payload: &[u8], rows: &mut Rows<'_>) -> io::Result<bool> {
+    fn change_feeds(&mut self, payload: &[u8], rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(match codec::decode(payload) {
-            Ok(FeedChange::Begin) => {
-                self.feeds.begin(rows);
+            Ok(FeedChange::Enable) => {
+                self.feeds.enable(rows);
                 true
             }
             Ok(FeedChange::Advance { group, at, cursors }) => self.groups.advance(group, at, cursors, rows),
@@ -424,7 +451,7 @@ impl Apply for ShardApply {
                 self.groups.expire_sessions(now, counted_from, rows);
                 true
             }
-            Ok(FeedChange::Forget { group }) => self.groups.forget(&group, rows),
+            Ok(FeedChange::DeleteGroup { group }) => self.groups.delete(&group, rows),
             Ok(FeedChange::DeadLetters { route, change }) => self.change_dead_letters(&route, change, rows)?,
             Err(error) => {
                 tracing::error!(shard = %self.shard, %error, "a change of feeds cannot be read");
@@ -437,7 +464,7 @@ impl Apply for ShardApply {
         self.dead_letters.counts()
     }
 
-    fn renumber(&mut self, now: Timestamp, rows: &mut Rows<'_>) -> io::Result<bool> {
+    fn renumber(&mut self, now: Timestamp, rows: &mut RowWriter<'_>) -> io::Result<bool> {
         if let Some(pending) = self.renumbering.take() {
             if pending.is_first_step() {
                 self.floors.restored(now, pending.restores);
@@ -448,19 +475,19 @@ impl Apply for ShardApply {
     }
 
     fn has_feeds(&self) -> bool {
-        self.feeds.has_begun()
+        self.feeds.is_enabled()
     }
 
     fn feed_end(&self, feed: FeedId, from: u64, bytes_max: usize) -> FeedEnd {
         self.feeds.end(feed, from, bytes_max)
     }
 
-    fn take_feed_news(&mut self) -> bool {
-        self.feeds.take_news()
+    fn take_feed_appended(&mut self) -> bool {
+        self.feeds.take_appended()
     }
 
     fn feed_groups(&self, tenant: TenantId) -> Vec<(FeedGroupKey, FeedGroup)> {
-        let groups = self.groups.of(tenant);
+        let groups = self.groups.for_tenant(tenant);
         groups.map(|(key, group)| (key.clone(), group.clone())).collect()
     }
 
@@ -476,22 +503,22 @@ impl Apply for ShardApply {
         self.groups.expired_sessions(now, counted_from)
     }
 
-    fn telling(&self) -> Telling {
-        packs::tell
+    fn canonical_scan(&self) -> CanonicalScan {
+        packs::visit_canonical_rows
     }
 
-    fn replaced(&mut self, generation: u32) -> io::Result<()> {
+    fn on_snapshot_installed(&mut self, generation: u32) -> io::Result<()> {
         self.cache.clear();
         self.chains.clear();
         self.index.clear();
         let shard = self.shard;
-        self.census = Census::read(&*self.store, Space { shard, generation })?;
-        self.tallies = Tallies::read(&*self.store, Space { shard, generation })?;
-        self.floors = VersionFloors::read(&*self.store, Space { shard, generation })?;
-        self.feeds = Feeds::read(&*self.store, Space { shard, generation })?;
-        self.groups = Groups::read(&*self.store, Space { shard, generation })?;
-        self.renumbering = Renumbering::read(&*self.store, Space { shard, generation })?;
-        self.dead_letters = DeadLetters::read(&*self.store, Space { shard, generation })?;
+        self.census = TenantDeviceCounts::read(&*self.store, KeySpace { shard, generation })?;
+        self.tallies = Tallies::read(&*self.store, KeySpace { shard, generation })?;
+        self.floors = VersionFloors::read(&*self.store, KeySpace { shard, generation })?;
+        self.feeds = FeedWriter::read(&*self.store, KeySpace { shard, generation })?;
+        self.groups = ConsumerGroupStore::read(&*self.store, KeySpace { shard, generation })?;
+        self.renumbering = Renumbering::read(&*self.store, KeySpace { shard, generation })?;
+        self.dead_letters = DeadLetters::read(&*self.store, KeySpace { shard, generation })?;
         Ok(())
     }
 }

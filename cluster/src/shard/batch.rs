@@ -11,7 +11,7 @@ use crate::raft::machine::PAYLOAD_APP;
 
 /// What one command did to one device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Item {
+pub struct ShardBatchItem {
     pub key: DeviceKey,
     /// The device's version before; an item that does not fit changes nothing.
     pub prev_version: u64,
@@ -28,12 +28,12 @@ struct ItemRef<'a> {
 }
 
 /// Collects items into one payload.
-pub struct Builder {
+pub struct BatchBuilder {
     bytes: Vec<u8>,
     items: u32,
 }
 
-impl Default for Builder {
+impl Default for BatchBuilder {
     fn default() -> Self {
         Self {
             bytes: vec![PAYLOAD_APP],
@@ -42,9 +42,9 @@ impl Default for Builder {
     }
 }
 
-impl Builder {
+impl BatchBuilder {
     /// Empty, with room for a payload of so many bytes: growing costs copies.
-    pub fn with_room(bytes: usize) -> Self {
+    pub fn with_capacity(bytes: usize) -> Self {
         let mut builder = Self::default();
         builder.bytes.reserve(bytes);
         builder
@@ -80,13 +80,13 @@ impl Builder {
 }
 
 /// The items of a payload (its first byte already taken off), in order.
-pub fn items(payload: &[u8]) -> impl Iterator<Item = Result<Item, CodecError>> + '_ {
+pub fn items(payload: &[u8]) -> impl Iterator<Item = Result<ShardBatchItem, CodecError>> + '_ {
     let mut rest = payload;
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
         }
-        let decoded = codec::decode_prefix::<Item>(rest);
+        let decoded = codec::decode_prefix::<ShardBatchItem>(rest);
         match decoded {
             Ok((item, used)) => {
                 rest = &rest[used..];
@@ -103,7 +103,7 @@ pub fn items(payload: &[u8]) -> impl Iterator<Item = Result<Item, CodecError>> +
 /// Bytes of a payload (without its first byte) up to the first item that was decided after `until`.
 pub fn len_until(payload: &[u8], until: Timestamp) -> usize {
     let mut len = 0;
-    while let Ok((item, used)) = codec::decode_prefix::<Item>(&payload[len..]) {
+    while let Ok((item, used)) = codec::decode_prefix::<ShardBatchItem>(&payload[len..]) {
         if item.at > until {
             return len;
         }

@@ -3,22 +3,22 @@
 //! Most are one message and nothing else. Those are read by hand into the memory of the one before, which takes a
 //! fraction of decoding them anew; [`super::batch::items`] says what the result must be.
 
-use actors::device::{Event, Telemetry, TelemetryRecorded};
+use actors::device::{Event, TelemetryMessage, TelemetryRecorded};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::time::Timestamp;
-use actors::wire::codec::{self, CodecError, Fields};
+use actors::wire::codec::{self, CodecError, FieldReader};
 
-use super::batch::Item;
+use super::batch::ShardBatchItem;
 
 /// The place of [`Event::TelemetryRecorded`] among its variants.
 const TELEMETRY_RECORDED: u32 = 9;
 
-pub struct Reader<'a> {
+pub struct BatchReader<'a> {
     rest: &'a [u8],
-    item: Option<Item>,
+    item: Option<ShardBatchItem>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> BatchReader<'a> {
     /// `payload` is without its first byte.
     pub fn new(payload: &'a [u8]) -> Self {
         Self {
@@ -28,13 +28,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Nothing follows an error.
-    pub fn read(&mut self) -> Option<Result<&Item, CodecError>> {
+    pub fn read(&mut self) -> Option<Result<&ShardBatchItem, CodecError>> {
         let bytes = std::mem::take(&mut self.rest);
         if bytes.is_empty() {
             return None;
         }
-        let mut fields = Fields(bytes);
-        match self.item.as_mut().and_then(|item| read_over(item, &mut fields)) {
+        let mut fields = FieldReader(bytes);
+        match self.item.as_mut().and_then(|item| decode_in_place(item, &mut fields)) {
             Some(()) => self.rest = fields.0,
             None => match codec::decode_prefix(bytes) {
                 Ok((item, used)) => (self.item, self.rest) = (Some(item), &bytes[used..]),
@@ -46,8 +46,8 @@ impl<'a> Reader<'a> {
 }
 
 /// If both are one message. Otherwise `item` may be left half overwritten.
-fn read_over(item: &mut Item, fields: &mut Fields<'_>) -> Option<()> {
-    let Item {
+fn decode_in_place(item: &mut ShardBatchItem, fields: &mut FieldReader<'_>) -> Option<()> {
+    let ShardBatchItem {
         key,
         prev_version,
         at,
@@ -79,8 +79,8 @@ fn read_over(item: &mut Item, fields: &mut Fields<'_>) -> Option<()> {
     read_telemetry(telemetry, fields)
 }
 
-fn read_telemetry(telemetry: &mut Telemetry, fields: &mut Fields<'_>) -> Option<()> {
-    let Telemetry {
+fn read_telemetry(telemetry: &mut TelemetryMessage, fields: &mut FieldReader<'_>) -> Option<()> {
+    let TelemetryMessage {
         stream,
         content_type,
         properties,
@@ -89,12 +89,12 @@ fn read_telemetry(telemetry: &mut Telemetry, fields: &mut Fields<'_>) -> Option<
         body,
     } = telemetry;
     fields.text()?.clone_into(stream);
-    replace(content_type, fields.optional(Fields::text)?);
+    replace(content_type, fields.optional(FieldReader::text)?);
     let count = fields.number()?;
     properties.truncate(count);
-    for place in 0..count {
+    for index in 0..count {
         let (name, value) = (fields.text()?, fields.text()?);
-        match properties.get_mut(place) {
+        match properties.get_mut(index) {
             Some(property) => {
                 name.clone_into(&mut property.0);
                 value.clone_into(&mut property.1);
@@ -102,16 +102,16 @@ fn read_telemetry(telemetry: &mut Telemetry, fields: &mut Fields<'_>) -> Option<
             None => properties.push((name.to_owned(), value.to_owned())),
         }
     }
-    *device_time = fields.optional(Fields::number)?.map(Timestamp);
-    replace(message_id, fields.optional(Fields::text)?);
+    *device_time = fields.optional(FieldReader::number)?.map(Timestamp);
+    replace(message_id, fields.optional(FieldReader::text)?);
     fields.bytes()?.clone_into(body);
     Some(())
 }
 
-fn replace(kept: &mut Option<String>, text: Option<&str>) {
+fn replace(target: &mut Option<String>, text: Option<&str>) {
     match text {
-        Some(text) => text.clone_into(kept.get_or_insert_default()),
-        None => *kept = None,
+        Some(text) => text.clone_into(target.get_or_insert_default()),
+        None => *target = None,
     }
 }
 
@@ -129,11 +129,11 @@ mod tests {
         (any::<u64>(), 0..64u32).prop_map(|(number, shift)| number >> shift)
     }
 
-    fn telemetry() -> impl Strategy<Value = Telemetry> {
+    fn telemetry() -> impl Strategy<Value = TelemetryMessage> {
         let text = || "[aä]{0,4}";
         let optional = (option::of(text()), option::of(number()), option::of(text()));
         (text(), vec((text(), text()), 0..3), optional, vec(any::<u8>(), 0..300)).prop_map(
-            |(stream, properties, (content_type, time, message_id), body)| Telemetry {
+            |(stream, properties, (content_type, time, message_id), body)| TelemetryMessage {
                 stream,
                 content_type,
                 properties,
@@ -161,16 +161,18 @@ mod tests {
         )
     }
 
-    fn item(events: impl Strategy<Value = Vec<Event>>) -> impl Strategy<Value = Item> {
-        (1..3u32, "[ab]{1,2}", number(), number(), events).prop_map(|(tenant, id, prev_version, at, events)| Item {
-            key: DeviceKey::new(TenantId(tenant), DeviceId::parse(&id).unwrap()),
-            prev_version,
-            at: Timestamp(at),
-            events,
+    fn item(events: impl Strategy<Value = Vec<Event>>) -> impl Strategy<Value = ShardBatchItem> {
+        (1..3u32, "[ab]{1,2}", number(), number(), events).prop_map(|(tenant, id, prev_version, at, events)| {
+            ShardBatchItem {
+                key: DeviceKey::new(TenantId(tenant), DeviceId::parse(&id).unwrap()),
+                prev_version,
+                at: Timestamp(at),
+                events,
+            }
         })
     }
 
-    fn any_item() -> impl Strategy<Value = Item> {
+    fn any_item() -> impl Strategy<Value = ShardBatchItem> {
         let event = prop_oneof![message(), Just(Event::DeviceDeleted)];
         item(prop_oneof![3 => vec(message(), 1), 1 => vec(event, 0..3)])
     }
@@ -184,16 +186,16 @@ mod tests {
         })]
 
         #[test]
-        fn a_message_is_read_by_hand_over_any_other(mut former in item(vec(message(), 1)), next in item(vec(message(), 1))) {
+        fn message_decodes_in_place_over_any_other(mut previous in item(vec(message(), 1)), next in item(vec(message(), 1))) {
             let bytes = codec::encode(&next);
-            let mut fields = Fields(&bytes);
-            prop_assert_eq!(read_over(&mut former, &mut fields), Some(()));
-            prop_assert_eq!((former, fields.0), (next, &[][..]));
+            let mut fields = FieldReader(&bytes);
+            prop_assert_eq!(decode_in_place(&mut previous, &mut fields), Some(()));
+            prop_assert_eq!((previous, fields.0), (next, &[][..]));
         }
 
         /// Replicas of another version decode every item.
         #[test]
-        fn any_payload_reads_as_it_decodes(
+        fn reader_matches_generic_decoder(
             items in vec(any_item(), 1..6),
             changed in vec(any::<(prop::sample::Index, u8)>(), 0..3),
             missing in prop_oneof![Just(0), 0..40usize],
@@ -203,7 +205,7 @@ mod tests {
                 *at.get_mut(&mut bytes) = byte;
             }
             bytes.truncate(bytes.len().saturating_sub(missing));
-            let mut reader = Reader::new(&bytes);
+            let mut reader = BatchReader::new(&bytes);
             let read: Vec<_> = std::iter::from_fn(|| Some(reader.read()?.cloned())).collect();
             prop_assert_eq!(read, batch::items(&bytes).collect::<Vec<_>>());
         }

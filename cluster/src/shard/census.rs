@@ -7,23 +7,23 @@ use std::io;
 use actors::id::TenantId;
 use actors::wire::codec;
 
-use crate::raft::machine::Rows;
-use crate::storage::keys::Space;
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::KeySpace;
 use crate::storage::StateStore;
 
 const ROW: &[u8] = b"census";
 
 #[derive(Debug, Default)]
-pub struct Census {
+pub struct TenantDeviceCounts {
     counts: BTreeMap<TenantId, u64>,
     /// The row says something else.
     changed: bool,
 }
 
-impl Census {
+impl TenantDeviceCounts {
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn read(store: &dyn StateStore, space: Space) -> io::Result<Self> {
+    pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let counts = match store.get(&space.extra(ROW))? {
             Some(bytes) => {
                 codec::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?
@@ -50,7 +50,7 @@ impl Census {
         &self.counts
     }
 
-    pub fn drain(&mut self, rows: &mut Rows<'_>) {
+    pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         if std::mem::take(&mut self.changed) {
             rows.put(rows.space.extra(ROW), codec::encode(&self.counts));
         }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use actors::device::Command;
 use actors::id::DeviceKey;
-use actors::rules::RuleAsk;
-use actors::time::{Steps, Timestamp};
+use actors::rules::RuleRequest;
+use actors::time::{ClockSteps, Timestamp};
 
 use super::{packs, rows};
 use crate::raft::machine::{GroupMeta, GroupShared};
-use crate::storage::keys::{self, DueKind, KeyRange, Space};
+use crate::storage::keys::{self, DueKind, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Devices looked at per kind and sweep.
@@ -23,36 +23,36 @@ const RULES_SWEEP_MAX: usize = 4_096;
 const TRIM_ROWS_MAX: usize = 10_000;
 
 /// How far a shard in which nothing changes looks ahead.
-const AHEAD_MS: u64 = 60_000;
+const LOOKAHEAD_MS: u64 = 60_000;
 
 /// What a device is told when its row is due; telemetry's row says when its oldest message came.
-const TOLD: [(DueKind, Command); 4] = [
+const DUE_COMMANDS: [(DueKind, Command); 4] = [
     (DueKind::SessionExpiry, Command::ExpireSession),
     (DueKind::Will, Command::PublishWill),
-    (DueKind::Messages, Command::TendMessages),
-    (DueKind::Rules, Command::Rules(RuleAsk::Tend)),
+    (DueKind::Messages, Command::MaintainMessages),
+    (DueKind::Rules, Command::Rules(RuleRequest::Reevaluate)),
 ];
 
 /// Looks into the due index again and again. What is found there and does not go, because its device
 /// has nothing to end yet, does not stand before the others: each sweep goes on where the last one ended.
 #[derive(Default)]
-pub struct Sweeps {
+pub struct DueSweeper {
     /// Per kind: the row looked at last, if there were more behind it.
     last: BTreeMap<u8, Vec<u8>>,
     /// The applied index at the last sweep.
     applied: u64,
     /// Nothing is due in this time, unless more is applied.
-    calm: Option<Range<Timestamp>>,
+    nothing_due: Option<Range<Timestamp>>,
 }
 
 /// Now, and where the clock was corrected before.
 #[derive(Clone, Copy)]
-pub struct Moment {
+pub struct SweepTime {
     pub now: Timestamp,
-    pub steps: Steps,
+    pub steps: ClockSteps,
 }
 
-impl Sweeps {
+impl DueSweeper {
     /// Commands that may be due, for the devices to decide.
     ///
     /// # Errors
@@ -60,41 +60,46 @@ impl Sweeps {
     pub fn sweep(
         &mut self,
         shared: &GroupShared,
-        moment: Moment,
+        time: SweepTime,
         telemetry_age_max: Duration,
     ) -> io::Result<Vec<(DeviceKey, Command)>> {
-        let (now, applied) = (moment.now, shared.with_meta(GroupMeta::applied_index));
+        let (now, applied) = (time.now, shared.with_meta(GroupMeta::applied_index));
         let is_unchanged = std::mem::replace(&mut self.applied, applied) == applied;
         let mut due = Vec::new();
-        if is_unchanged && self.calm.as_ref().is_some_and(|calm| calm.contains(&now)) {
+        if is_unchanged
+            && self
+                .nothing_due
+                .as_ref()
+                .is_some_and(|nothing_due| nothing_due.contains(&now))
+        {
             return Ok(due);
         }
         let (space, view) = shared.pinned()?;
-        for (kind, command) in TOLD {
+        for (kind, command) in DUE_COMMANDS {
             let keys = self.due_before(space, &*view, kind, now)?;
             due.extend(keys.into_iter().map(|key| (key, command.clone())));
         }
         let age_ms = u64::try_from(telemetry_age_max.as_millis()).unwrap_or(u64::MAX);
         for key in self.due_before(space, &*view, DueKind::Telemetry, now.minus_millis(age_ms))? {
-            if let Some(command) = trim(space, &*view, &key, (moment, age_ms))? {
+            if let Some(command) = trim(space, &*view, &key, (time, age_ms))? {
                 due.push((key, command));
             }
         }
-        self.calm = None;
+        self.nothing_due = None;
         if is_unchanged {
-            self.calm = Some(now..next_due(space, &*view, now, age_ms)?);
+            self.nothing_due = Some(now..next_due(space, &*view, now, age_ms)?);
         }
         Ok(due)
     }
 
     /// Whether nothing was applied between the last two sweeps.
-    pub fn is_calm(&self) -> bool {
-        self.calm.is_some()
+    pub fn is_idle(&self) -> bool {
+        self.nothing_due.is_some()
     }
 
     fn due_before(
         &mut self,
-        space: Space,
+        space: KeySpace,
         view: &dyn StateView,
         kind: DueKind,
         before: Timestamp,
@@ -108,14 +113,14 @@ impl Sweeps {
             // The first key behind it.
             from = [last, vec![0]].concat();
         }
-        let most = match kind {
+        let limit = match kind {
             DueKind::Rules => RULES_SWEEP_MAX,
             _ => SWEEP_MAX,
         };
         let (mut found, mut last) = (Vec::new(), None);
         view.scan(&from, &to, &mut |row, _| {
             found.extend(keys::parse_due(row).map(|due| due.device));
-            let full = found.len() >= most;
+            let full = found.len() >= limit;
             last = full.then(|| row.to_vec());
             !full
         })?;
@@ -125,9 +130,9 @@ impl Sweeps {
 }
 
 /// When the first row is due, or the look ahead ends.
-fn next_due(space: Space, view: &dyn StateView, now: Timestamp, telemetry_age_ms: u64) -> io::Result<Timestamp> {
-    let mut next = now.plus_millis(AHEAD_MS);
-    let kinds = TOLD.map(|(kind, _)| (kind, 0)).into_iter();
+fn next_due(space: KeySpace, view: &dyn StateView, now: Timestamp, telemetry_age_ms: u64) -> io::Result<Timestamp> {
+    let mut next = now.plus_millis(LOOKAHEAD_MS);
+    let kinds = DUE_COMMANDS.map(|(kind, _)| (kind, 0)).into_iter();
     for (kind, after_ms) in kinds.chain([(DueKind::Telemetry, telemetry_age_ms)]) {
         let KeyRange { from, to } = space.due_until(kind, next.minus_millis(after_ms));
         view.scan(&from, &to, &mut |row, _| {
@@ -140,17 +145,17 @@ fn next_due(space: Space, view: &dyn StateView, now: Timestamp, telemetry_age_ms
 
 /// How far a device's telemetry is older than `age_ms`.
 fn trim(
-    space: Space,
+    space: KeySpace,
     view: &dyn StateView,
     key: &DeviceKey,
-    (Moment { now, steps }, age_ms): (Moment, u64),
+    (SweepTime { now, steps }, age_ms): (SweepTime, u64),
 ) -> io::Result<Option<Command>> {
     let state = rows::load(view, space, key)?;
     let first = state.telemetry.first_seq;
-    let (mut before_seq, mut oldest_at, mut seen) = (first, None, 0);
+    let (mut before_seq, mut oldest_at, mut scanned) = (first, None, 0);
     packs::messages(view, space, key, first, &mut |message| {
-        if steps.passed_ms(message.enqueued_at, now) > age_ms && seen < TRIM_ROWS_MAX {
-            (before_seq, seen) = (message.seq + 1, seen + 1);
+        if steps.elapsed_ms(message.enqueued_at, now) > age_ms && scanned < TRIM_ROWS_MAX {
+            (before_seq, scanned) = (message.seq + 1, scanned + 1);
             return true;
         }
         oldest_at = Some(message.enqueued_at);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::freshness::{CatalogVersion, Freshness};
-use crate::raft::machine::{GroupShared, Rows, CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
+use crate::raft::machine::{GroupShared, RowWriter, CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
 
 /// The fence of one shard during one leadership.
 pub struct CatalogFence {
@@ -80,7 +80,7 @@ impl CatalogFence {
 /// # Errors
 /// The disk failed.
 pub fn clear(shared: &GroupShared) -> io::Result<()> {
-    shared.write(Rows::collect(shared.space(), |rows| {
+    shared.write(RowWriter::collect(shared.space(), |rows| {
         rows.delete(rows.space.extra(CATALOG_VERSION_ROW));
         Ok(())
     })?)

@@ -10,18 +10,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::device::{Answer, Refusal};
+use actors::device::{CommandResponse, Refusal};
 use actors::id::{DeviceKey, NodeId};
-use actors::ports::{CallError, Downlink, Journal, Reply, ReplyTo, Submission, Ticket};
+use actors::ports::{CallError, CallReply, Downlink, EventJournal, ReplyTo, Submission, Ticket};
 use actors::wire::receipt::Receipt;
 use bytes::Bytes;
 use tokio::sync::{mpsc, Notify};
 
-use super::batch::Builder;
+use super::batch::BatchBuilder;
 use super::fence::CatalogFence;
 use super::proposal_scheduler::{ProposalPermit, ProposalScheduler, ProposalSlot};
 use super::reads;
-use crate::raft::group::{always, Group, ProposeError, Proposed};
+use crate::raft::group::{with_drop_guard, ProposeError, ProposeResult, RaftGroup};
 
 /// Proposals of one shard that may be in flight at once. The catalog fence relies on there being one.
 const IN_FLIGHT_MAX: usize = 1;
@@ -31,29 +31,29 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
 /// A leader that has not heard from a quorum takes nothing new: its proposals are made again after
 /// this pause, for this long. They were not appended, and nothing has to be read again.
-const NOT_NOW_PAUSE: Duration = Duration::from_millis(10);
-const NOT_NOW_PATIENCE: Duration = Duration::from_secs(2);
+const NO_QUORUM_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Barriers that may wait for one proposal.
 const BARRIERS_MAX: usize = 1024;
 
 /// Runs once what it was given has been read behind everything submitted before.
-pub type Barrier = Box<dyn FnOnce(Result<(), CallError>) + Send>;
+pub type BarrierCallback = Box<dyn FnOnce(Result<(), CallError>) + Send>;
 
-struct Pending {
+struct PendingItem {
     key: DeviceKey,
     /// Position in the proposal; `None` for an item without events.
     position: Option<u32>,
-    outcome: Result<Answer, Refusal>,
+    outcome: Result<CommandResponse, Refusal>,
     reply: ReplyTo,
     downlinks: Vec<Downlink>,
 }
 
 #[derive(Default)]
-struct Batch {
-    builder: Builder,
-    pending: Vec<Pending>,
-    barriers: Vec<Barrier>,
+struct JournalBatch {
+    builder: BatchBuilder,
+    pending: Vec<PendingItem>,
+    barriers: Vec<BarrierCallback>,
     /// Ticket of the last item.
     last: Ticket,
     /// In place of items: the entry that records the catalog version for the batches behind it.
@@ -62,10 +62,10 @@ struct Batch {
     is_sealed: bool,
 }
 
-impl Batch {
-    fn with_room(bytes: usize) -> Self {
+impl JournalBatch {
+    fn with_capacity(bytes: usize) -> Self {
         Self {
-            builder: Builder::with_room(bytes),
+            builder: BatchBuilder::with_capacity(bytes),
             ..Self::default()
         }
     }
@@ -75,31 +75,31 @@ impl Batch {
     }
 }
 
-struct InFlight {
+struct InFlightProposal {
     id: u64,
-    batch: Batch,
+    batch: JournalBatch,
     proposed: tokio::time::Instant,
     /// `None` for reads.
     payload: Option<Bytes>,
-    result: Option<Proposed>,
+    result: Option<ProposeResult>,
     /// In the round this left with.
     _permit: ProposalPermit,
 }
 
 /// What the flush task and the device actors share.
 pub struct ShardJournal {
-    group: Group,
+    group: RaftGroup,
     downlink: Rc<dyn Fn(Downlink)>,
     fence: OnceCell<Rc<CatalogFence>>,
-    waiting: RefCell<VecDeque<Batch>>,
-    in_flight: RefCell<VecDeque<InFlight>>,
+    waiting: RefCell<VecDeque<JournalBatch>>,
+    in_flight: RefCell<VecDeque<InFlightProposal>>,
     tickets: Cell<u64>,
     settled: Cell<Ticket>,
     /// What the last proposal came to; a guess at the next.
     batch_bytes: Cell<usize>,
     next_id: Cell<u64>,
     /// Nothing new is proposed while leadership is being handed over.
-    held: Cell<bool>,
+    paused: Cell<bool>,
     failed: Cell<bool>,
     work: Arc<Notify>,
     scheduler: Arc<ProposalScheduler>,
@@ -108,7 +108,7 @@ pub struct ShardJournal {
     batch_items: metrics::Histogram,
 }
 
-impl Journal for ShardJournal {
+impl EventJournal for ShardJournal {
     fn submit(&self, item: Submission) -> Ticket {
         let ticket = Ticket(self.tickets.get() + 1);
         self.tickets.set(ticket.0);
@@ -119,13 +119,13 @@ impl Journal for ShardJournal {
         let mut waiting = self.waiting.borrow_mut();
         // Whoever waits has woken the task already, and it has asked for a permit.
         let is_first = waiting.is_empty();
-        if waiting.back().is_none_or(Batch::is_full) {
-            waiting.push_back(Batch::with_room(self.batch_bytes.get()));
+        if waiting.back().is_none_or(JournalBatch::is_full) {
+            waiting.push_back(JournalBatch::with_capacity(self.batch_bytes.get()));
         }
         let batch = waiting.back_mut().expect("one was pushed if there was none");
         let position =
             (!item.events.is_empty()).then(|| batch.builder.push(&item.key, item.prev_version, item.at, &item.events));
-        batch.pending.push(Pending {
+        batch.pending.push(PendingItem {
             key: item.key,
             position,
             outcome: item.outcome,
@@ -145,7 +145,7 @@ impl Journal for ShardJournal {
 }
 
 impl ShardJournal {
-    pub fn new(group: Group, scheduler: Arc<ProposalScheduler>, downlink: Rc<dyn Fn(Downlink)>) -> Rc<Self> {
+    pub fn new(group: RaftGroup, scheduler: Arc<ProposalScheduler>, downlink: Rc<dyn Fn(Downlink)>) -> Rc<Self> {
         let work = Arc::new(Notify::new());
         Rc::new(Self {
             group,
@@ -157,7 +157,7 @@ impl ShardJournal {
             settled: Cell::default(),
             batch_bytes: Cell::default(),
             next_id: Cell::new(0),
-            held: Cell::new(false),
+            paused: Cell::new(false),
             failed: Cell::new(false),
             slot: ProposalSlot::new(work.clone()),
             work,
@@ -174,13 +174,13 @@ impl ShardJournal {
 
     /// Runs `done` once everything submitted so far has been answered and this node is known to
     /// lead still.
-    pub fn barrier(&self, done: Barrier) {
+    pub fn barrier(&self, done: BarrierCallback) {
         if self.failed.get() {
             return done(Err(self.not_leader(None)));
         }
         let mut waiting = self.waiting.borrow_mut();
         if waiting.is_empty() {
-            waiting.push_back(Batch::default());
+            waiting.push_back(JournalBatch::default());
         }
         let batch = waiting.back_mut().expect("one was pushed if there was none");
         if batch.barriers.len() >= BARRIERS_MAX {
@@ -194,13 +194,13 @@ impl ShardJournal {
     }
 
     /// Stops proposing (or goes on). What is submitted meanwhile waits.
-    pub fn hold(&self, held: bool) {
-        self.held.set(held);
+    pub fn set_paused(&self, paused: bool) {
+        self.paused.set(paused);
         self.work.notify_one();
     }
 
     /// Leadership is lost: what waits was not committed, what is in flight ends as its proposal does.
-    pub fn give_up(&self) {
+    pub fn on_leadership_lost(&self) {
         self.fail(None);
     }
 
@@ -218,18 +218,18 @@ impl ShardJournal {
     /// Proposes and settles until the journal has failed or is dropped by everyone else; runs on
     /// the shard's arbiter. Returns when nothing more will be answered here.
     pub async fn run(self: Rc<Self>, mut stop: tokio::sync::watch::Receiver<bool>) {
-        let (tx, mut results) = mpsc::unbounded_channel::<(u64, Proposed)>();
+        let (tx, mut results) = mpsc::unbounded_channel::<(u64, ProposeResult)>();
         loop {
-            self.propose_what_fits(&tx).await;
+            self.propose_waiting(&tx).await;
             if self.failed.get() && self.is_idle() {
                 return;
             }
             tokio::select! {
                 biased;
                 Some((id, result)) = results.recv() => {
-                    self.note(id, result, &tx);
+                    self.record_result(id, result, &tx);
                     while let Ok((id, result)) = results.try_recv() {
-                        self.note(id, result, &tx);
+                        self.record_result(id, result, &tx);
                     }
                     self.settle();
                 }
@@ -242,14 +242,14 @@ impl ShardJournal {
         }
     }
 
-    async fn propose_what_fits(&self, tx: &mpsc::UnboundedSender<(u64, Proposed)>) {
+    async fn propose_waiting(&self, tx: &mpsc::UnboundedSender<(u64, ProposeResult)>) {
         while self.in_flight.borrow().len() < IN_FLIGHT_MAX {
             let permit = self.slot.take();
-            if self.held.get() || self.failed.get() || self.waiting.borrow().is_empty() {
+            if self.paused.get() || self.failed.get() || self.waiting.borrow().is_empty() {
                 return;
             }
             let Some(permit) = permit else {
-                return self.scheduler.ask(&self.slot);
+                return self.scheduler.request_permit(&self.slot);
             };
             let Some(batch) = self.next_batch() else {
                 return;
@@ -259,7 +259,7 @@ impl ShardJournal {
     }
 
     /// The first waiting batch, or the fence entry that has to precede it.
-    fn next_batch(&self) -> Option<Batch> {
+    fn next_batch(&self) -> Option<JournalBatch> {
         let mut waiting = self.waiting.borrow_mut();
         let first = waiting.front()?;
         let fence = self
@@ -270,22 +270,27 @@ impl ShardJournal {
             return waiting.pop_front();
         };
         waiting.iter_mut().for_each(|batch| batch.is_sealed = true);
-        Some(Batch {
+        Some(JournalBatch {
             fence_entry: Some(entry),
-            ..Batch::default()
+            ..JournalBatch::default()
         })
     }
 
-    async fn propose(&self, mut batch: Batch, permit: ProposalPermit, tx: mpsc::UnboundedSender<(u64, Proposed)>) {
+    async fn propose(
+        &self,
+        mut batch: JournalBatch,
+        permit: ProposalPermit,
+        tx: mpsc::UnboundedSender<(u64, ProposeResult)>,
+    ) {
         let id = self.next_id.get();
         self.next_id.set(id + 1);
         self.batch_bytes.set(batch.builder.len_bytes());
         let payload = (!batch.builder.is_empty()).then(|| batch.builder.take());
         let payload = payload.or_else(|| batch.fence_entry.clone());
         self.batch_items.record(batch.pending.len() as f64);
-        permit.carries(batch.pending.len());
+        permit.record_messages(batch.pending.len());
         let proposed = tokio::time::Instant::now();
-        self.in_flight.borrow_mut().push_back(InFlight {
+        self.in_flight.borrow_mut().push_back(InFlightProposal {
             id,
             batch,
             proposed,
@@ -301,17 +306,17 @@ impl ShardJournal {
         };
         #[cfg(feature = "planted")]
         if payload.is_some() && actors::planted::is(actors::planted::Planted::AckBeforeQuorum) {
-            self.lose_patience(id, planted_tx);
+            self.ack_before_quorum(id, planted_tx);
         }
         match payload {
             Some(payload) => self.group.propose(payload, done).await,
             None => {
                 // Only reads: no entry is needed, only the certainty that this node still leads.
                 let group = self.group.clone();
-                let done = always(done);
+                let done = with_drop_guard(done);
                 tokio::task::spawn_local(crate::raft::group::seeded(id, async move {
                     done(match group.read_index().await {
-                        Ok(()) => Ok(crate::raft::group::Committed {
+                        Ok(()) => Ok(crate::raft::group::CommitOutcome {
                             at: Default::default(),
                             mismatched: Vec::new(),
                             quarantined: Vec::new(),
@@ -325,18 +330,18 @@ impl ShardJournal {
 
     /// Says of a proposal, after a moment, that it is committed.
     #[cfg(feature = "planted")]
-    fn lose_patience(&self, id: u64, tx: mpsc::UnboundedSender<(u64, Proposed)>) {
+    fn ack_before_quorum(&self, id: u64, tx: mpsc::UnboundedSender<(u64, ProposeResult)>) {
         let group = self.group.clone();
         tokio::task::spawn_local(crate::raft::group::seeded(id, async move {
             tokio::time::sleep(Duration::from_millis(150)).await;
-            let at = crate::raft::machine::Position {
+            let at = crate::raft::machine::RaftPosition {
                 term: group.role().term,
                 index: group.applied_index() + 1,
             };
             let (mismatched, quarantined) = (Vec::new(), Vec::new());
             let _ = tx.send((
                 id,
-                Ok(crate::raft::group::Committed {
+                Ok(crate::raft::group::CommitOutcome {
                     at,
                     mismatched,
                     quarantined,
@@ -345,18 +350,23 @@ impl ShardJournal {
         }));
     }
 
-    fn note(self: &Rc<Self>, id: u64, result: Proposed, tx: &mpsc::UnboundedSender<(u64, Proposed)>) {
+    fn record_result(
+        self: &Rc<Self>,
+        id: u64,
+        result: ProposeResult,
+        tx: &mpsc::UnboundedSender<(u64, ProposeResult)>,
+    ) {
         let mut in_flight = self.in_flight.borrow_mut();
         let Some(flight) = in_flight.iter_mut().find(|f| f.id == id) else {
             return;
         };
         match &flight.payload {
             Some(payload)
-                if result == Err(ProposeError::NotNow)
+                if result == Err(ProposeError::LeaseExpired)
                     && !self.failed.get()
-                    && flight.proposed.elapsed() < NOT_NOW_PATIENCE =>
+                    && flight.proposed.elapsed() < NO_QUORUM_TIMEOUT =>
             {
-                self.propose_again(id, payload.clone(), tx.clone());
+                self.retry_proposal(id, payload.clone(), tx.clone());
             }
             _ => flight.result = Some(result),
         }
@@ -364,10 +374,10 @@ impl ShardJournal {
 
     /// Shortly, unless leadership has been lost by then: what was decided for one term must not be
     /// proposed in the next.
-    fn propose_again(self: &Rc<Self>, id: u64, payload: Bytes, tx: mpsc::UnboundedSender<(u64, Proposed)>) {
+    fn retry_proposal(self: &Rc<Self>, id: u64, payload: Bytes, tx: mpsc::UnboundedSender<(u64, ProposeResult)>) {
         let journal = self.clone();
         tokio::task::spawn_local(crate::raft::group::seeded(id, async move {
-            tokio::time::sleep(NOT_NOW_PAUSE).await;
+            tokio::time::sleep(NO_QUORUM_RETRY_INTERVAL).await;
             let done = move |result| {
                 let _ = tx.send((id, result));
             };
@@ -391,22 +401,22 @@ impl ShardJournal {
             self.replicate_seconds.record(flight.proposed.elapsed().as_secs_f64());
             let last = flight.batch.last;
             match flight.result.expect("checked above") {
-                Ok(committed) => self.answer(flight.batch, &committed),
-                Err(error) => self.answer_failed(flight.batch, &error),
+                Ok(committed) => self.reply_committed(flight.batch, &committed),
+                Err(error) => self.reply_failed(flight.batch, &error),
             }
             self.settled.set(self.settled.get().max(last));
         }
     }
 
-    fn answer(&self, batch: Batch, committed: &crate::raft::group::Committed) {
+    fn reply_committed(&self, batch: JournalBatch, committed: &crate::raft::group::CommitOutcome) {
         if !committed.mismatched.is_empty() || !committed.quarantined.is_empty() {
             self.fail(Some(self.group.node));
         }
         // After a failure, what was only read may rest on events that never happened.
-        let torn = self.failed.get();
+        let has_failed = self.failed.get();
         for pending in batch.pending {
             match pending.position {
-                None if torn => pending.reply.send(Err(self.not_leader(None))),
+                None if has_failed => pending.reply.send(Err(self.not_leader(None))),
                 Some(position) if committed.quarantined.contains(&position) => {
                     pending.reply.send(Err(CallError::Unknown))
                 }
@@ -414,47 +424,52 @@ impl ShardJournal {
                 Some(position) if committed.mismatched.contains(&position) => {
                     pending.reply.send(Err(self.not_leader(None)));
                 }
-                position => self.answer_one(pending, position.map(|_| committed.at)),
+                position => self.reply_one(pending, position.map(|_| committed.at)),
             }
         }
         for barrier in batch.barriers {
-            barrier(if torn { Err(self.not_leader(None)) } else { Ok(()) });
+            barrier(if has_failed { Err(self.not_leader(None)) } else { Ok(()) });
         }
     }
 
-    fn answer_one(&self, pending: Pending, at: Option<crate::raft::machine::Position>) {
-        let Pending {
+    fn reply_one(&self, pending: PendingItem, at: Option<crate::raft::machine::RaftPosition>) {
+        let PendingItem {
             key,
             outcome,
             reply,
             downlinks,
             ..
         } = pending;
-        for note in downlinks {
-            (self.downlink)(note);
+        for downlink in downlinks {
+            (self.downlink)(downlink);
         }
         reply.send(match outcome {
             Ok(answer) => {
                 let receipt = self.receipt(&key, &answer, at);
-                Ok(Reply { answer, receipt })
+                Ok(CallReply { answer, receipt })
             }
             Err(refusal) => Err(CallError::Refused(refusal)),
         });
     }
 
-    fn receipt(&self, key: &DeviceKey, answer: &Answer, at: Option<crate::raft::machine::Position>) -> Option<Receipt> {
+    fn receipt(
+        &self,
+        key: &DeviceKey,
+        answer: &CommandResponse,
+        at: Option<crate::raft::machine::RaftPosition>,
+    ) -> Option<Receipt> {
         let shard = self.group.shard;
         match (answer, at) {
             // Acknowledged again: the evidence is of the first time.
-            (Answer::Telemetry { seq, repeated: true }, _) if *seq > 0 => {
+            (CommandResponse::Telemetry { seq, repeated: true }, _) if *seq > 0 => {
                 reads::receipt_of(&self.group.shared, key, *seq).unwrap_or_else(|error| {
                     // It is acknowledged all the same: it was committed.
                     tracing::error!(device = %key, %error, "no evidence can be read");
                     None
                 })
             }
-            (Answer::Telemetry { repeated: true, .. }, _) | (_, None) => None,
-            (Answer::Telemetry { seq, .. }, Some(at)) => Some(Receipt {
+            (CommandResponse::Telemetry { repeated: true, .. }, _) | (_, None) => None,
+            (CommandResponse::Telemetry { seq, .. }, Some(at)) => Some(Receipt {
                 shard,
                 term: at.term,
                 index: at.index,
@@ -469,10 +484,10 @@ impl ShardJournal {
         }
     }
 
-    fn answer_failed(&self, batch: Batch, error: &ProposeError) {
+    fn reply_failed(&self, batch: JournalBatch, error: &ProposeError) {
         let leader = match error {
             ProposeError::Rejected { leader } => *leader,
-            ProposeError::NotNow | ProposeError::Unknown => None,
+            ProposeError::LeaseExpired | ProposeError::Unknown => None,
         };
         // A read that could not be confirmed says nothing about what was written.
         if batch.fence_entry.is_some() || batch.pending.iter().any(|pending| pending.position.is_some()) {
@@ -480,8 +495,8 @@ impl ShardJournal {
         }
         let unknown = *error == ProposeError::Unknown;
         for pending in batch.pending {
-            let maybe = unknown && pending.position.is_some();
-            pending.reply.send(Err(if maybe {
+            let may_have_committed = unknown && pending.position.is_some();
+            pending.reply.send(Err(if may_have_committed {
                 CallError::Unknown
             } else {
                 self.not_leader(leader)
@@ -513,7 +528,7 @@ impl ShardJournal {
                 Some(Err(error)) => error,
                 _ => ProposeError::Unknown,
             };
-            self.answer_failed(flight.batch, &error);
+            self.reply_failed(flight.batch, &error);
         }
         self.settled.set(Ticket(self.tickets.get()));
     }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use actors::ports::CallError;
 
 use super::batch;
-use crate::api::{Interest, LiveEntry, LiveItem, LivePage, LiveQuery};
-use crate::raft::group::{Group, Logged};
+use crate::api::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};
+use crate::raft::group::{PlainLogEntry, RaftGroup};
 use crate::raft::machine::PAYLOAD_APP;
 
 /// Entries one page looks at.
@@ -24,7 +24,7 @@ pub const WAIT_MAX: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// `Unknown`: the log cannot be read.
-pub async fn page(group: &Group, query: &LiveQuery) -> Result<LivePage, CallError> {
+pub async fn page(group: &RaftGroup, query: &LiveQuery) -> Result<LivePage, CallError> {
     group.admit_reader().await;
     let Some(after) = query.after else {
         return Ok(start(group));
@@ -58,15 +58,15 @@ pub async fn page(group: &Group, query: &LiveQuery) -> Result<LivePage, CallErro
     Ok(page)
 }
 
-fn read(group: &Group, (from, to): (u64, u64), bytes_max: usize) -> Result<Vec<Logged>, CallError> {
-    group.logged(from, to, bytes_max).map_err(|error| {
+fn read(group: &RaftGroup, (from, to): (u64, u64), bytes_max: usize) -> Result<Vec<PlainLogEntry>, CallError> {
+    group.log_entries(from, to, bytes_max).map_err(|error| {
         tracing::error!(shard = %group.shard, %error, "the log cannot be read for a watcher");
         CallError::Unknown
     })
 }
 
 /// Where a watcher begins that wants nothing of the past.
-fn start(group: &Group) -> LivePage {
+fn start(group: &RaftGroup) -> LivePage {
     let role = group.role();
     let (through, term) = group
         .shared
@@ -79,7 +79,7 @@ fn start(group: &Group) -> LivePage {
     }
 }
 
-fn fill(page: &mut LivePage, group: &Group, entries: Vec<Logged>, interest: &Interest) {
+fn fill(page: &mut LivePage, group: &RaftGroup, entries: Vec<PlainLogEntry>, interest: &WatchFilter) {
     let first = entries.first().map_or(0, |entry| entry.index);
     if first > page.through + 1 {
         page.gap = true;
@@ -101,7 +101,7 @@ fn fill(page: &mut LivePage, group: &Group, entries: Vec<Logged>, interest: &Int
     }
 }
 
-fn items_of(group: &Group, entry: &Logged, interest: &Interest) -> Vec<LiveItem> {
+fn items_of(group: &RaftGroup, entry: &PlainLogEntry, interest: &WatchFilter) -> Vec<LiveItem> {
     let payload = match &entry.payload {
         Some(payload) if payload.first() == Some(&PAYLOAD_APP) => &payload[1..],
         _ => return Vec::new(),
@@ -109,7 +109,7 @@ fn items_of(group: &Group, entry: &Logged, interest: &Interest) -> Vec<LiveItem>
     let mismatched = group.shared.mismatched_at(entry.index);
     let items = (0u32..).zip(batch::items(payload).flatten());
     items
-        .filter(|(position, item)| interest.wants(&item.key) && !mismatched.contains(position))
+        .filter(|(position, item)| interest.matches(&item.key) && !mismatched.contains(position))
         .map(|(position, item)| LiveItem {
             position,
             key: item.key,
@@ -122,7 +122,7 @@ fn items_of(group: &Group, entry: &Logged, interest: &Interest) -> Vec<LiveItem>
 
 /// Whether this replica can tell watchers what happens. One that is still being copied to has applied nothing
 /// for a while, and then leaves out what came in between.
-pub fn tells(group: &Group) -> bool {
+pub fn serves_watchers(group: &RaftGroup) -> bool {
     group.voters().contains(&group.node)
 }
 
@@ -130,17 +130,17 @@ pub fn tells(group: &Group) -> bool {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::testing::fleet::Fleet;
-    use crate::testing::replicas::{propose, Replicas};
+    use crate::testing::fleet::TestFleet;
+    use crate::testing::replicas::{propose, TestReplicaSet};
     use crate::testing::{run, SHARD};
     use crate::transport::tests::harness::eventually;
 
     #[test]
-    fn what_was_purged_is_one_gap() {
+    fn purged_entries_are_reported_as_one_gap() {
         run(async {
-            let replicas = Replicas::start(1).await;
+            let replicas = TestReplicaSet::start(1).await;
             let replica = replicas.leader().await;
-            let (group, mut fleet) = (&replica.group, Fleet::default());
+            let (group, mut fleet) = (&replica.group, TestFleet::default());
             let mut outcomes = Vec::new();
             for _ in 0..1_500 {
                 outcomes.push(propose(group, fleet.report("lamp", vec![1])).await);
@@ -149,7 +149,7 @@ mod tests {
                 outcome.await.unwrap().unwrap();
             }
             replica.flush().await;
-            let purged = || group.logged(0, 3 * ENTRIES_MAX, 1).unwrap().is_empty();
+            let purged = || group.log_entries(0, 3 * ENTRIES_MAX, 1).unwrap().is_empty();
             eventually("the log is purged", purged).await;
 
             let (mut after, mut gaps) = (0, Vec::new());
@@ -159,7 +159,7 @@ mod tests {
                     after: Some(after),
                     through: u64::MAX,
                     wait_ms: 0,
-                    interest: Interest::default(),
+                    interest: WatchFilter::default(),
                 };
                 let page = page(group, &query).await.unwrap();
                 assert!(page.through > after, "it goes on");
@@ -171,11 +171,11 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_is_still_copied_to_is_not_asked() {
+    fn learner_does_not_serve_watchers() {
         run(async {
-            let replicas = Replicas::start_voting(2, 1).await;
-            let telling = replicas.all.iter().map(|replica| tells(&replica.group));
-            assert_eq!(telling.collect::<Vec<_>>(), [true, false]);
+            let replicas = TestReplicaSet::start_voting(2, 1).await;
+            let serving = replicas.all.iter().map(|replica| serves_watchers(&replica.group));
+            assert_eq!(serving.collect::<Vec<_>>(), [true, false]);
         });
     }
 }

@@ -5,7 +5,8 @@
 use std::io;
 
 use actors::device::{
-    DeadLetter, DeviceState, Event, Message, MessageQueued, Messages, MessagesView, Outcome, Queued, TakenMessage,
+    CloudToDeviceMessage, DeadLetterEntry, DeliveryOutcome, DeviceState, Event, MessageQueueState, MessageQueued,
+    MessagesView, QueuedMessage, TakenMessage,
 };
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
@@ -13,30 +14,30 @@ use actors::wire::codec;
 use actors::wire::receipt::Receipt;
 use serde::{Deserialize, Serialize};
 
-use super::rows::{invalid, Get};
+use super::rows::{invalid, RowSource};
 use crate::api::{FeedbackPage, FeedbackRow, MessagePage, MessageQuery, MessageRow, MessageSelection, MessageState};
-use crate::raft::machine::{GroupShared, Position, Rows};
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::raft::machine::{GroupShared, RaftPosition, RowWriter};
+use crate::storage::keys::{self, KeyRange, KeySpace};
 
 /// Bytes of content of one page; it holds at least one message.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Serialize)]
 struct ContentRef<'a> {
-    position: Position,
-    message: &'a Message,
+    position: RaftPosition,
+    message: &'a CloudToDeviceMessage,
 }
 
 #[derive(Deserialize)]
-struct Content {
-    position: Position,
-    message: Message,
+struct StoredMessageContent {
+    position: RaftPosition,
+    message: CloudToDeviceMessage,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Feedback {
+struct StoredFeedback {
     message_id: String,
-    outcome: Outcome,
+    outcome: DeliveryOutcome,
     at: Timestamp,
     enqueued_at: Timestamp,
     deliveries: u16,
@@ -44,13 +45,13 @@ struct Feedback {
 
 /// What an event does to the rows of messages besides the head; told before it is applied, written
 /// after.
-pub enum Effect<'a> {
+pub enum MessageRowEffect<'a> {
     Stored(&'a MessageQueued),
     Ended {
-        queued: Queued,
-        outcome: Outcome,
+        queued: QueuedMessage,
+        outcome: DeliveryOutcome,
         seq: u64,
-        kept: bool,
+        is_retained: bool,
     },
     Dropped {
         row: u64,
@@ -60,58 +61,60 @@ pub enum Effect<'a> {
         before: u64,
     },
     /// The head alone.
-    Moved,
-    Forgotten,
+    HeadOnly,
+    AllDeleted,
 }
 
 /// `None` when the event leaves messages alone, or does not fit.
-pub fn effect<'a>(state: &DeviceState, event: &'a Event) -> Option<Effect<'a>> {
+pub fn effect<'a>(state: &DeviceState, event: &'a Event) -> Option<MessageRowEffect<'a>> {
     Some(match event {
-        Event::MessageQueued(queued) => Effect::Stored(queued),
+        Event::MessageQueued(queued) => MessageRowEffect::Stored(queued),
         Event::MessageEnded {
             number,
             outcome,
             feedback_seq,
-            kept,
-        } => Effect::Ended {
+            is_dead_lettered: is_retained,
+        } => MessageRowEffect::Ended {
             queued: state.messages().queued(*number)?.clone(),
             outcome: *outcome,
             seq: *feedback_seq,
-            kept: *kept,
+            is_retained: *is_retained,
         },
-        Event::DeadLetterDropped { number } => Effect::Dropped {
+        Event::DeadLetterDropped { number } => MessageRowEffect::Dropped {
             row: state.messages().dead_letter(*number)?.row,
         },
-        Event::FeedbackTrimmed { before_seq } => Effect::FeedbackTrimmed {
+        Event::FeedbackTrimmed { before_seq } => MessageRowEffect::FeedbackTrimmed {
             from: state.messages().trimmed_feedback.saturating_add(1),
             before: *before_seq,
         },
-        Event::MessageSent { .. } | Event::DeadLetterReplayed { .. } | Event::MessagesNudged { .. } => Effect::Moved,
-        Event::DeviceDeleted if state.messages.is_some() => Effect::Forgotten,
+        Event::MessageSent { .. } | Event::DeadLetterReplayed { .. } | Event::DeliveryReminded { .. } => {
+            MessageRowEffect::HeadOnly
+        }
+        Event::DeviceDeleted if state.messages.is_some() => MessageRowEffect::AllDeleted,
         _ => return None,
     })
 }
 
-impl Effect<'_> {
+impl MessageRowEffect<'_> {
     /// `(at, position)`: when the leader decided, and where it stands in the log.
-    pub fn write(self, (at, position): (Timestamp, Position), key: &DeviceKey, rows: &mut Rows<'_>) {
+    pub fn write(self, (at, position): (Timestamp, RaftPosition), key: &DeviceKey, rows: &mut RowWriter<'_>) {
         let space = rows.space;
         match self {
-            Effect::Stored(queued) => {
+            MessageRowEffect::Stored(queued) => {
                 let message = &queued.message;
                 let content = codec::encode(&ContentRef { position, message });
                 rows.put(space.message(key, queued.number), content);
             }
-            Effect::Ended {
+            MessageRowEffect::Ended {
                 queued,
                 outcome,
                 seq,
-                kept,
+                is_retained,
             } => {
-                if !kept {
+                if !is_retained {
                     rows.delete(space.message(key, queued.row));
                 }
-                let feedback = Feedback {
+                let feedback = StoredFeedback {
                     message_id: queued.id.into(),
                     outcome,
                     at,
@@ -120,13 +123,13 @@ impl Effect<'_> {
                 };
                 rows.put(space.feedback(key, seq), codec::encode(&feedback));
             }
-            Effect::Dropped { row } => rows.delete(space.message(key, row)),
-            Effect::FeedbackTrimmed { from, before } => rows.delete_range(KeyRange {
+            MessageRowEffect::Dropped { row } => rows.delete(space.message(key, row)),
+            MessageRowEffect::FeedbackTrimmed { from, before } => rows.delete_range(KeyRange {
                 from: space.feedback(key, from),
                 to: space.feedback(key, before),
             }),
-            Effect::Moved => {}
-            Effect::Forgotten => {
+            MessageRowEffect::HeadOnly => {}
+            MessageRowEffect::AllDeleted => {
                 rows.delete_range(space.messages_of(key));
                 rows.delete_range(space.feedback_of(key));
             }
@@ -135,7 +138,7 @@ impl Effect<'_> {
 }
 
 /// Writes the head as it is after an item's events.
-pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut Rows<'_>) {
+pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let row = rows.space.message_queue(key);
     match state.messages.as_deref() {
         Some(messages) => rows.put(row, codec::encode(messages)),
@@ -145,7 +148,7 @@ pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut Rows<'_>) {
 
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn load_head(from: &(impl Get + ?Sized), space: Space, key: &DeviceKey) -> io::Result<Messages> {
+pub fn load_head(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) -> io::Result<MessageQueueState> {
     let bytes = from.get(&space.message_queue(key))?;
     let bytes = bytes.ok_or_else(|| invalid("the head of a message queue is missing"))?;
     codec::decode(&bytes).map_err(invalid)
@@ -174,7 +177,7 @@ pub fn contents(
     shared: &GroupShared,
     key: &DeviceKey,
     taken: Vec<TakenMessage>,
-) -> io::Result<Vec<(TakenMessage, Message)>> {
+) -> io::Result<Vec<(TakenMessage, CloudToDeviceMessage)>> {
     let (space, view) = shared.pinned()?;
     let mut found = Vec::with_capacity(taken.len());
     for taken in taken {
@@ -185,7 +188,12 @@ pub fn contents(
     Ok(found)
 }
 
-fn content(from: &(impl Get + ?Sized), space: Space, key: &DeviceKey, row: u64) -> io::Result<Option<Content>> {
+fn content(
+    from: &(impl RowSource + ?Sized),
+    space: KeySpace,
+    key: &DeviceKey,
+    row: u64,
+) -> io::Result<Option<StoredMessageContent>> {
     let bytes = from.get(&space.message(key, row))?;
     bytes.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
 }
@@ -232,7 +240,7 @@ pub fn page(
     Ok(page)
 }
 
-struct Entry {
+struct MessageListEntry {
     number: u64,
     row: u64,
     state: MessageState,
@@ -241,7 +249,7 @@ struct Entry {
     deliveries: u16,
 }
 
-fn entries(head: MessagesView, which: &MessageSelection) -> impl Iterator<Item = Entry> {
+fn entries(head: MessagesView, which: &MessageSelection) -> impl Iterator<Item = MessageListEntry> {
     let live = head.live;
     let (queue, dead) = match which {
         MessageSelection::Queue => (head.queue, Vec::new()),
@@ -257,12 +265,12 @@ fn entries(head: MessagesView, which: &MessageSelection) -> impl Iterator<Item =
             (queue, dead)
         }
     };
-    let queue = queue.into_iter().map(move |queued| of_queued(&queued, live));
-    queue.chain(dead.into_iter().map(|letter| of_dead(&letter)))
+    let queue = queue.into_iter().map(move |queued| queued_entry(&queued, live));
+    queue.chain(dead.into_iter().map(|letter| dead_letter_entry(&letter)))
 }
 
-fn of_queued(queued: &Queued, live: Option<u64>) -> Entry {
-    Entry {
+fn queued_entry(queued: &QueuedMessage, live: Option<u64>) -> MessageListEntry {
+    MessageListEntry {
         number: queued.number,
         row: queued.row,
         state: if live == Some(queued.generation) {
@@ -276,8 +284,8 @@ fn of_queued(queued: &Queued, live: Option<u64>) -> Entry {
     }
 }
 
-fn of_dead(letter: &DeadLetter) -> Entry {
-    Entry {
+fn dead_letter_entry(letter: &DeadLetterEntry) -> MessageListEntry {
+    MessageListEntry {
         number: letter.number,
         row: letter.row,
         state: MessageState::Dead {
@@ -299,13 +307,13 @@ pub fn feedback(shared: &GroupShared, key: &DeviceKey, after_seq: u64, limit: u3
     let KeyRange { from, to } = space.feedback_from(key, after_seq.saturating_add(1));
     let limit = limit.clamp(1, 1000) as usize;
     let mut page = FeedbackPage::default();
-    let mut damaged = None;
+    let mut corruption = None;
     view.scan(&from, &to, &mut |row, value| {
         if page.rows.len() == limit {
             page.next = page.rows.last().map(|row: &FeedbackRow| row.seq);
             return false;
         }
-        let decoded = codec::decode::<Feedback>(value).map_err(invalid);
+        let decoded = codec::decode::<StoredFeedback>(value).map_err(invalid);
         match (keys::parse_feedback_seq(row), decoded) {
             (Some(seq), Ok(feedback)) => {
                 page.rows.push(FeedbackRow {
@@ -319,14 +327,14 @@ pub fn feedback(shared: &GroupShared, key: &DeviceKey, after_seq: u64, limit: u3
                 true
             }
             (_, Err(error)) => {
-                damaged = Some(error);
+                corruption = Some(error);
                 false
             }
             (None, _) => {
-                damaged = Some(invalid("feedback key cannot be read"));
+                corruption = Some(invalid("feedback key cannot be read"));
                 false
             }
         }
     })?;
-    damaged.map_or(Ok(page), Err)
+    corruption.map_or(Ok(page), Err)
 }

@@ -1,6 +1,6 @@
 //! Records when a replica knew no leader, so that silence rules do not blame devices for that time.
 
-use actors::rules::{Outage, Outages};
+use actors::rules::{Outage, RecentOutages};
 use actors::time::{Clock, Timestamp};
 
 #[derive(Default)]
@@ -25,12 +25,12 @@ impl OutageTracker {
     }
 
     /// For a leader that begins to serve now.
-    pub fn at_takeover(&self, clock: &dyn Clock) -> Outages {
+    pub fn at_takeover(&self, clock: &dyn Clock) -> RecentOutages {
         let downtime = clock.downtime().map(|(from, end)| Outage {
             end,
             duration_ms: end.0.saturating_sub(from.0),
         });
-        Outages {
+        RecentOutages {
             takeover: Outage {
                 end: clock.now(),
                 duration_ms: 0,

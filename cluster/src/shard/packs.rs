@@ -4,7 +4,7 @@
 
 use std::io;
 
-use actors::device::Telemetry;
+use actors::device::TelemetryMessage;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
 use actors::wire::codec;
@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::rows;
 use crate::api::TelemetryRow;
-use crate::raft::machine::{Position, Rows};
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::raft::machine::{RaftPosition, RowWriter};
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// A pack of this many bytes takes no more messages.
@@ -22,22 +22,22 @@ const PACK_BYTES_MAX: usize = 32 * 1024;
 /// About what a pack of one message has beside it.
 const FRAMING_BYTES: usize = 48;
 /// A pack begins with room for at most so many messages like its first: room does not count as held back.
-const GUESSED_MAX: usize = 64;
+const PREALLOCATED_MESSAGES_MAX: usize = 64;
 
 #[derive(Serialize)]
-struct MessageRef<'a> {
+struct PackedMessageRef<'a> {
     at: Timestamp,
-    position: Position,
+    position: RaftPosition,
     will: bool,
-    telemetry: &'a Telemetry,
+    telemetry: &'a TelemetryMessage,
 }
 
 #[derive(Deserialize)]
-struct Message {
+struct PackedMessage {
     at: Timestamp,
-    position: Position,
+    position: RaftPosition,
     will: bool,
-    telemetry: Telemetry,
+    telemetry: TelemetryMessage,
 }
 
 /// The newest messages of a device, not yet in the store: consecutive, oldest first.
@@ -47,7 +47,7 @@ pub struct OpenPack {
     bytes: Vec<u8>,
     count: u32,
     /// What the last pack came to; a guess at the next, since growing costs copies.
-    former_bytes: u32,
+    previous_bytes: u32,
 }
 
 impl OpenPack {
@@ -59,21 +59,22 @@ impl OpenPack {
     pub fn push(
         &mut self,
         key: &DeviceKey,
-        (seq, at, position, will): (u64, Timestamp, Position, bool),
-        telemetry: &Telemetry,
-        rows: &mut Rows<'_>,
-        also: impl FnOnce(&[u8]),
+        (seq, at, position, will): (u64, Timestamp, RaftPosition, bool),
+        telemetry: &TelemetryMessage,
+        rows: &mut RowWriter<'_>,
+        on_encoded: impl FnOnce(&[u8]),
     ) {
         #[cfg(feature = "planted")]
         if self.last_seq().is_some_and(|last| seq <= last) {
             self.close(key, rows);
         }
         if self.bytes.is_empty() {
-            let (one, guess) = (telemetry.bytes() + FRAMING_BYTES, self.former_bytes as usize * 5 / 4);
-            self.bytes.reserve_exact(guess.clamp(one, one * GUESSED_MAX));
+            let (one, guess) = (telemetry.bytes() + FRAMING_BYTES, self.previous_bytes as usize * 5 / 4);
+            self.bytes
+                .reserve_exact(guess.clamp(one, one * PREALLOCATED_MESSAGES_MAX));
             self.bytes.extend_from_slice(&seq.to_be_bytes());
         }
-        let message = MessageRef {
+        let message = PackedMessageRef {
             at,
             position,
             will,
@@ -81,7 +82,7 @@ impl OpenPack {
         };
         let before = self.bytes.len();
         codec::encode_into(&mut self.bytes, &message);
-        also(&self.bytes[before..]);
+        on_encoded(&self.bytes[before..]);
         self.count += 1;
         if self.bytes.len() >= PACK_BYTES_MAX {
             self.close(key, rows);
@@ -89,10 +90,10 @@ impl OpenPack {
     }
 
     /// What is in it becomes a row.
-    pub fn close(&mut self, key: &DeviceKey, rows: &mut Rows<'_>) {
+    pub fn close(&mut self, key: &DeviceKey, rows: &mut RowWriter<'_>) {
         let Some(last_seq) = self.last_seq() else { return };
         let value = std::mem::take(self).bytes;
-        self.former_bytes = value.len().min(PACK_BYTES_MAX) as u32;
+        self.previous_bytes = value.len().min(PACK_BYTES_MAX) as u32;
         rows.put(rows.space.telemetry(key, last_seq), value);
     }
 
@@ -102,14 +103,14 @@ impl OpenPack {
     }
 
     /// Messages below `before_seq` will not be wanted any more.
-    pub fn forget_below(&mut self, before_seq: u64) {
+    pub fn discard_below(&mut self, before_seq: u64) {
         if self.last_seq().is_some_and(|last| last < before_seq) {
             *self = Self::default();
         }
     }
 }
 
-fn damaged(what: impl std::fmt::Display) -> io::Error {
+fn corrupt(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("telemetry cannot be read: {what}"))
 }
 
@@ -117,15 +118,15 @@ fn damaged(what: impl std::fmt::Display) -> io::Error {
 fn unpack<'a>(
     row_key: &[u8],
     value: &'a [u8],
-    each: &mut dyn FnMut(u64, Message, &'a [u8]) -> bool,
+    each: &mut dyn FnMut(u64, PackedMessage, &'a [u8]) -> bool,
 ) -> io::Result<bool> {
-    let last = keys::parse_telemetry_seq(row_key).ok_or_else(|| damaged("its key"))?;
+    let last = keys::parse_telemetry_seq(row_key).ok_or_else(|| corrupt("its key"))?;
     let (first, mut rest) = value
         .split_first_chunk()
-        .ok_or_else(|| damaged("a pack is too short"))?;
+        .ok_or_else(|| corrupt("a pack is too short"))?;
     let mut seq = u64::from_be_bytes(*first);
     while !rest.is_empty() {
-        let (message, used) = codec::decode_prefix::<Message>(rest).map_err(damaged)?;
+        let (message, used) = codec::decode_prefix::<PackedMessage>(rest).map_err(corrupt)?;
         let (encoded, after) = rest.split_at(used);
         if !each(seq, message, encoded) {
             return Ok(false);
@@ -133,7 +134,7 @@ fn unpack<'a>(
         (seq, rest) = (seq + 1, after);
     }
     if seq != last + 1 {
-        return Err(damaged(format!("a pack ends before seq {seq} instead of after {last}")));
+        return Err(corrupt(format!("a pack ends before seq {seq} instead of after {last}")));
     }
     Ok(true)
 }
@@ -145,7 +146,7 @@ fn unpack<'a>(
 /// The disk failed or holds damaged bytes.
 pub fn messages(
     view: &dyn StateView,
-    space: Space,
+    space: KeySpace,
     key: &DeviceKey,
     seq: u64,
     each: &mut dyn FnMut(TelemetryRow) -> bool,
@@ -161,7 +162,7 @@ pub fn messages(
     result.map(|_| ())
 }
 
-fn row(shard: ShardId, seq: u64, message: Message) -> TelemetryRow {
+fn row(shard: ShardId, seq: u64, message: PackedMessage) -> TelemetryRow {
     let receipt = Receipt {
         shard,
         term: message.position.term,
@@ -177,22 +178,26 @@ fn row(shard: ShardId, seq: u64, message: Message) -> TelemetryRow {
     }
 }
 
-/// [`crate::raft::machine::Telling`] of a shard: message by message, as if each had a row.
+/// [`crate::raft::machine::CanonicalScan`] of a shard: message by message, as if each had a row.
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn tell(view: &dyn StateView, space: Space, tell: &mut dyn FnMut(&[u8], &[u8])) -> io::Result<()> {
+pub fn visit_canonical_rows(
+    view: &dyn StateView,
+    space: KeySpace,
+    visit_canonical_rows: &mut dyn FnMut(&[u8], &[u8]),
+) -> io::Result<()> {
     let KeyRange { from, to } = space.all();
-    let mut kept_from: Option<(DeviceKey, u64)> = None;
+    let mut retained_from: Option<(DeviceKey, u64)> = None;
     let mut result = Ok(true);
     view.scan(&from, &to, &mut |row_key, value| {
         let Some(key) = keys::parse_telemetry_device(row_key) else {
-            if !keys::is_of_replica(row_key) {
-                tell(row_key, value);
+            if !keys::is_replica_local(row_key) {
+                visit_canonical_rows(row_key, value);
             }
             return true;
         };
-        let first = match &kept_from {
+        let first = match &retained_from {
             Some((known, first)) if *known == key => *first,
             _ => match rows::load(view, space, &key) {
                 Ok(state) => state.telemetry.first_seq,
@@ -204,11 +209,11 @@ pub fn tell(view: &dyn StateView, space: Space, tell: &mut dyn FnMut(&[u8], &[u8
         };
         result = unpack(row_key, value, &mut |seq, _, encoded| {
             if seq >= first {
-                tell(&space.telemetry(&key, seq), encoded);
+                visit_canonical_rows(&space.telemetry(&key, seq), encoded);
             }
             true
         });
-        kept_from = Some((key, first));
+        retained_from = Some((key, first));
         result.is_ok()
     })?;
     result.map(|_| ())

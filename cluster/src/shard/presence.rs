@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use actors::device::{CloseCause, Command};
-use actors::id::{DeviceKey, Gateway};
+use actors::id::{DeviceKey, GatewayId};
 
 use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::keys::{self, KeyRange};
@@ -16,23 +16,23 @@ const GATEWAYS_MAX: usize = 256;
 
 /// What this node knows of a gateway's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GatewayLife {
+pub enum GatewayLiveness {
     Alive,
     /// Not heard of; it may be alive behind a broken network.
-    Silent,
+    Unreachable,
     /// The process has ended: another run of the same node is known.
-    Gone,
+    Exited,
 }
 
 /// Remembers since when each gateway has been silent.
 #[derive(Default)]
-pub struct Presence {
-    silent_since_ms: BTreeMap<Gateway, u64>,
+pub struct GatewayLossDetector {
+    unreachable_since_ms: BTreeMap<GatewayId, u64>,
     /// An applied index, and all gateways that held sessions at it.
-    found: Option<(u64, Vec<Gateway>)>,
+    found: Option<(u64, Vec<GatewayId>)>,
 }
 
-impl Presence {
+impl GatewayLossDetector {
     /// Sessions of gateways that are gone, or silent for longer than the grace period.
     ///
     /// # Errors
@@ -42,18 +42,18 @@ impl Presence {
         shared: &GroupShared,
         now_ms: u64,
         grace_ms: u64,
-        life: &dyn Fn(Gateway) -> GatewayLife,
+        liveness: &dyn Fn(GatewayId) -> GatewayLiveness,
     ) -> io::Result<Vec<(DeviceKey, Command)>> {
         let applied = shared.with_meta(GroupMeta::applied_index);
         let mut lost = Vec::new();
-        let is_alive = |gateway: &Gateway| life(*gateway) == GatewayLife::Alive;
+        let is_alive = |gateway: &GatewayId| liveness(*gateway) == GatewayLiveness::Alive;
         if matches!(&self.found, Some((at, all)) if *at == applied && all.iter().all(is_alive)) {
-            self.silent_since_ms.clear();
+            self.unreachable_since_ms.clear();
             return Ok(lost);
         }
         let (space, view) = shared.pinned()?;
         let mut found = Vec::new();
-        let mut known = BTreeMap::new();
+        let mut unreachable = BTreeMap::new();
         let KeyRange { mut from, to } = space.gateways();
         for _ in 0..GATEWAYS_MAX {
             let mut first = None;
@@ -64,16 +64,16 @@ impl Presence {
             let Some((gateway, _)) = first else { break };
             found.push(gateway);
             let KeyRange { from: start, to: end } = space.gateway_of(gateway);
-            let over = match life(gateway) {
-                GatewayLife::Alive => false,
-                GatewayLife::Gone => true,
-                GatewayLife::Silent => {
-                    let since = *self.silent_since_ms.get(&gateway).unwrap_or(&now_ms);
-                    known.insert(gateway, since);
+            let is_lost = match liveness(gateway) {
+                GatewayLiveness::Alive => false,
+                GatewayLiveness::Exited => true,
+                GatewayLiveness::Unreachable => {
+                    let since = *self.unreachable_since_ms.get(&gateway).unwrap_or(&now_ms);
+                    unreachable.insert(gateway, since);
                     now_ms.saturating_sub(since) >= grace_ms
                 }
             };
-            if over {
+            if is_lost {
                 view.scan(&start, &end, &mut |row, value| {
                     if let (Some((_, key)), Ok(generation)) = (keys::parse_gateway(row), <[u8; 8]>::try_from(value)) {
                         let generation = u64::from_be_bytes(generation);
@@ -90,7 +90,7 @@ impl Presence {
             }
             from = end;
         }
-        self.silent_since_ms = known;
+        self.unreachable_since_ms = unreachable;
         self.found = Some((applied, found));
         Ok(lost)
     }

@@ -15,44 +15,44 @@ use tokio::time::Instant;
 /// How long a round may keep the next one waiting.
 const ROUND_MAX: Duration = Duration::from_millis(20);
 /// The pause after a round, as a share of what it took: the busier the machine, the longer.
-const GAP_SHARE: u32 = 2;
+const GAP_DIVISOR: u32 = 2;
 /// Longest pause after a round.
 const GAP_MAX: Duration = Duration::from_millis(10);
 /// A shorter pause is none: timers are not finer.
 const GAP_MIN: Duration = Duration::from_millis(1);
 /// A round that carried so many messages is followed by a pause of [`GAP_BUSY`] at least: others are
 /// about to come, and what they share costs more than they do.
-const BUSY: usize = 8;
+const BUSY_MESSAGES: usize = 8;
 const GAP_BUSY: Duration = Duration::from_millis(3);
 
 /// One per node, shared by its arbiters.
 #[derive(Default)]
 pub struct ProposalScheduler {
-    state: Mutex<State>,
+    state: Mutex<RoundState>,
 }
 
 #[derive(Default)]
-struct State {
+struct RoundState {
     /// The present round, from 1.
     round: u64,
-    began: Option<Instant>,
+    started_at: Option<Instant>,
     /// Its proposals without an outcome.
     open: usize,
     /// What the former round took.
-    took: Duration,
-    over: Option<Instant>,
+    last_duration: Duration,
+    ended_at: Option<Instant>,
     /// Messages of the present round.
-    carried: usize,
-    asked: Vec<Arc<ProposalSlot>>,
+    message_count: usize,
+    requested: Vec<Arc<ProposalSlot>>,
     /// The next round is about to begin.
-    called: bool,
+    is_scheduled: bool,
 }
 
-impl State {
+impl RoundState {
     /// The pause that the former round calls for.
     fn gap(&self) -> Duration {
-        let gap = (self.took / GAP_SHARE).min(GAP_MAX);
-        if self.carried >= BUSY {
+        let gap = (self.last_duration / GAP_DIVISOR).min(GAP_MAX);
+        if self.message_count >= BUSY_MESSAGES {
             gap.max(GAP_BUSY)
         } else {
             gap
@@ -62,13 +62,13 @@ impl State {
 
 /// The place of one journal in the rounds.
 pub struct ProposalSlot {
-    held: Mutex<Held>,
+    slot_state: Mutex<SlotState>,
     wake: Arc<Notify>,
 }
 
 #[derive(Default)]
-struct Held {
-    asked: bool,
+struct SlotState {
+    requested: bool,
     permit: Option<ProposalPermit>,
 }
 
@@ -80,8 +80,8 @@ pub struct ProposalPermit {
 
 impl ProposalPermit {
     /// How many messages the proposal brings along.
-    pub fn carries(&self, messages: usize) {
-        self.scheduler.carries(self.round, messages);
+    pub fn record_messages(&self, messages: usize) {
+        self.scheduler.record_messages(self.round, messages);
     }
 }
 
@@ -89,13 +89,13 @@ impl ProposalSlot {
     /// `wake` is notified when a permit is there.
     pub fn new(wake: Arc<Notify>) -> Arc<Self> {
         Arc::new(Self {
-            held: Mutex::default(),
+            slot_state: Mutex::default(),
             wake,
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().expect("no holder of this lock panics")
+    fn lock(&self) -> MutexGuard<'_, SlotState> {
+        self.slot_state.lock().expect("no holder of this lock panics")
     }
 
     pub fn take(&self) -> Option<ProposalPermit> {
@@ -104,70 +104,72 @@ impl ProposalSlot {
 }
 
 impl ProposalScheduler {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, RoundState> {
         self.state.lock().expect("no holder of this lock panics")
     }
 
     /// Asks for a permit in the next round; `slot` holds the permit once the round begins.
-    pub fn ask(self: &Arc<Self>, slot: &Arc<ProposalSlot>) {
+    pub fn request_permit(self: &Arc<Self>, slot: &Arc<ProposalSlot>) {
         {
-            let mut held = slot.lock();
-            if held.asked || held.permit.is_some() {
+            let mut slot_state = slot.lock();
+            if slot_state.requested || slot_state.permit.is_some() {
                 return;
             }
-            held.asked = true;
+            slot_state.requested = true;
         }
         let mut state = self.lock();
-        state.asked.push(slot.clone());
+        state.requested.push(slot.clone());
         if state.open == 0 {
-            self.call(&mut state);
-        } else if state.asked.len() == 1 {
-            let at = state.began.map_or_else(Instant::now, |began| began + ROUND_MAX);
-            self.begin_at(at, state.round);
+            self.schedule_next(&mut state);
+        } else if state.requested.len() == 1 {
+            let at = state
+                .started_at
+                .map_or_else(Instant::now, |started_at| started_at + ROUND_MAX);
+            self.start_at(at, state.round);
         }
     }
 
     /// Has the next round begun after the pause that the former one calls for.
-    fn call(self: &Arc<Self>, state: &mut State) {
-        if state.called {
+    fn schedule_next(self: &Arc<Self>, state: &mut RoundState) {
+        if state.is_scheduled {
             return;
         }
-        state.called = true;
+        state.is_scheduled = true;
         let gap = state.gap();
-        let at = match state.over {
-            Some(over) if gap >= GAP_MIN => over + gap,
+        let at = match state.ended_at {
+            Some(ended_at) if gap >= GAP_MIN => ended_at + gap,
             _ => Instant::now(),
         };
-        self.begin_at(at, state.round);
+        self.start_at(at, state.round);
     }
 
     /// In a task of its own, so that whoever is ready in this turn of the loop comes along.
-    fn begin_at(self: &Arc<Self>, at: Instant, former: u64) {
+    fn start_at(self: &Arc<Self>, at: Instant, previous: u64) {
         let scheduler = self.clone();
         tokio::spawn(async move {
             if at > Instant::now() {
                 tokio::time::sleep_until(at).await;
             }
-            scheduler.begin(former);
+            scheduler.start_round(previous);
         });
     }
 
     /// Begins the round after `former`, unless it has begun.
-    fn begin(self: &Arc<Self>, former: u64) {
+    fn start_round(self: &Arc<Self>, previous: u64) {
         let (round, slots) = {
             let mut state = self.lock();
-            if state.round != former {
+            if state.round != previous {
                 return;
             }
-            state.called = false;
-            if state.asked.is_empty() {
+            state.is_scheduled = false;
+            if state.requested.is_empty() {
                 return;
             }
             state.round += 1;
-            state.began = Some(Instant::now());
-            state.open = state.asked.len();
-            state.carried = 0;
-            (state.round, std::mem::take(&mut state.asked))
+            state.started_at = Some(Instant::now());
+            state.open = state.requested.len();
+            state.message_count = 0;
+            (state.round, std::mem::take(&mut state.requested))
         };
         for slot in slots {
             let permit = ProposalPermit {
@@ -175,9 +177,9 @@ impl ProposalScheduler {
                 round,
             };
             {
-                let mut held = slot.lock();
-                held.asked = false;
-                held.permit = Some(permit);
+                let mut slot_state = slot.lock();
+                slot_state.requested = false;
+                slot_state.permit = Some(permit);
             }
             slot.wake.notify_one();
         }
@@ -187,19 +189,19 @@ impl ProposalScheduler {
     /// Rounds of all nodes fall into step that way.
     pub fn nudge(self: &Arc<Self>) {
         let state = self.lock();
-        if state.called && state.open == 0 && !state.asked.is_empty() {
-            self.begin_at(Instant::now(), state.round);
+        if state.is_scheduled && state.open == 0 && !state.requested.is_empty() {
+            self.start_at(Instant::now(), state.round);
         }
     }
 
-    fn carries(&self, round: u64, messages: usize) {
+    fn record_messages(&self, round: u64, messages: usize) {
         let mut state = self.lock();
         if state.round == round {
-            state.carried += messages;
+            state.message_count += messages;
         }
     }
 
-    fn ended(self: &Arc<Self>, round: u64) {
+    fn on_proposal_done(self: &Arc<Self>, round: u64) {
         let mut state = self.lock();
         // A straggler of a round that was not waited for.
         if state.round != round {
@@ -210,17 +212,17 @@ impl ProposalScheduler {
             return;
         }
         let now = Instant::now();
-        state.took = state.began.map_or(Duration::ZERO, |began| now - began);
-        state.over = Some(now);
-        if !state.asked.is_empty() {
-            self.call(&mut state);
+        state.last_duration = state.started_at.map_or(Duration::ZERO, |started_at| now - started_at);
+        state.ended_at = Some(now);
+        if !state.requested.is_empty() {
+            self.schedule_next(&mut state);
         }
     }
 }
 
 impl Drop for ProposalPermit {
     fn drop(&mut self) {
-        self.scheduler.ended(self.round);
+        self.scheduler.on_proposal_done(self.round);
     }
 }
 
@@ -244,7 +246,7 @@ mod tests {
 
     /// The present round takes no time, however long the test's thread is preempted.
     fn stop_clock(scheduler: &ProposalScheduler) {
-        scheduler.lock().began = Some(Instant::now() + Duration::from_secs(3600));
+        scheduler.lock().started_at = Some(Instant::now() + Duration::from_secs(3600));
     }
 
     /// Whatever needs no timer has happened.
@@ -255,10 +257,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn while_nothing_is_in_flight_nobody_waits_for_a_timer() {
+    async fn idle_scheduler_grants_without_timer() {
         let (scheduler, [slot]) = (Arc::new(ProposalScheduler::default()), slots());
         for _ in 0..100 {
-            scheduler.ask(&slot);
+            scheduler.request_permit(&slot);
             settle().await;
             stop_clock(&scheduler);
             assert!(slot.take().is_some());
@@ -266,14 +268,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_leaves_together_when_the_round_is_over() {
+    async fn waiting_slots_share_the_next_round() {
         let (scheduler, [first, second, third]) = (Arc::new(ProposalScheduler::default()), slots());
-        scheduler.ask(&first);
+        scheduler.request_permit(&first);
         let open = permit(&first).await;
         stop_clock(&scheduler);
-        scheduler.ask(&second);
-        scheduler.ask(&third);
-        scheduler.ask(&second);
+        scheduler.request_permit(&second);
+        scheduler.request_permit(&third);
+        scheduler.request_permit(&second);
         settle().await;
         assert!(second.take().is_none() && third.take().is_none());
         drop(open);
@@ -283,27 +285,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_round_of_many_is_followed_by_a_pause_that_a_peers_round_ends() {
+    async fn peer_round_ends_pause_after_busy_round() {
         let (scheduler, [first, second]) = (Arc::new(ProposalScheduler::default()), slots());
-        scheduler.ask(&first);
+        scheduler.request_permit(&first);
         let open = permit(&first).await;
-        open.carries(BUSY - 1);
+        open.record_messages(BUSY_MESSAGES - 1);
         assert!(scheduler.lock().gap() < GAP_BUSY);
-        open.carries(1);
+        open.record_messages(1);
         assert!(scheduler.lock().gap() >= GAP_BUSY);
         drop(open);
-        scheduler.ask(&second);
+        scheduler.request_permit(&second);
         scheduler.nudge();
         settle().await;
         assert!(second.take().is_some());
     }
 
     #[tokio::test]
-    async fn a_slow_shard_holds_nobody_up_for_good() {
+    async fn slow_shard_does_not_block_others() {
         let (scheduler, [slow, other]) = (Arc::new(ProposalScheduler::default()), slots());
-        scheduler.ask(&slow);
+        scheduler.request_permit(&slow);
         let stuck = permit(&slow).await;
-        scheduler.ask(&other);
+        scheduler.request_permit(&other);
         let permit = permit(&other).await;
         drop(stuck);
         assert_eq!(scheduler.lock().open, 1, "a straggler must not end a later round");
@@ -312,12 +314,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_journal_that_is_gone_keeps_no_permit() {
+    async fn dropped_journal_releases_its_permit() {
         let (scheduler, [first, second]) = (Arc::new(ProposalScheduler::default()), slots());
-        scheduler.ask(&first);
+        scheduler.request_permit(&first);
         drop(first);
         settle().await;
-        scheduler.ask(&second);
+        scheduler.request_permit(&second);
         settle().await;
         assert!(second.take().is_some());
     }

@@ -3,28 +3,28 @@
 
 use std::io;
 
-use actors::device::{answer, Answer, Command};
+use actors::device::{answer, Command, CommandResponse};
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use actors::wire::codec;
 use actors::wire::receipt::Receipt;
 
 use super::rows::invalid;
-use super::search::{self, Ground, Search};
+use super::search::{self, DeviceSearch, SearchContext};
 use super::{messages, packs, rows};
 use crate::api::{
     CountQuery, DeviceCount, DevicePage, DeviceQuery, FoundDevice, FoundPage, ReceiptState, TelemetryPage,
     TelemetryQuery, TelemetryRow,
 };
 use crate::raft::machine::{GroupMeta, GroupShared};
-use crate::storage::keys::{self, Space};
+use crate::storage::keys::{self, KeySpace};
 use crate::storage::StateView;
 
 /// Rows one request may look at when a filter passes over most of them.
 pub const SCAN_ROWS_MAX: usize = 20_000;
 /// How far the time of a message may fall behind that of one before it: another leader stamped it, or a clock was
 /// corrected.
-const CLOCKS_APART_MS: u64 = 3 * 3_600_000;
+const CLOCK_SKEW_MAX_MS: u64 = 3 * 3_600_000;
 /// Bytes of one page.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -34,24 +34,24 @@ const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The disk failed or holds damaged bytes.
 pub fn telemetry(shared: &GroupShared, key: &DeviceKey, query: &TelemetryQuery) -> io::Result<TelemetryPage> {
     let (space, view) = shared.pinned()?;
-    let kept = rows::load(&*view, space, key)?.telemetry;
+    let retained = rows::load(&*view, space, key)?.telemetry;
     let limit = query.limit.clamp(1, 1000) as usize;
     let mut page = TelemetryPage {
         rows: Vec::new(),
         next: None,
     };
-    let (mut bytes, mut seen, mut last) = (0, 0, 0);
-    let mut start = query.after_seq.saturating_add(1).max(kept.first_seq);
+    let (mut bytes, mut scanned, mut last) = (0, 0, 0);
+    let mut start = query.after_seq.saturating_add(1).max(retained.first_seq);
     if let Some(from) = query.from {
-        start = first_since(&*view, space, key, (start, kept.last_seq), from)?;
+        start = first_since(&*view, space, key, (start, retained.last_seq), from)?;
     }
-    let end = query.to.map(|to| to.plus_millis(CLOCKS_APART_MS));
+    let end = query.to.map(|to| to.plus_millis(CLOCK_SKEW_MAX_MS));
     packs::messages(&*view, space, key, start, &mut |row| {
-        if page.rows.len() == limit || bytes > PAGE_BYTES_MAX || seen == SCAN_ROWS_MAX {
+        if page.rows.len() == limit || bytes > PAGE_BYTES_MAX || scanned == SCAN_ROWS_MAX {
             page.next = Some(last);
             return false;
         }
-        (seen, last) = (seen + 1, row.seq);
+        (scanned, last) = (scanned + 1, row.seq);
         let at = row.enqueued_at;
         if end.is_some_and(|end| at >= end) {
             return false;
@@ -69,12 +69,12 @@ pub fn telemetry(shared: &GroupShared, key: &DeviceKey, query: &TelemetryQuery) 
 /// the seq but for what clocks of leaders are apart.
 fn first_since(
     view: &dyn StateView,
-    space: Space,
+    space: KeySpace,
     key: &DeviceKey,
     (first, last): (u64, u64),
     since: Timestamp,
 ) -> io::Result<u64> {
-    let since = Timestamp(since.0.saturating_sub(CLOCKS_APART_MS));
+    let since = Timestamp(since.0.saturating_sub(CLOCK_SKEW_MAX_MS));
     let (mut low, mut high) = (first, last.saturating_add(1).max(first));
     while low < high {
         let middle = low + (high - low) / 2;
@@ -98,15 +98,19 @@ fn first_since(
 /// As [`telemetry`].
 pub fn devices(shared: &GroupShared, query: &DeviceQuery, work_max: usize) -> io::Result<DevicePage> {
     let (space, view) = shared.pinned()?;
-    find(ground(shared, space, &*view)?, query, None, work_max).map(DevicePage::from)
+    find(search_context(shared, space, &*view)?, query, None, work_max).map(DevicePage::from)
 }
 
 /// Where to look for devices in a view of the replica.
 ///
 /// # Errors
 /// As [`telemetry`].
-pub fn ground<'a>(shared: &'a GroupShared, space: Space, view: &'a dyn StateView) -> io::Result<Ground<'a>> {
-    Ok(Ground {
+pub fn search_context<'a>(
+    shared: &'a GroupShared,
+    space: KeySpace,
+    view: &'a dyn StateView,
+) -> io::Result<SearchContext<'a>> {
+    Ok(SearchContext {
         space,
         view,
         index: &shared.index,
@@ -119,14 +123,14 @@ pub fn ground<'a>(shared: &'a GroupShared, space: Space, view: &'a dyn StateView
 /// # Errors
 /// As [`telemetry`].
 pub fn find(
-    ground: Ground<'_>,
+    search_context: SearchContext<'_>,
     query: &DeviceQuery,
     twin_bytes: Option<usize>,
     work_max: usize,
 ) -> io::Result<FoundPage> {
-    let Ground { space, view, as_of, .. } = ground;
+    let SearchContext { space, view, as_of, .. } = search_context;
     let limit = query.limit.clamp(1, 1000) as usize;
-    let search = Search {
+    let search = DeviceSearch {
         tenant: query.tenant,
         after: query.after.as_ref(),
         filter: query.filter.as_ref(),
@@ -134,7 +138,7 @@ pub fn find(
         work_max,
     };
     let mut found = Vec::new();
-    let next = search::search(ground, &search, &mut |device| {
+    let next = search::search(search_context, &search, &mut |device| {
         found.push(device);
         found.len() < limit
     })?;
@@ -145,11 +149,11 @@ pub fn find(
     };
     let mut bytes = 0;
     for device in found {
-        if twin_bytes.is_some_and(|most| bytes > most) {
+        if twin_bytes.is_some_and(|limit_bytes| bytes > limit_bytes) {
             page.next = page.devices.last().map(|device| device.view.id.clone());
             break;
         }
-        let device = whole(view, space, device, twin_bytes.is_some())?;
+        let device = complete_device(view, space, device, twin_bytes.is_some())?;
         bytes += device.twin_bytes();
         page.devices.push(device);
     }
@@ -157,8 +161,13 @@ pub fn find(
 }
 
 /// With what lies in other rows.
-fn whole(view: &dyn StateView, space: Space, found: search::Found, with_twin: bool) -> io::Result<FoundDevice> {
-    let search::Found {
+fn complete_device(
+    view: &dyn StateView,
+    space: KeySpace,
+    found: search::DeviceMatch,
+    with_twin: bool,
+) -> io::Result<FoundDevice> {
+    let search::DeviceMatch {
         key,
         view: mut device,
         has_queue,
@@ -171,8 +180,8 @@ fn whole(view: &dyn StateView, space: Space, found: search::Found, with_twin: bo
     let mut twin = None;
     if with_twin {
         let state = rows::load(view, space, &key)?;
-        if let Answer::Twin(told) = answer(&key.device, &state, &state, &Command::ReadTwin, &[]) {
-            twin = Some(*told);
+        if let CommandResponse::Twin(twin_view) = answer(&key.device, &state, &state, &Command::ReadTwin, &[]) {
+            twin = Some(*twin_view);
         }
     }
     Ok(FoundDevice { view: device, twin })
@@ -182,8 +191,8 @@ fn whole(view: &dyn StateView, space: Space, found: search::Found, with_twin: bo
 ///
 /// # Errors
 /// As [`telemetry`].
-pub fn count(ground: Ground<'_>, query: &CountQuery, work_max: usize) -> io::Result<DeviceCount> {
-    let search = Search {
+pub fn count(search_context: SearchContext<'_>, query: &CountQuery, work_max: usize) -> io::Result<DeviceCount> {
+    let search = DeviceSearch {
         tenant: query.tenant,
         after: query.after.as_ref(),
         filter: query.filter.as_ref(),
@@ -191,10 +200,10 @@ pub fn count(ground: Ground<'_>, query: &CountQuery, work_max: usize) -> io::Res
         work_max,
     };
     let mut tally = DeviceCount {
-        as_of: vec![ground.as_of],
+        as_of: vec![search_context.as_of],
         ..DeviceCount::default()
     };
-    tally.next = search::search(ground, &search, &mut |device| {
+    tally.next = search::search(search_context, &search, &mut |device| {
         tally.add(device.labels, 1);
         true
     })?;
@@ -202,7 +211,7 @@ pub fn count(ground: Ground<'_>, query: &CountQuery, work_max: usize) -> io::Res
 }
 
 /// The last entry of the log whose effect a view has.
-fn applied_in(view: &dyn StateView, space: Space) -> io::Result<u64> {
+fn applied_in(view: &dyn StateView, space: KeySpace) -> io::Result<u64> {
     let Some(bytes) = view.get(&keys::meta(space.shard))? else {
         return Ok(0);
     };
@@ -227,7 +236,7 @@ pub fn receipt_of(shared: &GroupShared, key: &DeviceKey, seq: u64) -> io::Result
     Ok(row_of(&*view, space, key, seq)?.map(|row| row.receipt))
 }
 
-fn row_of(view: &dyn StateView, space: Space, key: &DeviceKey, seq: u64) -> io::Result<Option<TelemetryRow>> {
+fn row_of(view: &dyn StateView, space: KeySpace, key: &DeviceKey, seq: u64) -> io::Result<Option<TelemetryRow>> {
     let mut found = None;
     packs::messages(view, space, key, seq, &mut |row| {
         found = (row.seq == seq).then_some(row);

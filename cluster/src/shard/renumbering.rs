@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::cache::StateCache;
 use super::messages;
-use super::rows::{self, invalid, Indexed};
-use crate::feed::Feeds;
-use crate::raft::group::Group;
-use crate::raft::machine::Rows;
-use crate::storage::keys::{self, KeyRange, Space};
+use super::rows::{self, invalid, DeviceIndexEntries};
+use crate::feed::FeedWriter;
+use crate::raft::group::RaftGroup;
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 /// Exists while the shard is not completely renumbered.
@@ -37,7 +37,7 @@ pub struct Renumbering {
 
 impl Renumbering {
     /// Marks a restored shard.
-    pub fn request(rows: &mut Rows<'_>, restores: u64) {
+    pub fn request(rows: &mut RowWriter<'_>, restores: u64) {
         rows.put(rows.space.extra(ROW), codec::encode(&Self { next: None, restores }));
     }
 
@@ -45,7 +45,7 @@ impl Renumbering {
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn read(store: &dyn StateStore, space: Space) -> io::Result<Option<Self>> {
+    pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Option<Self>> {
         let row = store.get(&space.extra(ROW))?;
         row.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
     }
@@ -61,8 +61,8 @@ impl Renumbering {
     pub(super) fn step(
         self,
         now: Timestamp,
-        (store, cache, feeds): (&dyn StateStore, &mut StateCache, &mut Feeds),
-        rows: &mut Rows<'_>,
+        (store, cache, feeds): (&dyn StateStore, &mut StateCache, &mut FeedWriter),
+        rows: &mut RowWriter<'_>,
     ) -> io::Result<Option<Self>> {
         let (space, view, restores) = (rows.space, store.view(), self.restores);
         let KeyRange { mut from, to } = space.devices();
@@ -79,24 +79,24 @@ impl Renumbering {
         let next = (devices.len() > DEVICES_MAX).then(|| devices.pop()).flatten();
         for key in &devices {
             let load = || rows::load(store, space, key);
-            cache.with(key, load, |held| {
-                (renumber(&*view, key, &mut held.state, (now, restores), rows), true)
+            cache.with(key, load, |cached| {
+                (renumber(&*view, key, &mut cached.state, (now, restores), rows), true)
             })??;
         }
-        let rest = next.map(|next| Self {
+        let remaining = next.map(|next| Self {
             next: Some(next),
             restores,
         });
-        match &rest {
-            Some(rest) => rows.put(space.extra(ROW), codec::encode(rest)),
+        match &remaining {
+            Some(remaining) => rows.put(space.extra(ROW), codec::encode(remaining)),
             None => rows.delete(space.extra(ROW)),
         }
-        Ok(rest)
+        Ok(remaining)
     }
 }
 
 /// Has the shard renumbered if a restore marked it. `false`: this node does not lead it, or its disk failed.
-pub async fn complete(group: &Group, clock: &dyn Clock) -> bool {
+pub async fn complete(group: &RaftGroup, clock: &dyn Clock) -> bool {
     match Renumbering::read(&*group.shared.store, group.shared.space()) {
         Ok(None) => return true,
         Ok(Some(_)) => {}
@@ -121,11 +121,11 @@ fn renumber(
     key: &DeviceKey,
     state: &mut DeviceState,
     (now, restores): (Timestamp, u64),
-    rows: &mut Rows<'_>,
+    rows: &mut RowWriter<'_>,
 ) -> io::Result<()> {
-    let before = Indexed::of(state);
+    let before = DeviceIndexEntries::of(state);
     state.restored(now, restores);
-    before.update(&Indexed::of(state), key, rows);
+    before.update(&DeviceIndexEntries::of(state), key, rows);
     let Some(queue) = state.messages.as_deref_mut().filter(|queue| queue.last_feedback > 0) else {
         return Ok(());
     };

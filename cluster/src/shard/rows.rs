@@ -3,14 +3,14 @@
 
 use std::io;
 
-use actors::device::{DeviceState, Due, Section};
-use actors::id::{DeviceKey, Gateway};
+use actors::device::{DeviceDeadlines, DeviceState, TwinSection};
+use actors::id::{DeviceKey, GatewayId};
 use actors::time::Timestamp;
 use actors::wire::codec;
 
 use super::messages;
-use crate::raft::machine::Rows;
-use crate::storage::keys::{DueKind, DueRow, Space};
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::{DueKind, DueRow, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 /// About the row of a device with a session, without its windows.
@@ -24,14 +24,14 @@ pub fn encode_core(state: &mut DeviceState) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PLAIN_CORE_BYTES + state.windows.heap_bytes());
     codec::encode_into(&mut bytes, state);
     state.twin.put_documents(documents);
-    if let (Some(kept), Some(queue)) = (state.messages.as_deref_mut(), queue) {
-        *kept = queue;
+    if let (Some(slot), Some(queue)) = (state.messages.as_deref_mut(), queue) {
+        *slot = queue;
     }
     bytes
 }
 
 /// Writes the list of rejected messages, or deletes it with its device.
-pub fn write_rejections(state: &DeviceState, key: &DeviceKey, rows: &mut Rows<'_>) {
+pub fn write_rejections(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let row = rows.space.rejections(key);
     match &state.rejections {
         Some(list) => rows.put(row, codec::encode(list)),
@@ -44,17 +44,17 @@ pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
 }
 
 /// Reads rows from the store or from a view of it.
-pub trait Get {
+pub trait RowSource {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 }
 
-impl Get for dyn StateStore {
+impl RowSource for dyn StateStore {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         StateStore::get(self, key)
     }
 }
 
-impl Get for dyn StateView {
+impl RowSource for dyn StateView {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         StateView::get(self, key)
     }
@@ -64,12 +64,12 @@ impl Get for dyn StateView {
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn load(from: &(impl Get + ?Sized), space: Space, key: &DeviceKey) -> io::Result<DeviceState> {
+pub fn load(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) -> io::Result<DeviceState> {
     let Some(bytes) = from.get(&space.device(key))? else {
         return Ok(DeviceState::default());
     };
     let mut state: DeviceState = codec::decode(&bytes).map_err(invalid)?;
-    for section in Section::ALL {
+    for section in TwinSection::ALL {
         if state.twin.section(section).version == 0 {
             continue;
         }
@@ -81,8 +81,8 @@ pub fn load(from: &(impl Get + ?Sized), space: Space, key: &DeviceKey) -> io::Re
     if let Some(queue) = state.messages.as_deref_mut() {
         *queue = messages::load_head(from, space, key)?;
     }
-    if let Some(bytes) = from.get(&space.shares(key))? {
-        state.shares = Some(super::shares::decode_head(&bytes).map_err(invalid)?);
+    if let Some(bytes) = from.get(&space.job_state(key))? {
+        state.jobs = Some(super::job_executions::decode_head(&bytes).map_err(invalid)?);
     }
     if let Some(bytes) = from.get(&space.rejections(key))? {
         state.rejections = Some(codec::decode(&bytes).map_err(invalid)?);
@@ -95,17 +95,17 @@ pub fn load(from: &(impl Get + ?Sized), space: Space, key: &DeviceKey) -> io::Re
 
 /// What the indexes hold of a device; taken before and after a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Indexed {
-    due: Due,
-    gateway: Option<(Gateway, u64)>,
+pub struct DeviceIndexEntries {
+    due: DeviceDeadlines,
+    gateway: Option<(GatewayId, u64)>,
 }
 
-impl Indexed {
+impl DeviceIndexEntries {
     /// A quarantined device is in no index: nobody may ask it to do anything, again and again.
     pub fn of(state: &DeviceState) -> Self {
         if state.quarantined {
             return Self {
-                due: Due::default(),
+                due: DeviceDeadlines::default(),
                 gateway: None,
             };
         }
@@ -118,30 +118,30 @@ impl Indexed {
         }
     }
 
-    fn dues(&self) -> [(DueKind, Option<Timestamp>); 7] {
+    fn due_times(&self) -> [(DueKind, Option<Timestamp>); 7] {
         [
             (DueKind::SessionExpiry, self.due.session_expiry),
             (DueKind::Will, self.due.will),
             (DueKind::Telemetry, self.due.telemetry_oldest),
             (DueKind::Messages, self.due.messages),
-            (DueKind::Shares, self.due.shares),
+            (DueKind::JobExecutions, self.due.executions),
             (DueKind::Rules, self.due.rules),
-            (DueKind::Notices, self.due.notices),
+            (DueKind::Notifications, self.due.notifications),
         ]
     }
 
     /// Turns the index rows of `self` into those of `after`.
-    pub fn update(&self, after: &Self, key: &DeviceKey, rows: &mut Rows<'_>) {
+    pub fn update(&self, after: &Self, key: &DeviceKey, rows: &mut RowWriter<'_>) {
         if self == after {
             return;
         }
         let space = rows.space;
         let due = |what, at| DueRow {
-            what,
+            kind: what,
             at,
             device: key.clone(),
         };
-        for ((kind, old), (_, new)) in self.dues().into_iter().zip(after.dues()) {
+        for ((kind, old), (_, new)) in self.due_times().into_iter().zip(after.due_times()) {
             if old == new {
                 continue;
             }

@@ -13,47 +13,47 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::device::Command;
-use actors::id::{DeviceKey, Gateway, NodeId, ShardId, TenantId};
+use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, TenantId};
 use actors::level::CurrentLevel;
-use actors::ports::{CallError, Downlink, ReplyTo, Store};
-use actors::shell::{on_this_local_set, HostCounts, HostLimits, HostParts, Rules, ShardHost};
+use actors::ports::{CallError, DeviceStateSource, Downlink, ReplyTo};
+use actors::shell::{local_set_spawner, DeviceActorEnv, HostCounts, HostLimits, HostParts, ShardHost};
 use actors::time::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::due;
 use super::fence::CatalogFence;
-use super::journal::{Barrier, ShardJournal};
+use super::journal::{BarrierCallback, ShardJournal};
 use super::outages::OutageTracker;
-use super::presence::{GatewayLife, Presence};
+use super::presence::{GatewayLiveness, GatewayLossDetector};
 use super::proposal_scheduler::ProposalScheduler;
 use super::rows;
 use super::stages;
 use crate::config::ClusterConfig;
-use crate::fatal::{Fatal, OnFatal};
+use crate::fatal::{FatalError, OnFatal};
 use crate::freshness::Freshness;
-use crate::raft::group::{seeded, Group, Role};
+use crate::raft::group::{seeded, RaftGroup, RaftRole};
 use crate::raft::machine::GroupShared;
-use crate::{feed, grid};
+use crate::{aligned_tick, feed};
 
 /// How often a runtime looks at what time has brought, while something is going on.
 const TICK: Duration = Duration::from_millis(50);
 /// Between a leader's looks into the due and gateway indexes.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Moments within that time that busy shards are dealt to: a sweep settles, and devices wait meanwhile.
-const SWEEP_TURNS: u32 = 20;
+const SWEEP_SLOTS: u32 = 20;
 /// Those for quiet shards, at which the thread is woken anyway.
-const QUIET_SWEEP_TURNS: u32 = 5;
+const IDLE_SWEEP_SLOTS: u32 = 5;
 /// Messages taken from the queue at once.
 const TAKE_MAX: usize = 256;
 /// How long a hand-over may take before this node leads on.
 const TRANSFER_DEADLINE_MS: u64 = 2_000;
 
 /// How long a new leader may take to commit its barrier before callers are sent away.
-const RECOVERY_PATIENCE_MS: u64 = 1_000;
+const RECOVERY_TIMEOUT_MS: u64 = 1_000;
 
 /// Told every change of a group's role.
-pub type RoleChanged = Arc<dyn Fn(ShardId, &Role) + Send + Sync>;
+pub type RoleChanged = Arc<dyn Fn(ShardId, &RaftRole) + Send + Sync>;
 
 /// What a shard's replica can be asked from any thread. A box around each call would cost more than
 /// the room that the few others waste.
@@ -67,13 +67,13 @@ pub enum ShardMsg {
         queued: Option<Instant>,
     },
     /// Reads that need no single device: run behind everything submitted, at the leader.
-    Barrier(Barrier),
+    Barrier(BarrierCallback),
     /// Settle what is pending and hand leadership to `to`.
     Transfer { to: NodeId },
 }
 
 impl ShardMsg {
-    fn refuse(self, error: CallError) {
+    fn reject(self, error: CallError) {
         match self {
             ShardMsg::Call { reply, .. } => reply.send(Err(error)),
             ShardMsg::Barrier(done) => done(Err(error)),
@@ -85,7 +85,7 @@ impl ShardMsg {
 /// Reaches one shard's replica on this node.
 #[derive(Clone)]
 pub struct ShardHandle {
-    pub group: Group,
+    pub group: RaftGroup,
     tx: mpsc::Sender<ShardMsg>,
 }
 
@@ -94,11 +94,11 @@ impl ShardHandle {
         use mpsc::error::TrySendError::{Closed, Full};
         match self.tx.try_send(message) {
             Ok(()) => {}
-            Err(Full(message)) => message.refuse(CallError::Overloaded {
+            Err(Full(message)) => message.reject(CallError::Overloaded {
                 what: "shard queue".into(),
             }),
             Err(Closed(message)) => {
-                message.refuse(CallError::NotLeader {
+                message.reject(CallError::NotLeader {
                     shard: self.group.shard,
                     leader: None,
                 });
@@ -113,7 +113,7 @@ pub struct ShardEnv {
     pub config: ClusterConfig,
     pub clock: Arc<dyn Clock>,
     pub downlink: Arc<dyn Fn(Downlink) + Send + Sync>,
-    pub gateway_life: Arc<dyn Fn(Gateway) -> GatewayLife + Send + Sync>,
+    pub gateway_liveness: Arc<dyn Fn(GatewayId) -> GatewayLiveness + Send + Sync>,
     /// When the shards led here propose.
     pub scheduler: Arc<ProposalScheduler>,
     /// What all nodes can read.
@@ -129,7 +129,7 @@ pub struct ShardEnv {
     /// Called with every change of a group's role.
     pub role_changed: RoleChanged,
     /// Counts commands that exceeded their tenant's share of a shard's queue.
-    pub share_refused: Arc<dyn Fn(TenantId, u64) + Send + Sync>,
+    pub on_queue_share_exceeded: Arc<dyn Fn(TenantId, u64) + Send + Sync>,
     /// Ends the process, with the reason.
     pub fatal: OnFatal,
     pub stop: watch::Receiver<bool>,
@@ -137,7 +137,7 @@ pub struct ShardEnv {
 
 struct CommittedRows(Arc<GroupShared>);
 
-impl Store for CommittedRows {
+impl DeviceStateSource for CommittedRows {
     fn load(&self, key: &DeviceKey) -> std::io::Result<actors::device::DeviceState> {
         match self.0.device(key) {
             Some(state) => Ok(state),
@@ -151,37 +151,37 @@ impl Store for CommittedRows {
 }
 
 /// One stretch of leadership. Nothing of it may reach into the next one.
-struct Serving {
+struct ServingState {
     host: ShardHost,
     journal: Rc<ShardJournal>,
     fence: Rc<CatalogFence>,
-    presence: Presence,
-    sweeps: due::Sweeps,
+    presence: GatewayLossDetector,
+    sweeps: due::DueSweeper,
     sweep_at: Instant,
 }
 
-impl Drop for Serving {
+impl Drop for ServingState {
     /// Also when the runtime has panicked: what the journal still proposed, the next one's devices
     /// would not know of.
     fn drop(&mut self) {
-        self.journal.give_up();
+        self.journal.on_leadership_lost();
     }
 }
 
-enum Lead {
+enum LeaderPhase {
     Following,
     Recovering { attempt: u64 },
-    Serving(Box<Serving>),
+    ServingState(Box<ServingState>),
 }
 
-struct HandOver {
+struct PendingTransfer {
     to: NodeId,
     since_ms: u64,
-    asked: bool,
+    is_started: bool,
 }
 
-enum Internal {
-    Role(Role),
+enum RuntimeEvent {
+    Role(RaftRole),
     BarrierDone {
         attempt: u64,
         ok: bool,
@@ -196,28 +196,28 @@ enum Internal {
 /// Says that a journal's task has ended, by a panic too.
 struct JournalTask {
     attempt: u64,
-    internal: mpsc::UnboundedSender<Internal>,
+    internal: mpsc::UnboundedSender<RuntimeEvent>,
 }
 
 impl Drop for JournalTask {
     fn drop(&mut self) {
-        let _ = self.internal.send(Internal::JournalEnded { attempt: self.attempt });
+        let _ = self.internal.send(RuntimeEvent::JournalEnded { attempt: self.attempt });
     }
 }
 
-pub struct Runtime {
-    group: Group,
+pub struct ShardRuntime {
+    group: RaftGroup,
     env: Arc<ShardEnv>,
-    role: Role,
-    lead: Lead,
+    role: RaftRole,
+    phase: LeaderPhase,
     /// Since when this node leads without serving.
     recovering_since_ms: u64,
     outages: OutageTracker,
     /// Counts the times this node tried to serve; tells late news from current.
     attempt: u64,
     waiting: VecDeque<ShardMsg>,
-    hand_over: Option<HandOver>,
-    internal: mpsc::UnboundedSender<Internal>,
+    transfer: Option<PendingTransfer>,
+    internal: mpsc::UnboundedSender<RuntimeEvent>,
     /// `None` while nothing is going on.
     tick_at: Option<Instant>,
     route_seconds: metrics::Histogram,
@@ -225,43 +225,43 @@ pub struct Runtime {
 }
 
 /// Makes the handle of a replica and the mailbox its runtime will read.
-pub fn mailbox(group: Group, queue_max: usize) -> (ShardHandle, mpsc::Receiver<ShardMsg>) {
+pub fn mailbox(group: RaftGroup, queue_max: usize) -> (ShardHandle, mpsc::Receiver<ShardMsg>) {
     let (tx, rx) = mpsc::channel(queue_max);
     (ShardHandle { group, tx }, rx)
 }
 
-fn next_sweep(shard: ShardId, is_quiet: bool) -> Instant {
-    let turns = if is_quiet { QUIET_SWEEP_TURNS } else { SWEEP_TURNS };
-    grid::next_at(SWEEP_EVERY, SWEEP_EVERY / turns * (u32::from(shard.0) % turns))
+fn next_sweep(shard: ShardId, is_idle: bool) -> Instant {
+    let slots = if is_idle { IDLE_SWEEP_SLOTS } else { SWEEP_SLOTS };
+    aligned_tick::next_at(SWEEP_EVERY, SWEEP_EVERY / slots * (u32::from(shard.0) % slots))
 }
 
-impl Runtime {
+impl ShardRuntime {
     /// Serves until the node stops. Runs on the shard's arbiter (`LocalSet`).
-    pub async fn run(group: Group, env: Arc<ShardEnv>, rx: &mut mpsc::Receiver<ShardMsg>) {
-        let (internal, mut news) = mpsc::unbounded_channel();
+    pub async fn run(group: RaftGroup, env: Arc<ShardEnv>, rx: &mut mpsc::Receiver<ShardMsg>) {
+        let (internal, mut event) = mpsc::unbounded_channel();
         let roles = internal.clone();
         let watched = group.clone();
         let watcher = tokio::task::spawn_local(async move {
             watched
-                .follow_role(|role| roles.send(Internal::Role(role)).is_ok())
+                .follow_role(|role| roles.send(RuntimeEvent::Role(role)).is_ok())
                 .await;
-            let _ = roles.send(Internal::GroupEnded);
+            let _ = roles.send(RuntimeEvent::GroupEnded);
         });
-        let role = Role {
+        let role = RaftRole {
             leader: None,
             term: 0,
             leading: false,
         };
-        let mut runtime = Runtime {
+        let mut runtime = ShardRuntime {
             group,
             env: env.clone(),
             role,
-            lead: Lead::Following,
+            phase: LeaderPhase::Following,
             recovering_since_ms: 0,
             outages: OutageTracker::default(),
             attempt: 0,
             waiting: VecDeque::new(),
-            hand_over: None,
+            transfer: None,
             internal,
             tick_at: None,
             route_seconds: stages::histogram("route"),
@@ -279,7 +279,7 @@ impl Runtime {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stopped| *stopped) => break,
-                Some(news) = news.recv() => runtime.on_news(news),
+                Some(event) = event.recv() => runtime.on_event(event),
                 () = &mut timer, if wake_at.is_some() => {
                     runtime.on_tick();
                     continue;
@@ -300,31 +300,33 @@ impl Runtime {
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        match &self.lead {
-            Lead::Serving(serving) => Some(self.tick_at.map_or(serving.sweep_at, |at| at.min(serving.sweep_at))),
+        match &self.phase {
+            LeaderPhase::ServingState(serving) => {
+                Some(self.tick_at.map_or(serving.sweep_at, |at| at.min(serving.sweep_at)))
+            }
             _ => self.tick_at,
         }
     }
 
     fn tick_soon(&mut self) {
-        self.tick_at.get_or_insert_with(|| grid::next(TICK));
+        self.tick_at.get_or_insert_with(|| aligned_tick::next(TICK));
     }
 
-    fn on_news(&mut self, news: Internal) {
-        match news {
-            Internal::Role(role) => self.on_role(role),
-            Internal::BarrierDone { attempt, ok } if attempt == self.attempt => self.on_barrier(ok),
-            Internal::JournalEnded { attempt } if attempt == self.attempt => {
+    fn on_event(&mut self, event: RuntimeEvent) {
+        match event {
+            RuntimeEvent::Role(role) => self.on_role(role),
+            RuntimeEvent::BarrierDone { attempt, ok } if attempt == self.attempt => self.on_barrier(ok),
+            RuntimeEvent::JournalEnded { attempt } if attempt == self.attempt => {
                 tracing::info!(shard = %self.group.shard, "pipeline failed, reloading behind a barrier");
-                self.lead = Lead::Following;
-                self.hand_over = None;
+                self.phase = LeaderPhase::Following;
+                self.transfer = None;
                 if self.role.leading {
                     self.recover();
                 }
             }
-            Internal::GroupEnded if !*self.env.stop.borrow() => {
+            RuntimeEvent::GroupEnded if !*self.env.stop.borrow() => {
                 let what = format!("shard {}: its Raft task has ended", self.group.shard);
-                (self.env.fatal)(self.group.ended(&what));
+                (self.env.fatal)(self.group.fatal_error(&what));
             }
             _ => {}
         }
@@ -335,7 +337,7 @@ impl Runtime {
         self.outages.observe(has_leader, clock.now(), clock.monotonic_ms());
     }
 
-    fn on_role(&mut self, role: Role) {
+    fn on_role(&mut self, role: RaftRole) {
         (self.env.role_changed)(self.group.shard, &role);
         let (was, is) = (self.role.leading, role.leading);
         let new_term = self.role.term != role.term;
@@ -344,11 +346,11 @@ impl Runtime {
         if was && (!is || new_term) {
             self.step_down();
         }
-        if is && matches!(self.lead, Lead::Following) {
+        if is && matches!(self.phase, LeaderPhase::Following) {
             self.recover();
         }
         if !is && self.role.leader.is_some() {
-            self.refuse_waiting();
+            self.reject_waiting();
         }
     }
 
@@ -359,27 +361,27 @@ impl Runtime {
         if self.recovering_since_ms == 0 {
             self.recovering_since_ms = self.env.clock.monotonic_ms();
         }
-        self.lead = Lead::Recovering { attempt };
+        self.phase = LeaderPhase::Recovering { attempt };
         let (group, internal) = (self.group.clone(), self.internal.clone());
-        let writes_feeds = feed::are_written(&self.env.config, self.env.level.get());
+        let writes_feeds = feed::are_enabled(&self.env.config, self.env.level.get());
         let clock = self.env.clock.clone();
         tokio::task::spawn_local(seeded(attempt, async move {
-            let ok = group.barrier().await.is_ok() && (!writes_feeds || feed::begin(&group).await);
+            let ok = group.barrier().await.is_ok() && (!writes_feeds || feed::enable(&group).await);
             let ok = ok && super::renumbering::complete(&group, &*clock).await;
             if !ok {
                 // A fresh leader refuses proposals until a quorum has answered it once.
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
-            let _ = internal.send(Internal::BarrierDone { attempt, ok });
+            let _ = internal.send(RuntimeEvent::BarrierDone { attempt, ok });
         }));
     }
 
     fn on_barrier(&mut self, ok: bool) {
-        if !matches!(self.lead, Lead::Recovering { attempt } if attempt == self.attempt) {
+        if !matches!(self.phase, LeaderPhase::Recovering { attempt } if attempt == self.attempt) {
             return;
         }
         if !ok {
-            self.lead = Lead::Following;
+            self.phase = LeaderPhase::Following;
             if self.role.leading {
                 self.recover();
             }
@@ -397,12 +399,12 @@ impl Runtime {
             Ok(fence) => Rc::new(fence),
             Err(error) => {
                 if error.kind() != std::io::ErrorKind::NotConnected {
-                    (env.fatal)(Fatal::of(
+                    (env.fatal)(FatalError::from_error(
                         format!("shard {}: state cannot be read", self.group.shard),
                         &error,
                     ));
                 }
-                self.lead = Lead::Following;
+                self.phase = LeaderPhase::Following;
                 return;
             }
         };
@@ -410,7 +412,7 @@ impl Runtime {
         let journal = ShardJournal::new(
             self.group.clone(),
             env.scheduler.clone(),
-            Rc::new(move |note| downlink(note)),
+            Rc::new(move |message| downlink(message)),
         );
         journal.set_fence(fence.clone());
         let task = JournalTask {
@@ -424,14 +426,14 @@ impl Runtime {
         });
         let config = &env.config;
         let host = ShardHost::new(HostParts {
-            rules: Rc::new(Rules {
+            rules: Rc::new(DeviceActorEnv {
                 decide: stages::timed_decide,
                 outages: self.outages.at_takeover(&*env.clock),
-                ..Rules::new(config.policy.clone(), env.clock.clone())
+                ..DeviceActorEnv::new(config.policy.clone(), env.clock.clone())
             }),
             journal: journal.clone(),
             store: Rc::new(CommittedRows(self.group.shared.clone())),
-            spawn: on_this_local_set(),
+            spawn: local_set_spawner(),
             limits: HostLimits {
                 queue_max: config.shard_queue_max,
                 active_max: config.active_devices_max,
@@ -442,37 +444,37 @@ impl Runtime {
         self.reported = HostCounts::default();
         tracing::info!(shard = %self.group.shard, term = self.role.term, "serving");
         self.recovering_since_ms = 0;
-        self.lead = Lead::Serving(Box::new(Serving {
+        self.phase = LeaderPhase::ServingState(Box::new(ServingState {
             host,
             journal,
             fence,
-            presence: Presence::default(),
-            sweeps: due::Sweeps::default(),
+            presence: GatewayLossDetector::default(),
+            sweeps: due::DueSweeper::default(),
             sweep_at: next_sweep(self.group.shard, false),
         }));
     }
 
     /// Devices leave memory; what was not proposed was not committed.
     fn step_down(&mut self) {
-        self.hand_over = None;
+        self.transfer = None;
         self.recovering_since_ms = 0;
-        if let Lead::Serving(mut serving) = std::mem::replace(&mut self.lead, Lead::Following) {
+        if let LeaderPhase::ServingState(mut serving) = std::mem::replace(&mut self.phase, LeaderPhase::Following) {
             self.attempt += 1;
             self.report(&serving.host, true);
             serving.host.reset();
         }
-        self.refuse_waiting();
+        self.reject_waiting();
     }
 
     fn is_stuck(&self) -> bool {
         let since = self.recovering_since_ms;
-        since != 0 && self.env.clock.monotonic_ms().saturating_sub(since) > RECOVERY_PATIENCE_MS
+        since != 0 && self.env.clock.monotonic_ms().saturating_sub(since) > RECOVERY_TIMEOUT_MS
     }
 
-    fn refuse_waiting(&mut self) {
+    fn reject_waiting(&mut self) {
         let error = self.not_leader();
         for message in std::mem::take(&mut self.waiting) {
-            message.refuse(error.clone());
+            message.reject(error.clone());
         }
     }
 
@@ -485,23 +487,25 @@ impl Runtime {
 
     fn on_message(&mut self, message: ShardMsg) {
         let stuck = self.is_stuck();
-        match &mut self.lead {
-            Lead::Following => message.refuse(self.not_leader()),
-            Lead::Recovering { .. } if self.waiting.len() >= self.env.config.shard_queue_max => {
-                message.refuse(CallError::Overloaded {
+        match &mut self.phase {
+            LeaderPhase::Following => message.reject(self.not_leader()),
+            LeaderPhase::Recovering { .. } if self.waiting.len() >= self.env.config.shard_queue_max => {
+                message.reject(CallError::Overloaded {
                     what: "shard queue".into(),
                 });
             }
             // Without a quorum nothing is committed: say so rather than let callers time out.
-            Lead::Recovering { .. } if stuck => message.refuse(self.not_leader()),
+            LeaderPhase::Recovering { .. } if stuck => message.reject(self.not_leader()),
             // The leader balancer asks again.
-            Lead::Recovering { .. } if matches!(message, ShardMsg::Transfer { .. }) => {}
-            Lead::Recovering { .. } => self.waiting.push_back(message),
+            LeaderPhase::Recovering { .. } if matches!(message, ShardMsg::Transfer { .. }) => {}
+            LeaderPhase::Recovering { .. } => self.waiting.push_back(message),
             // Callers retry until the node has caught up or has handed the shard over.
-            Lead::Serving(serving) if matches!(message, ShardMsg::Call { .. }) && !serving.fence.is_open() => {
-                message.refuse(self.not_leader());
+            LeaderPhase::ServingState(serving)
+                if matches!(message, ShardMsg::Call { .. }) && !serving.fence.is_open() =>
+            {
+                message.reject(self.not_leader());
             }
-            Lead::Serving(serving) => match message {
+            LeaderPhase::ServingState(serving) => match message {
                 ShardMsg::Call {
                     key,
                     command,
@@ -510,7 +514,7 @@ impl Runtime {
                 } => {
                     if !self.env.disk.admits(&command) {
                         return reply.send(Err(CallError::Overloaded {
-                            what: crate::disk::REFUSAL.into(),
+                            what: crate::disk::DISK_FULL_MESSAGE.into(),
                         }));
                     }
                     let full = self.env.memory_full.load(std::sync::atomic::Ordering::Relaxed);
@@ -524,65 +528,67 @@ impl Runtime {
                     }
                     if let Err(error) = serving.host.deliver(key, command, reply) {
                         let what = format!("shard {}: state cannot be read", self.group.shard);
-                        (self.env.fatal)(Fatal::of(what, &error));
+                        (self.env.fatal)(FatalError::from_error(what, &error));
                     }
                 }
                 ShardMsg::Barrier(done) => serving.journal.barrier(done),
-                ShardMsg::Transfer { to } => self.begin_hand_over(to),
+                ShardMsg::Transfer { to } => self.start_transfer(to),
             },
         }
     }
 
-    fn begin_hand_over(&mut self, to: NodeId) {
-        let Lead::Serving(serving) = &self.lead else { return };
-        if self.hand_over.is_some() || to == self.group.node {
+    fn start_transfer(&mut self, to: NodeId) {
+        let LeaderPhase::ServingState(serving) = &self.phase else {
+            return;
+        };
+        if self.transfer.is_some() || to == self.group.node {
             return;
         }
         tracing::info!(shard = %self.group.shard, to, "handing leadership over");
-        serving.journal.hold(true);
-        self.hand_over = Some(HandOver {
+        serving.journal.set_paused(true);
+        self.transfer = Some(PendingTransfer {
             to,
             since_ms: self.env.clock.monotonic_ms(),
-            asked: false,
+            is_started: false,
         });
-        self.go_on_with_hand_over();
+        self.advance_transfer();
     }
 
     /// Asks the successor once nothing is in flight; leads on when it does not take over in time.
-    fn go_on_with_hand_over(&mut self) {
-        let (Some(hand_over), Lead::Serving(serving)) = (&mut self.hand_over, &self.lead) else {
+    fn advance_transfer(&mut self) {
+        let (Some(transfer), LeaderPhase::ServingState(serving)) = (&mut self.transfer, &self.phase) else {
             return;
         };
         let now = self.env.clock.monotonic_ms();
-        if now.saturating_sub(hand_over.since_ms) > TRANSFER_DEADLINE_MS {
-            tracing::warn!(shard = %self.group.shard, to = hand_over.to, "successor did not take over, leading on");
-            let (asked, to) = (hand_over.asked, hand_over.to);
-            self.hand_over = None;
-            serving.journal.hold(false);
-            if asked {
+        if now.saturating_sub(transfer.since_ms) > TRANSFER_DEADLINE_MS {
+            tracing::warn!(shard = %self.group.shard, to = transfer.to, "successor did not take over, leading on");
+            let (is_started, to) = (transfer.is_started, transfer.to);
+            self.transfer = None;
+            serving.journal.set_paused(false);
+            if is_started {
                 let group = self.group.clone();
                 tokio::task::spawn_local(seeded(now, async move { group.end_transfer(to).await }));
             }
             return;
         }
-        if !hand_over.asked && serving.journal.is_idle() {
-            hand_over.asked = true;
-            let (group, to) = (self.group.clone(), hand_over.to);
+        if !transfer.is_started && serving.journal.is_idle() {
+            transfer.is_started = true;
+            let (group, to) = (self.group.clone(), transfer.to);
             tokio::task::spawn_local(seeded(now, async move { group.start_transfer(to).await }));
         }
     }
 
     fn on_tick(&mut self) {
         self.tick_at = None;
-        self.go_on_with_hand_over();
+        self.advance_transfer();
         if self.group.failure().is_some() {
             let what = format!("shard {} has stopped", self.group.shard);
-            (self.env.fatal)(self.group.ended(&what));
+            (self.env.fatal)(self.group.fatal_error(&what));
         }
         let now_ms = self.env.clock.monotonic_ms();
-        let Lead::Serving(serving) = &self.lead else {
+        let LeaderPhase::ServingState(serving) = &self.phase else {
             if self.is_stuck() {
-                self.refuse_waiting();
+                self.reject_waiting();
             }
             if self.role.leading {
                 self.tick_soon();
@@ -591,42 +597,44 @@ impl Runtime {
         };
         let (sweep, before) = (serving.sweep_at <= Instant::now(), serving.host.counts());
         let due = if sweep && serving.fence.is_open() {
-            self.swept(now_ms)
+            self.collect_due(now_ms)
         } else {
             Ok(Vec::new())
         };
-        let Lead::Serving(serving) = &mut self.lead else { return };
+        let LeaderPhase::ServingState(serving) = &mut self.phase else {
+            return;
+        };
         if sweep {
-            serving.sweep_at = next_sweep(self.group.shard, serving.sweeps.is_calm());
-            for (tenant, count) in serving.host.take_share_refusals() {
-                (self.env.share_refused)(tenant, count);
+            serving.sweep_at = next_sweep(self.group.shard, serving.sweeps.is_idle());
+            for (tenant, count) in serving.host.take_share_rejections() {
+                (self.env.on_queue_share_exceeded)(tenant, count);
             }
         }
         let result = due.and_then(|due| {
             for (key, command) in due {
-                serving.host.deliver(key, command, ReplyTo::nobody())?;
+                serving.host.deliver(key, command, ReplyTo::discard())?;
             }
             serving.host.on_settled()?;
             if sweep {
-                let pressed = self.env.memory_pressure.load(std::sync::atomic::Ordering::Relaxed);
+                let under_pressure = self.env.memory_pressure.load(std::sync::atomic::Ordering::Relaxed);
                 let active = serving.host.counts().active;
                 // Half of what is awake leaves with every sweep if it is idle, until the pressure is gone.
-                let awake_max = if pressed {
+                let active_max = if under_pressure {
                     active / 2
                 } else {
                     self.env.config.active_devices_max
                 };
-                serving.host.limit_active(awake_max);
+                serving.host.limit_active(active_max);
             }
             serving.host.tick(now_ms)
         });
         let (counts, depth) = (serving.host.counts(), serving.journal.depth());
         if let Err(error) = result {
             let what = format!("shard {}: state cannot be read", self.group.shard);
-            (self.env.fatal)(Fatal::of(what, &error));
+            (self.env.fatal)(FatalError::from_error(what, &error));
         }
         let has_work = counts.outstanding + counts.recovering > 0 || counts.passivations > before.passivations;
-        if has_work || self.hand_over.is_some() {
+        if has_work || self.transfer.is_some() {
             self.tick_soon();
         }
         if sweep {
@@ -634,8 +642,8 @@ impl Runtime {
         }
     }
 
-    fn swept(&mut self, now_ms: u64) -> std::io::Result<Vec<(DeviceKey, Command)>> {
-        let Lead::Serving(serving) = &mut self.lead else {
+    fn collect_due(&mut self, now_ms: u64) -> std::io::Result<Vec<(DeviceKey, Command)>> {
+        let LeaderPhase::ServingState(serving) = &mut self.phase else {
             return Ok(Vec::new());
         };
         let config = &self.env.config;
@@ -643,11 +651,11 @@ impl Runtime {
         let clock = &self.env.clock;
         let mut due = Vec::new();
         if clock.is_settled() {
-            let moment = due::Moment {
+            let time = due::SweepTime {
                 now: clock.now(),
                 steps: clock.steps(),
             };
-            due = serving.sweeps.sweep(shared, moment, config.telemetry_age_max)?;
+            due = serving.sweeps.sweep(shared, time, config.telemetry_age_max)?;
             let rules = config.policy.get().rules;
             due.retain(|(key, command)| !matches!(command, Command::Rules(_)) || !rules.disabled.contains(&key.tenant));
         }
@@ -655,7 +663,7 @@ impl Runtime {
         due.extend(
             serving
                 .presence
-                .sweep(shared, now_ms, grace_ms, &*self.env.gateway_life)?,
+                .sweep(shared, now_ms, grace_ms, &*self.env.gateway_liveness)?,
         );
         Ok(due)
     }

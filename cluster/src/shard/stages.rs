@@ -21,9 +21,9 @@ pub fn histogram(stage: &'static str) -> metrics::Histogram {
 
 /// The time now, for one message in [`SAMPLE_EVERY`].
 pub fn sample() -> Option<Instant> {
-    TURN.with(|turn| {
-        let n = turn.get().wrapping_add(1);
-        turn.set(n);
+    TURN.with(|counter| {
+        let n = counter.get().wrapping_add(1);
+        counter.set(n);
         n.is_multiple_of(SAMPLE_EVERY).then(Instant::now)
     })
 }

@@ -4,43 +4,43 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use actors::device::jobs::Counts;
-use actors::device::{JobId, Why};
+use actors::device::jobs::ExecutionCounts;
+use actors::device::{ExecutionReason, JobId};
 use actors::id::TenantId;
 use actors::wire::codec;
 
-use crate::raft::machine::Rows;
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateStore;
 
 /// The rest of a row's name is the encoded job.
-const ROWS: &[u8] = b"tally/";
+const ROW_PREFIX: &[u8] = b"tally/";
 
-type Job = (TenantId, JobId);
+type TallyKey = (TenantId, JobId);
 
 #[derive(Debug, Default)]
 pub struct Tallies {
-    counts: BTreeMap<Job, Counts>,
+    counts: BTreeMap<TallyKey, ExecutionCounts>,
     /// Their rows say something else.
-    changed: BTreeSet<Job>,
+    changed: BTreeSet<TallyKey>,
 }
 
 impl Tallies {
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn read(store: &dyn StateStore, space: Space) -> io::Result<Self> {
-        let KeyRange { from, to } = space.extras(ROWS);
+    pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
+        let KeyRange { from, to } = space.extras(ROW_PREFIX);
         let mut counts = BTreeMap::new();
-        let mut damaged = None;
+        let mut corruption = None;
         store.view().scan(&from, &to, &mut |key, value| {
-            let job = keys::after_extra(key, ROWS).and_then(|job| codec::decode::<Job>(job).ok());
+            let job = keys::after_extra(key, ROW_PREFIX).and_then(|job| codec::decode::<TallyKey>(job).ok());
             match (job, codec::decode(value)) {
                 (Some(job), Ok(counted)) => {
                     counts.insert(job, counted);
                     true
                 }
                 _ => {
-                    damaged = Some(io::Error::new(
+                    corruption = Some(io::Error::new(
                         io::ErrorKind::InvalidData,
                         "a job's counts cannot be read",
                     ));
@@ -49,15 +49,15 @@ impl Tallies {
             }
         })?;
         let changed = BTreeSet::new();
-        damaged.map_or(Ok(Self { counts, changed }), Err)
+        corruption.map_or(Ok(Self { counts, changed }), Err)
     }
 
-    pub fn count(&mut self, job: Job, before: Option<Why>, after: Why) {
+    pub fn count(&mut self, job: TallyKey, before: Option<ExecutionReason>, after: ExecutionReason) {
         if before == Some(after) {
             return;
         }
         #[cfg(feature = "planted")]
-        if before.is_none() && self.of(job.0, job.1).all() >= 7 {
+        if before.is_none() && self.of(job.0, job.1).total() >= 7 {
             use actors::planted::{is, Planted};
             if is(Planted::ShareNotCounted) {
                 return;
@@ -67,23 +67,23 @@ impl Tallies {
         self.changed.insert(job);
     }
 
-    pub fn of(&self, tenant: TenantId, job: JobId) -> Counts {
+    pub fn of(&self, tenant: TenantId, job: JobId) -> ExecutionCounts {
         self.counts.get(&(tenant, job)).cloned().unwrap_or_default()
     }
 
-    pub fn jobs(&self) -> impl Iterator<Item = Job> + '_ {
+    pub fn jobs(&self) -> impl Iterator<Item = TallyKey> + '_ {
         self.counts.keys().copied()
     }
 
-    pub fn forget(&mut self, job: Job, rows: &mut Rows<'_>) {
+    pub fn remove(&mut self, job: TallyKey, rows: &mut RowWriter<'_>) {
         self.counts.remove(&job);
         self.changed.remove(&job);
-        rows.delete(rows.space.extra(&[ROWS, &codec::encode(&job)].concat()));
+        rows.delete(rows.space.extra(&[ROW_PREFIX, &codec::encode(&job)].concat()));
     }
 
-    pub fn drain(&mut self, rows: &mut Rows<'_>) {
+    pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         for job in std::mem::take(&mut self.changed) {
-            let name = [ROWS, &codec::encode(&job)].concat();
+            let name = [ROW_PREFIX, &codec::encode(&job)].concat();
             rows.put(rows.space.extra(&name), codec::encode(&self.counts[&job]));
         }
     }

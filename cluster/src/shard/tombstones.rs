@@ -9,9 +9,9 @@ use actors::rules::is_group;
 use actors::time::Timestamp;
 use actors::wire::codec;
 
-use super::rows::{invalid, Get};
-use crate::raft::machine::Rows;
-use crate::storage::keys::{self, KeyRange, Space};
+use super::rows::{invalid, RowSource};
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 const ROW: &[u8] = b"version-floors";
@@ -30,7 +30,7 @@ pub struct VersionFloors {
 impl VersionFloors {
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn read(from: &(impl Get + ?Sized), space: Space) -> io::Result<Self> {
+    pub fn read(from: &(impl RowSource + ?Sized), space: KeySpace) -> io::Result<Self> {
         let floors = from.get(&space.extra(ROW))?.map(|bytes| codec::decode(&bytes));
         Ok(Self {
             floors: floors.transpose().map_err(invalid)?.unwrap_or_default(),
@@ -53,7 +53,7 @@ impl VersionFloors {
         self.is_dirty |= !self.floors.is_empty();
     }
 
-    pub fn drain(&mut self, rows: &mut Rows<'_>) {
+    pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         if std::mem::take(&mut self.is_dirty) {
             rows.put(rows.space.extra(ROW), codec::encode(&self.floors));
         }
@@ -78,24 +78,24 @@ pub struct TombstonePage {
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn page(view: &dyn StateView, space: Space, after: Option<&DeviceKey>) -> io::Result<TombstonePage> {
+pub fn page(view: &dyn StateView, space: KeySpace, after: Option<&DeviceKey>) -> io::Result<TombstonePage> {
     let KeyRange { from, to } = space.devices();
     let from = after.map_or(from, |key| [space.device(key), vec![0]].concat());
     let (mut page, mut found, mut rows) = (TombstonePage::default(), Vec::new(), 0);
-    let mut damaged = None;
+    let mut corruption = None;
     view.scan(&from, &to, &mut |row, value| {
         match codec::decode::<DeviceState>(value) {
             Ok(state) if state.is_tombstone() => found.extend(keys::parse_device(row)),
             Ok(_) => {}
-            Err(error) => damaged = Some(invalid(error)),
+            Err(error) => corruption = Some(invalid(error)),
         }
         rows += 1;
         if rows >= PAGE_ROWS_MAX || found.len() >= PAGE_TOMBSTONES_MAX {
             page.next = keys::parse_device(row);
         }
-        page.next.is_none() && damaged.is_none()
+        page.next.is_none() && corruption.is_none()
     })?;
-    damaged.map_or(Ok(()), Err)?;
+    corruption.map_or(Ok(()), Err)?;
     for key in found {
         let has_rule_state = StateView::get(view, &space.rules(&key))?.is_some();
         if !(has_rule_state && is_group(&key.device)) {

@@ -6,26 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a waiting store looks again.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether the disk has free space. Called before every write to the log, so it must be cheap. It may free space
 /// itself.
 pub type HasSpace = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// For stores whose disk is not monitored.
-pub fn unwatched() -> HasSpace {
+pub fn unmonitored() -> HasSpace {
     Arc::new(|| true)
 }
 
 /// A store that waits for free space. Logs the beginning and the end of the wait.
-pub struct Waiting {
-    what: &'static str,
+pub struct DiskFullWait {
+    store: &'static str,
     waited: bool,
 }
 
-impl Waiting {
-    pub fn of(what: &'static str) -> Self {
-        Self { what, waited: false }
+impl DiskFullWait {
+    pub fn new(store: &'static str) -> Self {
+        Self { store, waited: false }
     }
 
     /// Blocks for a moment: the disk is full, and nothing else can be done with what was accepted.
@@ -33,19 +33,19 @@ impl Waiting {
     pub fn pause(&mut self) {
         if !std::mem::replace(&mut self.waited, true) {
             tracing::error!(
-                store = self.what,
+                store = self.store,
                 "the disk is full: nothing is written until there is room"
             );
-            metrics::counter!("holdfast_disk_waits_total", "store" => self.what).increment(1);
+            metrics::counter!("holdfast_disk_waits_total", "store" => self.store).increment(1);
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-impl Drop for Waiting {
+impl Drop for DiskFullWait {
     fn drop(&mut self) {
         if self.waited {
-            tracing::warn!(store = self.what, "the wait for room on the disk has ended");
+            tracing::warn!(store = self.store, "the wait for room on the disk has ended");
         }
     }
 }

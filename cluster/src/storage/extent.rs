@@ -6,13 +6,13 @@ use super::LogOp;
 
 /// Which entries of a shard there are: `first..=last`, or none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extent {
+pub struct LogExtent {
     pub present: Option<(u64, u64)>,
     /// Where the next append must begin, if known.
     next: Option<u64>,
 }
 
-impl Extent {
+impl LogExtent {
     pub fn of(first: u64, last: u64) -> Self {
         Self {
             present: Some((first, last)),
@@ -40,7 +40,7 @@ impl Extent {
             }
             LogOp::Truncate { last_kept, .. } => self.truncate(*last_kept),
             LogOp::Purge { up_to, .. } => self.purge(*up_to),
-            LogOp::Forget { .. } => *self = Self::default(),
+            LogOp::Retire { .. } => *self = Self::default(),
             LogOp::Append { .. } | LogOp::Put { .. } => {}
         }
         Ok(())
@@ -99,8 +99,8 @@ mod tests {
         }
     }
 
-    fn forget() -> LogOp {
-        LogOp::Forget {
+    fn retire() -> LogOp {
+        LogOp::Retire {
             shard: S,
             record: Bytes::new(),
         }
@@ -112,7 +112,7 @@ mod tests {
 
     /// Each row: operations, then where the next append may begin (`None`: anywhere).
     #[test]
-    fn an_append_fits_only_behind_the_last_entry() {
+    fn append_must_directly_follow_last_entry() {
         let rows = [
             (vec![], None),
             (vec![append(5, 0)], None),
@@ -124,16 +124,16 @@ mod tests {
             (vec![append(5, 2), purge(9)], Some(10)),
             (vec![append(5, 2), purge(9), truncate(None), purge(3)], Some(10)),
             (vec![purge(9)], Some(10)),
-            (vec![append(5, 2), purge(5), forget()], None),
-            (vec![append(5, 2), forget(), append(0, 1)], Some(1)),
+            (vec![append(5, 2), purge(5), retire()], None),
+            (vec![append(5, 2), retire(), append(0, 1)], Some(1)),
         ];
         for (ops, next) in rows {
-            let mut extent = Extent::default();
+            let mut extent = LogExtent::default();
             ops.iter().for_each(|op| extent.apply(op).unwrap());
             for index in 0..12 {
-                let fits = extent.clone().apply(&append(index, 1)).is_ok();
+                let is_accepted = extent.clone().apply(&append(index, 1)).is_ok();
                 assert_eq!(
-                    fits,
+                    is_accepted,
                     next.is_none_or(|next| next == index),
                     "{ops:?} then append at {index}"
                 );

@@ -8,7 +8,7 @@ use std::io;
 /// an error is taken for the disk's own answer.
 pub trait DiskFaults: Send + Sync + 'static {
     /// Whether any of the following may say something now; while not, the stores take their usual way.
-    fn acts(&self) -> bool {
+    fn is_active(&self) -> bool {
         true
     }
 
@@ -21,7 +21,7 @@ pub trait DiskFaults: Send + Sync + 'static {
     }
 
     /// Whether the disk shall look as if there were no room left on it.
-    fn takes_the_room(&self) -> bool {
+    fn simulates_full_disk(&self) -> bool {
         false
     }
 

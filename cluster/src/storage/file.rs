@@ -4,20 +4,20 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-use super::damage_detection::unreadable;
+use super::corruption_detection::unreadable;
 use super::sealed;
 
 /// Ends the name of a file that is being written; one that is found was never finished.
-pub const UNFINISHED: &str = "tmp";
+pub const TEMP_EXTENSION: &str = "tmp";
 
 /// Durably replaces the file with the sealed form of `body`.
 pub fn replace(path: &Path, body: &[u8]) -> io::Result<()> {
-    let unfinished = path.with_extension(UNFINISHED);
-    let mut file = File::create(&unfinished)?;
+    let temp_path = path.with_extension(TEMP_EXTENSION);
+    let mut file = File::create(&temp_path)?;
     file.write_all(&sealed::seal_raw(body))?;
     file.sync_all()?;
     drop(file);
-    fs::rename(&unfinished, path)?;
+    fs::rename(&temp_path, path)?;
     sync_dir(path.parent().unwrap_or(Path::new(".")))
 }
 

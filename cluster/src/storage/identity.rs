@@ -21,14 +21,14 @@ use super::file;
 const FILE: &str = "identity";
 const LOCK: &str = "lock";
 /// In a data directory that a restore is still filling.
-pub const UNFINISHED: &str = ".restoring";
+pub const RESTORE_IN_PROGRESS: &str = ".restoring";
 /// Format of everything below the directory at the cluster's first level.
 const FIRST_FORMAT: u32 = 4;
 /// The latest that this program reads: each level adds one, so that no version opens what it cannot read.
-pub const FORMAT: u32 = FIRST_FORMAT + Level::SPOKEN.0 as u32;
+pub const FORMAT: u32 = FIRST_FORMAT + Level::MAX_SUPPORTED.0 as u32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct DirIdentity {
     pub cluster_id: String,
     pub node_id: NodeId,
     /// Stands for this directory: a node that lost its disk comes back under another one.
@@ -45,7 +45,7 @@ pub struct Identity {
 
 /// What the configuration says, and what a new directory is given.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct ExpectedIdentity {
     pub cluster_id: String,
     pub node_id: NodeId,
     pub shards: u16,
@@ -54,29 +54,29 @@ pub struct Wanted {
     pub now: Timestamp,
 }
 
-/// Whether the stores have yet to be created: true until [`Identity::mark_initialised`].
+/// Whether the stores have yet to be created: true until [`DirIdentity::mark_initialised`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fresh(pub bool);
+pub struct IsFresh(pub bool);
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error("{dir} belongs to cluster {found:?}, the configuration names {wanted:?}", dir = dir.display())]
+    #[error("{dir} belongs to cluster {found:?}, the configuration names {expected:?}", dir = dir.display())]
     OtherCluster {
         dir: PathBuf,
         found: String,
-        wanted: String,
+        expected: String,
     },
-    #[error("{dir} belongs to node {found}, the configuration names node {wanted}", dir = dir.display())]
+    #[error("{dir} belongs to node {found}, the configuration names node {expected}", dir = dir.display())]
     OtherNode {
         dir: PathBuf,
         found: NodeId,
-        wanted: NodeId,
+        expected: NodeId,
     },
     #[error(
-        "{dir} was created for {found} shards, the configuration says {wanted}; the number never changes",
+        "{dir} was created for {found} shards, the configuration says {expected}; the number never changes",
         dir = dir.display()
     )]
-    OtherShards { dir: PathBuf, found: u16, wanted: u16 },
+    OtherShards { dir: PathBuf, found: u16, expected: u16 },
     #[error("{file} is damaged ({reason}): rebuild this replica under a new node id", file = file.display())]
     Corrupt { file: PathBuf, reason: String },
     #[error(
@@ -109,37 +109,37 @@ fn holder(pid: &Option<u32>) -> String {
     pid.map_or("another process".into(), |pid| format!("process {pid}"))
 }
 
-impl Identity {
+impl DirIdentity {
     /// Reads whose directory this is, or makes it ours when it is empty or missing. The caller
     /// holds its [`DirLock`].
     ///
     /// # Errors
     /// Nothing was changed unless it is `Disk`; each variant says what to mend.
-    pub fn open_or_create(dir: &Path, wanted: &Wanted) -> Result<(Self, Fresh), IdentityError> {
+    pub fn open_or_create(dir: &Path, expected: &ExpectedIdentity) -> Result<(Self, IsFresh), IdentityError> {
         create_dir(dir)?;
         let path = dir.join(FILE);
         match file::read(&path) {
             Ok(Some(body)) => {
                 let found = Self::decode(dir, &body)?;
-                found.check(dir, wanted)?;
-                let fresh = Fresh(!found.initialised);
+                found.check(dir, expected)?;
+                let fresh = IsFresh(!found.initialised);
                 Ok((found, fresh))
             }
             Ok(None) => {
-                refuse_unowned(dir)?;
+                reject_unowned(dir)?;
                 let new = Self {
-                    cluster_id: wanted.cluster_id.clone(),
-                    node_id: wanted.node_id,
-                    node_uuid: wanted.fresh_uuid,
-                    shards: wanted.shards,
-                    created_at: wanted.now,
+                    cluster_id: expected.cluster_id.clone(),
+                    node_id: expected.node_id,
+                    node_uuid: expected.fresh_uuid,
+                    shards: expected.shards,
+                    created_at: expected.now,
                     initialised: false,
                     starts: 0,
                     level: Level::FIRST,
                 };
                 new.save(dir)?;
                 sync_parent(dir)?;
-                Ok((new, Fresh(true)))
+                Ok((new, IsFresh(true)))
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(corrupt(dir, &error)),
             Err(source) => Err(disk("read", &path, source)),
@@ -229,27 +229,27 @@ impl Identity {
         }
     }
 
-    fn check(&self, dir: &Path, wanted: &Wanted) -> Result<(), IdentityError> {
+    fn check(&self, dir: &Path, expected: &ExpectedIdentity) -> Result<(), IdentityError> {
         let dir = dir.to_owned();
-        if self.cluster_id != wanted.cluster_id {
+        if self.cluster_id != expected.cluster_id {
             return Err(IdentityError::OtherCluster {
                 dir,
                 found: self.cluster_id.clone(),
-                wanted: wanted.cluster_id.clone(),
+                expected: expected.cluster_id.clone(),
             });
         }
-        if self.node_id != wanted.node_id {
+        if self.node_id != expected.node_id {
             return Err(IdentityError::OtherNode {
                 dir,
                 found: self.node_id,
-                wanted: wanted.node_id,
+                expected: expected.node_id,
             });
         }
-        if self.shards != wanted.shards {
+        if self.shards != expected.shards {
             return Err(IdentityError::OtherShards {
                 dir,
                 found: self.shards,
-                wanted: wanted.shards,
+                expected: expected.shards,
             });
         }
         Ok(())
@@ -318,18 +318,18 @@ fn sync_parent(dir: &Path) -> Result<(), IdentityError> {
 
 /// What lies in the root of a volume without anybody having put it there: of the file system, of quotas,
 /// and all that is hidden.
-pub fn is_of_the_volume(name: &OsStr) -> bool {
+pub fn is_volume_metadata(name: &OsStr) -> bool {
     const NAMES: [&str; 5] = ["lost+found", "aquota.user", "aquota.group", "quota.user", "quota.group"];
     let name = name.to_string_lossy();
     name.starts_with('.') || NAMES.contains(&&*name)
 }
 
 /// Configuration and logs may lie beside the data; anything else is somebody's.
-fn refuse_unowned(dir: &Path) -> Result<(), IdentityError> {
+fn reject_unowned(dir: &Path) -> Result<(), IdentityError> {
     let entries = dir.read_dir().map_err(|source| disk("read", dir, source))?;
     for entry in entries {
         let entry = entry.map_err(|source| disk("read", dir, source))?;
-        if is_of_the_volume(&entry.file_name()) {
+        if is_volume_metadata(&entry.file_name()) {
             continue;
         }
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -366,8 +366,8 @@ fn disk(what: &'static str, path: &Path, source: io::Error) -> IdentityError {
 mod tests {
     use super::*;
 
-    fn wanted() -> Wanted {
-        Wanted {
+    fn expected() -> ExpectedIdentity {
+        ExpectedIdentity {
             cluster_id: "reef".into(),
             node_id: 1,
             shards: 16,
@@ -378,49 +378,55 @@ mod tests {
 
     fn created() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
-        Identity::open_or_create(dir.path(), &wanted()).unwrap();
+        DirIdentity::open_or_create(dir.path(), &expected()).unwrap();
         dir
     }
 
-    fn error(dir: &Path, wanted: &Wanted) -> IdentityError {
-        Identity::open_or_create(dir, wanted).unwrap_err()
+    fn error(dir: &Path, expected: &ExpectedIdentity) -> IdentityError {
+        DirIdentity::open_or_create(dir, expected).unwrap_err()
     }
 
     #[test]
     fn a_directory_keeps_its_identity() {
         let dir = created();
-        let later = Wanted {
+        let later = ExpectedIdentity {
             fresh_uuid: 99,
             now: Timestamp(6),
-            ..wanted()
+            ..expected()
         };
-        let (mut identity, fresh) = Identity::open_or_create(dir.path(), &later).unwrap();
+        let (mut identity, fresh) = DirIdentity::open_or_create(dir.path(), &later).unwrap();
         assert_eq!(
             (identity.node_uuid, identity.created_at, fresh),
-            (77, Timestamp(5), Fresh(true))
+            (77, Timestamp(5), IsFresh(true))
         );
         identity.mark_initialised(dir.path()).unwrap();
-        let (again, fresh) = Identity::open_or_create(dir.path(), &later).unwrap();
-        assert_eq!((again, fresh), (identity, Fresh(false)));
+        let (again, fresh) = DirIdentity::open_or_create(dir.path(), &later).unwrap();
+        assert_eq!((again, fresh), (identity, IsFresh(false)));
     }
 
     #[test]
-    fn a_directory_of_somebody_else_is_refused() {
+    fn directory_with_other_identity_is_rejected() {
         let dir = created();
-        let cluster = Wanted {
+        let cluster = ExpectedIdentity {
             cluster_id: "atoll".into(),
-            ..wanted()
+            ..expected()
         };
         assert!(matches!(
             error(dir.path(), &cluster),
             IdentityError::OtherCluster { .. }
         ));
-        let node = Wanted { node_id: 2, ..wanted() };
+        let node = ExpectedIdentity {
+            node_id: 2,
+            ..expected()
+        };
         assert!(matches!(
             error(dir.path(), &node),
             IdentityError::OtherNode { found: 1, .. }
         ));
-        let shards = Wanted { shards: 8, ..wanted() };
+        let shards = ExpectedIdentity {
+            shards: 8,
+            ..expected()
+        };
         assert!(matches!(
             error(dir.path(), &shards),
             IdentityError::OtherShards { found: 16, .. }
@@ -428,19 +434,19 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_or_foreign_identity_is_refused() {
+    fn corrupt_or_incompatible_identity_is_rejected() {
         let dir = created();
         let path = dir.path().join(FILE);
         let mut bytes = fs::read(&path).unwrap();
         bytes[9] ^= 4;
         fs::write(&path, &bytes).unwrap();
-        assert!(matches!(error(dir.path(), &wanted()), IdentityError::Corrupt { .. }));
+        assert!(matches!(error(dir.path(), &expected()), IdentityError::Corrupt { .. }));
         fs::write(&path, b"").unwrap();
-        assert!(matches!(error(dir.path(), &wanted()), IdentityError::Corrupt { .. }));
+        assert!(matches!(error(dir.path(), &expected()), IdentityError::Corrupt { .. }));
         file::replace(&path, &(FORMAT + 1).to_le_bytes()).unwrap();
-        assert!(matches!(error(dir.path(), &wanted()), IdentityError::Newer { .. }));
+        assert!(matches!(error(dir.path(), &expected()), IdentityError::Newer { .. }));
         file::replace(&path, &(FIRST_FORMAT - 1).to_le_bytes()).unwrap();
-        assert!(matches!(error(dir.path(), &wanted()), IdentityError::Older { .. }));
+        assert!(matches!(error(dir.path(), &expected()), IdentityError::Older { .. }));
     }
 
     /// The format of the first level is what 2ebfd92 wrote: it opens that, and nothing later.
@@ -457,12 +463,12 @@ mod tests {
             )
         };
         assert_eq!(format(), FIRST_FORMAT);
-        for level in [Level::SPOKEN, Level::FIRST] {
-            Identity::mark_level(dir.path(), level).unwrap();
+        for level in [Level::MAX_SUPPORTED, Level::FIRST] {
+            DirIdentity::mark_level(dir.path(), level).unwrap();
             assert_eq!(format(), FORMAT, "it is never lowered");
         }
-        let known = Identity::read(dir.path()).unwrap().unwrap();
-        assert_eq!((known.level, known.node_id), (Level::SPOKEN, 1));
+        let known = DirIdentity::read(dir.path()).unwrap().unwrap();
+        assert_eq!((known.level, known.node_id), (Level::MAX_SUPPORTED, 1));
     }
 
     #[test]
@@ -484,14 +490,14 @@ mod tests {
             } else {
                 fs::write(&path, b"x").unwrap();
             }
-            let outcome = Identity::open_or_create(dir.path(), &wanted());
+            let outcome = DirIdentity::open_or_create(dir.path(), &expected());
             assert_eq!(matches!(outcome, Err(IdentityError::Unowned { .. })), refused, "{name}");
             assert_eq!(outcome.is_ok(), !refused, "{name}");
         }
     }
 
     #[test]
-    fn a_second_start_is_refused_and_told_who_runs() {
+    fn second_lock_fails_with_holder_pid() {
         let dir = tempfile::tempdir().unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
         let refusal = DirLock::acquire(dir.path()).unwrap_err();

@@ -17,9 +17,9 @@ use super::file::sync_dir;
 /// In the data directory.
 pub const DIRECTORY: &str = "images";
 /// Ends the name of a file of which a part was fetched.
-const FETCHED: &str = ".part";
+const FETCH_SUFFIX: &str = ".part";
 /// Ends the name of a file that is being sent here; one that is found was never finished.
-const SENT: &str = ".upload";
+const UPLOAD_SUFFIX: &str = ".upload";
 /// Bytes that may wait for the disk. With more, the log's next fsync would have to wait for them.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
@@ -30,7 +30,7 @@ pub struct ImageFiles {
 
 /// A file that is being written.
 #[derive(Debug)]
-pub struct Part {
+pub struct PartialImage {
     path: PathBuf,
     file: File,
     digest: Sha256,
@@ -46,35 +46,35 @@ impl ImageFiles {
     pub fn open(data_dir: &Path) -> io::Result<(Self, BTreeMap<ImageId, u64>)> {
         let dir = data_dir.join(DIRECTORY);
         fs::create_dir_all(&dir)?;
-        let mut whole = BTreeMap::new();
+        let mut complete = BTreeMap::new();
         for entry in dir.read_dir()? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.ends_with(SENT) {
+            if name.ends_with(UPLOAD_SUFFIX) {
                 fs::remove_file(entry.path())?;
             } else if let Some(id) = ImageId::parse(&name) {
-                whole.insert(id, entry.metadata()?.len());
+                complete.insert(id, entry.metadata()?.len());
             }
         }
-        Ok((Self { dir }, whole))
+        Ok((Self { dir }, complete))
     }
 
     /// Begins a file whose digest is known at its end. `number` tells it from others that are written now.
     ///
     /// # Errors
     /// The disk failed.
-    pub fn begin(&self, number: u64) -> io::Result<Part> {
-        let path = self.dir.join(format!("{number}{SENT}"));
-        Part::begin(path, OpenOptions::new().write(true).create(true).truncate(true))
+    pub fn start_upload(&self, number: u64) -> io::Result<PartialImage> {
+        let path = self.dir.join(format!("{number}{UPLOAD_SUFFIX}"));
+        PartialImage::open(path, OpenOptions::new().write(true).create(true).truncate(true))
     }
 
     /// Goes on with a file where it was left.
     ///
     /// # Errors
     /// The disk failed.
-    pub fn resume(&self, id: ImageId) -> io::Result<Part> {
-        let path = self.path(id, FETCHED);
-        let mut part = Part::begin(path, OpenOptions::new().read(true).append(true).create(true))?;
+    pub fn resume(&self, id: ImageId) -> io::Result<PartialImage> {
+        let path = self.path(id, FETCH_SUFFIX);
+        let mut part = PartialImage::open(path, OpenOptions::new().read(true).append(true).create(true))?;
         let mut buffer = vec![0; 1 << 20];
         loop {
             match part.file.read(&mut buffer)? {
@@ -91,7 +91,7 @@ impl ImageFiles {
     ///
     /// # Errors
     /// The disk failed; the file is not there then.
-    pub fn keep(&self, path: &Path, id: ImageId) -> io::Result<()> {
+    pub fn commit(&self, path: &Path, id: ImageId) -> io::Result<()> {
         fs::rename(path, self.path(id, ""))?;
         sync_dir(&self.dir)
     }
@@ -118,12 +118,12 @@ impl ImageFiles {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn drop_parts(&self, is_wanted: impl Fn(ImageId) -> bool) -> io::Result<()> {
+    pub fn remove_partials(&self, is_needed: impl Fn(ImageId) -> bool) -> io::Result<()> {
         for entry in self.dir.read_dir()? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let part = name.strip_suffix(FETCHED).and_then(ImageId::parse);
-            if part.is_some_and(|id| !is_wanted(id)) {
+            let part = name.strip_suffix(FETCH_SUFFIX).and_then(ImageId::parse);
+            if part.is_some_and(|id| !is_needed(id)) {
                 remove(&entry.path())?;
             }
         }
@@ -138,14 +138,14 @@ impl ImageFiles {
         remove(path)
     }
 
-    fn path(&self, id: ImageId, end: &str) -> PathBuf {
-        self.dir.join(format!("{}{end}", id.digits()))
+    fn path(&self, id: ImageId, suffix: &str) -> PathBuf {
+        self.dir.join(format!("{}{suffix}", id.digits()))
     }
 }
 
-impl Part {
-    fn begin(path: PathBuf, how: &OpenOptions) -> io::Result<Self> {
-        let file = how.open(&path)?;
+impl PartialImage {
+    fn open(path: PathBuf, options: &OpenOptions) -> io::Result<Self> {
+        let file = options.open(&path)?;
         Ok(Self {
             path,
             file,
@@ -204,22 +204,22 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_its_name_only_when_it_is_whole() {
+    fn file_is_named_only_when_complete() {
         let dir = tempfile::tempdir().unwrap();
-        let (files, whole) = ImageFiles::open(dir.path()).unwrap();
-        assert!(whole.is_empty());
-        let mut part = files.begin(1).unwrap();
+        let (files, complete) = ImageFiles::open(dir.path()).unwrap();
+        assert!(complete.is_empty());
+        let mut part = files.start_upload(1).unwrap();
         part.write(b"firm").unwrap();
         // As after a kill in the middle.
-        let (files, whole) = ImageFiles::open(dir.path()).unwrap();
-        assert!(whole.is_empty() && !part.path().exists());
+        let (files, complete) = ImageFiles::open(dir.path()).unwrap();
+        assert!(complete.is_empty() && !part.path().exists());
 
-        let mut part = files.begin(2).unwrap();
+        let mut part = files.start_upload(2).unwrap();
         part.write(b"firm").unwrap();
         part.write(b"ware").unwrap();
         let id = part.finish().unwrap();
         assert_eq!(id, digest(b"firmware"));
-        files.keep(part.path(), id).unwrap();
+        files.commit(part.path(), id).unwrap();
         assert_eq!(ImageFiles::open(dir.path()).unwrap().1, BTreeMap::from([(id, 8)]));
         for (offset, bytes, expected) in [(0, 4, &b"firm"[..]), (6, 9, b"re"), (8, 1, b""), (99, 1, b"")] {
             assert_eq!(files.read(id, offset, bytes).unwrap(), expected);
@@ -230,20 +230,20 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_gone_on_with_until_nobody_wants_it() {
+    fn partial_file_resumes_until_no_longer_needed() {
         let dir = tempfile::tempdir().unwrap();
         let (files, _) = ImageFiles::open(dir.path()).unwrap();
         let id = digest(b"firmware");
         files.resume(id).unwrap().write(b"firm").unwrap();
-        let (files, whole) = ImageFiles::open(dir.path()).unwrap();
-        assert!(whole.is_empty());
+        let (files, complete) = ImageFiles::open(dir.path()).unwrap();
+        assert!(complete.is_empty());
         let mut part = files.resume(id).unwrap();
         assert_eq!(part.bytes(), 4);
         part.write(b"ware").unwrap();
         assert_eq!(part.finish().unwrap(), id);
-        files.drop_parts(|known| known == id).unwrap();
+        files.remove_partials(|known| known == id).unwrap();
         assert_eq!(files.resume(id).unwrap().bytes(), 8);
-        files.drop_parts(|_| false).unwrap();
+        files.remove_partials(|_| false).unwrap();
         assert_eq!(files.resume(id).unwrap().bytes(), 0);
     }
 }

@@ -30,8 +30,8 @@
 //! Knows nothing of the values.
 
 use actors::device::JobId;
-use actors::feed::{FeedId, Topic};
-use actors::id::{DeviceId, DeviceKey, Gateway, ShardId, TenantId};
+use actors::feed::{FeedId, FeedTopic};
+use actors::id::{DeviceId, DeviceKey, GatewayId, ShardId, TenantId};
 use actors::time::Timestamp;
 
 const SHARD: u8 = b'S';
@@ -47,16 +47,16 @@ const GATEWAY: u8 = b'g';
 pub const EXTRA: u8 = b'x';
 const AUDIT: u8 = b'a';
 const AUDIT_HEAD: u8 = b'h';
-const SHARES: u8 = b'k';
-const SHARE: u8 = b'j';
-const TURN: u8 = b'p';
+const JOB_STATE: u8 = b'k';
+const JOB_EXECUTION: u8 = b'j';
+const QUEUED_EXECUTION: u8 = b'p';
 const FEED_HEAD: u8 = b'n';
 const FEED_RECORDS: u8 = b'l';
-const FEED_NOTE: u8 = b'i';
+const FEED_SUMMARY: u8 = b'i';
 const RULES: u8 = b'r';
 const REJECTIONS: u8 = b'z';
 const ALARM: u8 = b'o';
-const ENDED_ALARM: u8 = b'e';
+const CLEARED_ALARM: u8 = b'e';
 
 /// `'S' | shard | generation | kind`
 const PREFIX_LEN: usize = 8;
@@ -86,7 +86,7 @@ pub fn all_generations(shard: ShardId) -> KeyRange {
 /// The rows of one install generation of one shard: a received snapshot is written beside the
 /// valid generation, then the meta record points to it, then the old one is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Space {
+pub struct KeySpace {
     pub shard: ShardId,
     pub generation: u32,
 }
@@ -101,11 +101,11 @@ pub enum DueKind {
     /// A message expires, or a gateway is to be reminded of one.
     Messages = 4,
     /// One of its shares of jobs.
-    Shares = 5,
+    JobExecutions = 5,
     /// Time may bring something to a rule.
     Rules = 6,
     /// Somebody has to be told of an alarm.
-    Notices = 7,
+    Notifications = 7,
 }
 
 impl DueKind {
@@ -114,12 +114,12 @@ impl DueKind {
         DueKind::Will,
         DueKind::Telemetry,
         DueKind::Messages,
-        DueKind::Shares,
+        DueKind::JobExecutions,
         DueKind::Rules,
-        DueKind::Notices,
+        DueKind::Notifications,
     ];
 
-    fn of(byte: u8) -> Option<Self> {
+    fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
 }
@@ -128,11 +128,11 @@ impl DueKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DueRow {
     pub at: Timestamp,
-    pub what: DueKind,
+    pub kind: DueKind,
     pub device: DeviceKey,
 }
 
-impl Space {
+impl KeySpace {
     pub fn device(self, device: &DeviceKey) -> Vec<u8> {
         self.of_device(DEVICE, device)
     }
@@ -161,26 +161,26 @@ impl Space {
 
     pub fn due(self, due: &DueRow) -> Vec<u8> {
         let mut key = self.prefix(DUE);
-        key.push(due.what as u8);
+        key.push(due.kind as u8);
         key.extend_from_slice(&due.at.0.to_be_bytes());
         push_device(&mut key, &due.device);
         key
     }
 
     /// What jobs and configurations want of a device.
-    pub fn shares(self, device: &DeviceKey) -> Vec<u8> {
-        self.of_device(SHARES, device)
+    pub fn job_state(self, device: &DeviceKey) -> Vec<u8> {
+        self.of_device(JOB_STATE, device)
     }
 
-    pub fn share(self, job: JobId, device: &DeviceKey) -> Vec<u8> {
-        let mut key = self.of_job(SHARE, device.tenant, job);
+    pub fn job_execution(self, job: JobId, device: &DeviceKey) -> Vec<u8> {
+        let mut key = self.of_job(JOB_EXECUTION, device.tenant, job);
         key.extend_from_slice(device.device.as_str().as_bytes());
         key
     }
 
     /// The shares of a job in the order of their devices, after `after` if given.
-    pub fn shares_of(self, tenant: TenantId, job: JobId, after: Option<&DeviceId>) -> KeyRange {
-        let mut range = prefixed(self.of_job(SHARE, tenant, job));
+    pub fn job_executions(self, tenant: TenantId, job: JobId, after: Option<&DeviceId>) -> KeyRange {
+        let mut range = prefixed(self.of_job(JOB_EXECUTION, tenant, job));
         if let Some(after) = after {
             range.from.extend_from_slice(after.as_str().as_bytes());
             range.from.push(0);
@@ -216,21 +216,21 @@ impl Space {
     }
 
     /// One that has ended.
-    pub fn ended_alarm(self, device: &DeviceKey, rule: &str, number: u64) -> Vec<u8> {
-        let mut key = self.of_rule(ENDED_ALARM, device, rule);
+    pub fn cleared_alarm(self, device: &DeviceKey, rule: &str, number: u64) -> Vec<u8> {
+        let mut key = self.of_rule(CLEARED_ALARM, device, rule);
         key.push(0);
         key.extend_from_slice(&number.to_be_bytes());
         key
     }
 
     /// Those of a device, open or ended.
-    pub fn alarms_of_one(self, device: &DeviceKey, ended: bool) -> KeyRange {
-        prefixed(self.of_rule(if ended { ENDED_ALARM } else { ALARM }, device, ""))
+    pub fn alarms_of_device(self, device: &DeviceKey, ended: bool) -> KeyRange {
+        prefixed(self.of_rule(if ended { CLEARED_ALARM } else { ALARM }, device, ""))
     }
 
     /// Open or ended ones of a tenant, in the order of their devices, after `after` if given.
     pub fn alarms_of(self, tenant: TenantId, after: Option<&DeviceId>, ended: bool) -> KeyRange {
-        let mut prefix = self.prefix(if ended { ENDED_ALARM } else { ALARM });
+        let mut prefix = self.prefix(if ended { CLEARED_ALARM } else { ALARM });
         prefix.extend_from_slice(&tenant.0.to_be_bytes());
         let mut range = prefixed(prefix);
         if let Some(after) = after {
@@ -242,18 +242,18 @@ impl Space {
     }
 
     /// A share that waits for its turn.
-    pub fn turn(self, (job, place): (JobId, u32), device: &DeviceKey) -> Vec<u8> {
-        let mut key = self.of_job(TURN, device.tenant, job);
-        key.extend_from_slice(&place.to_be_bytes());
+    pub fn queued_execution(self, (job, position): (JobId, u32), device: &DeviceKey) -> Vec<u8> {
+        let mut key = self.of_job(QUEUED_EXECUTION, device.tenant, job);
+        key.extend_from_slice(&position.to_be_bytes());
         key.extend_from_slice(device.device.as_str().as_bytes());
         key
     }
 
     /// Those below a place, first things first.
-    pub fn turns_below(self, tenant: TenantId, job: JobId, place: u64) -> KeyRange {
-        let mut range = prefixed(self.of_job(TURN, tenant, job));
-        if let Ok(place) = u32::try_from(place) {
-            range.to = [&range.from[..], &place.to_be_bytes()].concat();
+    pub fn queued_executions_below(self, tenant: TenantId, job: JobId, position: u64) -> KeyRange {
+        let mut range = prefixed(self.of_job(QUEUED_EXECUTION, tenant, job));
+        if let Ok(position) = u32::try_from(position) {
+            range.to = [&range.from[..], &position.to_be_bytes()].concat();
         }
         range
     }
@@ -273,8 +273,8 @@ impl Space {
     }
 
     /// What is in that row.
-    pub fn feed_note(self, feed: FeedId, end: u64) -> Vec<u8> {
-        self.of_feed_at(FEED_NOTE, feed, end)
+    pub fn feed_summary(self, feed: FeedId, end: u64) -> Vec<u8> {
+        self.of_feed_at(FEED_SUMMARY, feed, end)
     }
 
     /// The rows with the record `from` and later ones.
@@ -286,21 +286,21 @@ impl Space {
     }
 
     /// What is in each of those rows.
-    pub fn feed_notes(self, feed: FeedId) -> KeyRange {
+    pub fn feed_summaries(self, feed: FeedId) -> KeyRange {
         KeyRange {
-            from: self.feed_note(feed, 1),
-            to: prefixed(self.of_feed(FEED_NOTE, feed)).to,
+            from: self.feed_summary(feed, 1),
+            to: prefixed(self.of_feed(FEED_SUMMARY, feed)).to,
         }
     }
 
     /// The first record that was not removed. No row of records ends before the first one.
     pub fn feed_oldest(self, feed: FeedId) -> Vec<u8> {
-        self.feed_note(feed, 0)
+        self.feed_summary(feed, 0)
     }
 
     /// Records and notes of the rows that hold nothing from `before` on, the row that ends there included.
     pub fn feed_below(self, feed: FeedId, before: u64) -> [KeyRange; 2] {
-        [FEED_RECORDS, FEED_NOTE].map(|kind| KeyRange {
+        [FEED_RECORDS, FEED_SUMMARY].map(|kind| KeyRange {
             from: self.of_feed_at(kind, feed, 1),
             to: self.of_feed_at(kind, feed, before.saturating_add(1)),
         })
@@ -347,7 +347,7 @@ impl Space {
         prefixed(self.prefix(AUDIT_HEAD))
     }
 
-    pub fn gateway(self, gateway: Gateway, device: &DeviceKey) -> Vec<u8> {
+    pub fn gateway(self, gateway: GatewayId, device: &DeviceKey) -> Vec<u8> {
         let mut key = self.of_gateway(gateway);
         push_device(&mut key, device);
         key
@@ -437,9 +437,9 @@ impl Space {
     }
 
     /// Everything of one kind due at `now` or earlier, earliest first.
-    pub fn due_until(self, what: DueKind, now: Timestamp) -> KeyRange {
+    pub fn due_until(self, kind: DueKind, now: Timestamp) -> KeyRange {
         let mut from = self.prefix(DUE);
-        from.push(what as u8);
+        from.push(kind as u8);
         let to = match now.0.checked_add(1) {
             Some(end) => [&from[..], &end.to_be_bytes()].concat(),
             None => prefixed(from.clone()).to,
@@ -448,9 +448,9 @@ impl Space {
     }
 
     /// Everything of one kind, earliest first.
-    pub fn due_of(self, what: DueKind) -> KeyRange {
+    pub fn due_of(self, kind: DueKind) -> KeyRange {
         let mut prefix = self.prefix(DUE);
-        prefix.push(what as u8);
+        prefix.push(kind as u8);
         prefixed(prefix)
     }
 
@@ -460,7 +460,7 @@ impl Space {
     }
 
     /// The devices whose connection this run of a gateway holds.
-    pub fn gateway_of(self, gateway: Gateway) -> KeyRange {
+    pub fn gateway_of(self, gateway: GatewayId) -> KeyRange {
         prefixed(self.of_gateway(gateway))
     }
 
@@ -524,7 +524,7 @@ impl Space {
         key
     }
 
-    fn of_gateway(self, gateway: Gateway) -> Vec<u8> {
+    fn of_gateway(self, gateway: GatewayId) -> Vec<u8> {
         let mut key = self.prefix(GATEWAY);
         key.extend_from_slice(&gateway.node.to_be_bytes());
         key.extend_from_slice(&gateway.boot.to_be_bytes());
@@ -534,7 +534,7 @@ impl Space {
 
 /// The same row in another generation or shard; `None` if the key is not a shard's row. A snapshot
 /// travels as the rows of one generation and is installed as those of another.
-pub fn moved(key: &[u8], to: Space) -> Option<Vec<u8>> {
+pub fn rebase(key: &[u8], to: KeySpace) -> Option<Vec<u8>> {
     let rest = (key.len() >= PREFIX_LEN && key[0] == SHARD).then(|| &key[PREFIX_LEN - 1..])?;
     let mut out = to.before_kind();
     out.extend_from_slice(rest);
@@ -561,18 +561,18 @@ pub fn parse_device(key: &[u8]) -> Option<DeviceKey> {
 
 /// `None` if the key names something else.
 pub fn parse_due(key: &[u8]) -> Option<DueRow> {
-    let (what, rest) = after_kind(key, DUE)?.split_first()?;
+    let (kind, rest) = after_kind(key, DUE)?.split_first()?;
     let (at, rest) = take_u64(rest)?;
     Some(DueRow {
         at: Timestamp(at),
-        what: DueKind::of(*what)?,
+        kind: DueKind::from_byte(*kind)?,
         device: take_device(rest)?,
     })
 }
 
 /// The device of a job's share; `None` if the key names something else.
-pub fn parse_share(key: &[u8]) -> Option<DeviceKey> {
-    of_job_device(after_kind(key, SHARE)?, 0)
+pub fn parse_job_execution(key: &[u8]) -> Option<DeviceKey> {
+    of_job_device(after_kind(key, JOB_EXECUTION)?, 0)
 }
 
 /// The device of what rules remember; `None` if the key names something else.
@@ -582,7 +582,7 @@ pub fn parse_rules(key: &[u8]) -> Option<DeviceKey> {
 
 /// Device and rule of an alarm, open or ended; `None` if the key names something else.
 pub fn parse_alarm(key: &[u8]) -> Option<(DeviceKey, String)> {
-    let rest = after_kind(key, ALARM).or_else(|| after_kind(key, ENDED_ALARM))?;
+    let rest = after_kind(key, ALARM).or_else(|| after_kind(key, CLEARED_ALARM))?;
     // No part but a number holds a 0.
     let tenant = rest.get(..4)?;
     let mut parts = rest.get(4..)?.splitn(3, |byte| *byte == 0);
@@ -592,10 +592,10 @@ pub fn parse_alarm(key: &[u8]) -> Option<(DeviceKey, String)> {
 }
 
 /// Place and device of a share that waits for its turn; `None` if the key names something else.
-pub fn parse_turn(key: &[u8]) -> Option<(u32, DeviceKey)> {
-    let rest = after_kind(key, TURN)?;
-    let place = rest.get(12..16)?.try_into().ok()?;
-    Some((u32::from_be_bytes(place), of_job_device(rest, 4)?))
+pub fn parse_queued_execution(key: &[u8]) -> Option<(u32, DeviceKey)> {
+    let rest = after_kind(key, QUEUED_EXECUTION)?;
+    let position = rest.get(12..16)?.try_into().ok()?;
+    Some((u32::from_be_bytes(position), of_job_device(rest, 4)?))
 }
 
 fn of_job_device(rest: &[u8], between: usize) -> Option<DeviceKey> {
@@ -613,10 +613,10 @@ pub fn after_extra<'a>(key: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
 }
 
 /// `None` if the key names something else.
-pub fn parse_gateway(key: &[u8]) -> Option<(Gateway, DeviceKey)> {
+pub fn parse_gateway(key: &[u8]) -> Option<(GatewayId, DeviceKey)> {
     let (node, rest) = take_u64(after_kind(key, GATEWAY)?)?;
     let (boot, rest) = take_u64(rest)?;
-    Some((Gateway { node, boot }, take_device(rest)?))
+    Some((GatewayId { node, boot }, take_device(rest)?))
 }
 
 /// The device of a telemetry row; `None` if the key names something else.
@@ -638,7 +638,7 @@ pub fn parse_feed_head(key: &[u8]) -> Option<FeedId> {
     let [topic] = topic else { return None };
     Some(FeedId {
         tenant: TenantId(u32::from_be_bytes(*tenant)),
-        topic: Topic::numbered(*topic)?,
+        topic: FeedTopic::from_number(*topic)?,
     })
 }
 
@@ -648,13 +648,13 @@ pub fn parse_feed_records(key: &[u8]) -> Option<u64> {
 }
 
 /// The number after the last record of the row that this one tells of; `None` if the key names something else.
-pub fn parse_feed_note(key: &[u8]) -> Option<u64> {
-    trailing_number(after_kind(key, FEED_NOTE)?)
+pub fn parse_feed_summary(key: &[u8]) -> Option<u64> {
+    trailing_number(after_kind(key, FEED_SUMMARY)?)
 }
 
 /// Whether how rows of this kind are cut, and which are left, is each replica's own business.
-pub fn is_of_replica(key: &[u8]) -> bool {
-    matches!(key.get(PREFIX_LEN - 1), Some(&(FEED_RECORDS | FEED_NOTE)))
+pub fn is_replica_local(key: &[u8]) -> bool {
+    matches!(key.get(PREFIX_LEN - 1), Some(&(FEED_RECORDS | FEED_SUMMARY)))
 }
 
 /// The seq of a telemetry row; `None` if the key names something else.

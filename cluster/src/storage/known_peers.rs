@@ -12,7 +12,7 @@ use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::file;
-use crate::address::Address;
+use crate::address::NodeAddress;
 
 pub const FILE: &str = "nodes";
 
@@ -23,7 +23,7 @@ pub struct KnownPeers {
     /// The id and the number of shards it was told.
     pub admitted: Option<(NodeId, u16)>,
     /// Where peers were when last heard of; empty: nothing is known yet.
-    pub peers: BTreeMap<NodeId, Address>,
+    pub peers: BTreeMap<NodeId, NodeAddress>,
     /// Some shard has its only voter here: what this disk loses, nobody else has.
     pub sole: bool,
 }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_peers_read_back_and_a_damaged_one_is_refused() {
+    fn known_peers_round_trip_and_corrupt_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(KnownPeers::read(dir.path()).unwrap(), KnownPeers::default());
         let known = KnownPeers {

@@ -34,23 +34,23 @@ pub fn read(dir: &Path) -> io::Result<u64> {
 ///
 /// # Errors
 /// The disk failed; the former file is still there.
-pub fn note(dir: &Path, changes: u64) -> io::Result<()> {
+pub fn record(dir: &Path, changes: u64) -> io::Result<()> {
     file::replace(&dir.join(FILE), &body(changes))
 }
 
-/// As [`note`], in a moment and without waiting for the disk: what a killed process leaves. After a
+/// As [`record`], in a moment and without waiting for the disk: what a killed process leaves. After a
 /// power cut the file says this or what it said before, which is no less true.
 ///
 /// # Errors
-/// As [`note`].
-pub fn note_soon(dir: &Path, changes: u64) -> io::Result<()> {
+/// As [`record`].
+pub fn record_unsynced(dir: &Path, changes: u64) -> io::Result<()> {
     if changes == read(dir)? {
         return Ok(());
     }
     // In place: its few bytes lie in one sector.
     match OpenOptions::new().write(true).open(dir.join(FILE)) {
         Ok(file) => file.write_all_at(&sealed::seal_raw(&body(changes)), 0),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => note(dir, changes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => record(dir, changes),
         Err(error) => Err(error),
     }
 }
@@ -59,7 +59,7 @@ pub fn note_soon(dir: &Path, changes: u64) -> io::Result<()> {
 ///
 /// # Errors
 /// As [`read`].
-pub fn lost(dir: &Path, found: u64) -> io::Result<Option<String>> {
+pub fn detect_loss(dir: &Path, found: u64) -> io::Result<Option<String>> {
     let known = read(dir)?;
     Ok((found < known).then(|| {
         format!(
@@ -74,36 +74,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_with_less_than_was_noted_has_lost_something() {
+    fn log_below_watermark_is_reported_as_lost() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(lost(dir.path(), 0).unwrap(), None, "nothing was noted yet");
-        note(dir.path(), 90).unwrap();
+        assert_eq!(detect_loss(dir.path(), 0).unwrap(), None, "nothing was noted yet");
+        record(dir.path(), 90).unwrap();
         for (found, is_lost) in [(90, false), (91, false), (89, true), (0, true)] {
-            assert_eq!(lost(dir.path(), found).unwrap().is_some(), is_lost, "{found}");
+            assert_eq!(detect_loss(dir.path(), found).unwrap().is_some(), is_lost, "{found}");
         }
-        note(dir.path(), 95).unwrap();
-        assert!(lost(dir.path(), 94).unwrap().is_some());
+        record(dir.path(), 95).unwrap();
+        assert!(detect_loss(dir.path(), 94).unwrap().is_some());
     }
 
     #[test]
-    fn what_is_noted_in_place_reads_back_whatever_was_there() {
+    fn in_place_update_overwrites_any_contents() {
         let dir = tempfile::tempdir().unwrap();
         for changes in [7, u64::MAX, 1 << 40, 3] {
-            note_soon(dir.path(), changes).unwrap();
+            record_unsynced(dir.path(), changes).unwrap();
             assert_eq!(read(dir.path()).unwrap(), changes);
         }
         std::fs::write(dir.path().join(FILE), b"nonsense").unwrap();
-        note_soon(dir.path(), 90).unwrap();
+        record_unsynced(dir.path(), 90).unwrap();
         assert_eq!(read(dir.path()).unwrap(), 90);
     }
 
     #[test]
-    fn a_damaged_file_claims_nothing() {
+    fn corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        note(dir.path(), 90).unwrap();
+        record(dir.path(), 90).unwrap();
         std::fs::write(dir.path().join(FILE), b"nonsense").unwrap();
         assert_eq!(read(dir.path()).unwrap(), 0);
-        note(dir.path(), 91).unwrap();
+        record(dir.path(), 91).unwrap();
         assert_eq!(read(dir.path()).unwrap(), 91);
     }
 }

@@ -7,8 +7,8 @@ mod extent;
 pub(crate) mod file;
 mod sealed;
 
-pub mod damage;
-pub mod damage_detection;
+pub mod corruption;
+pub mod corruption_detection;
 pub mod disk_space;
 pub mod fault;
 pub mod identity;
@@ -67,7 +67,7 @@ pub enum LogOp {
     },
     /// This node has given its replica back: every entry goes, and every record but the vote.
     /// `record` is kept as [`LogRecord::Retired`] in the same write. The log may begin anew anywhere.
-    Forget { shard: ShardId, record: Bytes },
+    Retire { shard: ShardId, record: Bytes },
 }
 
 impl LogOp {
@@ -77,7 +77,7 @@ impl LogOp {
             | LogOp::Truncate { shard, .. }
             | LogOp::Purge { shard, .. }
             | LogOp::Put { shard, .. }
-            | LogOp::Forget { shard, .. } => *shard,
+            | LogOp::Retire { shard, .. } => *shard,
         }
     }
 
@@ -85,7 +85,7 @@ impl LogOp {
         match self {
             LogOp::Append { entries, .. } => entries.iter().map(Bytes::len).sum(),
             LogOp::Truncate { .. } => 0,
-            LogOp::Purge { record, .. } | LogOp::Forget { record, .. } => record.len(),
+            LogOp::Purge { record, .. } | LogOp::Retire { record, .. } => record.len(),
             LogOp::Put { value, .. } => value.len(),
         }
     }
@@ -96,7 +96,7 @@ impl LogOp {
         match self {
             LogOp::Append { entries, .. } => !entries.is_empty(),
             LogOp::Put { record, .. } => *record != LogRecord::Committed,
-            LogOp::Truncate { .. } | LogOp::Purge { .. } | LogOp::Forget { .. } => true,
+            LogOp::Truncate { .. } | LogOp::Purge { .. } | LogOp::Retire { .. } => true,
         }
     }
 }
@@ -113,7 +113,7 @@ pub enum LogRecord {
 
 /// Called exactly once, on an unspecified thread, in the order of submission (after `close`, at
 /// once with an error). May read and submit, must not block.
-pub type Durable = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type DurableCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Synchronous in effect, asynchronous in use: votes and entries of all shards share one ordered
 /// writer and one fsync per flush (group commit, no timer).
@@ -126,11 +126,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// `done` promises less, and after a power cut an older one may be read.
     ///
     /// Callers bound what they have in flight; a full queue makes them wait here.
-    fn submit(&self, op: LogOp, done: Durable);
+    fn submit(&self, op: LogOp, done: DurableCallback);
 
     /// As [`Self::submit`], by somebody who has more of it coming: it is written with what is
     /// submitted next, or after [`Self::wake`], which the caller sees to.
-    fn queue(&self, op: LogOp, done: Durable) {
+    fn queue(&self, op: LogOp, done: DurableCallback) {
         self.submit(op, done);
     }
 

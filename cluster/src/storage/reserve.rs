@@ -47,7 +47,7 @@ pub enum DiskLevel {
 
 /// Free bytes below which a level begins. `critical` is at most `low`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Watermarks {
+pub struct DiskWatermarks {
     /// Default 512 MiB.
     pub low: u64,
     /// Default 128 MiB.
@@ -56,7 +56,7 @@ pub struct Watermarks {
     pub full: u64,
 }
 
-impl Default for Watermarks {
+impl Default for DiskWatermarks {
     fn default() -> Self {
         Self {
             low: 512 << 20,
@@ -66,14 +66,14 @@ impl Default for Watermarks {
     }
 }
 
-impl Watermarks {
+impl DiskWatermarks {
     /// The defaults, on a small disk a tenth, a fortieth and a hundred-and-sixtieth of it.
     pub fn for_disk_of(bytes: u64) -> Self {
-        let most = Self::default();
+        let defaults = Self::default();
         Self {
-            low: most.low.min(bytes / 10),
-            critical: most.critical.min(bytes / 40),
-            full: most.full.min(bytes / 160),
+            low: defaults.low.min(bytes / 10),
+            critical: defaults.critical.min(bytes / 40),
+            full: defaults.full.min(bytes / 160),
         }
     }
 
@@ -103,13 +103,13 @@ impl Watermarks {
 
 /// A file of real blocks. Given up when the disk is full, it is the room to compact and to stop in.
 #[derive(Debug)]
-pub struct Reserve {
+pub struct DiskReserve {
     path: PathBuf,
     bytes: u64,
 }
 
-impl Reserve {
-    /// A file in `dir`, which [`Self::take`] makes of `bytes` (0: none).
+impl DiskReserve {
+    /// A file in `dir`, which [`Self::allocate`] makes of `bytes` (0: none).
     pub fn new(dir: &Path, bytes: u64) -> Self {
         Self {
             path: dir.join(FILE),
@@ -132,7 +132,7 @@ impl Reserve {
     ///
     /// # Errors
     /// The disk has no room for it; nothing is left behind.
-    pub fn take(&self) -> io::Result<()> {
+    pub fn allocate(&self) -> io::Result<()> {
         if self.bytes == 0 {
             return self.release();
         }
@@ -141,8 +141,8 @@ impl Reserve {
         let len = libc::off_t::try_from(self.bytes).map_err(io::Error::other)?;
         let allocate = || {
             // Asked first: an allocation that fails half-way has filled the disk for a moment.
-            let held = file.metadata()?.blocks().saturating_mul(512);
-            if disk_free(self.dir())? < self.bytes.saturating_sub(held) {
+            let allocated = file.metadata()?.blocks().saturating_mul(512);
+            if disk_free(self.dir())? < self.bytes.saturating_sub(allocated) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             file.set_len(self.bytes)?;
@@ -173,22 +173,22 @@ mod tests {
                 .map(|m| m.blocks() * 512)
                 .unwrap_or(0)
         };
-        let reserve = Reserve::new(dir.path(), 1 << 20);
-        reserve.take().unwrap();
+        let reserve = DiskReserve::new(dir.path(), 1 << 20);
+        reserve.allocate().unwrap();
         assert!(blocks() >= 1 << 20);
         reserve.release().unwrap();
         reserve.release().unwrap();
         assert_eq!(blocks(), 0);
-        reserve.take().unwrap();
+        reserve.allocate().unwrap();
         assert!(blocks() >= 1 << 20);
-        Reserve::new(dir.path(), 0).take().unwrap();
+        DiskReserve::new(dir.path(), 0).allocate().unwrap();
         assert_eq!(blocks(), 0);
     }
 
     #[test]
     fn a_reserve_that_does_not_fit_leaves_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let refusal = Reserve::new(dir.path(), 1 << 60).take().unwrap_err();
+        let refusal = DiskReserve::new(dir.path(), 1 << 60).allocate().unwrap_err();
         assert_eq!(refusal.kind(), io::ErrorKind::StorageFull);
         assert!(!dir.path().join(FILE).exists());
     }
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn levels_follow_the_free_bytes_without_flapping() {
         use DiskLevel::{Ample, Critical, Full, Low};
-        let marks = Watermarks {
+        let marks = DiskWatermarks {
             low: 800,
             critical: 80,
             full: 8,

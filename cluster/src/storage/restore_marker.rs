@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::identity::{Identity, UNFINISHED};
+use super::identity::{DirIdentity, RESTORE_IN_PROGRESS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreMarker {
@@ -20,10 +20,10 @@ pub enum RestoreMarker {
 
 impl RestoreMarker {
     pub fn read(dir: &Path) -> Self {
-        if !dir.join(UNFINISHED).exists() {
+        if !dir.join(RESTORE_IN_PROGRESS).exists() {
             return Self::Absent;
         }
-        match Identity::read(dir) {
+        match DirIdentity::read(dir) {
             Ok(None) => Self::Unfinished,
             Ok(Some(identity)) if identity.starts == 0 => Self::Unfinished,
             // A restore writes the identity atomically, so a damaged one is not its work.
@@ -36,7 +36,7 @@ impl RestoreMarker {
     /// # Errors
     /// The marker is not empty, or the disk failed. A stale marker is harmless where it stays.
     pub fn remove_stale(dir: &Path) -> io::Result<()> {
-        fs::remove_dir(dir.join(UNFINISHED))
+        fs::remove_dir(dir.join(RESTORE_IN_PROGRESS))
     }
 }
 
@@ -44,7 +44,7 @@ impl RestoreMarker {
 mod tests {
     use actors::time::Timestamp;
 
-    use super::super::identity::Wanted;
+    use super::super::identity::ExpectedIdentity;
     use super::*;
 
     #[test]
@@ -52,16 +52,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         assert_eq!(RestoreMarker::read(dir), RestoreMarker::Absent);
-        fs::create_dir(dir.join(UNFINISHED)).unwrap();
+        fs::create_dir(dir.join(RESTORE_IN_PROGRESS)).unwrap();
         assert_eq!(RestoreMarker::read(dir), RestoreMarker::Unfinished);
-        let wanted = Wanted {
+        let expected = ExpectedIdentity {
             cluster_id: "plant".into(),
             node_id: 1,
             shards: 4,
             fresh_uuid: 7,
             now: Timestamp(1),
         };
-        let (mut identity, _) = Identity::open_or_create(dir, &wanted).unwrap();
+        let (mut identity, _) = DirIdentity::open_or_create(dir, &expected).unwrap();
         identity.mark_initialised(dir).unwrap();
         assert_eq!(RestoreMarker::read(dir), RestoreMarker::Unfinished);
         identity.count_start(dir).unwrap();

@@ -45,10 +45,10 @@ mod tests {
         let sealed = seal_raw(b"report");
         assert_eq!(open_raw(&sealed).unwrap(), b"report");
         for bit in 0..sealed.len() * 8 {
-            let mut damaged = sealed.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
+            let mut corrupt = sealed.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(
-                open_raw(&damaged).unwrap_err().kind(),
+                open_raw(&corrupt).unwrap_err().kind(),
                 io::ErrorKind::InvalidData,
                 "bit {bit}"
             );

@@ -29,8 +29,8 @@ pub struct ShardWatermark {
 
 impl ShardWatermark {
     /// Whether a log that had reached `known` cannot be what is left now.
-    fn lacks(&self, known: &Self) -> bool {
-        let promise = self.term < known.term;
+    fn has_regressed_from(&self, known: &Self) -> bool {
+        let lost_vote = self.term < known.term;
         // What is committed is never removed, only purged.
         let committed = self.last < known.committed;
         // An entry of that very term is removed under a later one only. Of an earlier leader's entries
@@ -38,7 +38,7 @@ impl ShardWatermark {
         let own = self.term == known.term
             && known.last_term == known.term
             && (self.last_term, self.last) < (known.last_term, known.last);
-        promise || committed || own
+        lost_vote || committed || own
     }
 }
 
@@ -59,7 +59,7 @@ pub fn read(dir: &Path) -> io::Result<ShardWatermarks> {
 ///
 /// # Errors
 /// The disk failed; the former file is still there.
-pub fn note(dir: &Path, watermarks: &ShardWatermarks) -> io::Result<()> {
+pub fn record(dir: &Path, watermarks: &ShardWatermarks) -> io::Result<()> {
     if watermarks.is_empty() {
         return Ok(());
     }
@@ -72,10 +72,10 @@ pub fn note(dir: &Path, watermarks: &ShardWatermarks) -> io::Result<()> {
 ///
 /// # Errors
 /// As [`read`], or the log cannot be read.
-pub fn lost(dir: &Path, now: impl Fn(ShardId) -> io::Result<ShardWatermark>) -> io::Result<Option<String>> {
+pub fn detect_loss(dir: &Path, now: impl Fn(ShardId) -> io::Result<ShardWatermark>) -> io::Result<Option<String>> {
     for (shard, known) in read(dir)? {
         let found = now(shard)?;
-        if found.lacks(&known) {
+        if found.has_regressed_from(&known) {
             return Ok(Some(format!(
                 "the log of shard {shard} ends at entry {} of term {}, promised in term {}; it had reached entry {} of \
                  term {}, promised in term {}: a part of it was lost, or an older copy was put back",
@@ -100,10 +100,10 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_went_back_is_noticed_and_one_that_a_later_leader_cut_is_not() {
+    fn regression_is_detected_but_leader_truncation_is_not() {
         let own = at(4, 4, 90, 80);
         let inherited = at(5, 4, 90, 80);
-        for (known, found, lost) in [
+        for (known, found, is_lost) in [
             (own, at(4, 4, 90, 80), false),
             (own, at(4, 4, 95, 0), false),
             (own, at(4, 4, 89, 80), true),
@@ -116,21 +116,21 @@ mod tests {
             (inherited, at(5, 5, 86, 80), false),
             (inherited, at(5, 0, 0, 0), true),
         ] {
-            assert_eq!(found.lacks(&known), lost, "{found:?} after {known:?}");
+            assert_eq!(found.has_regressed_from(&known), is_lost, "{found:?} after {known:?}");
         }
     }
 
     #[test]
-    fn what_is_noted_reads_back_and_a_damaged_file_claims_nothing() {
+    fn watermarks_round_trip_and_corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         assert!(read(dir.path()).unwrap().is_empty());
         let first = ShardWatermarks::from([(ShardId(0), at(1, 1, 2, 2))]);
-        note(dir.path(), &first).unwrap();
+        record(dir.path(), &first).unwrap();
         assert_eq!(read(dir.path()).unwrap(), first);
-        note(dir.path(), &ShardWatermarks::from([(ShardId(1), at(3, 3, 4, 4))])).unwrap();
+        record(dir.path(), &ShardWatermarks::from([(ShardId(1), at(3, 3, 4, 4))])).unwrap();
         assert_eq!(read(dir.path()).unwrap().len(), 2);
-        let told = lost(dir.path(), |_| Ok(at(1, 1, 2, 2))).unwrap().unwrap();
-        assert!(told.contains("shard 1"), "{told}");
+        let message = detect_loss(dir.path(), |_| Ok(at(1, 1, 2, 2))).unwrap().unwrap();
+        assert!(message.contains("shard 1"), "{message}");
         std::fs::write(dir.path().join(FILE), b"nonsense").unwrap();
         assert!(read(dir.path()).unwrap().is_empty());
     }

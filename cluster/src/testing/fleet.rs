@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use actors::device::{apply, decide, Command, DeviceState, Origin, Policy, Precondition, Status, Telemetry};
+use actors::device::{
+    apply, decide, Command, DeviceState, Policy, Precondition, RegistrationStatus, TelemetryMessage, WriteOrigin,
+};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::time::Timestamp;
 use bytes::Bytes;
 
-use crate::shard::batch::{Builder, Item};
+use crate::shard::batch::{BatchBuilder, ShardBatchItem};
 
 pub fn device(name: &str) -> DeviceKey {
     DeviceKey::new(TenantId::DEFAULT, DeviceId::parse(name).unwrap())
@@ -15,7 +17,7 @@ pub fn device(name: &str) -> DeviceKey {
 
 pub fn register() -> Command {
     Command::PutDevice {
-        status: Status::Enabled,
+        status: RegistrationStatus::Enabled,
         condition: Precondition::None,
         gateway: None,
         credentials: None,
@@ -24,31 +26,31 @@ pub fn register() -> Command {
 
 pub fn telemetry(body: Vec<u8>) -> Command {
     Command::RecordTelemetry {
-        origin: Origin::Operator,
-        telemetry: Telemetry {
+        origin: WriteOrigin::Operator,
+        telemetry: TelemetryMessage {
             body,
-            ..Telemetry::default()
+            ..TelemetryMessage::default()
         },
     }
 }
 
 #[derive(Default)]
-pub struct Fleet {
+pub struct TestFleet {
     pub policy: Policy,
     pub states: BTreeMap<DeviceKey, DeviceState>,
     pub now: Timestamp,
 }
 
-impl Fleet {
+impl TestFleet {
     /// What the command does; `None` when it is refused or changes nothing.
-    pub fn decide(&mut self, key: &DeviceKey, command: &Command) -> Option<Item> {
+    pub fn decide(&mut self, key: &DeviceKey, command: &Command) -> Option<ShardBatchItem> {
         let state = self.states.entry(key.clone()).or_default();
         let events = decide(key, state, command, &self.policy, self.now).ok()?;
         let prev_version = state.version;
         for event in &events {
             apply(state, event, self.now).unwrap();
         }
-        (!events.is_empty()).then(|| Item {
+        (!events.is_empty()).then(|| ShardBatchItem {
             key: key.clone(),
             prev_version,
             at: self.now,
@@ -69,8 +71,8 @@ impl Fleet {
     }
 }
 
-pub fn payload(items: &[Item]) -> Bytes {
-    let mut builder = Builder::default();
+pub fn payload(items: &[ShardBatchItem]) -> Bytes {
+    let mut builder = BatchBuilder::default();
     for item in items {
         builder.push(&item.key, item.prev_version, item.at, &item.events);
     }

@@ -12,9 +12,9 @@ use actors::id::{DeviceKey, ShardId};
 
 use crate::raft::group::seeded;
 use crate::raft::machine::GroupShared;
-use crate::raft::types::{Entry, EntryPayload, LogId, Payload};
+use crate::raft::types::{EntryPayload, LogId, RaftEntry, RaftPayload};
 use crate::shard::{packs, rows};
-use crate::storage::keys::Space;
+use crate::storage::keys::KeySpace;
 use crate::storage::StateStore;
 
 pub const SHARD: ShardId = ShardId(0);
@@ -23,21 +23,21 @@ pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(openraft::vote::leader_id_std::CommittedLeaderId::new(term), index)
 }
 
-pub fn normal(term: u64, index: u64, payload: bytes::Bytes) -> Entry {
-    Entry {
+pub fn normal(term: u64, index: u64, payload: bytes::Bytes) -> RaftEntry {
+    RaftEntry {
         log_id: log_id(term, index),
-        payload: EntryPayload::Normal(Payload(payload)),
+        payload: EntryPayload::Normal(RaftPayload(payload)),
     }
 }
 
 /// What the rows of one generation say, by keys within it.
 pub fn rows_of(store: &dyn StateStore, generation: u32) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let space = Space {
+    let space = KeySpace {
         shard: SHARD,
         generation,
     };
     let mut rows = BTreeMap::new();
-    packs::tell(&*store.view(), space, &mut |key, value| {
+    packs::visit_canonical_rows(&*store.view(), space, &mut |key, value| {
         let key = key[crate::storage::keys::GENERATION_PREFIX_LEN..].to_vec();
         rows.insert(key, value.to_vec());
     })
@@ -47,7 +47,7 @@ pub fn rows_of(store: &dyn StateStore, generation: u32) -> BTreeMap<Vec<u8>, Vec
 
 /// The state of a device as the store has it once everything applied is there.
 pub fn stored(shared: &GroupShared, key: &DeviceKey) -> DeviceState {
-    shared.settle().unwrap();
+    shared.write_back().unwrap();
     rows::load(&*shared.store, shared.space(), key).unwrap()
 }
 

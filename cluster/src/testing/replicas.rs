@@ -9,65 +9,67 @@ use std::time::Duration;
 use actors::id::NodeId;
 use bytes::Bytes;
 
-use super::tape::{Tape, TapedLog, TapedState};
+use super::tape::{RecordingLog, RecordingState, WriteRecorder};
 use super::{rows_of, SHARD};
-use crate::background::Background;
-use crate::config::{ClusterConfig, FeedLimits, Secret};
+use crate::background::BackgroundWorker;
+use crate::config::{ClusterConfig, ClusterSecret, FeedLimits};
 use crate::faults::Faults;
-use crate::raft::group::{seeded, Group, Parts, Proposed};
+use crate::raft::group::{seeded, ProposeResult, RaftGroup, RaftGroupDeps};
+use crate::raft::leader_liveness::HeartbeatTiming;
 use crate::raft::machine::GroupShared;
-use crate::raft::vouches::Timing;
 use crate::raft::{heartbeat, rpc};
 use crate::shard::apply::ShardApply;
-use crate::storage::disk_space::unwatched;
-use crate::transport::tests::harness::{bound, config, eventually, Ledger};
-use crate::transport::{Answer, Class, Handler, PeerEvent, TcpConnector, Transport};
+use crate::storage::disk_space::unmonitored;
+use crate::transport::tests::harness::{bind_loopback, config, eventually, MemoryPeerLedger};
+use crate::transport::{PeerEvent, PeerResponder, TcpConnector, TrafficClass, Transport, TransportHandler};
 
 /// What it does not carry.
 #[derive(Default)]
-pub struct Net(Mutex<Cuts>);
+pub struct TestNetwork(Mutex<NetworkPartitions>);
 
 #[derive(Default)]
-struct Cuts {
+struct NetworkPartitions {
     /// They hear nobody and are heard by nobody.
     nodes: BTreeSet<NodeId>,
     /// These two do not hear each other.
     pairs: BTreeSet<[NodeId; 2]>,
 }
 
-impl Net {
-    pub fn cut(&self, node: NodeId) {
+impl TestNetwork {
+    pub fn isolate(&self, node: NodeId) {
         self.0.lock().unwrap().nodes.insert(node);
     }
 
-    pub fn part(&self, a: NodeId, b: NodeId) {
+    pub fn partition(&self, a: NodeId, b: NodeId) {
         self.0.lock().unwrap().pairs.insert([a.min(b), a.max(b)]);
     }
 
     pub fn heal(&self) {
-        *self.0.lock().unwrap() = Cuts::default();
+        *self.0.lock().unwrap() = NetworkPartitions::default();
     }
 
-    pub fn carries(&self, a: NodeId, b: NodeId) -> bool {
-        let cuts = self.0.lock().unwrap();
-        !cuts.nodes.contains(&a) && !cuts.nodes.contains(&b) && !cuts.pairs.contains(&[a.min(b), a.max(b)])
+    pub fn is_connected(&self, a: NodeId, b: NodeId) -> bool {
+        let partitions = self.0.lock().unwrap();
+        !partitions.nodes.contains(&a)
+            && !partitions.nodes.contains(&b)
+            && !partitions.pairs.contains(&[a.min(b), a.max(b)])
     }
 }
 
-struct Door {
+struct ReplicaHandler {
     me: NodeId,
-    net: Arc<Net>,
-    group: Mutex<Option<Group>>,
+    net: Arc<TestNetwork>,
+    group: Mutex<Option<RaftGroup>>,
     seeds: AtomicU64,
     snapshots: Arc<AtomicU64>,
-    asked: Arc<AtomicU64>,
+    requests_received: Arc<AtomicU64>,
 }
 
-impl Handler for Door {
-    fn request(&self, from: NodeId, _class: Class, kind: u8, body: Bytes, answer: Answer) {
+impl TransportHandler for ReplicaHandler {
+    fn request(&self, from: NodeId, _class: TrafficClass, kind: u8, body: Bytes, answer: PeerResponder) {
         let (me, net) = (self.me, self.net.clone());
         let group = self.group.lock().unwrap().clone();
-        if !net.carries(from, me) {
+        if !net.is_connected(from, me) {
             return;
         }
         if kind == rpc::KIND_HEARTBEAT {
@@ -76,7 +78,7 @@ impl Handler for Door {
             }
             return;
         }
-        self.asked.fetch_add(1, Ordering::Relaxed);
+        self.requests_received.fetch_add(1, Ordering::Relaxed);
         let (Some(group), Some((_, body))) = (group, rpc::open_envelope(body)) else {
             return;
         };
@@ -86,13 +88,13 @@ impl Handler for Door {
         let seed = self.seeds.fetch_add(1, Ordering::Relaxed);
         tokio::spawn(seeded(seed, async move {
             if let Some(bytes) = group.serve(from, kind, body).await {
-                if net.carries(from, me) {
+                if net.is_connected(from, me) {
                     answer.send(bytes);
                 }
             }
         }));
     }
-    fn notice(&self, _from: NodeId, _class: Class, _kind: u8, _body: Bytes) {}
+    fn on_message(&self, _from: NodeId, _class: TrafficClass, _kind: u8, _body: Bytes) {}
     fn peer(&self, _peer: NodeId, _event: PeerEvent) {}
 }
 
@@ -102,10 +104,10 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
         scrub_interval: Duration::from_secs(86_400),
         seed: [0; 32],
         cluster_id: "test".into(),
-        secret: Secret(b"between us".to_vec()),
+        secret: ClusterSecret(b"between us".to_vec()),
         node_id,
         listen: ([127, 0, 0, 1], 1).into(),
-        me: crate::config::Member {
+        me: crate::config::ClusterMember {
             id: node_id,
             peer: ([127, 0, 0, 1], 1).into(),
             mqtt: ([127, 0, 0, 1], 2).into(),
@@ -136,39 +138,39 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
     }
 }
 
-pub struct Replica {
+pub struct TestReplica {
     pub id: NodeId,
-    pub log: Arc<TapedLog>,
-    pub state: Arc<TapedState>,
-    pub group: Group,
+    pub log: Arc<RecordingLog>,
+    pub state: Arc<RecordingState>,
+    pub group: RaftGroup,
     /// Snapshots that arrived in whole.
     pub snapshots: Arc<AtomicU64>,
     /// Messages of the group that arrived.
-    pub asked: Arc<AtomicU64>,
+    pub requests_received: Arc<AtomicU64>,
     /// Whether its node takes its thread for running.
-    pub runs: Arc<AtomicBool>,
+    pub is_running: Arc<AtomicBool>,
     pub faults: Arc<Faults>,
     transport: Transport,
     heartbeat: tokio::task::AbortHandle,
 }
 
-impl Drop for Replica {
+impl Drop for TestReplica {
     fn drop(&mut self) {
         self.heartbeat.abort();
         self.transport.shutdown();
     }
 }
 
-impl Replica {
+impl TestReplica {
     pub fn rows(&self) -> std::collections::BTreeMap<Vec<u8>, Vec<u8>> {
-        self.group.shared.settle().unwrap();
+        self.group.shared.write_back().unwrap();
         rows_of(&*self.state, self.group.shared.space().generation)
     }
 
     /// As the node's flusher does: note, flush, then let the log go.
     pub async fn flush(&self) {
         let shared = &self.group.shared;
-        let note = shared.note().unwrap();
+        let note = shared.checkpoint().unwrap();
         self.state_flush();
         if shared.set_durable(note) {
             self.group.snapshot_metadata().await;
@@ -181,12 +183,12 @@ impl Replica {
     }
 }
 
-pub struct Replicas {
-    pub net: Arc<Net>,
-    pub all: Vec<Replica>,
+pub struct TestReplicaSet {
+    pub net: Arc<TestNetwork>,
+    pub all: Vec<TestReplica>,
 }
 
-impl Replicas {
+impl TestReplicaSet {
     /// One or more voters, connected and with a leader.
     pub async fn start(count: u64) -> Self {
         Self::start_voting(count, count).await
@@ -194,15 +196,15 @@ impl Replicas {
 
     /// The first `voting` of `count` replicas are voters; the others are empty and nobody's.
     pub async fn start_voting(count: u64, voting: u64) -> Self {
-        let net = Arc::<Net>::default();
-        let background = Arc::new(Background::start("test background").unwrap());
-        let sockets: Vec<_> = (1..=count).map(|id| (id, bound())).collect();
+        let net = Arc::<TestNetwork>::default();
+        let background = Arc::new(BackgroundWorker::start("test background").unwrap());
+        let sockets: Vec<_> = (1..=count).map(|id| (id, bind_loopback())).collect();
         let peers: Vec<_> = sockets.iter().map(|(id, (_, at))| (*id, *at)).collect();
         let mut all = Vec::new();
         for (id, (listener, at)) in sockets {
             let snapshots = Arc::<AtomicU64>::default();
-            let door = Arc::new(Door {
-                asked: Arc::default(),
+            let handler = Arc::new(ReplicaHandler {
+                requests_received: Arc::default(),
                 me: id,
                 net: net.clone(),
                 group: Mutex::new(None),
@@ -212,30 +214,36 @@ impl Replicas {
             let connector = Arc::new(TcpConnector::with_listener(listener));
             let settings = config(id, id * 10, at, &peers);
             let faults = settings.faults.clone();
-            let transport = Transport::start(settings, connector, door.clone(), Arc::new(Ledger::default())).unwrap();
-            let tape = Arc::<Tape>::default();
-            let log = Arc::new(TapedLog::new(tape.clone()));
-            let state = Arc::new(TapedState {
-                tape: tape.clone(),
-                ..TapedState::default()
+            let transport = Transport::start(
+                settings,
+                connector,
+                handler.clone(),
+                Arc::new(MemoryPeerLedger::default()),
+            )
+            .unwrap();
+            let tape = Arc::<WriteRecorder>::default();
+            let log = Arc::new(RecordingLog::new(tape.clone()));
+            let state = Arc::new(RecordingState {
+                recorder: tape.clone(),
+                ..RecordingState::default()
             });
             let shared =
                 Arc::new(GroupShared::open(SHARD, state.clone(), background.clone(), background.clone()).unwrap());
-            let parts = Parts {
+            let parts = RaftGroupDeps {
                 shard: SHARD,
                 log: log.clone(),
                 shared: shared.clone(),
                 transport: transport.clone(),
                 app: Box::new(ShardApply::new(&shared).unwrap()),
-                has_space: unwatched(),
+                has_space: unmonitored(),
             };
-            let group = seeded(id, Group::open(&cluster_config(id), parts)).await.unwrap();
-            *door.group.lock().unwrap() = Some(group.clone());
-            let runs = Arc::new(AtomicBool::new(true));
-            let heartbeat = tokio::spawn(keep_beating(transport.clone(), group.clone(), runs.clone()));
-            all.push(Replica {
-                asked: door.asked.clone(),
-                runs,
+            let group = seeded(id, RaftGroup::open(&cluster_config(id), parts)).await.unwrap();
+            *handler.group.lock().unwrap() = Some(group.clone());
+            let is_running = Arc::new(AtomicBool::new(true));
+            let heartbeat = tokio::spawn(heartbeat_loop(transport.clone(), group.clone(), is_running.clone()));
+            all.push(TestReplica {
+                requests_received: handler.requests_received.clone(),
+                is_running,
                 faults,
                 heartbeat: heartbeat.abort_handle(),
                 id,
@@ -259,29 +267,29 @@ impl Replicas {
     }
 
     /// Opens a replica of that node anew, on what its stores hold. Peers do not reach it.
-    pub async fn reopen(&self, replica: &Replica) -> Group {
-        let background = Arc::new(Background::start("test background").unwrap());
+    pub async fn reopen(&self, replica: &TestReplica) -> RaftGroup {
+        let background = Arc::new(BackgroundWorker::start("test background").unwrap());
         let shared = Arc::new(GroupShared::open(SHARD, replica.state.clone(), background.clone(), background).unwrap());
-        let parts = Parts {
+        let parts = RaftGroupDeps {
             shard: SHARD,
             log: replica.log.clone(),
             shared: shared.clone(),
             transport: replica.transport.clone(),
             app: Box::new(ShardApply::new(&shared).unwrap()),
-            has_space: unwatched(),
+            has_space: unmonitored(),
         };
-        seeded(replica.id, Group::open(&cluster_config(replica.id), parts))
+        seeded(replica.id, RaftGroup::open(&cluster_config(replica.id), parts))
             .await
             .unwrap()
     }
 
     /// The one that leads among those that are not cut off, once it has committed a barrier.
-    pub async fn leader(&self) -> &Replica {
+    pub async fn leader(&self) -> &TestReplica {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
         loop {
             for replica in &self.all {
-                let here = self.net.carries(replica.id, replica.id);
-                if here && replica.group.role().leading && replica.group.barrier().await.is_ok() {
+                let is_reachable = self.net.is_connected(replica.id, replica.id);
+                if is_reachable && replica.group.role().leading && replica.group.barrier().await.is_ok() {
                     return replica;
                 }
             }
@@ -290,7 +298,7 @@ impl Replicas {
         }
     }
 
-    pub fn followers<'a>(&'a self, leader: &'a Replica) -> impl Iterator<Item = &'a Replica> {
+    pub fn followers<'a>(&'a self, leader: &'a TestReplica) -> impl Iterator<Item = &'a TestReplica> {
         self.all.iter().filter(|replica| replica.id != leader.id)
     }
 
@@ -298,7 +306,7 @@ impl Replicas {
     pub async fn applied_by_voters(&self, index: u64) {
         let voters = self.leader().await.group.voters();
         let voters = self.all.iter().filter(|replica| voters.contains(&replica.id));
-        let voters: Vec<&Replica> = voters.collect();
+        let voters: Vec<&TestReplica> = voters.collect();
         eventually("every voter applies", || {
             voters.iter().all(|r| r.group.applied_index() >= index)
         })
@@ -307,24 +315,27 @@ impl Replicas {
 
     /// Waits until every replica that is not cut off has applied `index`.
     pub async fn applied(&self, index: u64) {
-        let here = |replica: &&Replica| self.net.carries(replica.id, replica.id);
+        let is_reachable = |replica: &&TestReplica| self.net.is_connected(replica.id, replica.id);
         eventually("every replica applies", || {
-            self.all.iter().filter(here).all(|r| r.group.applied_index() >= index)
+            self.all
+                .iter()
+                .filter(is_reachable)
+                .all(|r| r.group.applied_index() >= index)
         })
         .await;
     }
 }
 
 /// As a node does.
-async fn keep_beating(transport: Transport, group: Group, runs: Arc<AtomicBool>) {
+async fn heartbeat_loop(transport: Transport, group: RaftGroup, is_running: Arc<AtomicBool>) {
     loop {
-        tokio::time::sleep(Timing::of(&cluster_config(group.node)).beat()).await;
-        heartbeat::beat(&transport, [&group], |_| runs.load(Ordering::Relaxed));
+        tokio::time::sleep(HeartbeatTiming::from_config(&cluster_config(group.node)).node_interval()).await;
+        heartbeat::beat(&transport, [&group], |_| is_running.load(Ordering::Relaxed));
     }
 }
 
 /// Proposes and returns where the outcome will arrive.
-pub async fn propose(group: &Group, payload: Bytes) -> tokio::sync::oneshot::Receiver<Proposed> {
+pub async fn propose(group: &RaftGroup, payload: Bytes) -> tokio::sync::oneshot::Receiver<ProposeResult> {
     let (tx, rx) = tokio::sync::oneshot::channel();
     group
         .propose(payload, move |result| {

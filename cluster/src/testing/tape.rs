@@ -10,10 +10,10 @@ use actors::id::ShardId;
 use bytes::Bytes;
 
 use crate::storage::memory::{MemoryLog, MemoryState};
-use crate::storage::{Durable, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView};
+use crate::storage::{DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView};
 
 #[derive(Clone, Debug)]
-pub enum Mark {
+pub enum StoreEvent {
     State(StateBatch),
     /// The first `batches` batches are durable.
     Flushed {
@@ -23,33 +23,33 @@ pub enum Mark {
 }
 
 #[derive(Default)]
-pub struct Tape {
-    marks: Mutex<Vec<Mark>>,
+pub struct WriteRecorder {
+    events: Mutex<Vec<StoreEvent>>,
 }
 
-impl Tape {
-    pub fn marks(&self) -> Vec<Mark> {
-        self.marks.lock().unwrap().clone()
+impl WriteRecorder {
+    pub fn events(&self) -> Vec<StoreEvent> {
+        self.events.lock().unwrap().clone()
     }
 
     pub fn len(&self) -> usize {
-        self.marks.lock().unwrap().len()
+        self.events.lock().unwrap().len()
     }
 }
 
 #[derive(Default)]
-pub struct TapedState {
+pub struct RecordingState {
     pub inner: MemoryState,
-    pub tape: Arc<Tape>,
+    pub recorder: Arc<WriteRecorder>,
     /// Held by a test, a flush waits.
     pub flush_gate: Mutex<()>,
 }
 
-impl StateStore for TapedState {
+impl StateStore for RecordingState {
     fn write(&self, batch: StateBatch) -> io::Result<()> {
-        let mut marks = self.tape.marks.lock().unwrap();
+        let mut events = self.recorder.events.lock().unwrap();
         self.inner.write(batch.clone())?;
-        marks.push(Mark::State(batch));
+        events.push(StoreEvent::State(batch));
         Ok(())
     }
 
@@ -63,13 +63,20 @@ impl StateStore for TapedState {
 
     fn flush(&self) -> io::Result<()> {
         let batches = {
-            let marks = self.tape.marks.lock().unwrap();
-            marks.iter().filter(|mark| matches!(mark, Mark::State(_))).count()
+            let events = self.recorder.events.lock().unwrap();
+            events
+                .iter()
+                .filter(|event| matches!(event, StoreEvent::State(_)))
+                .count()
         };
         let gate = self.flush_gate.lock().unwrap();
         self.inner.flush()?;
         drop(gate);
-        self.tape.marks.lock().unwrap().push(Mark::Flushed { batches });
+        self.recorder
+            .events
+            .lock()
+            .unwrap()
+            .push(StoreEvent::Flushed { batches });
         Ok(())
     }
 
@@ -78,21 +85,21 @@ impl StateStore for TapedState {
     }
 }
 
-pub struct TapedLog {
+pub struct RecordingLog {
     pub inner: MemoryLog,
-    pub tape: Arc<Tape>,
+    pub recorder: Arc<WriteRecorder>,
 }
 
-impl TapedLog {
-    pub fn new(tape: Arc<Tape>) -> Self {
+impl RecordingLog {
+    pub fn new(recorder: Arc<WriteRecorder>) -> Self {
         let inner = MemoryLog::new();
-        Self { inner, tape }
+        Self { inner, recorder }
     }
 }
 
-impl LogStore for TapedLog {
-    fn submit(&self, op: LogOp, done: Durable) {
-        self.tape.marks.lock().unwrap().push(Mark::Log(op.clone()));
+impl LogStore for RecordingLog {
+    fn submit(&self, op: LogOp, done: DurableCallback) {
+        self.recorder.events.lock().unwrap().push(StoreEvent::Log(op.clone()));
         self.inner.submit(op, done);
     }
     fn entries(&self, shard: ShardId, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>> {
@@ -116,7 +123,7 @@ impl LogStore for TapedLog {
 }
 
 /// A node as it stands after losing its power.
-pub struct Wreck {
+pub struct CrashImage {
     pub state: Arc<MemoryState>,
     pub log: Arc<MemoryLog>,
     /// Marks before the crash.
@@ -127,42 +134,47 @@ pub struct Wreck {
 
 /// Every crash of a recorded run: after each mark, with as little and as much of the state on disk
 /// as the flushes allow. `wanted` picks the moments to look at.
-pub fn wrecks<'a>(marks: &'a [Mark], wanted: impl Fn(usize) -> bool + 'a) -> impl Iterator<Item = Wreck> + 'a {
-    let mut progress = Vec::with_capacity(marks.len());
+pub fn crash_images<'a>(
+    events: &'a [StoreEvent],
+    is_selected: impl Fn(usize) -> bool + 'a,
+) -> impl Iterator<Item = CrashImage> + 'a {
+    let mut progress = Vec::with_capacity(events.len());
     let (mut written, mut flushed) = (0, 0);
-    for mark in marks {
-        match mark {
-            Mark::State(_) => written += 1,
-            Mark::Flushed { batches } => flushed = flushed.max(*batches),
-            Mark::Log(_) => {}
+    for event in events {
+        match event {
+            StoreEvent::State(_) => written += 1,
+            StoreEvent::Flushed { batches } => flushed = flushed.max(*batches),
+            StoreEvent::Log(_) => {}
         }
         progress.push((flushed, written));
     }
-    let moments = progress.into_iter().enumerate();
-    moments
-        .filter(move |(at, _)| wanted(*at))
+    let crash_points = progress.into_iter().enumerate();
+    crash_points
+        .filter(move |(at, _)| is_selected(*at))
         .flat_map(move |(at, (flushed, written))| {
-            let mut kept = vec![flushed, written];
-            kept.dedup();
-            kept.into_iter().map(move |batches| wreck(marks, at + 1, batches))
+            let mut surviving = vec![flushed, written];
+            surviving.dedup();
+            surviving
+                .into_iter()
+                .map(move |batches| crash_image(events, at + 1, batches))
         })
 }
 
-fn wreck(marks: &[Mark], at: usize, batches: usize) -> Wreck {
+fn crash_image(events: &[StoreEvent], at: usize, batches: usize) -> CrashImage {
     let (state, log) = (MemoryState::new(), MemoryLog::new());
     let mut left = batches;
-    for mark in &marks[..at] {
-        match mark {
-            Mark::State(batch) if left > 0 => {
+    for event in &events[..at] {
+        match event {
+            StoreEvent::State(batch) if left > 0 => {
                 left -= 1;
                 state.write(batch.clone()).unwrap();
             }
-            Mark::Log(op) => log.submit(op.clone(), Box::new(|done| done.unwrap())),
+            StoreEvent::Log(op) => log.submit(op.clone(), Box::new(|done| done.unwrap())),
             _ => {}
         }
     }
     state.flush().unwrap();
-    Wreck {
+    CrashImage {
         state: Arc::new(state),
         log: Arc::new(log),
         at,
@@ -171,17 +183,17 @@ fn wreck(marks: &[Mark], at: usize, batches: usize) -> Wreck {
 }
 
 /// The entries of a recorded log as they were last appended, purged or not.
-pub fn appended(marks: &[Mark]) -> BTreeMap<u64, Bytes> {
+pub fn appended(events: &[StoreEvent]) -> BTreeMap<u64, Bytes> {
     let mut entries = BTreeMap::new();
-    for mark in marks {
-        match mark {
-            Mark::Log(LogOp::Append {
+    for event in events {
+        match event {
+            StoreEvent::Log(LogOp::Append {
                 first_index,
                 entries: new,
                 ..
             }) => entries.extend((*first_index..).zip(new.iter().cloned())),
-            Mark::Log(LogOp::Truncate { last_kept, .. }) => {
-                let from = last_kept.map_or(0, |kept| kept + 1);
+            StoreEvent::Log(LogOp::Truncate { last_kept, .. }) => {
+                let from = last_kept.map_or(0, |surviving| surviving + 1);
                 entries.split_off(&from);
             }
             _ => {}

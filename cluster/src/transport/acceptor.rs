@@ -12,50 +12,50 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::config::{HANDSHAKES_MAX, HANDSHAKE_TIMEOUT};
-use super::connector::{Arrived, ByteStream, Listener};
+use super::connector::{AcceptedStream, ByteStream, PeerListener};
 use super::counters::count;
-use super::dialer::{silence, ConnectionError};
-use super::frame::{Checker, Direction, FrameReader};
-use super::handshake::{self, Established, HandshakeError};
-use super::hello::Hello;
-use super::incoming::Incoming;
-use super::message::{Malformed, Messages, Role};
+use super::dialer::{wait_for_silence, ConnectionError};
+use super::frame::{FrameChecker, FrameDirection, FrameReader};
+use super::handshake::{self, EstablishedConnection, HandshakeError};
+use super::hello::PeerHello;
+use super::incoming::IncomingConnection;
+use super::message::{FrameMessages, MalformedFrame, MessageRole};
 use super::outbox::write_all;
-use super::peer::Peer;
+use super::peer::PeerState;
 use super::pending_handshakes::{HandshakeSlot, PendingHandshakes};
-use super::{Class, Shared, Stranger};
-use crate::faults::{Tear, Way, Wire};
+use super::{TrafficClass, TransportShared, UnknownPeer};
+use crate::faults::{DisconnectKind, LinkDirection, PeerLinkFaults};
 
 /// After a failed `accept` (out of descriptors, mostly): trying at once would only spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) fn start(shared: Arc<Shared>, listener: Box<dyn Listener>) {
+pub(super) fn start(shared: Arc<TransportShared>, listener: Box<dyn PeerListener>) {
     let shutdown = shared.shutdown.clone();
-    let acceptor = Acceptor {
+    let acceptor = PeerAcceptor {
         shared,
         pending: PendingHandshakes::new(HANDSHAKES_MAX),
-        present: Arc::default(),
+        active: Arc::default(),
     };
     tokio::spawn(async move { shutdown.run_until_cancelled(acceptor.run(listener)).await });
 }
 
 #[derive(Clone)]
-struct Acceptor {
-    shared: Arc<Shared>,
+struct PeerAcceptor {
+    shared: Arc<TransportShared>,
     pending: Arc<PendingHandshakes>,
-    present: Arc<Present>,
+    active: Arc<ActiveConnections>,
 }
 
 /// The one connection of each peer and class that is served.
 #[derive(Default)]
-struct Present {
-    connections: Mutex<BTreeMap<(NodeId, Class), (u64, CancellationToken)>>,
+struct ActiveConnections {
+    connections: Mutex<BTreeMap<(NodeId, TrafficClass), (u64, CancellationToken)>>,
     last: AtomicU64,
 }
 
-impl Present {
+impl ActiveConnections {
     /// Closes the older connection, if there is one. Returns this one's number.
-    fn replace(&self, peer: NodeId, class: Class, closer: CancellationToken) -> u64 {
+    fn replace(&self, peer: NodeId, class: TrafficClass, closer: CancellationToken) -> u64 {
         let number = self.last.fetch_add(1, Relaxed);
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, older)) = connections.insert((peer, class), (number, closer)) {
@@ -64,11 +64,11 @@ impl Present {
         number
     }
 
-    fn remove(&self, peer: NodeId, class: Class, number: u64) {
+    fn remove(&self, peer: NodeId, class: TrafficClass, number: u64) {
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
         if connections
             .get(&(peer, class))
-            .is_some_and(|(present, _)| *present == number)
+            .is_some_and(|(active, _)| *active == number)
         {
             connections.remove(&(peer, class));
         }
@@ -76,54 +76,54 @@ impl Present {
 }
 
 /// Ends what a connection holds, however the connection ends.
-struct Served {
-    present: Arc<Present>,
-    key: (NodeId, Class, u64),
-    incoming: Arc<Incoming>,
-    shared: Arc<Shared>,
+struct AcceptedConnectionGuard {
+    active: Arc<ActiveConnections>,
+    key: (NodeId, TrafficClass, u64),
+    incoming: Arc<IncomingConnection>,
+    shared: Arc<TransportShared>,
 }
 
-impl Drop for Served {
+impl Drop for AcceptedConnectionGuard {
     fn drop(&mut self) {
         let (peer, class, number) = self.key;
-        self.present.remove(peer, class, number);
+        self.active.remove(peer, class, number);
         self.incoming.close();
         count(&self.shared.counters.disconnections);
     }
 }
 
-impl Acceptor {
-    async fn run(self, mut listener: Box<dyn Listener>) {
+impl PeerAcceptor {
+    async fn run(self, mut listener: Box<dyn PeerListener>) {
         loop {
             match listener.accept().await {
-                Ok(arrived) => self.admit(arrived),
+                Ok(accepted) => self.admit(accepted),
                 Err(error) => self.accept_failed(&error).await,
             }
         }
     }
 
     async fn accept_failed(&self, error: &io::Error) {
-        if let Some(held_back) = self.shared.quiet.speak("accept") {
+        if let Some(held_back) = self.shared.log_limiter.try_log("accept") {
             warn!(%error, held_back, "cannot accept connections of peers");
         }
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
 
-    fn admit(&self, arrived: Arrived) {
+    fn admit(&self, accepted: AcceptedStream) {
         let slot = self.pending.enter();
         let (acceptor, shutdown) = (self.clone(), self.shared.shutdown.clone());
-        tokio::spawn(async move { shutdown.run_until_cancelled(acceptor.serve(arrived, slot)).await });
+        tokio::spawn(async move { shutdown.run_until_cancelled(acceptor.serve(accepted, slot)).await });
     }
 
-    async fn serve(self, arrived: Arrived, slot: HandshakeSlot) {
-        let Arrived { mut stream, certified } = arrived;
+    async fn serve(self, accepted: AcceptedStream, slot: HandshakeSlot) {
+        let AcceptedStream { mut stream, certified } = accepted;
         let shared = &self.shared;
-        let certified = |node| Arrived::may_be(certified.as_deref(), node);
-        let member = |theirs: &Hello| shared.lets_in(theirs);
+        let certified = |node| AcceptedStream::may_claim(certified.as_deref(), node);
+        let member = |hello: &PeerHello| shared.admits(hello);
         let epoch = shared.handler.epoch();
-        let shaking = handshake::accept(&mut stream, &shared.config, certified, member, &*shared.ledger, epoch);
-        let shaking = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaking);
-        let Some(outcome) = slot.taken.run_until_cancelled(shaking).await else {
+        let handshaking = handshake::accept(&mut stream, &shared.config, certified, member, &*shared.ledger, epoch);
+        let handshaking = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshaking);
+        let Some(outcome) = slot.evicted.run_until_cancelled(handshaking).await else {
             return count(&shared.counters.handshakes_crowded_out);
         };
         drop(slot);
@@ -135,16 +135,14 @@ impl Acceptor {
             return;
         };
         count(&shared.counters.connections);
-        peer.heard(shared.config.clock.monotonic_ms());
+        peer.last_contact(shared.config.clock.monotonic_ms());
         // It dialed us, so it can be dialed; and if it is another run, what leads to the old one is dead.
-        peer.is_alive(established.boot);
+        peer.mark_alive(established.boot);
         let closer = peer.closed.child_token();
-        let number = self
-            .present
-            .replace(established.peer, established.class, closer.clone());
-        let incoming = Arc::new(Incoming::new(&shared.config, shared.counters.clone()));
-        let _served = Served {
-            present: self.present.clone(),
+        let number = self.active.replace(established.peer, established.class, closer.clone());
+        let incoming = Arc::new(IncomingConnection::new(&shared.config, shared.counters.clone()));
+        let _guard = AcceptedConnectionGuard {
+            active: self.active.clone(),
             key: (established.peer, established.class, number),
             incoming: incoming.clone(),
             shared: self.shared.clone(),
@@ -153,13 +151,13 @@ impl Acceptor {
     }
 }
 
-impl Shared {
+impl TransportShared {
     /// Whether this caller, who has proven itself, is a peer. One that is not may know what this node
     /// has forgotten.
-    fn lets_in(&self, caller: &Hello) -> bool {
+    fn admits(&self, caller: &PeerHello) -> bool {
         let known = self.is_peer(caller.node);
         if !known {
-            self.handler.stranger(Stranger {
+            self.handler.on_unknown_peer(UnknownPeer {
                 node: caller.node,
                 uuid: caller.uuid,
                 epoch: caller.epoch,
@@ -170,36 +168,36 @@ impl Shared {
 }
 
 async fn connection(
-    shared: &Shared,
-    peer: &Peer,
+    shared: &TransportShared,
+    peer: &PeerState,
     stream: Box<dyn ByteStream>,
-    established: &Established,
-    incoming: &Arc<Incoming>,
+    established: &EstablishedConnection,
+    incoming: &Arc<IncomingConnection>,
     closer: CancellationToken,
 ) {
     let (read_half, write_half) = tokio::io::split(stream);
-    let (wire, mut write_half) = (shared.config.faults.wire(peer.id), write_half);
-    let checker = Checker::new(established.key, Direction::FromDialer);
+    let (wire, mut write_half) = (shared.config.faults.link_faults(peer.id), write_half);
+    let checker = FrameChecker::new(established.key, FrameDirection::FromDialer);
     let mut reader = FrameReader::new(read_half, checker, shared.config.frame_bytes_max);
     let clock = &*shared.config.clock;
-    let heard_ms = AtomicU64::new(clock.monotonic_ms());
+    let received_ms = AtomicU64::new(clock.monotonic_ms());
     let reading = read(
         shared,
         peer,
         established.class,
         incoming,
         (&mut reader, &wire),
-        &heard_ms,
+        &received_ms,
     );
-    let checker = Checker::new(established.key, Direction::FromAcceptor);
+    let checker = FrameChecker::new(established.key, FrameDirection::FromAcceptor);
     let writing = write_all(&mut write_half, checker, &**incoming, &shared.counters, &wire);
-    let watching = async {
-        if established.class != Class::Control {
+    let watchdog = async {
+        if established.class != TrafficClass::Control {
             std::future::pending::<()>().await;
         }
-        silence(clock, &heard_ms, || ()).await;
+        wait_for_silence(clock, &received_ms, || ()).await;
     };
-    let torn = tokio::select! {
+    let disconnect = tokio::select! {
         biased;
         () = closer.cancelled() => {
             debug!(peer = peer.id, class = ?established.class, "replaced by a newer connection");
@@ -215,42 +213,44 @@ async fn connection(
             debug!(peer = peer.id, %error, "connection lost");
             None
         }
-        () = watching => {
+        () = watchdog => {
             count(&shared.counters.silences);
             None
         }
-        tear = wire.tears() => Some(tear),
+        kind = wire.wait_for_disconnect() => Some(kind),
     };
-    if torn == Some(Tear::HalfOpen) {
+    if disconnect == Some(DisconnectKind::HalfOpen) {
         shared.keep_half_open(wire, (reader, write_half));
     }
 }
 
 async fn read(
-    shared: &Shared,
-    peer: &Peer,
-    class: Class,
-    incoming: &Arc<Incoming>,
-    (reader, wire): (&mut FrameReader<impl AsyncRead + Unpin>, &Wire),
-    heard_ms: &AtomicU64,
+    shared: &TransportShared,
+    peer: &PeerState,
+    class: TrafficClass,
+    incoming: &Arc<IncomingConnection>,
+    (reader, wire): (&mut FrameReader<impl AsyncRead + Unpin>, &PeerLinkFaults),
+    received_ms: &AtomicU64,
 ) -> Result<(), ConnectionError> {
     while let Some(payload) = reader.next().await? {
-        if wire.drops(Way::In) {
+        if wire.drops(LinkDirection::In) {
             continue;
         }
-        shared.frame_received(peer, payload.len(), heard_ms);
-        for message in Messages(payload) {
+        shared.frame_received(peer, payload.len(), received_ms);
+        for message in FrameMessages(payload) {
             let (header, body) = message?;
             count(&shared.counters.messages_received);
             match header.role {
-                Role::Request => {
-                    incoming.has_room().await;
-                    let answer = incoming.take_in(header, body.len());
+                MessageRole::Request => {
+                    incoming.wait_for_capacity().await;
+                    let answer = incoming.register_request(header, body.len());
                     shared.dispatch_request(peer.id, class, header.kind, body, answer);
                 }
-                Role::Notice => shared.dispatch_notice(peer.id, class, header.kind, body),
-                Role::Ping => incoming.pong(),
-                Role::Answer | Role::NoAnswer | Role::Pong => return Err(Malformed.into()),
+                MessageRole::OneWay => shared.dispatch_one_way(peer.id, class, header.kind, body),
+                MessageRole::Ping => incoming.pong(),
+                MessageRole::Response | MessageRole::NoResponse | MessageRole::Pong => {
+                    return Err(MalformedFrame.into())
+                }
             }
         }
     }

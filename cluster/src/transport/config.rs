@@ -8,7 +8,7 @@ use actors::id::NodeId;
 use actors::level::CurrentLevel;
 use actors::time::Clock;
 
-use crate::address::Address;
+use crate::address::NodeAddress;
 use crate::faults::Faults;
 
 /// A handshake that takes longer is refused; also bounds how long a stranger holds a connection.
@@ -38,7 +38,7 @@ pub const SILENCE_MS_MAX: u64 = 3_000;
 /// How often the times above are looked at.
 pub const KEEP_ALIVE_TICK: Duration = Duration::from_millis(200);
 /// How long what has arrived is given to be read, before a silence counts.
-pub const SECOND_LOOK: Duration = Duration::from_millis(100);
+pub const SILENCE_RECHECK_DELAY: Duration = Duration::from_millis(100);
 /// First and longest pause between two attempts to connect.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Yields 16 fresh bytes, from a source the node seeds. Must never yield the same bytes twice.
-pub type Nonces = Arc<dyn Fn() -> [u8; 16] + Send + Sync>;
+pub type NonceSource = Arc<dyn Fn() -> [u8; 16] + Send + Sync>;
 
 #[derive(Clone)]
 pub struct TransportConfig {
@@ -60,10 +60,10 @@ pub struct TransportConfig {
     pub starts: u64,
     /// This node's data cannot be trusted: it takes no part in any group and says so.
     pub quarantined: bool,
-    pub secret: Secret,
+    pub secret: ClusterSecret,
     pub listen: SocketAddr,
     /// The other nodes. This node itself, if named, is skipped.
-    pub peers: Vec<(NodeId, Address)>,
+    pub peers: Vec<(NodeId, NodeAddress)>,
     /// Bytes queued per peer and class. Default 64 MiB.
     pub queue_bytes_max: usize,
     /// Bytes of one frame. Default 16 MiB, 1 KiB..=256 MiB.
@@ -75,7 +75,7 @@ pub struct TransportConfig {
     /// The cluster's: who does not speak it is no peer.
     pub level: Arc<CurrentLevel>,
     /// Nonces of handshakes, and the jitter of reconnecting.
-    pub nonces: Nonces,
+    pub nonces: NonceSource,
 }
 
 impl TransportConfig {
@@ -88,18 +88,18 @@ impl TransportConfig {
     /// # Errors
     /// `InvalidInput`, naming the field.
     pub(super) fn check(&self) -> std::io::Result<()> {
-        let refuse = |text: &str| Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, text.to_owned()));
+        let invalid = |text: &str| Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, text.to_owned()));
         if self.cluster_id.is_empty() || self.cluster_id.len() > 255 {
-            return refuse("cluster_id must have 1 to 255 bytes");
+            return invalid("cluster_id must have 1 to 255 bytes");
         }
         if self.secret.0.is_empty() {
-            return refuse("secret is empty");
+            return invalid("secret is empty");
         }
         if !(1 << 10..=256 << 20).contains(&self.frame_bytes_max) {
-            return refuse("frame_bytes_max must be 1 KiB to 256 MiB");
+            return invalid("frame_bytes_max must be 1 KiB to 256 MiB");
         }
         if self.queue_bytes_max < self.frame_bytes_max {
-            return refuse("queue_bytes_max is smaller than one frame");
+            return invalid("queue_bytes_max is smaller than one frame");
         }
         Ok(())
     }
@@ -107,9 +107,9 @@ impl TransportConfig {
 
 /// Bytes that must not be printed.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(pub Vec<u8>);
+pub struct ClusterSecret(pub Vec<u8>);
 
-impl std::fmt::Debug for Secret {
+impl std::fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Secret(…)")
     }

@@ -21,7 +21,7 @@ use super::config::TCP_USER_TIMEOUT;
 pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> ByteStream for S {}
 
-pub trait Connector: Send + Sync + 'static {
+pub trait PeerConnector: Send + Sync + 'static {
     /// Opens a stream to a peer. `ConnectionRefused` is understood as: no process listens there.
     fn dial(&self, peer: NodeId, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
 
@@ -35,33 +35,34 @@ pub trait Connector: Send + Sync + 'static {
     ///
     /// # Errors
     /// The address is in use or not ours.
-    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>>;
+    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn PeerListener>>;
 }
 
-pub trait Listener: Send {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Arrived>>;
+pub trait PeerListener: Send {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<AcceptedStream>>;
 }
 
 /// A caller's stream.
-pub struct Arrived {
+pub struct AcceptedStream {
     pub stream: Box<dyn ByteStream>,
     /// Whom the caller's certificate names, set before the first byte comes out of the stream;
     /// `None`: this kind of stream proves nothing.
-    pub certified: Option<Arc<OnceLock<Certified>>>,
+    pub certified: Option<Arc<OnceLock<CertifiedIdentity>>>,
 }
 
 /// What a certificate says about a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Certified {
+pub enum CertifiedIdentity {
     Node(NodeId),
     /// It showed none, and need not.
     Anyone,
 }
 
-impl Arrived {
+impl AcceptedStream {
     /// Whether the caller may say that it is `node`.
-    pub fn may_be(certified: Option<&OnceLock<Certified>>, node: NodeId) -> bool {
-        let allows = |certified| matches!(certified, Certified::Anyone) || certified == Certified::Node(node);
+    pub fn may_claim(certified: Option<&OnceLock<CertifiedIdentity>>, node: NodeId) -> bool {
+        let allows =
+            |certified| matches!(certified, CertifiedIdentity::Anyone) || certified == CertifiedIdentity::Node(node);
         certified.is_none_or(|certified| certified.get().copied().is_some_and(allows))
     }
 }
@@ -73,7 +74,7 @@ pub struct TcpConnector {
     bound: Mutex<Option<StdListener>>,
     /// Where calls come from. Nodes that share a host and have a loopback address each are known by
     /// it, so that a firewall can tell them apart; elsewhere the system chooses.
-    own: OnceLock<IpAddr>,
+    source_ip: OnceLock<IpAddr>,
 }
 
 impl TcpConnector {
@@ -81,24 +82,24 @@ impl TcpConnector {
     pub fn with_listener(listener: StdListener) -> Self {
         Self {
             bound: Mutex::new(Some(listener)),
-            own: OnceLock::new(),
+            source_ip: OnceLock::new(),
         }
     }
 
     pub(super) fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> + Send + 'static {
-        let own = self.own.get().copied().filter(|_| address.ip().is_loopback());
+        let source_ip = self.source_ip.get().copied().filter(|_| address.ip().is_loopback());
         async move {
-            let Some(IpAddr::V4(own)) = own.filter(|_| address.is_ipv4()) else {
-                return tuned(TcpStream::connect(address).await?);
+            let Some(IpAddr::V4(source_ip)) = source_ip.filter(|_| address.is_ipv4()) else {
+                return configure_socket(TcpStream::connect(address).await?);
             };
             let socket = TcpSocket::new_v4()?;
-            socket.bind((own, 0).into())?;
-            tuned(socket.connect(address).await?)
+            socket.bind((source_ip, 0).into())?;
+            configure_socket(socket.connect(address).await?)
         }
     }
 
-    pub(super) fn tuned(stream: TcpStream) -> io::Result<TcpStream> {
-        tuned(stream)
+    pub(super) fn configure_socket(stream: TcpStream) -> io::Result<TcpStream> {
+        configure_socket(stream)
     }
 
     /// The listener that was bound beforehand, or one at `address`.
@@ -112,7 +113,7 @@ impl TcpConnector {
             Some(listener) => listener,
             None => {
                 if address.ip().is_loopback() && address.ip() != IpAddr::V4(Ipv4Addr::LOCALHOST) {
-                    let _ = self.own.set(address.ip());
+                    let _ = self.source_ip.set(address.ip());
                 }
                 bind(address)?
             }
@@ -122,7 +123,7 @@ impl TcpConnector {
     }
 }
 
-impl Connector for TcpConnector {
+impl PeerConnector for TcpConnector {
     fn dial(&self, _peer: NodeId, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
         let connecting = self.connect(address);
         async move { Ok(Box::new(connecting.await?) as Box<dyn ByteStream>) }.boxed()
@@ -133,12 +134,12 @@ impl Connector for TcpConnector {
     fn lookup(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         let (sender, found) = oneshot::channel();
         let host = host.to_owned();
-        let asking = move || {
+        let resolve = move || {
             let found = (host.as_str(), 0).to_socket_addrs();
             // Whoever asked may be gone.
             let _ = sender.send(found.map(|found| found.map(|at| at.ip()).collect()));
         };
-        let started = std::thread::Builder::new().name("holdfast-names".into()).spawn(asking);
+        let started = std::thread::Builder::new().name("holdfast-names".into()).spawn(resolve);
         async move {
             started?;
             found.await.map_err(io::Error::other)?
@@ -146,18 +147,18 @@ impl Connector for TcpConnector {
         .boxed()
     }
 
-    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(Accepting(self.bind(address)?)))
+    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn PeerListener>> {
+        Ok(Box::new(TcpPeerListener(self.bind(address)?)))
     }
 }
 
-struct Accepting(TcpListener);
+struct TcpPeerListener(TcpListener);
 
-impl Listener for Accepting {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Arrived>> {
+impl PeerListener for TcpPeerListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<AcceptedStream>> {
         async {
-            let stream = tuned(self.0.accept().await?.0)?;
-            Ok(Arrived {
+            let stream = configure_socket(self.0.accept().await?.0)?;
+            Ok(AcceptedStream {
                 stream: Box::new(stream),
                 certified: None,
             })
@@ -175,7 +176,7 @@ fn bind(address: SocketAddr) -> io::Result<StdListener> {
     Ok(socket.into())
 }
 
-fn tuned(stream: TcpStream) -> io::Result<TcpStream> {
+fn configure_socket(stream: TcpStream) -> io::Result<TcpStream> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(&stream);
     #[cfg(target_os = "linux")]

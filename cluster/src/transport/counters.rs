@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use actors::time::Clock;
 
-use super::handshake::Refusal;
+use super::handshake::HandshakeRejection;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -13,20 +13,20 @@ macro_rules! counters {
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct TransportCounters {
             $($(#[$doc])* pub $name: u64,)*
-            /// Handshakes refused by this node, by reason, in the order of [`Refusal::ALL`].
-            pub refused: [u64; Refusal::COUNT],
+            /// Handshakes refused by this node, by reason, in the order of [`HandshakeRejection::ALL`].
+            pub refused: [u64; HandshakeRejection::COUNT],
             /// Handshakes of this node that a peer refused, likewise.
-            pub refused_by_peer: [u64; Refusal::COUNT],
+            pub refused_by_peer: [u64; HandshakeRejection::COUNT],
             /// Of these, by peers that had proven themselves before: what they say counts.
-            pub disowned: [u64; Refusal::COUNT],
+            pub rejections: [u64; HandshakeRejection::COUNT],
         }
 
         #[derive(Default)]
         pub(super) struct Counters {
             $(pub $name: AtomicU64,)*
-            pub refused: [AtomicU64; Refusal::COUNT],
-            pub refused_by_peer: [AtomicU64; Refusal::COUNT],
-            pub disowned: [AtomicU64; Refusal::COUNT],
+            pub refused: [AtomicU64; HandshakeRejection::COUNT],
+            pub refused_by_peer: [AtomicU64; HandshakeRejection::COUNT],
+            pub rejections: [AtomicU64; HandshakeRejection::COUNT],
         }
 
         impl Counters {
@@ -35,7 +35,7 @@ macro_rules! counters {
                     $($name: self.$name.load(Relaxed),)*
                     refused: std::array::from_fn(|i| self.refused[i].load(Relaxed)),
                     refused_by_peer: std::array::from_fn(|i| self.refused_by_peer[i].load(Relaxed)),
-                    disowned: std::array::from_fn(|i| self.disowned[i].load(Relaxed)),
+                    rejections: std::array::from_fn(|i| self.rejections[i].load(Relaxed)),
                 }
             }
         }
@@ -83,15 +83,15 @@ counters! {
 }
 
 impl TransportCounters {
-    pub fn refused_for(&self, reason: Refusal) -> u64 {
+    pub fn refused_for(&self, reason: HandshakeRejection) -> u64 {
         self.refused[reason.index()]
     }
 
-    pub fn refused_by_peer_for(&self, reason: Refusal) -> u64 {
+    pub fn refused_by_peer_for(&self, reason: HandshakeRejection) -> u64 {
         self.refused_by_peer[reason.index()]
     }
 
-    pub fn disowned_for(&self, reason: Refusal) -> u64 {
+    pub fn disowned_for(&self, reason: HandshakeRejection) -> u64 {
         self.disowned[reason.index()]
     }
 }
@@ -105,13 +105,13 @@ pub(super) fn add(counter: &AtomicU64, n: usize) {
 }
 
 /// Lets one line per topic and second through, and says how many it held back.
-pub(super) struct Quiet {
+pub(super) struct TopicLogLimiter {
     clock: Arc<dyn Clock>,
     /// Topics are few and fixed: (topic, last let through, held back since).
     topics: Mutex<Vec<(&'static str, u64, u64)>>,
 }
 
-impl Quiet {
+impl TopicLogLimiter {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
@@ -120,7 +120,7 @@ impl Quiet {
     }
 
     /// `Some(held back)` when a line of this topic may be written now.
-    pub fn speak(&self, topic: &'static str) -> Option<u64> {
+    pub fn try_log(&self, topic: &'static str) -> Option<u64> {
         let now = self.clock.monotonic_ms();
         let mut topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(entry) = topics.iter_mut().find(|(name, ..)| *name == topic) else {

@@ -8,47 +8,47 @@ use std::io;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
-use super::outbox::Chunk;
-use crate::faults::{Shape, Wire};
+use super::outbox::OutgoingFrame;
+use crate::faults::{FrameEffects, PeerLinkFaults};
 
 #[derive(Default)]
 pub struct DelayedFrames {
-    held: VecDeque<(Instant, Shape, Chunk)>,
+    frames: VecDeque<(Instant, FrameEffects, OutgoingFrame)>,
     /// When the newest of them is due.
     last: Option<Instant>,
 }
 
 impl DelayedFrames {
     pub fn is_empty(&self) -> bool {
-        self.held.is_empty()
+        self.frames.is_empty()
     }
 
-    pub fn push(&mut self, chunk: Chunk, shape: Shape) {
+    pub fn push(&mut self, chunk: OutgoingFrame, effects: FrameEffects) {
         let now = Instant::now();
         let free = self.last.filter(|_| !self.is_empty()).map_or(now, |last| last.max(now));
         // A stream keeps its order: what comes after a late frame is as late.
-        let due = (now + shape.hold).max(free) + shape.busy;
+        let due = (now + effects.delay).max(free) + effects.transmit_time;
         self.last = Some(due);
-        self.held.push_back((due, shape, chunk));
+        self.frames.push_back((due, effects, chunk));
     }
 
     /// The oldest frame, once its time has come or nothing holds it back any more; waits for ever
     /// when there is none.
-    pub async fn next(&mut self, wire: &Wire) -> (Shape, Chunk) {
-        match self.held.front() {
+    pub async fn next(&mut self, wire: &PeerLinkFaults) -> (FrameEffects, OutgoingFrame) {
+        match self.frames.front() {
             Some((due, ..)) => tokio::select! {
                 () = tokio::time::sleep_until(*due) => {}
-                () = wire.lets_go() => {}
+                () = wire.wait_until_undelayed() => {}
             },
             None => std::future::pending().await,
         }
-        let (_, shape, chunk) = self.held.pop_front().expect("there was one before the wait");
-        (shape, chunk)
+        let (_, effects, chunk) = self.frames.pop_front().expect("there was one before the wait");
+        (effects, chunk)
     }
 
-    pub fn is_due(&self, wire: &Wire) -> bool {
-        let due = |(due, ..): &(Instant, Shape, Chunk)| *due <= Instant::now() || !wire.holds_back();
-        self.held.front().is_some_and(due)
+    pub fn is_due(&self, wire: &PeerLinkFaults) -> bool {
+        let due = |(due, ..): &(Instant, FrameEffects, OutgoingFrame)| *due <= Instant::now() || !wire.delays_frames();
+        self.frames.front().is_some_and(due)
     }
 }
 
@@ -56,17 +56,21 @@ impl DelayedFrames {
 ///
 /// # Errors
 /// The stream failed, or the fault cuts it off in the middle of the frame.
-pub async fn write_shaped(stream: &mut (impl AsyncWrite + Unpin), frame: &mut [u8], shape: Shape) -> io::Result<()> {
-    if let Some(bit) = shape.flipped {
+pub async fn write_with_faults(
+    stream: &mut (impl AsyncWrite + Unpin),
+    frame: &mut [u8],
+    effects: FrameEffects,
+) -> io::Result<()> {
+    if let Some(bit) = effects.flipped_bit {
         frame[bit / 8] ^= 1 << (bit % 8);
     }
-    if let Some(end) = shape.cut_after {
+    if let Some(end) = effects.cut_after {
         stream.write_all(&frame[..end]).await?;
         stream.flush().await?;
         return Err(io::Error::new(io::ErrorKind::ConnectionReset, "reset by a fault lease"));
     }
     stream.write_all(frame).await?;
-    if shape.twice {
+    if effects.duplicate {
         stream.write_all(frame).await?;
     }
     stream.flush().await

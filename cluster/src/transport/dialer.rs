@@ -14,21 +14,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::config::{
-    BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_TIMEOUT, KEEP_ALIVE_TICK, MEASURE_EVERY_MS, PING_AFTER_MS, SECOND_LOOK,
-    SILENCE_MS_MAX, SUSPECT_AFTER_MS,
+    BACKOFF_FIRST, BACKOFF_MAX, HANDSHAKE_TIMEOUT, KEEP_ALIVE_TICK, MEASURE_EVERY_MS, PING_AFTER_MS, SILENCE_MS_MAX,
+    SILENCE_RECHECK_DELAY, SUSPECT_AFTER_MS,
 };
 use super::connector::ByteStream;
 use super::counters::{add, count};
-use super::frame::{Checker, Direction, FrameReader, ReadError};
-use super::handshake::{self, Established, HandshakeError, Refusal};
+use super::frame::{FrameChecker, FrameDirection, FrameReadError, FrameReader};
+use super::handshake::{self, EstablishedConnection, HandshakeError, HandshakeRejection};
 use super::hello::{version_at, PROTOCOL_VERSION};
-use super::link::Link;
-use super::message::{Malformed, Messages, Role};
+use super::link::PeerLink;
+use super::message::{FrameMessages, MalformedFrame, MessageRole};
 use super::outbox::write_all;
-use super::peer::Peer;
+use super::peer::PeerState;
 use super::peer_liveness::PeerLiveness;
-use super::{names, tls, Class, PeerEvent, Shared};
-use crate::faults::{Entry, Tear, Way, Wire};
+use super::{resolver, tls, PeerEvent, TrafficClass, TransportShared};
+use crate::faults::{ConnectOutcome, DisconnectKind, LinkDirection, PeerLinkFaults};
 
 /// How long an attempt may take that decides whether a peer is lost or gone.
 const URGENT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -37,7 +37,7 @@ const URGENT_PAUSE: Duration = Duration::from_millis(5);
 /// A connection that ended sooner counts as a failed attempt.
 const SHORT_LIFE_MS: u64 = 1_000;
 
-pub(super) fn start(shared: Arc<Shared>, peer: Arc<Peer>, class: Class) {
+pub(super) fn start(shared: Arc<TransportShared>, peer: Arc<PeerState>, class: TrafficClass) {
     let (closed, runtime) = (peer.closed.clone(), shared.runtime.clone());
     let dialer = Dialer {
         shared,
@@ -51,9 +51,9 @@ pub(super) fn start(shared: Arc<Shared>, peer: Arc<Peer>, class: Class) {
 }
 
 struct Dialer {
-    shared: Arc<Shared>,
-    peer: Arc<Peer>,
-    class: Class,
+    shared: Arc<TransportShared>,
+    peer: Arc<PeerState>,
+    class: TrafficClass,
     /// Kept on the Control class only.
     liveness: PeerLiveness,
     /// Attempts since a connection last held.
@@ -63,7 +63,7 @@ struct Dialer {
 }
 
 /// Why there is no connection.
-enum Failed {
+enum DialFailure {
     /// Nobody listens.
     Refused,
     /// No stream, or nothing comes over it, or it is not the peer we want.
@@ -74,7 +74,7 @@ enum Failed {
 
 /// Why a connection ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ended {
+enum PeerDisconnectCause {
     Silent,
     Broken,
 }
@@ -84,13 +84,13 @@ impl Dialer {
         loop {
             match self.connect().await {
                 Ok((stream, established)) => self.serve(stream, established).await,
-                Err(failed) => self.learn(&failed),
+                Err(failure) => self.on_dial_failure(&failure),
             }
             self.pause().await;
         }
     }
 
-    async fn connect(&self) -> Result<(Box<dyn ByteStream>, Established), Failed> {
+    async fn connect(&self) -> Result<(Box<dyn ByteStream>, EstablishedConnection), DialFailure> {
         let shared = &self.shared;
         let timeout = shared.config.connect_timeout;
         let timeout = if self.liveness.is_urgent() {
@@ -98,12 +98,12 @@ impl Dialer {
         } else {
             timeout
         };
-        match shared.config.faults.wire(self.peer.id).entry() {
-            Entry::Open => {}
-            Entry::Refused => return Err(Failed::Refused),
-            Entry::Vanishes => {
+        match shared.config.faults.link_faults(self.peer.id).connect_outcome() {
+            ConnectOutcome::Open => {}
+            ConnectOutcome::Refused => return Err(DialFailure::Refused),
+            ConnectOutcome::Blackholed => {
                 tokio::time::sleep(timeout).await;
-                return Err(Failed::Unreachable);
+                return Err(DialFailure::Unreachable);
             }
         }
         let dialing = tokio::time::timeout(timeout, self.dial());
@@ -111,43 +111,43 @@ impl Dialer {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
                 if error.kind() == io::ErrorKind::NotFound {
-                    if let Some(held_back) = shared.quiet.speak("name") {
+                    if let Some(held_back) = shared.log_limiter.try_log("name") {
                         warn!(peer = self.peer.id, %error, held_back, "no connection to peer");
                     }
                 }
                 debug!(peer = self.peer.id, class = ?self.class, %error, "peer not reached");
                 return Err(match error.kind() {
-                    io::ErrorKind::ConnectionRefused => Failed::Refused,
-                    io::ErrorKind::ConnectionReset => Failed::Unclear,
-                    _ => Failed::Unreachable,
+                    io::ErrorKind::ConnectionRefused => DialFailure::Refused,
+                    io::ErrorKind::ConnectionReset => DialFailure::Unclear,
+                    _ => DialFailure::Unreachable,
                 });
             }
-            Err(_) => return Err(Failed::Unreachable),
+            Err(_) => return Err(DialFailure::Unreachable),
         };
         let version = match self.is_behind.load(Relaxed) {
             true => PROTOCOL_VERSION,
             false => version_at(shared.config.level.get()),
         };
-        let shaking = handshake::dial(
+        let handshaking = handshake::dial(
             &mut stream,
             &shared.config,
             (self.peer.id, self.class),
             &*shared.ledger,
             (version, shared.handler.epoch()),
         );
-        let outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaking).await;
+        let outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshaking).await;
         match outcome.unwrap_or(Err(HandshakeError::TimedOut)) {
             Ok(established) => Ok((stream, established)),
             Err(error) => {
-                if matches!(error, HandshakeError::RefusedByPeer(Refusal::Version)) {
+                if matches!(error, HandshakeError::RefusedByPeer(HandshakeRejection::Version)) {
                     self.is_behind.fetch_not(Relaxed);
                 }
                 shared.handshake_failed(&error, Some(self.peer.id));
                 Err(
                     if matches!(error, HandshakeError::Io(_)) && tls_refusal(&error).is_none() {
-                        Failed::Unclear
+                        DialFailure::Unclear
                     } else {
-                        Failed::Unreachable
+                        DialFailure::Unreachable
                     },
                 )
             }
@@ -156,21 +156,21 @@ impl Dialer {
 
     async fn dial(&self) -> io::Result<Box<dyn ByteStream>> {
         let (shared, peer) = (&self.shared, &self.peer);
-        let addresses = shared.names.find(&shared.connector, &peer.address).await?;
-        names::dial_any(&shared.connector, peer.id, addresses).await
+        let addresses = shared.names.resolve(&shared.connector, &peer.address).await?;
+        resolver::dial_any(&shared.connector, peer.id, addresses).await
     }
 
     /// Runs a connection to its end.
-    async fn serve(&mut self, stream: Box<dyn ByteStream>, established: Established) {
+    async fn serve(&mut self, stream: Box<dyn ByteStream>, established: EstablishedConnection) {
         let shared = self.shared.clone();
         let started_ms = shared.config.clock.monotonic_ms();
         let closer = self.peer.closed.child_token();
         let opened = self.peer.link(self.class).open(closer.clone(), established.boot);
         count(&shared.counters.connections);
-        self.peer.heard(started_ms);
+        self.peer.last_contact(started_ms);
         debug!(peer = self.peer.id, class = ?self.class, boot = established.boot, "connected");
         self.connected(established.boot);
-        let (control, peer) = (self.class == Class::Control, self.peer.clone());
+        let (control, peer) = (self.class == TrafficClass::Control, self.peer.clone());
         let running = {
             let shared = shared.clone();
             async move {
@@ -180,7 +180,7 @@ impl Dialer {
             }
         };
         // A task of its own: a panic in a handler must not end the dialing.
-        let ended = tokio::spawn(running).await.unwrap_or(Ended::Broken);
+        let ended = tokio::spawn(running).await.unwrap_or(PeerDisconnectCause::Broken);
         count(&shared.counters.disconnections);
         debug!(peer = self.peer.id, class = ?self.class, "disconnected");
         if control {
@@ -195,46 +195,46 @@ impl Dialer {
     }
 
     fn connected(&mut self, boot: u64) {
-        if self.class == Class::Control {
+        if self.class == TrafficClass::Control {
             self.peer.set_connected(boot, self.shared.config.clock.monotonic_ms());
             for event in self.liveness.connected(boot) {
-                self.tell(event);
+                self.report(event);
             }
-            self.peer.is_alive(boot);
+            self.peer.mark_alive(boot);
         }
     }
 
-    fn disconnected(&mut self, ended: Ended) {
+    fn disconnected(&mut self, ended: PeerDisconnectCause) {
         self.peer.set_disconnected();
-        self.liveness.broke();
-        if ended == Ended::Silent {
+        self.liveness.disconnected();
+        if ended == PeerDisconnectCause::Silent {
             count(&self.shared.counters.silences);
-            self.peer.is_dead();
+            self.peer.mark_dead();
             if let Some(event) = self.liveness.unreachable() {
-                self.tell(event);
+                self.report(event);
             }
         }
     }
 
-    fn learn(&mut self, failed: &Failed) {
+    fn on_dial_failure(&mut self, failure: &DialFailure) {
         self.failures = self.failures.saturating_add(1);
-        if self.class != Class::Control {
+        if self.class != TrafficClass::Control {
             return;
         }
-        let event = match failed {
-            Failed::Refused => self.liveness.refused(),
-            Failed::Unreachable => self.liveness.unreachable(),
-            Failed::Unclear => self.liveness.unclear(),
+        let event = match failure {
+            DialFailure::Refused => self.liveness.refused(),
+            DialFailure::Unreachable => self.liveness.unreachable(),
+            DialFailure::Unclear => self.liveness.unclear(),
         };
         if let Some(event) = event {
             if event == PeerEvent::ProcessGone {
-                self.peer.is_dead();
+                self.peer.mark_dead();
             }
-            self.tell(event);
+            self.report(event);
         }
     }
 
-    fn tell(&self, event: PeerEvent) {
+    fn report(&self, event: PeerEvent) {
         self.shared.report_direct(&self.peer, event);
     }
 
@@ -260,68 +260,68 @@ fn backoff(failures: u32, random: [u8; 16]) -> Duration {
 }
 
 async fn connection(
-    shared: &Shared,
-    peer: &Peer,
+    shared: &TransportShared,
+    peer: &PeerState,
     stream: Box<dyn ByteStream>,
-    established: Established,
+    established: EstablishedConnection,
     closer: CancellationToken,
-) -> Ended {
+) -> PeerDisconnectCause {
     let link = peer.link(established.class);
     let (read_half, mut write_half) = tokio::io::split(stream);
-    let wire = shared.config.faults.wire(peer.id);
-    let checker = Checker::new(established.key, Direction::FromAcceptor);
+    let wire = shared.config.faults.link_faults(peer.id);
+    let checker = FrameChecker::new(established.key, FrameDirection::FromAcceptor);
     let mut reader = FrameReader::new(read_half, checker, shared.config.frame_bytes_max);
     let clock = &*shared.config.clock;
-    let heard_ms = AtomicU64::new(clock.monotonic_ms());
-    let pings = Pings::default();
-    let reading = read(shared, peer, link, (&mut reader, &wire), (&heard_ms, &pings));
-    let checker = Checker::new(established.key, Direction::FromDialer);
+    let received_ms = AtomicU64::new(clock.monotonic_ms());
+    let pings = PingTimer::default();
+    let reading = read(shared, peer, link, (&mut reader, &wire), (&received_ms, &pings));
+    let checker = FrameChecker::new(established.key, FrameDirection::FromDialer);
     let writing = write_all(&mut write_half, checker, &**link, &shared.counters, &wire);
-    let watching = async {
-        if established.class != Class::Control {
+    let watchdog = async {
+        if established.class != TrafficClass::Control {
             std::future::pending::<()>().await;
         }
-        silence(clock, &heard_ms, || {
+        wait_for_silence(clock, &received_ms, || {
             let now_ms = clock.monotonic_ms();
-            peer.set_suspect(now_ms.saturating_sub(heard_ms.load(Relaxed)) > SUSPECT_AFTER_MS);
-            if pings.start(now_ms, link.unsent_ms() >= PING_AFTER_MS) {
+            peer.set_suspect(now_ms.saturating_sub(received_ms.load(Relaxed)) > SUSPECT_AFTER_MS);
+            if pings.start(now_ms, link.idle_ms() >= PING_AFTER_MS) {
                 // A full queue is being written: the peer hears from us anyway.
-                let _ = link.notify(0, Role::Ping, &[]);
+                let _ = link.notify(0, MessageRole::Ping, &[]);
             }
         })
         .await;
     };
-    let torn = tokio::select! {
+    let disconnect = tokio::select! {
         biased;
-        () = closer.cancelled() => return Ended::Broken,
+        () = closer.cancelled() => return PeerDisconnectCause::Broken,
         ended = reading => {
             if let Err(error) = ended {
                 shared.reading_failed(&error, peer.id);
             }
-            return Ended::Broken;
+            return PeerDisconnectCause::Broken;
         }
-        _error = writing => return Ended::Broken,
-        () = link.sweep() => return Ended::Broken,
-        () = watching => return Ended::Silent,
-        tear = wire.tears() => tear,
+        _error = writing => return PeerDisconnectCause::Broken,
+        () = link.sweep() => return PeerDisconnectCause::Broken,
+        () = watchdog => return PeerDisconnectCause::Silent,
+        kind = wire.wait_for_disconnect() => kind,
     };
-    match torn {
-        Tear::Cut => Ended::Broken,
-        Tear::HalfOpen => {
+    match disconnect {
+        DisconnectKind::Cut => PeerDisconnectCause::Broken,
+        DisconnectKind::HalfOpen => {
             shared.keep_half_open(wire, (reader, write_half));
-            Ended::Silent
+            PeerDisconnectCause::Silent
         }
     }
 }
 
 /// Times the pings of one connection. A pong does not name its ping, so one is outstanding at most.
 #[derive(Default)]
-struct Pings {
+struct PingTimer {
     sent_ms: AtomicU64,
     is_outstanding: AtomicBool,
 }
 
-impl Pings {
+impl PingTimer {
     /// Whether a ping is to be sent now. `is_idle`: nothing else was sent lately.
     fn start(&self, now_ms: u64, is_idle: bool) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.sent_ms.load(Relaxed));
@@ -337,36 +337,36 @@ impl Pings {
     }
 
     /// The round trip of the outstanding ping, if there is one.
-    fn answered(&self, now_ms: u64) -> Option<Duration> {
+    fn on_pong(&self, now_ms: u64) -> Option<Duration> {
         let elapsed = Duration::from_millis(now_ms.saturating_sub(self.sent_ms.load(Relaxed)));
         self.is_outstanding.swap(false, Relaxed).then_some(elapsed)
     }
 }
 
 async fn read(
-    shared: &Shared,
-    peer: &Peer,
-    link: &Link,
-    (reader, wire): (&mut FrameReader<impl AsyncRead + Unpin>, &Wire),
-    (heard_ms, pings): (&AtomicU64, &Pings),
+    shared: &TransportShared,
+    peer: &PeerState,
+    link: &PeerLink,
+    (reader, wire): (&mut FrameReader<impl AsyncRead + Unpin>, &PeerLinkFaults),
+    (received_ms, pings): (&AtomicU64, &PingTimer),
 ) -> Result<(), ConnectionError> {
     while let Some(payload) = reader.next().await? {
-        if wire.drops(Way::In) {
+        if wire.drops(LinkDirection::In) {
             continue;
         }
-        shared.frame_received(peer, payload.len(), heard_ms);
-        for message in Messages(payload) {
+        shared.frame_received(peer, payload.len(), received_ms);
+        for message in FrameMessages(payload) {
             let (header, body) = message?;
             count(&shared.counters.messages_received);
             match header.role {
-                Role::Answer => link.answered(header.correlation, Some(body)),
-                Role::NoAnswer => link.answered(header.correlation, None),
-                Role::Pong => {
-                    if let Some(sample) = pings.answered(heard_ms.load(Relaxed)) {
+                MessageRole::Response => link.on_response(header.correlation, Some(body)),
+                MessageRole::NoResponse => link.on_response(header.correlation, None),
+                MessageRole::Pong => {
+                    if let Some(sample) = pings.on_pong(received_ms.load(Relaxed)) {
                         peer.record_round_trip(sample);
                     }
                 }
-                Role::Request | Role::Notice | Role::Ping => return Err(Malformed.into()),
+                MessageRole::Request | MessageRole::OneWay | MessageRole::Ping => return Err(MalformedFrame.into()),
             }
         }
     }
@@ -374,15 +374,15 @@ async fn read(
 }
 
 /// Returns when nothing was heard for too long; calls `tick` every now and then until it does.
-pub(super) async fn silence(clock: &dyn Clock, heard_ms: &AtomicU64, tick: impl Fn() + Send) {
+pub(super) async fn wait_for_silence(clock: &dyn Clock, received_ms: &AtomicU64, tick: impl Fn() + Send) {
     let mut suspected = false;
     loop {
         match suspected {
-            true => tokio::time::sleep(SECOND_LOOK).await,
-            false => crate::grid::sleep(KEEP_ALIVE_TICK).await,
+            true => tokio::time::sleep(SILENCE_RECHECK_DELAY).await,
+            false => crate::aligned_tick::sleep(KEEP_ALIVE_TICK).await,
         }
         tick();
-        let silent = clock.monotonic_ms().saturating_sub(heard_ms.load(Relaxed)) > SILENCE_MS_MAX;
+        let silent = clock.monotonic_ms().saturating_sub(received_ms.load(Relaxed)) > SILENCE_MS_MAX;
         // Twice: when this process stood still, what has arrived meanwhile is read first.
         if silent && suspected {
             return;
@@ -395,39 +395,39 @@ pub(super) async fn silence(clock: &dyn Clock, heard_ms: &AtomicU64, tick: impl 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error(transparent)]
-    Frame(#[from] ReadError),
+    Frame(#[from] FrameReadError),
     #[error("frame holds what this side is never sent")]
     Malformed,
 }
 
-impl From<Malformed> for ConnectionError {
-    fn from(_: Malformed) -> Self {
+impl From<MalformedFrame> for ConnectionError {
+    fn from(_: MalformedFrame) -> Self {
         Self::Malformed
     }
 }
 
 /// Why TLS ended it: with our refusal, or theirs.
-fn tls_refusal(error: &HandshakeError) -> Option<Refusal> {
+fn tls_refusal(error: &HandshakeError) -> Option<HandshakeRejection> {
     match error {
         HandshakeError::Io(error) => tls::refusal(error),
         _ => None,
     }
 }
 
-impl Shared {
+impl TransportShared {
     /// Keeps the two halves of a connection open, unread and unwritten, until no fault wants it.
-    pub(super) fn keep_half_open(&self, wire: Wire, halves: impl Send + 'static) {
+    pub(super) fn keep_half_open(&self, wire: PeerLinkFaults, halves: impl Send + 'static) {
         let closed = self.shutdown.clone();
         self.runtime.spawn(async move {
-            closed.run_until_cancelled(wire.mends()).await;
+            closed.run_until_cancelled(wire.wait_until_healed()).await;
             drop(halves);
         });
     }
 
-    pub(super) fn frame_received(&self, peer: &Peer, payload_len: usize, heard_ms: &AtomicU64) {
+    pub(super) fn frame_received(&self, peer: &PeerState, payload_len: usize, received_ms: &AtomicU64) {
         let now_ms = self.config.clock.monotonic_ms();
-        heard_ms.store(now_ms, Relaxed);
-        peer.heard(now_ms);
+        received_ms.store(now_ms, Relaxed);
+        peer.last_contact(now_ms);
         count(&self.counters.frames_received);
         add(
             &self.counters.bytes_received,
@@ -439,16 +439,18 @@ impl Shared {
     pub(super) fn reading_failed(&self, error: &ConnectionError, peer: u64) {
         let (counter, topic) = match error {
             // Ends of processes look like this; the peer events tell of them.
-            ConnectionError::Frame(ReadError::Io(error)) => return debug!(peer, %error, "connection lost"),
-            ConnectionError::Frame(ReadError::Checksum) => (&self.counters.frames_bad_checksum, "frame checksum"),
-            ConnectionError::Frame(ReadError::Oversized(_)) => (&self.counters.frames_oversized, "frame oversized"),
-            ConnectionError::Frame(ReadError::Truncated) => (&self.counters.frames_truncated, "frame truncated"),
-            ConnectionError::Frame(ReadError::Empty) | ConnectionError::Malformed => {
+            ConnectionError::Frame(FrameReadError::Io(error)) => return debug!(peer, %error, "connection lost"),
+            ConnectionError::Frame(FrameReadError::Checksum) => (&self.counters.frames_bad_checksum, "frame checksum"),
+            ConnectionError::Frame(FrameReadError::Oversized(_)) => {
+                (&self.counters.frames_oversized, "frame oversized")
+            }
+            ConnectionError::Frame(FrameReadError::Truncated) => (&self.counters.frames_truncated, "frame truncated"),
+            ConnectionError::Frame(FrameReadError::Empty) | ConnectionError::Malformed => {
                 (&self.counters.frames_malformed, "frame malformed")
             }
         };
         count(counter);
-        if let Some(held_back) = self.quiet.speak(topic) {
+        if let Some(held_back) = self.log_limiter.try_log(topic) {
             warn!(peer, %error, held_back, "connection to peer closed");
         }
     }
@@ -464,7 +466,7 @@ impl Shared {
                 count(&self.counters.refused_by_peer[reason.index()]);
                 "refused by peer"
             }
-            HandshakeError::Disowned(reason) => {
+            HandshakeError::RefusedByAuthenticatedPeer(reason) => {
                 count(&self.counters.refused_by_peer[reason.index()]);
                 count(&self.counters.disowned[reason.index()]);
                 "refused by peer"
@@ -482,7 +484,7 @@ impl Shared {
                 reason.name()
             }
         };
-        if let Some(held_back) = self.quiet.speak(topic) {
+        if let Some(held_back) = self.log_limiter.try_log(topic) {
             warn!(peer, %error, held_back, "no connection to peer");
         }
     }

@@ -18,20 +18,20 @@ const READ_BYTES_MIN: usize = 16 << 10;
 
 /// Which way a frame goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
+pub enum FrameDirection {
     FromDialer,
     FromAcceptor,
 }
 
 /// Numbers and checks the frames of one direction of one connection.
-pub struct Checker {
+pub struct FrameChecker {
     key: [u8; 16],
-    direction: Direction,
+    direction: FrameDirection,
     next: u64,
 }
 
-impl Checker {
-    pub fn new(key: [u8; 16], direction: Direction) -> Self {
+impl FrameChecker {
+    pub fn new(key: [u8; 16], direction: FrameDirection) -> Self {
         Self {
             key,
             direction,
@@ -59,7 +59,7 @@ impl Checker {
 
 /// Why no further frame can be read.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum FrameReadError {
     #[error("frame checksum does not match")]
     Checksum,
     #[error("frame of {0} bytes is longer than allowed")]
@@ -75,13 +75,13 @@ pub enum ReadError {
 /// Reads frames off a stream, many per read where many have come.
 pub struct FrameReader<R> {
     stream: R,
-    checker: Checker,
+    checker: FrameChecker,
     buffer: BytesMut,
     payload_bytes_max: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub fn new(stream: R, checker: Checker, payload_bytes_max: usize) -> Self {
+    pub fn new(stream: R, checker: FrameChecker, payload_bytes_max: usize) -> Self {
         Self {
             stream,
             checker,
@@ -94,9 +94,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     ///
     /// # Errors
     /// The connection is of no more use and must be closed.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, FrameReadError> {
         loop {
-            let missing = match self.complete()? {
+            let missing = match self.take_frame()? {
                 Ok(payload) => return Ok(Some(payload)),
                 Err(missing) => missing,
             };
@@ -108,14 +108,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 return if self.buffer.is_empty() {
                     Ok(None)
                 } else {
-                    Err(ReadError::Truncated)
+                    Err(FrameReadError::Truncated)
                 };
             }
         }
     }
 
     /// A frame that is wholly in the buffer, or how many bytes it still lacks.
-    fn complete(&mut self) -> Result<Result<Bytes, usize>, ReadError> {
+    fn take_frame(&mut self) -> Result<Result<Bytes, usize>, FrameReadError> {
         let Some(header) = self.buffer.first_chunk::<FRAME_HEADER_LEN>() else {
             return Ok(Err(FRAME_HEADER_LEN - self.buffer.len()));
         };
@@ -126,18 +126,18 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         );
         // Before any room is made for it.
         if len > self.payload_bytes_max {
-            return Err(ReadError::Oversized(len));
+            return Err(FrameReadError::Oversized(len));
         }
         if len == 0 {
-            return Err(ReadError::Empty);
+            return Err(FrameReadError::Empty);
         }
-        let whole = FRAME_HEADER_LEN + len;
-        if self.buffer.len() < whole {
-            return Ok(Err(whole - self.buffer.len()));
+        let frame_len = FRAME_HEADER_LEN + len;
+        if self.buffer.len() < frame_len {
+            return Ok(Err(frame_len - self.buffer.len()));
         }
-        let payload = self.buffer.split_to(whole).freeze().slice(FRAME_HEADER_LEN..);
+        let payload = self.buffer.split_to(frame_len).freeze().slice(FRAME_HEADER_LEN..);
         if self.checker.checksum(&payload) != checksum {
-            return Err(ReadError::Checksum);
+            return Err(FrameReadError::Checksum);
         }
         Ok(Ok(payload))
     }

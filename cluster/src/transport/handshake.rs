@@ -1,6 +1,6 @@
 //! Who is at the other end: both sides prove that they know the cluster's secret, now.
 //!
-//! dialer → `Hello`; acceptor → `Hello`, `Proof`; dialer → `Proof`; acceptor → `Welcome`. A dialer
+//! dialer → `PeerHello`; acceptor → `PeerHello`, `Proof`; dialer → `Proof`; acceptor → `Welcome`. A dialer
 //! that does not want whom it reached sends a proof of its refusal instead. A proof
 //! is an HMAC over the role and both hellos, which hold the nonces, the cluster, both nodes, their
 //! uuids, starts, boots and catalogs' epochs, the class; the version, which the dialer chooses, is in its label. Recorded proofs
@@ -14,14 +14,14 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::hello::{self, version_at, Hello, Tag, FIRST_VERSION};
-use super::{Admission, Class, PeerLedger, Run, TransportConfig};
-use crate::faults::Entry;
+use super::hello::{self, version_at, HandshakeTag, PeerHello, FIRST_VERSION};
+use super::{NodeRun, PeerAdmission, PeerLedger, TrafficClass, TransportConfig};
+use crate::faults::ConnectOutcome;
 
 /// Why a connection was refused; told to the other side, so never a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u8)]
-pub enum Refusal {
+pub enum HandshakeRejection {
     #[error("not a peer of this protocol")]
     Magic = 1,
     #[error("protocol version is not spoken here")]
@@ -48,9 +48,9 @@ pub enum Refusal {
     Certificate = 12,
 }
 
-impl Refusal {
+impl HandshakeRejection {
     pub const COUNT: usize = 12;
-    pub const ALL: [Refusal; Self::COUNT] = [
+    pub const ALL: [HandshakeRejection; Self::COUNT] = [
         Self::Magic,
         Self::Version,
         Self::Cluster,
@@ -87,7 +87,7 @@ impl Refusal {
         }
     }
 
-    pub(super) fn of(byte: u8) -> Option<Self> {
+    pub(super) fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|reason| *reason as u8 == byte)
     }
 }
@@ -95,12 +95,12 @@ impl Refusal {
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     #[error("refused: {0}")]
-    Refused(#[from] Refusal),
+    Refused(#[from] HandshakeRejection),
     #[error("refused by the peer: {0}")]
-    RefusedByPeer(Refusal),
+    RefusedByPeer(HandshakeRejection),
     /// Not by whoever happened to answer: the peer had proven itself before.
     #[error("disowned by the peer: {0}")]
-    Disowned(Refusal),
+    RefusedByAuthenticatedPeer(HandshakeRejection),
     #[error("handshake broke off: {0}")]
     Io(#[from] io::Error),
     #[error("handshake did not finish in time")]
@@ -109,15 +109,15 @@ pub enum HandshakeError {
 
 /// Both ends know each other, and share a key for the frames of this connection.
 #[derive(Debug)]
-pub struct Established {
+pub struct EstablishedConnection {
     pub peer: NodeId,
     pub boot: u64,
-    pub class: Class,
+    pub class: TrafficClass,
     pub key: [u8; 16],
 }
 
 #[derive(Clone, Copy)]
-enum Side {
+enum HandshakeSide {
     Dialer = 1,
     Acceptor = 2,
 }
@@ -129,46 +129,49 @@ enum Side {
 pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     config: &TransportConfig,
-    (peer, class): (NodeId, Class),
+    (peer, class): (NodeId, TrafficClass),
     ledger: &dyn PeerLedger,
     (version, epoch): (u16, u64),
-) -> Result<Established, HandshakeError> {
-    let mine = hello_of(config, class, epoch);
+) -> Result<EstablishedConnection, HandshakeError> {
+    let local_hello = local_hello_bytes(config, class, epoch);
     let mut out = Vec::new();
-    hello::put(&mut out, version, Tag::Hello, &mine);
+    hello::put(&mut out, version, HandshakeTag::PeerHello, &local_hello);
     hello::send(stream, &out).await?;
-    let mut disowning = None;
-    let verdict = async {
-        let theirs = hello::receive(stream, Tag::Hello).await?;
-        let hello = Hello::decode(&theirs).ok_or(Refusal::Malformed)?;
+    let mut rejection_proof = None;
+    let result = async {
+        let remote_hello = hello::receive(stream, HandshakeTag::PeerHello).await?;
+        let hello = PeerHello::decode(&remote_hello).ok_or(HandshakeRejection::Malformed)?;
         check(config, &hello)?;
         if hello.node != peer || hello.class != class {
-            return Err(Refusal::WrongNode.into());
+            return Err(HandshakeRejection::WrongNode.into());
         }
-        let transcript = Transcript {
+        let transcript = HandshakeTranscript {
             version,
             secret: &config.secret.0,
-            dialer: &mine,
-            acceptor: &theirs,
+            dialer: &local_hello,
+            acceptor: &remote_hello,
         };
-        transcript.verify(Side::Acceptor, &hello::receive(stream, Tag::Proof).await?)?;
+        transcript.verify(
+            HandshakeSide::Acceptor,
+            &hello::receive(stream, HandshakeTag::Proof).await?,
+        )?;
         if let Err(reason) = admit(ledger, &hello) {
             // The other side lost its directory, it may be; it must be able to believe that.
-            disowning = Some(transcript.prove_refusal(reason));
+            rejection_proof = Some(transcript.prove_refusal(reason));
             return Err(reason.into());
         }
-        Ok((transcript.prove(Side::Dialer), transcript.key(), hello))
+        Ok((transcript.prove(HandshakeSide::Dialer), transcript.key(), hello))
     };
-    let verdict = verdict.await;
-    let (proof, key, hello) = told(verdict, stream, disowning.as_deref()).await?;
+    let result = result.await;
+    let (proof, key, hello) = send_rejection(result, stream, rejection_proof.as_deref()).await?;
     out.clear();
-    hello::put(&mut out, version, Tag::Proof, &proof);
+    hello::put(&mut out, version, HandshakeTag::Proof, &proof);
     hello::send(stream, &out).await?;
-    match hello::receive(stream, Tag::Welcome).await {
-        Err(HandshakeError::RefusedByPeer(reason)) => return Err(HandshakeError::Disowned(reason)),
+    match hello::receive(stream, HandshakeTag::Welcome).await {
+        Err(HandshakeError::RefusedByPeer(reason)) => return Err(HandshakeError::RefusedByAuthenticatedPeer(reason)),
         welcome => welcome?,
     };
-    Ok(Established {
+    Ok(EstablishedConnection {
         peer,
         boot: hello.boot,
         class,
@@ -187,47 +190,52 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     config: &TransportConfig,
     certified: impl Fn(NodeId) -> bool,
-    member: impl Fn(&Hello) -> bool,
+    member: impl Fn(&PeerHello) -> bool,
     ledger: &dyn PeerLedger,
     epoch: u64,
-) -> Result<Established, HandshakeError> {
-    let verdict = async {
-        let (version, theirs) = hello::receive_version(stream, Tag::Hello).await?;
+) -> Result<EstablishedConnection, HandshakeError> {
+    let result = async {
+        let (version, remote_hello) = hello::receive_version(stream, HandshakeTag::PeerHello).await?;
         if version < version_at(config.level.get()) {
-            return Err(Refusal::Version.into());
+            return Err(HandshakeRejection::Version.into());
         }
-        let hello = Hello::decode(&theirs).ok_or(Refusal::Malformed)?;
+        let hello = PeerHello::decode(&remote_hello).ok_or(HandshakeRejection::Malformed)?;
         check(config, &hello)?;
         if !certified(hello.node) {
-            return Err(Refusal::Certificate.into());
+            return Err(HandshakeRejection::Certificate.into());
         }
-        match config.faults.wire(hello.node).entry() {
-            Entry::Open => {}
-            Entry::Refused => return Err(HandshakeError::Io(std::io::ErrorKind::ConnectionReset.into())),
+        match config.faults.link_faults(hello.node).connect_outcome() {
+            ConnectOutcome::Open => {}
+            ConnectOutcome::Refused => return Err(HandshakeError::Io(std::io::ErrorKind::ConnectionReset.into())),
             // Not a word comes back; the caller's patience ends it.
-            Entry::Vanishes => std::future::pending().await,
+            ConnectOutcome::Blackholed => std::future::pending().await,
         }
-        let mine = hello_of(config, hello.class, epoch);
-        let transcript = Transcript {
+        let local_hello = local_hello_bytes(config, hello.class, epoch);
+        let transcript = HandshakeTranscript {
             version,
             secret: &config.secret.0,
-            dialer: &theirs,
-            acceptor: &mine,
+            dialer: &remote_hello,
+            acceptor: &local_hello,
         };
         let mut out = Vec::new();
-        hello::put(&mut out, version, Tag::Hello, &mine);
-        hello::put(&mut out, version, Tag::Proof, &transcript.prove(Side::Acceptor));
+        hello::put(&mut out, version, HandshakeTag::PeerHello, &local_hello);
+        hello::put(
+            &mut out,
+            version,
+            HandshakeTag::Proof,
+            &transcript.prove(HandshakeSide::Acceptor),
+        );
         hello::send(stream, &out).await?;
         match hello::receive_any(stream).await? {
-            (_, Tag::Proof, proof) => transcript.verify(Side::Dialer, &proof)?,
-            (_, Tag::Refused, refusal) => return Err(transcript.refused(&refusal, &hello, ledger)),
-            _ => return Err(Refusal::Malformed.into()),
+            (_, HandshakeTag::Proof, proof) => transcript.verify(HandshakeSide::Dialer, &proof)?,
+            (_, HandshakeTag::Refused, refusal) => return Err(transcript.refused(&refusal, &hello, ledger)),
+            _ => return Err(HandshakeRejection::Malformed.into()),
         }
         if !member(&hello) {
-            return Err(Refusal::UnknownNode.into());
+            return Err(HandshakeRejection::UnknownNode.into());
         }
         admit(ledger, &hello)?;
-        let established = Established {
+        let established = EstablishedConnection {
             peer: hello.node,
             boot: hello.boot,
             class: hello.class,
@@ -235,15 +243,15 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         };
         Ok((version, established))
     };
-    let (version, established) = told(verdict.await, stream, None).await?;
+    let (version, established) = send_rejection(result.await, stream, None).await?;
     let mut out = Vec::new();
-    hello::put(&mut out, version, Tag::Welcome, &[]);
+    hello::put(&mut out, version, HandshakeTag::Welcome, &[]);
     hello::send(stream, &out).await?;
     Ok(established)
 }
 
-fn hello_of(config: &TransportConfig, class: Class, epoch: u64) -> Vec<u8> {
-    let hello = Hello {
+fn local_hello_bytes(config: &TransportConfig, class: TrafficClass, epoch: u64) -> Vec<u8> {
+    let hello = PeerHello {
         cluster_id: config.cluster_id.clone(),
         node: config.node_id,
         uuid: config.node_uuid,
@@ -257,63 +265,63 @@ fn hello_of(config: &TransportConfig, class: Class, epoch: u64) -> Vec<u8> {
     hello.encode()
 }
 
-fn check(config: &TransportConfig, theirs: &Hello) -> Result<(), Refusal> {
-    if theirs.cluster_id != config.cluster_id {
-        return Err(Refusal::Cluster);
+fn check(config: &TransportConfig, remote_hello: &PeerHello) -> Result<(), HandshakeRejection> {
+    if remote_hello.cluster_id != config.cluster_id {
+        return Err(HandshakeRejection::Cluster);
     }
-    if theirs.node == config.node_id {
-        return Err(Refusal::OwnId);
+    if remote_hello.node == config.node_id {
+        return Err(HandshakeRejection::OwnId);
     }
-    if (config.quarantined || theirs.quarantined) && theirs.class != Class::Device {
-        return Err(Refusal::Quarantined);
+    if (config.quarantined || remote_hello.quarantined) && remote_hello.class != TrafficClass::Device {
+        return Err(HandshakeRejection::Quarantined);
     }
     Ok(())
 }
 
 /// A quarantined node's directory proves nothing, and nothing is believed because of it.
-fn admit(ledger: &dyn PeerLedger, hello: &Hello) -> Result<(), Refusal> {
+fn admit(ledger: &dyn PeerLedger, hello: &PeerHello) -> Result<(), HandshakeRejection> {
     if hello.quarantined {
         return Ok(());
     }
-    let run = Run {
+    let run = NodeRun {
         uuid: hello.uuid,
         starts: hello.starts,
         boot: hello.boot,
     };
     match ledger.admit(hello.node, run) {
-        Admission::Admitted => Ok(()),
-        Admission::OtherDirectory => Err(Refusal::Ledger),
-        Admission::OlderCopy => Err(Refusal::OlderCopy),
+        PeerAdmission::Admitted => Ok(()),
+        PeerAdmission::OtherDirectory => Err(HandshakeRejection::Ledger),
+        PeerAdmission::OlderCopy => Err(HandshakeRejection::OlderCopy),
     }
 }
 
 /// Tells the other side of a refusal of ours, as far as it still listens.
-async fn told<T>(
-    verdict: Result<T, HandshakeError>,
+async fn send_rejection<T>(
+    result: Result<T, HandshakeError>,
     stream: &mut (impl AsyncWrite + Unpin),
     proof: Option<&[u8]>,
 ) -> Result<T, HandshakeError> {
-    if let Err(HandshakeError::Refused(reason)) = &verdict {
+    if let Err(HandshakeError::Refused(reason)) = &result {
         let mut out = Vec::new();
         let refusal = [&[*reason as u8], proof.unwrap_or_default()].concat();
         // In words that every version knows.
-        hello::put(&mut out, FIRST_VERSION, Tag::Refused, &refusal);
+        hello::put(&mut out, FIRST_VERSION, HandshakeTag::Refused, &refusal);
         if hello::send(stream, &out).await.is_ok() {
             stream.shutdown().await.ok();
         }
     }
-    verdict
+    result
 }
 
 /// All that both sides have said, in full.
-struct Transcript<'a> {
+struct HandshakeTranscript<'a> {
     version: u16,
     secret: &'a [u8],
     dialer: &'a [u8],
     acceptor: &'a [u8],
 }
 
-impl Transcript<'_> {
+impl HandshakeTranscript<'_> {
     fn mac(&self, purpose: &[u8]) -> Hmac<Sha256> {
         let mut mac = Hmac::<Sha256>::new_from_slice(self.secret).expect("HMAC takes keys of any length");
         mac.update(b"holdfast peer ");
@@ -326,30 +334,30 @@ impl Transcript<'_> {
         mac
     }
 
-    fn prove(&self, side: Side) -> Vec<u8> {
+    fn prove(&self, side: HandshakeSide) -> Vec<u8> {
         self.mac(&[b'P', side as u8]).finalize().into_bytes().to_vec()
     }
 
-    fn prove_refusal(&self, reason: Refusal) -> Vec<u8> {
+    fn prove_refusal(&self, reason: HandshakeRejection) -> Vec<u8> {
         self.mac(&[b'R', reason as u8]).finalize().into_bytes().to_vec()
     }
 
     /// What the dialer's refusal means. One that is proven is by a node of this cluster, which is
     /// then known to exist.
-    fn refused(&self, refusal: &[u8], dialer: &Hello, ledger: &dyn PeerLedger) -> HandshakeError {
+    fn refused(&self, refusal: &[u8], dialer: &PeerHello, ledger: &dyn PeerLedger) -> HandshakeError {
         let reason = hello::refusal_of(refusal);
         let proof = refusal.get(1..).unwrap_or_default();
         if self.mac(&[b'R', reason as u8]).verify_slice(proof).is_err() {
             return HandshakeError::RefusedByPeer(reason);
         }
         let _ = admit(ledger, dialer);
-        HandshakeError::Disowned(reason)
+        HandshakeError::RefusedByAuthenticatedPeer(reason)
     }
 
-    fn verify(&self, side: Side, proof: &[u8]) -> Result<(), Refusal> {
+    fn verify(&self, side: HandshakeSide, proof: &[u8]) -> Result<(), HandshakeRejection> {
         self.mac(&[b'P', side as u8])
             .verify_slice(proof)
-            .map_err(|_| Refusal::Secret)
+            .map_err(|_| HandshakeRejection::Secret)
     }
 
     fn key(&self) -> [u8; 16] {

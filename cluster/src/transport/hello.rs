@@ -8,15 +8,15 @@ use actors::id::NodeId;
 use actors::level::Level;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::handshake::{HandshakeError, Refusal};
-use super::Class;
+use super::handshake::{HandshakeError, HandshakeRejection};
+use super::TrafficClass;
 
 /// Not a prefix of anything another protocol says; the line end shows text-mode mangling.
 pub const MAGIC: [u8; 8] = *b"HFPEER\r\n";
 /// Spoken at the cluster's first level; each level adds one, so that whoever cannot read what members write is kept out.
 pub const FIRST_VERSION: u16 = 4;
 /// The latest that this program speaks.
-pub const PROTOCOL_VERSION: u16 = version_at(Level::SPOKEN);
+pub const PROTOCOL_VERSION: u16 = version_at(Level::MAX_SUPPORTED);
 /// Longest body of a handshake message.
 pub const HANDSHAKE_BYTES_MAX: usize = 1024;
 const PRELUDE_LEN: usize = 13;
@@ -27,16 +27,16 @@ pub const fn version_at(level: Level) -> u16 {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Tag {
-    Hello = 1,
+pub enum HandshakeTag {
+    PeerHello = 1,
     Proof = 2,
     Welcome = 3,
     Refused = 4,
 }
 
-impl Tag {
-    fn of(byte: u8) -> Option<Self> {
-        [Self::Hello, Self::Proof, Self::Welcome, Self::Refused]
+impl HandshakeTag {
+    fn from_byte(byte: u8) -> Option<Self> {
+        [Self::PeerHello, Self::Proof, Self::Welcome, Self::Refused]
             .into_iter()
             .find(|tag| *tag as u8 == byte)
     }
@@ -44,7 +44,7 @@ impl Tag {
 
 /// What a side says of itself before it proves it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hello {
+pub struct PeerHello {
     pub cluster_id: String,
     pub node: NodeId,
     pub uuid: u128,
@@ -53,13 +53,13 @@ pub struct Hello {
     pub starts: u64,
     /// Of the catalog that it has; 0: none.
     pub epoch: u64,
-    /// It takes no part in any group; see [`super::Class::Device`].
+    /// It takes no part in any group; see [`super::TrafficClass::Device`].
     pub quarantined: bool,
-    pub class: Class,
+    pub class: TrafficClass,
     pub nonce: [u8; 16],
 }
 
-impl Hello {
+impl PeerHello {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(67 + self.cluster_id.len());
         out.extend_from_slice(&self.node.to_le_bytes());
@@ -101,7 +101,7 @@ impl Hello {
                 1 => true,
                 _ => return None,
             },
-            class: Class::of(class)?,
+            class: TrafficClass::from_byte(class)?,
             nonce,
         })
     }
@@ -114,7 +114,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 /// Appends one handshake message.
-pub fn put(out: &mut Vec<u8>, version: u16, tag: Tag, body: &[u8]) {
+pub fn put(out: &mut Vec<u8>, version: u16, tag: HandshakeTag, body: &[u8]) {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&version.to_le_bytes());
     out.push(tag as u8);
@@ -136,8 +136,8 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::R
 ///
 /// # Errors
 /// `RefusedByPeer` when the other side sends its refusal instead; else what is wrong with the bytes.
-pub async fn receive(stream: &mut (impl AsyncRead + Unpin), due: Tag) -> Result<Vec<u8>, HandshakeError> {
-    receive_version(stream, due).await.map(|(_, body)| body)
+pub async fn receive(stream: &mut (impl AsyncRead + Unpin), expected: HandshakeTag) -> Result<Vec<u8>, HandshakeError> {
+    receive_version(stream, expected).await.map(|(_, body)| body)
 }
 
 /// The same, with the version that it was said in.
@@ -146,42 +146,44 @@ pub async fn receive(stream: &mut (impl AsyncRead + Unpin), due: Tag) -> Result<
 /// As [`receive`].
 pub async fn receive_version(
     stream: &mut (impl AsyncRead + Unpin),
-    due: Tag,
+    expected: HandshakeTag,
 ) -> Result<(u16, Vec<u8>), HandshakeError> {
     match receive_any(stream).await? {
-        (_, Tag::Refused, body) => Err(HandshakeError::RefusedByPeer(refusal_of(&body))),
-        (version, tag, body) if tag == due => Ok((version, body)),
-        _ => Err(Refusal::Malformed.into()),
+        (_, HandshakeTag::Refused, body) => Err(HandshakeError::RefusedByPeer(refusal_of(&body))),
+        (version, tag, body) if tag == expected => Ok((version, body)),
+        _ => Err(HandshakeRejection::Malformed.into()),
     }
 }
 
 /// What a refusal's first byte says.
-pub fn refusal_of(body: &[u8]) -> Refusal {
+pub fn refusal_of(body: &[u8]) -> HandshakeRejection {
     body.first()
-        .and_then(|byte| Refusal::of(*byte))
-        .unwrap_or(Refusal::Malformed)
+        .and_then(|byte| HandshakeRejection::from_byte(*byte))
+        .unwrap_or(HandshakeRejection::Malformed)
 }
 
 /// Reads one handshake message of any tag, and the version that it was said in.
 ///
 /// # Errors
 /// What is wrong with the bytes.
-pub async fn receive_any(stream: &mut (impl AsyncRead + Unpin)) -> Result<(u16, Tag, Vec<u8>), HandshakeError> {
+pub async fn receive_any(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> Result<(u16, HandshakeTag, Vec<u8>), HandshakeError> {
     let mut prelude = [0; PRELUDE_LEN];
     // The magic first: a stranger's short greeting must be refused, not waited on.
     stream.read_exact(&mut prelude[..MAGIC.len()]).await?;
     if prelude[..MAGIC.len()] != MAGIC {
-        return Err(Refusal::Magic.into());
+        return Err(HandshakeRejection::Magic.into());
     }
     stream.read_exact(&mut prelude[MAGIC.len()..]).await?;
     let version = u16::from_le_bytes([prelude[8], prelude[9]]);
     if !(FIRST_VERSION..=PROTOCOL_VERSION).contains(&version) {
-        return Err(Refusal::Version.into());
+        return Err(HandshakeRejection::Version.into());
     }
     let len = usize::from(u16::from_le_bytes([prelude[11], prelude[12]]));
-    let tag = Tag::of(prelude[10])
+    let tag = HandshakeTag::from_byte(prelude[10])
         .filter(|_| len <= HANDSHAKE_BYTES_MAX)
-        .ok_or(Refusal::Malformed)?;
+        .ok_or(HandshakeRejection::Malformed)?;
     let mut body = vec![0; len];
     stream.read_exact(&mut body).await?;
     Ok((version, tag, body))
@@ -195,17 +197,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_hello_reads_back_and_any_bytes_are_refused_or_read(
+        fn hello_round_trips_and_decode_never_panics(
             node in any::<u64>(), uuid in any::<u128>(), boot in any::<u64>(), starts in any::<u64>(),
             epoch in any::<u64>(), quarantined in any::<bool>(), nonce in any::<[u8; 16]>(),
             cluster_id in "[a-z]{0,30}", noise in prop::collection::vec(any::<u8>(), 0..120)
         ) {
-            let hello = Hello { cluster_id, node, uuid, boot, starts, epoch, quarantined, class: Class::Device, nonce };
-            prop_assert_eq!(Hello::decode(&hello.encode()), Some(hello.clone()));
+            let hello = PeerHello { cluster_id, node, uuid, boot, starts, epoch, quarantined, class: TrafficClass::Device, nonce };
+            prop_assert_eq!(PeerHello::decode(&hello.encode()), Some(hello.clone()));
             let mut longer = hello.encode();
             longer.push(0);
-            prop_assert_eq!(Hello::decode(&longer), None);
-            let _ = Hello::decode(&noise);
+            prop_assert_eq!(PeerHello::decode(&longer), None);
+            let _ = PeerHello::decode(&noise);
         }
     }
 }

@@ -8,45 +8,45 @@ use tokio::sync::Notify;
 
 use super::config::{UNANSWERED_BYTES_MAX, UNANSWERED_MAX};
 use super::counters::{count, Counters};
-use super::message::{Header, Role, MESSAGE_HEADER_LEN};
-use super::outbox::{Chunk, Outbox, Source};
+use super::message::{MessageRole, PeerMessageHeader, MESSAGE_HEADER_LEN};
+use super::outbox::{FrameOutbox, FrameSource, OutgoingFrame};
 use super::TransportConfig;
 
-pub struct Incoming {
+pub struct IncomingConnection {
     body_bytes_max: usize,
     counters: Arc<Counters>,
-    state: Mutex<State>,
+    state: Mutex<IncomingState>,
     wake: Notify,
-    room: Notify,
+    capacity_available: Notify,
 }
 
-struct State {
+struct IncomingState {
     open: bool,
-    outbox: Outbox,
+    outbox: FrameOutbox,
     unanswered: usize,
     unanswered_bytes: usize,
     /// The reader waits for `room`.
     paused: bool,
 }
 
-impl State {
-    fn has_room(&self) -> bool {
-        self.unanswered < UNANSWERED_MAX && self.unanswered_bytes < UNANSWERED_BYTES_MAX && !self.outbox.full()
+impl IncomingState {
+    fn has_capacity(&self) -> bool {
+        self.unanswered < UNANSWERED_MAX && self.unanswered_bytes < UNANSWERED_BYTES_MAX && !self.outbox.is_full()
     }
 
     /// `true` when a waiting reader may go on.
-    fn resumes(&mut self) -> bool {
-        self.paused && self.has_room() && std::mem::take(&mut self.paused)
+    fn should_resume(&mut self) -> bool {
+        self.paused && self.has_capacity() && std::mem::take(&mut self.paused)
     }
 }
 
-impl Incoming {
+impl IncomingConnection {
     pub fn new(config: &TransportConfig, counters: Arc<Counters>) -> Self {
-        let outbox = Outbox::new(config.queue_bytes_max, config.frame_bytes_max);
+        let outbox = FrameOutbox::new(config.queue_bytes_max, config.frame_bytes_max);
         Self {
             body_bytes_max: config.frame_bytes_max - MESSAGE_HEADER_LEN,
             counters,
-            state: Mutex::new(State {
+            state: Mutex::new(IncomingState {
                 open: true,
                 outbox,
                 unanswered: 0,
@@ -54,49 +54,49 @@ impl Incoming {
                 paused: false,
             }),
             wake: Notify::new(),
-            room: Notify::new(),
+            capacity_available: Notify::new(),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, IncomingState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns when one more request may be handed to the handler.
-    pub async fn has_room(&self) {
+    pub async fn wait_for_capacity(&self) {
         loop {
             {
                 let mut state = self.lock();
-                if state.has_room() {
+                if state.has_capacity() {
                     return;
                 }
                 state.paused = true;
             }
             count(&self.counters.reads_paused);
-            self.room.notified().await;
+            self.capacity_available.notified().await;
         }
     }
 
     /// Counts a request in, and makes the means to answer it.
-    pub fn take_in(self: &Arc<Self>, header: Header, body_len: usize) -> Answer {
+    pub fn register_request(self: &Arc<Self>, header: PeerMessageHeader, body_len: usize) -> PeerResponder {
         let mut state = self.lock();
         state.unanswered += 1;
         state.unanswered_bytes += body_len;
         drop(state);
-        let reply = Reply {
+        let reply = PendingResponse {
             to: self.clone(),
             kind: header.kind,
             correlation: header.correlation,
             body_len,
         };
-        Answer(Some(Way::Back(reply)))
+        PeerResponder(Some(PeerResponseTarget::Connection(reply)))
     }
 
     pub fn pong(&self) {
         let mut state = self.lock();
-        let header = Header {
+        let header = PeerMessageHeader {
             kind: 0,
-            role: Role::Pong,
+            role: MessageRole::Pong,
             correlation: 0,
         };
         // A full queue is being written: that is sign of life enough.
@@ -107,19 +107,23 @@ impl Incoming {
         }
     }
 
-    fn answer(&self, reply: &Reply, body: Option<Bytes>) {
+    fn respond(&self, reply: &PendingResponse, body: Option<Bytes>) {
         let mut state = self.lock();
         state.unanswered -= 1;
         state.unanswered_bytes -= reply.body_len;
-        let resumes = state.resumes();
+        let should_resume = state.should_resume();
         let mut wake = false;
         if state.open {
             let body = body.filter(|body| body.len() <= self.body_bytes_max && state.outbox.fits(body.len()));
-            let role = if body.is_some() { Role::Answer } else { Role::NoAnswer };
+            let role = if body.is_some() {
+                MessageRole::Response
+            } else {
+                MessageRole::NoResponse
+            };
             if body.is_none() {
                 count(&self.counters.answers_missing);
             }
-            let header = Header {
+            let header = PeerMessageHeader {
                 kind: reply.kind,
                 role,
                 correlation: reply.correlation,
@@ -132,8 +136,8 @@ impl Incoming {
         if wake {
             self.wake.notify_one();
         }
-        if resumes {
-            self.room.notify_one();
+        if should_resume {
+            self.capacity_available.notify_one();
         }
     }
 
@@ -145,28 +149,28 @@ impl Incoming {
     }
 }
 
-impl Source for Incoming {
-    fn exchange(&self, written: Option<Chunk>) -> Option<Chunk> {
+impl FrameSource for IncomingConnection {
+    fn exchange(&self, written: Option<OutgoingFrame>) -> Option<OutgoingFrame> {
         let mut state = self.lock();
         if let Some(written) = written {
             state.outbox.written(written);
         }
-        let resumes = state.resumes();
+        let should_resume = state.should_resume();
         let chunk = state.outbox.pop();
         drop(state);
-        if resumes {
-            self.room.notify_one();
+        if should_resume {
+            self.capacity_available.notify_one();
         }
         chunk
     }
 
-    fn give_back(&self, written: Chunk) {
+    fn release(&self, written: OutgoingFrame) {
         let mut state = self.lock();
         state.outbox.written(written);
-        let resumes = state.resumes();
+        let should_resume = state.should_resume();
         drop(state);
-        if resumes {
-            self.room.notify_one();
+        if should_resume {
+            self.capacity_available.notify_one();
         }
     }
 
@@ -176,24 +180,24 @@ impl Source for Incoming {
 }
 
 /// How a request is answered: once, from any thread. Dropped, the peer learns that there is no answer.
-pub struct Answer(Option<Way>);
+pub struct PeerResponder(Option<PeerResponseTarget>);
 
-enum Way {
-    Back(Reply),
-    Call(Box<dyn FnOnce(Option<Bytes>) + Send>),
+enum PeerResponseTarget {
+    Connection(PendingResponse),
+    Callback(Box<dyn FnOnce(Option<Bytes>) + Send>),
 }
 
-struct Reply {
-    to: Arc<Incoming>,
+struct PendingResponse {
+    to: Arc<IncomingConnection>,
     kind: u8,
     correlation: u64,
     body_len: usize,
 }
 
-impl Answer {
+impl PeerResponder {
     /// For requests that came over no connection: `answered` is called once, with `None` when the answer is dropped.
-    pub fn call(answered: impl FnOnce(Option<Bytes>) + Send + 'static) -> Self {
-        Self(Some(Way::Call(Box::new(answered))))
+    pub fn from_callback(callback: impl FnOnce(Option<Bytes>) + Send + 'static) -> Self {
+        Self(Some(PeerResponseTarget::Callback(Box::new(callback))))
     }
 
     /// Sends the answer. One larger than a frame, or that finds the queue to the peer full, becomes "no answer".
@@ -203,14 +207,14 @@ impl Answer {
 
     fn finish(&mut self, body: Option<Bytes>) {
         match self.0.take() {
-            Some(Way::Back(reply)) => reply.to.answer(&reply, body),
-            Some(Way::Call(answered)) => answered(body),
+            Some(PeerResponseTarget::Connection(reply)) => reply.to.respond(&reply, body),
+            Some(PeerResponseTarget::Callback(callback)) => callback(body),
             None => {}
         }
     }
 }
 
-impl Drop for Answer {
+impl Drop for PeerResponder {
     fn drop(&mut self) {
         self.finish(None);
     }

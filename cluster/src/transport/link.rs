@@ -13,41 +13,41 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::counters::{add, count, Counters};
-use super::message::{Header, Role, MESSAGE_HEADER_LEN};
-use super::outbox::{Chunk, Outbox, Source};
-use super::pending::{Done, Pending};
+use super::message::{MessageRole, PeerMessageHeader, MESSAGE_HEADER_LEN};
+use super::outbox::{FrameOutbox, FrameSource, OutgoingFrame};
+use super::pending::{PendingRequestTable, ResponseCallback};
 use super::{SendError, TransportConfig};
 
-pub struct Link {
+pub struct PeerLink {
     peer: NodeId,
     body_bytes_max: usize,
     clock: Arc<dyn Clock>,
     counters: Arc<Counters>,
-    state: Mutex<State>,
+    state: Mutex<PeerLinkState>,
     wake: Notify,
     /// Told when a deadline comes before the one the sweeper waits for.
-    sooner: Notify,
+    earlier_deadline: Notify,
     /// Told when connecting is worth a try at once.
     pub retry: Notify,
 }
 
-struct State {
+struct PeerLinkState {
     /// Closes the present connection, and the boot of the process it leads to; `None` between connections.
     connection: Option<(CancellationToken, u64)>,
-    outbox: Outbox,
-    pending: Pending,
+    outbox: FrameOutbox,
+    pending: PendingRequestTable,
     /// Requests up to this number were handed to the stream.
     written_through: u64,
     sweep_at_ms: u64,
     sent_at_ms: u64,
 }
 
-impl Link {
+impl PeerLink {
     pub fn new(peer: NodeId, config: &TransportConfig, counters: Arc<Counters>) -> Self {
-        let state = State {
+        let state = PeerLinkState {
             connection: None,
-            outbox: Outbox::new(config.queue_bytes_max, config.frame_bytes_max),
-            pending: Pending::default(),
+            outbox: FrameOutbox::new(config.queue_bytes_max, config.frame_bytes_max),
+            pending: PendingRequestTable::default(),
             written_through: 0,
             sweep_at_ms: u64::MAX,
             sent_at_ms: 0,
@@ -59,23 +59,29 @@ impl Link {
             counters,
             state: Mutex::new(state),
             wake: Notify::new(),
-            sooner: Notify::new(),
+            earlier_deadline: Notify::new(),
             retry: Notify::new(),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, PeerLinkState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request; `done` learns the outcome, at once if it cannot be sent.
-    pub fn request(&self, kind: u8, body: &[u8], deadline: Duration, done: Done) {
+    pub fn request(&self, kind: u8, body: &[u8], deadline: Duration, done: ResponseCallback) {
         if let Err(done) = self.try_request(kind, body, deadline, done) {
             done(Err(SendError::NotSent(self.peer)));
         }
     }
 
-    fn try_request(&self, kind: u8, body: &[u8], deadline: Duration, done: Done) -> Result<(), Done> {
+    fn try_request(
+        &self,
+        kind: u8,
+        body: &[u8],
+        deadline: Duration,
+        done: ResponseCallback,
+    ) -> Result<(), ResponseCallback> {
         if !self.fits_frame(body) {
             return Err(done);
         }
@@ -92,24 +98,24 @@ impl Link {
         let correlation = state.pending.insert(deadline_ms, done);
         let number = state.pending.last_number();
         let wake = state.outbox.push(
-            Header {
+            PeerMessageHeader {
                 kind,
-                role: Role::Request,
+                role: MessageRole::Request,
                 correlation,
             },
             body,
             number,
         );
-        let sooner = deadline_ms < state.sweep_at_ms;
-        if sooner {
+        let earlier_deadline = deadline_ms < state.sweep_at_ms;
+        if earlier_deadline {
             state.sweep_at_ms = deadline_ms;
         }
         drop(state);
         if wake {
             self.wake.notify_one();
         }
-        if sooner {
-            self.sooner.notify_one();
+        if earlier_deadline {
+            self.earlier_deadline.notify_one();
         }
         Ok(())
     }
@@ -118,7 +124,7 @@ impl Link {
     ///
     /// # Errors
     /// `NotSent`: there is no connection, no room, or the body is larger than a frame.
-    pub fn notify(&self, kind: u8, role: Role, body: &[u8]) -> Result<(), SendError> {
+    pub fn notify(&self, kind: u8, role: MessageRole, body: &[u8]) -> Result<(), SendError> {
         let refused = Err(SendError::NotSent(self.peer));
         if !self.fits_frame(body) {
             return refused;
@@ -133,7 +139,7 @@ impl Link {
         }
         let number = state.pending.last_number();
         let wake = state.outbox.push(
-            Header {
+            PeerMessageHeader {
                 kind,
                 role,
                 correlation: 0,
@@ -157,25 +163,25 @@ impl Link {
     }
 
     /// An answer has come. `None`: the peer says that there will be none.
-    pub fn answered(&self, correlation: u64, body: Option<Bytes>) {
+    pub fn on_response(&self, correlation: u64, body: Option<Bytes>) {
         let done = self.lock().pending.take(correlation);
         match done {
-            Some(done) => done(body.ok_or(SendError::NoAnswer(self.peer))),
+            Some(done) => done(body.ok_or(SendError::NoResponse(self.peer))),
             None => count(&self.counters.answers_unknown),
         }
     }
 
     /// A connection carries this link from now on, until the guard is dropped.
-    pub fn open(self: &Arc<Self>, closer: CancellationToken, boot: u64) -> Opened {
+    pub fn open(self: &Arc<Self>, closer: CancellationToken, boot: u64) -> LinkConnectionGuard {
         let mut state = self.lock();
         state.sent_at_ms = self.clock.monotonic_ms();
         state.connection = Some((closer, boot));
         drop(state);
-        Opened(self.clone())
+        LinkConnectionGuard(self.clone())
     }
 
     /// Closes the present connection, unless it leads to the process `alive`, and has connecting tried at once.
-    pub fn kick(&self, alive: Option<u64>) {
+    pub fn reconnect(&self, alive: Option<u64>) {
         let state = self.lock();
         match &state.connection {
             Some((_, boot)) if Some(*boot) == alive => return,
@@ -187,7 +193,7 @@ impl Link {
     }
 
     /// Milliseconds since anything was last handed to the stream.
-    pub fn unsent_ms(&self) -> u64 {
+    pub fn idle_ms(&self) -> u64 {
         self.clock.monotonic_ms().saturating_sub(self.lock().sent_at_ms)
     }
 
@@ -205,7 +211,7 @@ impl Link {
             add(&self.counters.deadlines_passed, expired.len());
             for done in expired {
                 // What was still queued may yet be written: nobody can say that it was not sent.
-                done(Err(SendError::NoAnswer(self.peer)));
+                done(Err(SendError::NoResponse(self.peer)));
             }
             let wait = async {
                 match next {
@@ -217,7 +223,7 @@ impl Link {
                 }
             };
             tokio::select! {
-                () = self.sooner.notified() => {}
+                () = self.earlier_deadline.notified() => {}
                 () = wait => {}
             }
         }
@@ -233,7 +239,7 @@ impl Link {
         };
         for (number, done) in all {
             let error = if number <= written_through {
-                SendError::NoAnswer
+                SendError::NoResponse
             } else {
                 SendError::NotSent
             };
@@ -242,8 +248,8 @@ impl Link {
     }
 }
 
-impl Source for Link {
-    fn exchange(&self, written: Option<Chunk>) -> Option<Chunk> {
+impl FrameSource for PeerLink {
+    fn exchange(&self, written: Option<OutgoingFrame>) -> Option<OutgoingFrame> {
         let mut state = self.lock();
         if let Some(written) = written {
             state.outbox.written(written);
@@ -255,7 +261,7 @@ impl Source for Link {
         Some(chunk)
     }
 
-    fn give_back(&self, written: Chunk) {
+    fn release(&self, written: OutgoingFrame) {
         self.lock().outbox.written(written);
     }
 
@@ -265,9 +271,9 @@ impl Source for Link {
 }
 
 /// Ends every request of the connection when the connection ends, however it ends.
-pub struct Opened(Arc<Link>);
+pub struct LinkConnectionGuard(Arc<PeerLink>);
 
-impl Drop for Opened {
+impl Drop for LinkConnectionGuard {
     fn drop(&mut self) {
         self.0.close();
     }

@@ -9,23 +9,23 @@ pub const MESSAGE_HEADER_LEN: usize = 14;
 /// What a message is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Role {
+pub enum MessageRole {
     Request = 0,
-    Notice = 1,
-    Answer = 2,
+    OneWay = 1,
+    Response = 2,
     /// The handler will not answer this request.
-    NoAnswer = 3,
+    NoResponse = 3,
     Ping = 4,
     Pong = 5,
 }
 
-impl Role {
-    fn of(flags: u8) -> Option<Self> {
+impl MessageRole {
+    fn from_flags(flags: u8) -> Option<Self> {
         Some(match flags {
             0 => Self::Request,
-            1 => Self::Notice,
-            2 => Self::Answer,
-            3 => Self::NoAnswer,
+            1 => Self::OneWay,
+            2 => Self::Response,
+            3 => Self::NoResponse,
             4 => Self::Ping,
             5 => Self::Pong,
             _ => return None,
@@ -34,19 +34,19 @@ impl Role {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct PeerMessageHeader {
     pub kind: u8,
-    pub role: Role,
+    pub role: MessageRole,
     /// 0 for what needs no answer.
     pub correlation: u64,
 }
 
 /// A frame whose checksum is right and whose content is not: the peer runs another program.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Malformed;
+pub struct MalformedFrame;
 
 /// Appends a message. The caller has checked that `body` fits a frame.
-pub fn put(out: &mut Vec<u8>, header: Header, body: &[u8]) {
+pub fn put(out: &mut Vec<u8>, header: PeerMessageHeader, body: &[u8]) {
     let len = u32::try_from(body.len()).expect("bodies are bounded by the frame, far below 4 GiB");
     let mut head = [0; MESSAGE_HEADER_LEN];
     head[0] = header.kind;
@@ -58,10 +58,10 @@ pub fn put(out: &mut Vec<u8>, header: Header, body: &[u8]) {
 }
 
 /// The messages of a frame; bodies are slices of it, not copies.
-pub struct Messages(pub Bytes);
+pub struct FrameMessages(pub Bytes);
 
-impl Iterator for Messages {
-    type Item = Result<(Header, Bytes), Malformed>;
+impl Iterator for FrameMessages {
+    type Item = Result<(PeerMessageHeader, Bytes), MalformedFrame>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {
@@ -71,19 +71,19 @@ impl Iterator for Messages {
     }
 }
 
-impl Messages {
-    fn parse(&mut self) -> Result<(Header, Bytes), Malformed> {
-        let head: &[u8; MESSAGE_HEADER_LEN] = self.0.first_chunk().ok_or(Malformed)?;
-        let role = Role::of(head[1]).ok_or(Malformed)?;
-        let correlation = u64::from_le_bytes(head[2..10].try_into().map_err(|_| Malformed)?);
-        let len = u32::from_le_bytes(head[10..].try_into().map_err(|_| Malformed)?) as usize;
-        let header = Header {
+impl FrameMessages {
+    fn parse(&mut self) -> Result<(PeerMessageHeader, Bytes), MalformedFrame> {
+        let head: &[u8; MESSAGE_HEADER_LEN] = self.0.first_chunk().ok_or(MalformedFrame)?;
+        let role = MessageRole::from_flags(head[1]).ok_or(MalformedFrame)?;
+        let correlation = u64::from_le_bytes(head[2..10].try_into().map_err(|_| MalformedFrame)?);
+        let len = u32::from_le_bytes(head[10..].try_into().map_err(|_| MalformedFrame)?) as usize;
+        let header = PeerMessageHeader {
             kind: head[0],
             role,
             correlation,
         };
         if self.0.len() - MESSAGE_HEADER_LEN < len {
-            return Err(Malformed);
+            return Err(MalformedFrame);
         }
         let mut message = self.0.split_to(MESSAGE_HEADER_LEN + len);
         Ok((header, message.split_off(MESSAGE_HEADER_LEN)))
@@ -98,15 +98,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_put_is_parsed_back(
+        fn messages_round_trip(
             bodies in prop::collection::vec((any::<u8>(), 0u8..6, any::<u64>(), prop::collection::vec(any::<u8>(), 0..200)), 1..20)
         ) {
             let mut out = Vec::new();
             for (kind, role, correlation, body) in &bodies {
-                let role = Role::of(*role).unwrap();
-                put(&mut out, Header { kind: *kind, role, correlation: *correlation }, body);
+                let role = MessageRole::from_flags(*role).unwrap();
+                put(&mut out, PeerMessageHeader { kind: *kind, role, correlation: *correlation }, body);
             }
-            let back: Vec<_> = Messages(out.into()).map(|m| m.unwrap()).collect();
+            let back: Vec<_> = FrameMessages(out.into()).map(|m| m.unwrap()).collect();
             prop_assert_eq!(back.len(), bodies.len());
             for ((header, body), (kind, role, correlation, expected)) in back.iter().zip(&bodies) {
                 prop_assert_eq!((header.kind, header.role as u8, header.correlation), (*kind, *role, *correlation));
@@ -115,9 +115,9 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_parsed_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn parser_handles_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             // An error ends the connection, so nobody iterates past one.
-            let total: usize = Messages(bytes.clone().into()).map_while(Result::ok).map(|(_, b)| b.len() + MESSAGE_HEADER_LEN).sum();
+            let total: usize = FrameMessages(bytes.clone().into()).map_while(Result::ok).map(|(_, b)| b.len() + MESSAGE_HEADER_LEN).sum();
             prop_assert!(total <= bytes.len());
         }
     }

@@ -3,7 +3,7 @@
 //! Knows nothing of Raft or devices: it moves opaque bodies between nodes, in classes that do not
 //! wait for one another. Runs on any byte stream; TCP is one of them.
 //!
-//! Each node dials each peer once per [`Class`]; the dialer sends requests and notices, the
+//! Each node dials each peer once per [`TrafficClass`]; the dialer sends requests and notices, the
 //! acceptor answers on the same connection. Within a class, messages to a peer arrive in the order
 //! they were sent, or their connection is lost. A change between the direct link and a [relay] route counts as a new
 //! connection.
@@ -20,13 +20,13 @@ mod hello;
 mod incoming;
 mod link;
 mod message;
-mod names;
 mod outbox;
 mod peer;
 mod peer_liveness;
 mod pending;
 mod pending_handshakes;
 mod relay;
+mod resolver;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod tls;
@@ -42,22 +42,22 @@ use actors::id::NodeId;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
-pub use config::{Nonces, Secret, TransportConfig, ROUND_TRIP_MAX};
-pub use connector::{Arrived, ByteStream, Certified, Connector, Listener, TcpConnector};
+pub use config::{ClusterSecret, NonceSource, TransportConfig, ROUND_TRIP_MAX};
+pub use connector::{AcceptedStream, ByteStream, CertifiedIdentity, PeerConnector, PeerListener, TcpConnector};
 pub use counters::TransportCounters;
-pub use handshake::Refusal;
-pub use incoming::Answer;
-pub use pending::Done;
+pub use handshake::HandshakeRejection;
+pub use incoming::PeerResponder;
+pub use pending::ResponseCallback;
 
-use counters::{Counters, Quiet};
-use message::Role;
-use peer::Peer;
+use counters::{Counters, TopicLogLimiter};
+use message::MessageRole;
+use peer::PeerState;
 
-use crate::address::Address;
+use crate::address::NodeAddress;
 
 /// A connection of its own for each, so that a snapshot never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Class {
+pub enum TrafficClass {
     /// Raft appends.
     Append,
     /// Heartbeats, votes, leadership transfers; its loss is evidence that a process died.
@@ -67,14 +67,19 @@ pub enum Class {
     Device,
 }
 
-impl Class {
-    pub const ALL: [Class; 4] = [Class::Append, Class::Control, Class::Snapshot, Class::Device];
+impl TrafficClass {
+    pub const ALL: [TrafficClass; 4] = [
+        TrafficClass::Append,
+        TrafficClass::Control,
+        TrafficClass::Snapshot,
+        TrafficClass::Device,
+    ];
 
     fn byte(self) -> u8 {
         self as u8
     }
 
-    fn of(byte: u8) -> Option<Self> {
+    fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.get(usize::from(byte)).copied()
     }
 }
@@ -88,19 +93,19 @@ pub enum SendError {
     NotSent(NodeId),
     /// It left, and no answer came: the peer may have acted on it.
     #[error("no answer from node {0}")]
-    NoAnswer(NodeId),
+    NoResponse(NodeId),
 }
 
 /// Serves what peers send. Called on the arbiter (or runtime) the transport runs on.
-pub trait Handler: Send + Sync + 'static {
+pub trait TransportHandler: Send + Sync + 'static {
     /// Answers a request by calling `answer` once, now or later, from any thread; dropping it
     /// unanswered tells the peer that there will be none. Must not block.
     ///
     /// `body` is a slice of what was read at once (some 64 KiB): copy what is kept for long.
-    fn request(&self, from: NodeId, class: Class, kind: u8, body: Bytes, answer: Answer);
+    fn request(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes, answer: PeerResponder);
 
     /// A message without an answer. Must not block.
-    fn notice(&self, from: NodeId, class: Class, kind: u8, body: Bytes);
+    fn on_message(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes);
 
     /// What is known of a peer's process has changed. Must not block.
     fn peer(&self, peer: NodeId, event: PeerEvent);
@@ -111,12 +116,12 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Somebody who is no peer has proven that it belongs to the cluster. Must not block.
-    fn stranger(&self, _stranger: Stranger) {}
+    fn on_unknown_peer(&self, _peer: UnknownPeer) {}
 }
 
 /// A node of this cluster that this one does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stranger {
+pub struct UnknownPeer {
     pub node: NodeId,
     /// Stands for its directory.
     pub uuid: u128,
@@ -137,7 +142,7 @@ pub enum PeerEvent {
 
 /// One run of a node's process, as it says itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Run {
+pub struct NodeRun {
     /// Stands for its directory.
     pub uuid: u128,
     /// How often the directory was started, this time included.
@@ -147,7 +152,7 @@ pub struct Run {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum PeerAdmission {
     /// New, or the same directory in the same or a later run.
     Admitted,
     OtherDirectory,
@@ -158,41 +163,41 @@ pub enum Admission {
 /// Remembers, durably, in which directory and run each node id was seen.
 pub trait PeerLedger: Send + Sync + 'static {
     /// Asked once per connection and per probe of a relay route, only about peers that have proven themselves.
-    fn admit(&self, node: NodeId, run: Run) -> Admission;
+    fn admit(&self, node: NodeId, run: NodeRun) -> PeerAdmission;
 }
 
 /// Requests and notices to peers. Cheap to clone; may be used from any thread.
 #[derive(Clone)]
 pub struct Transport {
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
 }
 
 /// What a quarantined node dials: it asks and is asked, and that is all.
-fn classes(quarantined: bool) -> &'static [Class] {
+fn classes(quarantined: bool) -> &'static [TrafficClass] {
     if quarantined {
-        &[Class::Device]
+        &[TrafficClass::Device]
     } else {
-        &Class::ALL
+        &TrafficClass::ALL
     }
 }
 
 /// What every task of the transport sees.
-struct Shared {
+struct TransportShared {
     config: TransportConfig,
-    connector: Arc<dyn Connector>,
-    handler: Arc<dyn Handler>,
+    connector: Arc<dyn PeerConnector>,
+    handler: Arc<dyn TransportHandler>,
     ledger: Arc<dyn PeerLedger>,
-    peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
+    peers: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
     counters: Arc<Counters>,
-    quiet: Quiet,
-    names: Arc<names::Names>,
+    log_limiter: TopicLogLimiter,
+    names: Arc<resolver::HostResolver>,
     shutdown: CancellationToken,
     /// Where every task of the transport runs.
     runtime: tokio::runtime::Handle,
 }
 
-impl Shared {
-    fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
+impl TransportShared {
+    fn peer(&self, id: NodeId) -> Option<Arc<PeerState>> {
         self.peers
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -231,24 +236,24 @@ impl Transport {
     /// Outside a tokio runtime.
     pub fn start(
         config: TransportConfig,
-        connector: Arc<dyn Connector>,
-        handler: Arc<dyn Handler>,
+        connector: Arc<dyn PeerConnector>,
+        handler: Arc<dyn TransportHandler>,
         ledger: Arc<dyn PeerLedger>,
     ) -> io::Result<Self> {
         config.check()?;
         let listener = connector.listen(config.listen)?;
         let counters = Arc::<Counters>::default();
         let peers = config.peers.clone();
-        let quiet = Quiet::new(config.clock.clone());
+        let log_limiter = TopicLogLimiter::new(config.clock.clone());
         let shutdown = CancellationToken::new();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TransportShared {
             config,
             connector,
             handler,
             ledger,
             peers: RwLock::default(),
             counters,
-            quiet,
+            log_limiter,
             names: Arc::default(),
             shutdown,
             runtime: tokio::runtime::Handle::current(),
@@ -262,25 +267,25 @@ impl Transport {
     /// From now on exactly these are peers: others are dialed no more, their connections end and
     /// they are refused. This node itself, if named, is skipped. Returns who is no longer a peer;
     /// the handler is not told of those.
-    pub fn set_peers(&self, wanted: &[(NodeId, Address)]) -> Vec<NodeId> {
+    pub fn set_peers(&self, desired: &[(NodeId, NodeAddress)]) -> Vec<NodeId> {
         let shared = &self.shared;
-        let mut wanted: BTreeMap<NodeId, Address> = wanted.iter().cloned().collect();
-        wanted.remove(&shared.config.node_id);
-        let (mut new, mut gone) = (Vec::new(), Vec::new());
+        let mut desired: BTreeMap<NodeId, NodeAddress> = desired.iter().cloned().collect();
+        desired.remove(&shared.config.node_id);
+        let (mut new, mut removed) = (Vec::new(), Vec::new());
         {
             let mut peers = shared.peers.write().unwrap_or_else(PoisonError::into_inner);
             peers.retain(|id, peer| {
-                let stays = wanted.get(id) == Some(&peer.address);
+                let stays = desired.get(id) == Some(&peer.address);
                 if !stays {
                     peer.closed.cancel();
-                    gone.push(*id);
+                    removed.push(*id);
                 }
                 stays
             });
-            for (id, at) in wanted {
+            for (id, at) in desired {
                 peers.entry(id).or_insert_with(|| {
                     let closed = shared.shutdown.child_token();
-                    let peer = Arc::new(Peer::new(id, at, &shared.config, &shared.counters, closed));
+                    let peer = Arc::new(PeerState::new(id, at, &shared.config, &shared.counters, closed));
                     new.push(peer.clone());
                     peer
                 });
@@ -294,7 +299,7 @@ impl Transport {
                 relay::start(shared.clone(), peer);
             }
         }
-        gone
+        removed
     }
 
     pub fn peers(&self) -> Vec<NodeId> {
@@ -305,12 +310,12 @@ impl Transport {
     /// Sends a request now (not when first polled) and yields its answer.
     ///
     /// # Errors
-    /// `NotSent` at once; `NoAnswer` when the deadline passes, the connection is lost, or the peer
+    /// `NotSent` at once; `NoResponse` when the deadline passes, the connection is lost, or the peer
     /// says that it will not answer.
     pub fn request(
         &self,
         to: NodeId,
-        class: Class,
+        class: TrafficClass,
         kind: u8,
         body: Bytes,
         deadline: Duration,
@@ -321,12 +326,20 @@ impl Transport {
             let _ = sender.send(outcome);
         });
         self.request_with(to, class, kind, body, deadline, done);
-        async move { receiver.await.unwrap_or(Err(SendError::NoAnswer(to))) }
+        async move { receiver.await.unwrap_or(Err(SendError::NoResponse(to))) }
     }
 
     /// As [`request`](Self::request), without a future: `done` is called exactly once, before this
     /// returns if nothing can be sent, else on the transport's thread. It must not block.
-    pub fn request_with(&self, to: NodeId, class: Class, kind: u8, body: Bytes, deadline: Duration, done: Done) {
+    pub fn request_with(
+        &self,
+        to: NodeId,
+        class: TrafficClass,
+        kind: u8,
+        body: Bytes,
+        deadline: Duration,
+        done: ResponseCallback,
+    ) {
         let Some(peer) = self.shared.peer(to) else {
             return done(Err(SendError::NotSent(to)));
         };
@@ -342,11 +355,11 @@ impl Transport {
     ///
     /// # Errors
     /// `NotSent`: it was not even queued.
-    pub fn notify(&self, to: NodeId, class: Class, kind: u8, body: Bytes) -> Result<(), SendError> {
+    pub fn notify(&self, to: NodeId, class: TrafficClass, kind: u8, body: Bytes) -> Result<(), SendError> {
         let peer = self.shared.peer(to).ok_or(SendError::NotSent(to))?;
         match peer.route() {
             Some(route) => self.shared.notify_via((route.via, to), (class, kind), body),
-            None => peer.link(class).notify(kind, Role::Notice, &body),
+            None => peer.link(class).notify(kind, MessageRole::OneWay, &body),
         }
     }
 
@@ -375,8 +388,8 @@ impl Transport {
 
     /// When anything was last received from `peer`, on the clock's monotonic milliseconds; `None`:
     /// never since start.
-    pub fn last_heard_ms(&self, peer: NodeId) -> Option<u64> {
-        self.shared.peer(peer)?.last_heard_ms()
+    pub fn last_received_ms(&self, peer: NodeId) -> Option<u64> {
+        self.shared.peer(peer)?.last_received_ms()
     }
 
     /// Longest body that can be sent.
@@ -389,7 +402,7 @@ impl Transport {
     }
 
     /// Stops listening and connecting, and closes every connection. Requests still waiting end as
-    /// `NotSent` or `NoAnswer` shortly after.
+    /// `NotSent` or `NoResponse` shortly after.
     pub fn shutdown(&self) {
         self.shared.shutdown.cancel();
     }

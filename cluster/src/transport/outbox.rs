@@ -11,20 +11,20 @@ use tokio::sync::Notify;
 
 use super::config::FRAME_BYTES_SOFT;
 use super::counters::{add, count, Counters};
-use super::delayed_frames::{write_shaped, DelayedFrames};
-use super::frame::{Checker, FRAME_HEADER_LEN};
-use super::message::{put, Header, MESSAGE_HEADER_LEN};
-use crate::faults::{Shape, Way, Wire};
+use super::delayed_frames::{write_with_faults, DelayedFrames};
+use super::frame::{FrameChecker, FRAME_HEADER_LEN};
+use super::message::{put, PeerMessageHeader, MESSAGE_HEADER_LEN};
+use crate::faults::{FrameEffects, LinkDirection, PeerLinkFaults};
 
-pub struct Chunk {
+pub struct OutgoingFrame {
     pub frame: Vec<u8>,
     /// The newest request in it, by its number.
     pub last_request: u64,
 }
 
 /// Bounded by bytes. Not locked here.
-pub struct Outbox {
-    chunks: VecDeque<Chunk>,
+pub struct FrameOutbox {
+    chunks: VecDeque<OutgoingFrame>,
     /// Of all chunks, and of the one being written.
     bytes: usize,
     bytes_max: usize,
@@ -32,7 +32,7 @@ pub struct Outbox {
     spare: Vec<u8>,
 }
 
-impl Outbox {
+impl FrameOutbox {
     pub fn new(bytes_max: usize, payload_bytes_max: usize) -> Self {
         Self {
             chunks: VecDeque::new(),
@@ -47,19 +47,19 @@ impl Outbox {
         self.bytes + MESSAGE_HEADER_LEN + body_len <= self.bytes_max
     }
 
-    pub fn full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.bytes >= self.bytes_max
     }
 
     /// Appends a message; `true` when the writer has to be woken for it. The caller has checked that it fits.
-    pub fn push(&mut self, header: Header, body: &[u8], last_request: u64) -> bool {
+    pub fn push(&mut self, header: PeerMessageHeader, body: &[u8], last_request: u64) -> bool {
         let size = MESSAGE_HEADER_LEN + body.len();
         let limit = FRAME_HEADER_LEN + self.payload_bytes_max.min(FRAME_BYTES_SOFT);
         let idle = self.chunks.is_empty();
         if self.chunks.back().is_none_or(|chunk| chunk.frame.len() + size > limit) {
             let mut frame = std::mem::take(&mut self.spare);
             frame.resize(FRAME_HEADER_LEN, 0);
-            self.chunks.push_back(Chunk { frame, last_request });
+            self.chunks.push_back(OutgoingFrame { frame, last_request });
         }
         let chunk = self.chunks.back_mut().expect("one was pushed if there was none");
         put(&mut chunk.frame, header, body);
@@ -68,12 +68,12 @@ impl Outbox {
         idle
     }
 
-    pub fn pop(&mut self) -> Option<Chunk> {
+    pub fn pop(&mut self) -> Option<OutgoingFrame> {
         self.chunks.pop_front()
     }
 
     /// Gives back a chunk that was written.
-    pub fn written(&mut self, mut chunk: Chunk) {
+    pub fn written(&mut self, mut chunk: OutgoingFrame) {
         self.bytes = self.bytes.saturating_sub(chunk.frame.len() - FRAME_HEADER_LEN);
         if chunk.frame.capacity() <= 2 * FRAME_BYTES_SOFT && self.spare.capacity() < chunk.frame.capacity() {
             chunk.frame.clear();
@@ -89,11 +89,11 @@ impl Outbox {
 }
 
 /// Where a writer gets its frames from.
-pub trait Source {
+pub trait FrameSource {
     /// Takes back the chunk that was written and hands out the next.
-    fn exchange(&self, written: Option<Chunk>) -> Option<Chunk>;
+    fn exchange(&self, written: Option<OutgoingFrame>) -> Option<OutgoingFrame>;
     /// Takes back a chunk without handing one out.
-    fn give_back(&self, written: Chunk);
+    fn release(&self, written: OutgoingFrame);
     /// Told when a chunk waits after there was none.
     fn wake(&self) -> &Notify;
 }
@@ -101,29 +101,29 @@ pub trait Source {
 /// Writes until the stream fails; returns why.
 pub async fn write_all(
     stream: &mut (impl AsyncWrite + Unpin),
-    mut checker: Checker,
-    source: &impl Source,
+    mut checker: FrameChecker,
+    source: &impl FrameSource,
     counters: &Counters,
-    wire: &Wire,
+    wire: &PeerLinkFaults,
 ) -> io::Error {
     let mut written = None;
     let mut delayed = DelayedFrames::default();
     loop {
-        let (shape, mut chunk) = if delayed.is_due(wire) {
+        let (effects, mut chunk) = if delayed.is_due(wire) {
             delayed.next(wire).await
         } else if let Some(mut chunk) = source.exchange(written.take()) {
-            if wire.drops(Way::Out) {
+            if wire.drops(LinkDirection::Out) {
                 // Never sealed: the other side misses no number, only what was said.
                 written = Some(chunk);
                 continue;
             }
             checker.seal(&mut chunk.frame);
-            if wire.asked() || !delayed.is_empty() {
-                let shape = wire.shape(chunk.frame.len());
-                delayed.push(chunk, shape);
+            if wire.has_faults() || !delayed.is_empty() {
+                let effects = wire.frame_effects(chunk.frame.len());
+                delayed.push(chunk, effects);
                 continue;
             }
-            (Shape::default(), chunk)
+            (FrameEffects::default(), chunk)
         } else {
             tokio::select! {
                 biased;
@@ -131,14 +131,14 @@ pub async fn write_all(
                 () = source.wake().notified() => continue,
             }
         };
-        if let Err(error) = write_shaped(stream, &mut chunk.frame, shape).await {
+        if let Err(error) = write_with_faults(stream, &mut chunk.frame, effects).await {
             return error;
         }
         count(&counters.frames_sent);
         add(&counters.bytes_sent, chunk.frame.len());
         // The earlier chunk was given back when this one was taken, unless both had been delayed.
         if let Some(earlier) = written.replace(chunk) {
-            source.give_back(earlier);
+            source.release(earlier);
         }
     }
 }

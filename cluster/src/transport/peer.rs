@@ -10,22 +10,22 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::counters::Counters;
-use super::link::Link;
-use super::{Class, TransportConfig, ROUND_TRIP_MAX};
-use crate::address::Address;
+use super::link::PeerLink;
+use super::{TrafficClass, TransportConfig, ROUND_TRIP_MAX};
+use crate::address::NodeAddress;
 
 /// How a peer is reached while the direct link is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct RelayRoute {
     pub via: NodeId,
     /// Of the peer's process.
     pub boot: u64,
 }
 
-pub struct Peer {
+pub struct PeerState {
     pub id: NodeId,
-    pub address: Address,
-    links: [Arc<Link>; Class::ALL.len()],
+    pub address: NodeAddress,
+    links: [Arc<PeerLink>; TrafficClass::ALL.len()],
     boot: Mutex<Option<u64>>,
     /// When the direct Control connection was made.
     connected_ms: AtomicU64,
@@ -33,23 +33,23 @@ pub struct Peer {
     is_suspect: AtomicBool,
     /// Notified when that connection ends or becomes suspect.
     pub degraded: Notify,
-    route: Mutex<Option<Route>>,
+    route: Mutex<Option<RelayRoute>>,
     round_trip_ms: AtomicU64,
     /// One more than the clock's milliseconds; 0 for never.
-    heard: AtomicU64,
+    last_contact: AtomicU64,
     /// Ends every connection with this peer: the transport stops, or the peer is no member any more.
     pub closed: CancellationToken,
 }
 
-impl Peer {
+impl PeerState {
     pub fn new(
         id: NodeId,
-        address: Address,
+        address: NodeAddress,
         config: &TransportConfig,
         counters: &Arc<Counters>,
         closed: CancellationToken,
     ) -> Self {
-        let links = Class::ALL.map(|_| Arc::new(Link::new(id, config, counters.clone())));
+        let links = TrafficClass::ALL.map(|_| Arc::new(PeerLink::new(id, config, counters.clone())));
         Self {
             id,
             address,
@@ -60,12 +60,12 @@ impl Peer {
             degraded: Notify::new(),
             route: Mutex::new(None),
             round_trip_ms: AtomicU64::new(0),
-            heard: AtomicU64::new(0),
+            last_contact: AtomicU64::new(0),
             closed,
         }
     }
 
-    pub fn link(&self, class: Class) -> &Arc<Link> {
+    pub fn link(&self, class: TrafficClass) -> &Arc<PeerLink> {
         &self.links[usize::from(class.byte())]
     }
 
@@ -102,11 +102,11 @@ impl Peer {
             .map_or(0, |_| now_ms.saturating_sub(self.connected_ms.load(Relaxed)))
     }
 
-    pub fn route(&self) -> Option<Route> {
+    pub fn route(&self) -> Option<RelayRoute> {
         *self.route.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn set_route(&self, route: Option<Route>) {
+    pub fn set_route(&self, route: Option<RelayRoute>) {
         *self.route.lock().unwrap_or_else(PoisonError::into_inner) = route;
     }
 
@@ -125,26 +125,26 @@ impl Peer {
             .store(u64::try_from(estimate.as_millis()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    pub fn heard(&self, now_ms: u64) {
-        self.heard.fetch_max(now_ms.saturating_add(1), Relaxed);
+    pub fn last_contact(&self, now_ms: u64) {
+        self.last_contact.fetch_max(now_ms.saturating_add(1), Relaxed);
     }
 
-    pub fn last_heard_ms(&self) -> Option<u64> {
-        self.heard.load(Relaxed).checked_sub(1)
+    pub fn last_received_ms(&self) -> Option<u64> {
+        self.last_contact.load(Relaxed).checked_sub(1)
     }
 
     /// The run `boot` of this peer is alive: connections to any other lead nowhere, and those that
     /// are waiting to be tried again need not wait.
-    pub fn is_alive(&self, boot: u64) {
+    pub fn mark_alive(&self, boot: u64) {
         for link in &self.links {
-            link.kick(Some(boot));
+            link.reconnect(Some(boot));
         }
     }
 
     /// Nothing comes back from this peer: no connection to it is worth keeping.
-    pub fn is_dead(&self) {
+    pub fn mark_dead(&self) {
         for link in &self.links {
-            link.kick(None);
+            link.reconnect(None);
         }
     }
 }

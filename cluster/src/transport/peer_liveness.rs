@@ -6,7 +6,7 @@ use super::PeerEvent;
 
 /// Attempts that may break off in the middle before a broken connection counts as lost: a process
 /// that is being killed may still take a connection and drop it.
-const UNCLEAR_MAX: u32 = 4;
+const INTERRUPTED_HANDSHAKES_MAX: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PeerLiveness {
@@ -43,7 +43,7 @@ impl PeerLiveness {
     }
 
     /// The connection ended by itself: worth finding out why.
-    pub fn broke(&mut self) {
+    pub fn disconnected(&mut self) {
         if let Self::Connected { boot } = *self {
             *self = Self::Broken { boot, unclear: 0 };
         }
@@ -68,7 +68,7 @@ impl PeerLiveness {
     /// A stream was opened and broke off before the handshake was done.
     pub fn unclear(&mut self) -> Option<PeerEvent> {
         match self {
-            Self::Broken { unclear, .. } if *unclear < UNCLEAR_MAX => {
+            Self::Broken { unclear, .. } if *unclear < INTERRUPTED_HANDSHAKES_MAX => {
                 *unclear += 1;
                 None
             }
@@ -90,7 +90,7 @@ mod tests {
     fn another_boot_means_that_the_old_process_is_gone() {
         let mut liveness = PeerLiveness::default();
         assert_eq!(liveness.connected(1), [PeerEvent::Connected { boot: 1 }]);
-        liveness.broke();
+        liveness.disconnected();
         assert_eq!(
             liveness.connected(2),
             [PeerEvent::ProcessGone, PeerEvent::Connected { boot: 2 }]
@@ -98,11 +98,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_connection_means_gone_and_is_said_once() {
+    fn refused_connection_reports_exit_once() {
         let mut liveness = PeerLiveness::default();
         assert_eq!(liveness.refused(), None, "a peer that was never there is not gone");
         liveness.connected(1);
-        liveness.broke();
+        liveness.disconnected();
         assert_eq!(liveness.refused(), Some(PeerEvent::ProcessGone));
         assert_eq!(liveness.refused(), None);
         assert_eq!(liveness.connected(2), [PeerEvent::Connected { boot: 2 }]);
@@ -118,11 +118,11 @@ mod tests {
     }
 
     #[test]
-    fn attempts_that_break_off_are_repeated_a_few_times() {
+    fn interrupted_handshakes_are_retried_a_few_times() {
         let mut liveness = PeerLiveness::default();
         liveness.connected(1);
-        liveness.broke();
-        for _ in 0..UNCLEAR_MAX {
+        liveness.disconnected();
+        for _ in 0..INTERRUPTED_HANDSHAKES_MAX {
             assert_eq!(liveness.unclear(), None);
             assert!(liveness.is_urgent());
         }

@@ -11,19 +11,19 @@ use super::config::PENDING_MAX;
 use super::SendError;
 
 /// Told the outcome of a request, once.
-pub type Done = Box<dyn FnOnce(Result<Bytes, SendError>) + Send>;
+pub type ResponseCallback = Box<dyn FnOnce(Result<Bytes, SendError>) + Send>;
 
 const SLOT_BITS: u32 = 16;
 
-struct Entry {
+struct PendingPeerRequest {
     correlation: u64,
     deadline_ms: u64,
-    done: Done,
+    done: ResponseCallback,
 }
 
 #[derive(Default)]
-pub struct Pending {
-    slots: Vec<Option<Entry>>,
+pub struct PendingRequestTable {
+    slots: Vec<Option<PendingPeerRequest>>,
     free: Vec<usize>,
     by_deadline: BTreeSet<(u64, u64)>,
     last_number: u64,
@@ -34,7 +34,7 @@ pub fn number_of(correlation: u64) -> u64 {
     correlation >> SLOT_BITS
 }
 
-impl Pending {
+impl PendingRequestTable {
     pub fn is_full(&self) -> bool {
         self.free.is_empty() && self.slots.len() >= PENDING_MAX
     }
@@ -45,14 +45,14 @@ impl Pending {
     }
 
     /// Returns the request's correlation. The caller has checked that there is room.
-    pub fn insert(&mut self, deadline_ms: u64, done: Done) -> u64 {
+    pub fn insert(&mut self, deadline_ms: u64, done: ResponseCallback) -> u64 {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.slots.len() - 1
         });
         self.last_number += 1;
         let correlation = self.last_number << SLOT_BITS | slot as u64;
-        self.slots[slot] = Some(Entry {
+        self.slots[slot] = Some(PendingPeerRequest {
             correlation,
             deadline_ms,
             done,
@@ -62,13 +62,13 @@ impl Pending {
     }
 
     /// The request that is answered by this; `None` when it is over, or never was.
-    pub fn take(&mut self, correlation: u64) -> Option<Done> {
+    pub fn take(&mut self, correlation: u64) -> Option<ResponseCallback> {
         let slot = (correlation & ((1 << SLOT_BITS) - 1)) as usize;
-        let place = self.slots.get_mut(slot)?;
-        if place.as_ref()?.correlation != correlation {
+        let slot_entry = self.slots.get_mut(slot)?;
+        if slot_entry.as_ref()?.correlation != correlation {
             return None;
         }
-        let entry = place.take()?;
+        let entry = slot_entry.take()?;
         self.free.push(slot);
         self.by_deadline.remove(&(entry.deadline_ms, correlation));
         Some(entry.done)
@@ -80,7 +80,7 @@ impl Pending {
     }
 
     /// Takes out all whose deadline is not after `now_ms`.
-    pub fn expire(&mut self, now_ms: u64) -> Vec<Done> {
+    pub fn expire(&mut self, now_ms: u64) -> Vec<ResponseCallback> {
         let mut expired = Vec::new();
         while let Some(&(deadline_ms, correlation)) = self.by_deadline.first() {
             if deadline_ms > now_ms {
@@ -92,7 +92,7 @@ impl Pending {
     }
 
     /// Takes out all, oldest first, with their numbers.
-    pub fn drain(&mut self) -> Vec<(u64, Done)> {
+    pub fn drain(&mut self) -> Vec<(u64, ResponseCallback)> {
         self.free.clear();
         self.by_deadline.clear();
         let mut all: Vec<_> = self
@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    fn done(calls: &Arc<AtomicUsize>) -> Done {
+    fn done(calls: &Arc<AtomicUsize>) -> ResponseCallback {
         let calls = calls.clone();
         Box::new(move |_| {
             calls.fetch_add(1, Ordering::Relaxed);
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_correlation_is_never_reused_though_its_slot_is() {
         let calls = Arc::default();
-        let mut pending = Pending::default();
+        let mut pending = PendingRequestTable::default();
         let first = pending.insert(10, done(&calls));
         assert!(pending.take(first).is_some());
         let second = pending.insert(10, done(&calls));
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn only_passed_deadlines_expire() {
         let calls = Arc::default();
-        let mut pending = Pending::default();
+        let mut pending = PendingRequestTable::default();
         let late = pending.insert(20, done(&calls));
         pending.insert(10, done(&calls));
         assert_eq!(pending.next_deadline_ms(), Some(10));
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn the_table_is_bounded_and_drains_oldest_first() {
         let calls = Arc::default();
-        let mut pending = Pending::default();
+        let mut pending = PendingRequestTable::default();
         while !pending.is_full() {
             pending.insert(1, done(&calls));
         }

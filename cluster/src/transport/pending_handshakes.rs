@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 
 pub struct PendingHandshakes {
     max: usize,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<HandshakeSlots>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct HandshakeSlots {
     last: u64,
     slots: BTreeMap<u64, CancellationToken>,
 }
@@ -24,7 +24,7 @@ pub struct HandshakeSlot {
     pending: Arc<PendingHandshakes>,
     number: u64,
     /// Cancelled when a newer connection needs the slot.
-    pub taken: CancellationToken,
+    pub evicted: CancellationToken,
 }
 
 impl PendingHandshakes {
@@ -34,18 +34,22 @@ impl PendingHandshakes {
     }
 
     pub fn enter(self: &Arc<Self>) -> HandshakeSlot {
-        let taken = CancellationToken::new();
+        let evicted = CancellationToken::new();
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.slots.len() >= self.max {
-            if let Some((_, longest)) = waiting.slots.pop_first() {
-                longest.cancel();
+            if let Some((_, oldest)) = waiting.slots.pop_first() {
+                oldest.cancel();
             }
         }
         waiting.last += 1;
         let number = waiting.last;
-        waiting.slots.insert(number, taken.clone());
+        waiting.slots.insert(number, evicted.clone());
         let pending = self.clone();
-        HandshakeSlot { pending, number, taken }
+        HandshakeSlot {
+            pending,
+            number,
+            evicted,
+        }
     }
 }
 
@@ -61,14 +65,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_waited_longest_makes_room_and_nobody_else() {
+    fn only_the_oldest_handshake_is_evicted() {
         let pending = PendingHandshakes::new(2);
         let (first, second) = (pending.enter(), pending.enter());
         let third = pending.enter();
-        assert!(first.taken.is_cancelled());
+        assert!(first.evicted.is_cancelled());
         drop(first);
         drop(third);
         let _fourth = pending.enter();
-        assert!(!second.taken.is_cancelled(), "there was a free slot");
+        assert!(!second.evicted.is_cancelled(), "there was a free slot");
     }
 }

@@ -15,20 +15,22 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::config::SILENCE_MS_MAX;
-use super::message::Role;
-use super::peer::{Peer, Route};
-use super::{Admission, Answer, Class, Done, PeerEvent, Run, SendError, Shared};
-use crate::grid;
+use super::message::MessageRole;
+use super::peer::{PeerState, RelayRoute};
+use super::{
+    NodeRun, PeerAdmission, PeerEvent, PeerResponder, ResponseCallback, SendError, TrafficClass, TransportShared,
+};
+use crate::aligned_tick;
 
 /// From the sender to the relay; the envelope names the target.
 const KIND_FORWARD: u8 = 250;
 /// From the relay to the target; the envelope names the sender.
 const KIND_RELAYED: u8 = 251;
-/// Inside an envelope: the sender's [`Run`], answered with the target's.
+/// Inside an envelope: the sender's [`NodeRun`], answered with the target's.
 const KIND_PROBE: u8 = 252;
 
 /// First byte of a relay's answer: the target's answer follows.
-const ANSWERED: u8 = 0;
+const RESPONDED: u8 = 0;
 /// The relay's whole answer when the request did not leave it.
 const NOT_SENT: u8 = 1;
 
@@ -44,14 +46,14 @@ const DIRECT_GRACE: Duration = Duration::from_millis(300);
 const DIRECT_STABLE_MS: u64 = SILENCE_MS_MAX + 1_000;
 
 /// `node u64 | kind u8 | timeout_ms u32 | body`, little-endian.
-struct Envelope {
+struct RelayEnvelope {
     node: NodeId,
     kind: u8,
     timeout: Duration,
     body: Bytes,
 }
 
-impl Envelope {
+impl RelayEnvelope {
     const HEADER_LEN: usize = 13;
 
     fn encode(&self) -> Vec<u8> {
@@ -73,20 +75,20 @@ impl Envelope {
     }
 }
 
-impl Shared {
+impl TransportShared {
     /// Sends a request to `to` through the relay `via`.
     pub(super) fn request_via(
         &self,
         (via, to): (NodeId, NodeId),
-        (class, kind): (Class, u8),
+        (class, kind): (TrafficClass, u8),
         body: Bytes,
         timeout: Duration,
-        done: Done,
+        done: ResponseCallback,
     ) {
         let Some(relay) = self.peer(via) else {
             return done(Err(SendError::NotSent(to)));
         };
-        let envelope = Envelope {
+        let envelope = RelayEnvelope {
             node: to,
             kind,
             timeout,
@@ -94,10 +96,10 @@ impl Shared {
         };
         let unwrap = move |outcome: Result<Bytes, SendError>| {
             done(match outcome {
-                Ok(answer) if answer.first() == Some(&ANSWERED) => Ok(answer.slice(1..)),
+                Ok(answer) if answer.first() == Some(&RESPONDED) => Ok(answer.slice(1..)),
                 Ok(answer) if answer[..] == [NOT_SENT] => Err(SendError::NotSent(to)),
                 Err(SendError::NotSent(_)) => Err(SendError::NotSent(to)),
-                _ => Err(SendError::NoAnswer(to)),
+                _ => Err(SendError::NoResponse(to)),
             });
         };
         let link = relay.link(class);
@@ -108,30 +110,41 @@ impl Shared {
     pub(super) fn notify_via(
         &self,
         (via, to): (NodeId, NodeId),
-        (class, kind): (Class, u8),
+        (class, kind): (TrafficClass, u8),
         body: Bytes,
     ) -> Result<(), SendError> {
-        let envelope = Envelope {
+        let envelope = RelayEnvelope {
             node: to,
             kind,
             timeout: Duration::ZERO,
             body,
         };
         let relay = self.peer(via).ok_or(SendError::NotSent(to))?;
-        let sent = relay.link(class).notify(KIND_FORWARD, Role::Notice, &envelope.encode());
+        let sent = relay
+            .link(class)
+            .notify(KIND_FORWARD, MessageRole::OneWay, &envelope.encode());
         sent.map_err(|_| SendError::NotSent(to))
     }
 
     /// Forwards a received request, or passes it to the handler. A malformed one gets no answer.
-    pub(super) fn dispatch_request(&self, from: NodeId, class: Class, kind: u8, body: Bytes, answer: Answer) {
+    pub(super) fn dispatch_request(
+        &self,
+        from: NodeId,
+        class: TrafficClass,
+        kind: u8,
+        body: Bytes,
+        answer: PeerResponder,
+    ) {
         if kind != KIND_FORWARD && kind != KIND_RELAYED {
             return self.handler.request(from, class, kind, body, answer);
         }
-        let Some(envelope) = Envelope::decode(body) else { return };
+        let Some(envelope) = RelayEnvelope::decode(body) else {
+            return;
+        };
         match (kind, self.peer(envelope.node)) {
             (KIND_FORWARD, Some(target)) => {
-                let relayed = Envelope { node: from, ..envelope };
-                let done = Box::new(move |outcome| return_answer(outcome, answer));
+                let relayed = RelayEnvelope { node: from, ..envelope };
+                let done = Box::new(move |outcome| relay_response(outcome, answer));
                 let link = target.link(class);
                 link.request(KIND_RELAYED, &relayed.encode(), relayed.timeout, done);
             }
@@ -149,18 +162,22 @@ impl Shared {
     }
 
     /// Forwards a received notice, or passes it to the handler.
-    pub(super) fn dispatch_notice(&self, from: NodeId, class: Class, kind: u8, body: Bytes) {
+    pub(super) fn dispatch_one_way(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes) {
         if kind != KIND_FORWARD && kind != KIND_RELAYED {
-            return self.handler.notice(from, class, kind, body);
+            return self.handler.on_message(from, class, kind, body);
         }
-        let Some(envelope) = Envelope::decode(body) else { return };
+        let Some(envelope) = RelayEnvelope::decode(body) else {
+            return;
+        };
         let Some(peer) = self.peer(envelope.node) else { return };
         if kind == KIND_RELAYED {
-            return self.handler.notice(peer.id, class, envelope.kind, envelope.body);
+            return self.handler.on_message(peer.id, class, envelope.kind, envelope.body);
         }
-        let relayed = Envelope { node: from, ..envelope };
+        let relayed = RelayEnvelope { node: from, ..envelope };
         // Any notice may be lost with a connection.
-        let _ = peer.link(class).notify(KIND_RELAYED, Role::Notice, &relayed.encode());
+        let _ = peer
+            .link(class)
+            .notify(KIND_RELAYED, MessageRole::OneWay, &relayed.encode());
     }
 
     fn encoded_run(&self) -> Bytes {
@@ -173,16 +190,16 @@ impl Shared {
 
     /// The boot id in an encoded run of `node`, if the ledger admits that run.
     fn admit_run(&self, node: NodeId, mut bytes: Bytes) -> Option<u64> {
-        let run = Run {
+        let run = NodeRun {
             uuid: bytes.try_get_u128_le().ok()?,
             starts: bytes.try_get_u64_le().ok()?,
             boot: bytes.try_get_u64_le().ok()?,
         };
-        (self.ledger.admit(node, run) == Admission::Admitted).then_some(run.boot)
+        (self.ledger.admit(node, run) == PeerAdmission::Admitted).then_some(run.boot)
     }
 
     /// Passes on what the direct link reports, except what changes nothing while a route reaches the same process.
-    pub(super) fn report_direct(&self, peer: &Peer, event: PeerEvent) {
+    pub(super) fn report_direct(&self, peer: &PeerState, event: PeerEvent) {
         if let Some(route) = peer.route() {
             match event {
                 PeerEvent::Lost => return,
@@ -196,24 +213,24 @@ impl Shared {
     }
 }
 
-fn return_answer(outcome: Result<Bytes, SendError>, answer: Answer) {
+fn relay_response(outcome: Result<Bytes, SendError>, answer: PeerResponder) {
     match outcome {
-        Ok(body) => answer.send(Bytes::from([&[ANSWERED][..], &body[..]].concat())),
+        Ok(body) => answer.send(Bytes::from([&[RESPONDED][..], &body[..]].concat())),
         Err(SendError::NotSent(_)) => answer.send(Bytes::from_static(&[NOT_SENT])),
-        Err(SendError::NoAnswer(_)) => drop(answer),
+        Err(SendError::NoResponse(_)) => drop(answer),
     }
 }
 
 /// Starts the task that finds, checks and removes the route to `peer`. It sleeps while the direct link is up.
-pub(super) fn start(shared: Arc<Shared>, peer: Arc<Peer>) {
+pub(super) fn start(shared: Arc<TransportShared>, peer: Arc<PeerState>) {
     let (closed, runtime) = (peer.closed.clone(), shared.runtime.clone());
     let finder = RouteFinder { shared, peer };
     runtime.spawn(async move { closed.run_until_cancelled(finder.run()).await });
 }
 
 struct RouteFinder {
-    shared: Arc<Shared>,
-    peer: Arc<Peer>,
+    shared: Arc<TransportShared>,
+    peer: Arc<PeerState>,
 }
 
 impl RouteFinder {
@@ -228,7 +245,7 @@ impl RouteFinder {
                 None if self.shared.config.level.get() >= Level::RELAY => self.search(round).await,
                 None => {}
             }
-            grid::sleep(PROBE_INTERVAL).await;
+            aligned_tick::sleep(PROBE_INTERVAL).await;
         }
     }
 
@@ -245,7 +262,7 @@ impl RouteFinder {
                 warn!(peer = self.peer.id, via = route.via, "direct link is down, relaying");
                 self.peer.set_route(Some(route));
                 // Requests that wait on a silent connection fail now, and their callers can repeat them.
-                self.peer.is_dead();
+                self.peer.mark_dead();
                 self.shared
                     .report(self.peer.id, PeerEvent::Connected { boot: route.boot });
             }
@@ -253,7 +270,7 @@ impl RouteFinder {
         }
     }
 
-    async fn check(&self, route: Route) {
+    async fn check(&self, route: RelayRoute) {
         let (peer, now_ms) = (&self.peer, self.shared.config.clock.monotonic_ms());
         if peer.connected_for_ms(now_ms) >= DIRECT_STABLE_MS {
             info!(peer = peer.id, "direct link is up, relaying stopped");
@@ -271,14 +288,14 @@ impl RouteFinder {
         }
     }
 
-    async fn probe(&self, via: NodeId) -> Option<Route> {
+    async fn probe(&self, via: NodeId) -> Option<RelayRoute> {
         let (shared, sent) = (&self.shared, Instant::now());
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let done = Box::new(move |outcome| drop(sender.send(outcome)));
-        let probe = (Class::Control, KIND_PROBE);
+        let probe = (TrafficClass::Control, KIND_PROBE);
         shared.request_via((via, self.peer.id), probe, shared.encoded_run(), PROBE_TIMEOUT, done);
         let boot = shared.admit_run(self.peer.id, receiver.await.ok()?.ok()?)?;
         self.peer.record_round_trip(sent.elapsed());
-        Some(Route { via, boot })
+        Some(RelayRoute { via, boot })
     }
 }

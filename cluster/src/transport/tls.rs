@@ -28,8 +28,8 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector as Rustls, TlsStream};
 
-use super::connector::{Arrived, ByteStream, Certified, Connector, Listener, TcpConnector};
-use super::{Class, Refusal};
+use super::connector::{AcceptedStream, ByteStream, CertifiedIdentity, PeerConnector, PeerListener, TcpConnector};
+use super::{HandshakeRejection, TrafficClass};
 
 /// What a node shows, and whose certificates it believes.
 #[derive(Clone)]
@@ -48,14 +48,14 @@ pub enum PeerMode {
 }
 
 /// Why TLS ended a handshake; `None`: the stream broke.
-pub(super) fn refusal(error: &io::Error) -> Option<Refusal> {
+pub(super) fn refusal(error: &io::Error) -> Option<HandshakeRejection> {
     if error.kind() != io::ErrorKind::InvalidData {
         return None;
     }
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     Some(match inner {
-        Some(rustls::Error::InvalidMessage(_)) => Refusal::Magic,
-        _ => Refusal::Certificate,
+        Some(rustls::Error::InvalidMessage(_)) => HandshakeRejection::Magic,
+        _ => HandshakeRejection::Certificate,
     })
 }
 
@@ -80,11 +80,11 @@ pub fn node_of(certificate: &CertificateDer<'_>, cluster_id: &str) -> Option<Nod
 pub struct PeerTls {
     cluster_id: String,
     mode: PeerMode,
-    current: RwLock<Material>,
+    current: RwLock<PeerTlsMaterial>,
 }
 
 #[derive(Clone)]
-struct Material {
+struct PeerTlsMaterial {
     server: Arc<ServerConfig>,
     key: Arc<CertifiedKey>,
     roots: Arc<RootCertStore>,
@@ -102,12 +102,12 @@ impl PeerTls {
     /// # Errors
     /// The identity does not name `me`, or no root can be used.
     pub fn new(cluster_id: &str, me: NodeId, identity: PeerIdentity, mode: PeerMode) -> io::Result<Self> {
-        names(cluster_id, me, &identity)?;
-        Self::showing(cluster_id, identity, mode)
+        check_identity(cluster_id, me, &identity)?;
+        Self::new_unchecked(cluster_id, identity, mode)
     }
 
     /// Whomever the identity names.
-    pub(crate) fn showing(cluster_id: &str, identity: PeerIdentity, mode: PeerMode) -> io::Result<Self> {
+    pub(crate) fn new_unchecked(cluster_id: &str, identity: PeerIdentity, mode: PeerMode) -> io::Result<Self> {
         Ok(Self {
             cluster_id: cluster_id.to_owned(),
             mode,
@@ -120,21 +120,21 @@ impl PeerTls {
     /// # Errors
     /// As [`Self::new`]; the former identity stays.
     pub fn replace(&self, me: NodeId, identity: PeerIdentity) -> io::Result<()> {
-        names(&self.cluster_id, me, &identity)?;
+        check_identity(&self.cluster_id, me, &identity)?;
         let material = material(identity)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = material;
         Ok(())
     }
 
-    fn current(&self) -> Material {
+    fn current(&self) -> PeerTlsMaterial {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// How `peer`, and nobody else, is dialed.
     fn client(&self, peer: NodeId) -> Result<ClientConfig, rustls::Error> {
-        let Material { key, roots, .. } = self.current();
+        let PeerTlsMaterial { key, roots, .. } = self.current();
         let provider = provider();
-        let verifier = Arc::new(OnlyPeer {
+        let verifier = Arc::new(SinglePeerVerifier {
             provider: provider.clone(),
             roots,
             cluster_id: self.cluster_id.clone(),
@@ -157,41 +157,41 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn bad(reason: String) -> io::Error {
+fn invalid_input(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason)
 }
 
-fn names(cluster_id: &str, me: NodeId, identity: &PeerIdentity) -> io::Result<()> {
+fn check_identity(cluster_id: &str, me: NodeId, identity: &PeerIdentity) -> io::Result<()> {
     let first = identity.key.cert.first();
     if first.and_then(|certificate| node_of(certificate, cluster_id)) == Some(me) {
         return Ok(());
     }
-    Err(bad(format!(
+    Err(invalid_input(format!(
         "the certificate does not name {}",
         node_uri(cluster_id, me)
     )))
 }
 
-fn material(identity: PeerIdentity) -> io::Result<Material> {
+fn material(identity: PeerIdentity) -> io::Result<PeerTlsMaterial> {
     let mut roots = RootCertStore::empty();
     for root in identity.roots {
         roots
             .add(root)
-            .map_err(|error| bad(format!("a root cannot be used: {error}")))?;
+            .map_err(|error| invalid_input(format!("a root cannot be used: {error}")))?;
     }
     let roots = Arc::new(roots);
     let provider = provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
         .build()
-        .map_err(|error| bad(error.to_string()))?;
+        .map_err(|error| invalid_input(error.to_string()))?;
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| bad(error.to_string()))?
+        .map_err(|error| invalid_input(error.to_string()))?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key.clone())));
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    Ok(Material {
+    Ok(PeerTlsMaterial {
         server: Arc::new(server),
         key: identity.key,
         roots,
@@ -200,14 +200,14 @@ fn material(identity: PeerIdentity) -> io::Result<Material> {
 
 /// Believes one node only.
 #[derive(Debug)]
-struct OnlyPeer {
+struct SinglePeerVerifier {
     provider: Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
     cluster_id: String,
     peer: NodeId,
 }
 
-impl ServerCertVerifier for OnlyPeer {
+impl ServerCertVerifier for SinglePeerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -254,7 +254,7 @@ impl ServerCertVerifier for OnlyPeer {
 pub struct TlsConnector {
     tcp: TcpConnector,
     tls: Arc<PeerTls>,
-    without: Arc<Without>,
+    fallback: Arc<PlaintextFallback>,
 }
 
 impl TlsConnector {
@@ -262,7 +262,7 @@ impl TlsConnector {
         Self {
             tcp,
             tls,
-            without: Arc::default(),
+            fallback: Arc::default(),
         }
     }
 }
@@ -270,51 +270,53 @@ impl TlsConnector {
 /// How often each node is to be dialed without TLS before it is asked with TLS again; it may have
 /// learned it meanwhile. Stays empty unless plain nodes are accepted.
 #[derive(Default)]
-struct Without(Mutex<BTreeMap<NodeId, usize>>);
+struct PlaintextFallback(Mutex<BTreeMap<NodeId, usize>>);
 
-impl Without {
-    fn left(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, usize>> {
+impl PlaintextFallback {
+    fn remaining(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Each class tries once more.
-    fn next(&self, peer: NodeId) {
-        self.left().insert(peer, Class::ALL.len());
+    fn enable(&self, peer: NodeId) {
+        self.remaining().insert(peer, TrafficClass::ALL.len());
     }
 
     fn take(&self, peer: NodeId) -> bool {
-        let mut left = self.left();
-        let Some(count) = left.get_mut(&peer) else { return false };
+        let mut remaining = self.remaining();
+        let Some(count) = remaining.get_mut(&peer) else {
+            return false;
+        };
         *count -= 1;
         if *count == 0 {
-            left.remove(&peer);
+            remaining.remove(&peer);
         }
         true
     }
 }
 
-impl Connector for TlsConnector {
+impl PeerConnector for TlsConnector {
     fn dial(&self, peer: NodeId, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
-        if self.without.take(peer) {
+        if self.fallback.take(peer) {
             return self.tcp.dial(peer, address);
         }
         let config = self.tls.client(peer);
-        let without = (self.tls.mode == PeerMode::Accept).then(|| self.without.clone());
+        let fallback = (self.tls.mode == PeerMode::Accept).then(|| self.fallback.clone());
         let connecting = self.tcp.connect(address);
         async move {
             let config = config.map_err(io::Error::other)?;
             let stream = connecting.await?;
-            let shaking = Rustls::from(Arc::new(config)).connect(address.ip().into(), buffered(stream));
-            let shaking = async move {
-                let shaken = shaking.await;
-                if let (Err(error), Some(without)) = (&shaken, without) {
-                    if refusal(error) != Some(Refusal::Certificate) {
-                        without.next(peer);
+            let handshaking = Rustls::from(Arc::new(config)).connect(address.ip().into(), buffered(stream));
+            let handshaking = async move {
+                let result = handshaking.await;
+                if let (Err(error), Some(fallback)) = (&result, fallback) {
+                    if refusal(error) != Some(HandshakeRejection::Certificate) {
+                        fallback.enable(peer);
                     }
                 }
-                Ok(Wire::Tls(Box::new(TlsStream::from(shaken?))))
+                Ok(PeerSocket::Tls(Box::new(TlsStream::from(result?))))
             };
-            Ok(Box::new(Lazy::new(shaking.boxed(), None)) as Box<dyn ByteStream>)
+            Ok(Box::new(LazyTlsStream::new(handshaking.boxed(), None)) as Box<dyn ByteStream>)
         }
         .boxed()
     }
@@ -323,39 +325,39 @@ impl Connector for TlsConnector {
         self.tcp.lookup(host)
     }
 
-    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(Accepting {
+    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn PeerListener>> {
+        Ok(Box::new(TlsPeerListener {
             tcp: self.tcp.bind(address)?,
             tls: self.tls.clone(),
         }))
     }
 }
 
-struct Accepting {
+struct TlsPeerListener {
     tcp: tokio::net::TcpListener,
     tls: Arc<PeerTls>,
 }
 
-impl Listener for Accepting {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Arrived>> {
+impl PeerListener for TlsPeerListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<AcceptedStream>> {
         async {
-            let stream = TcpConnector::tuned(self.tcp.accept().await?.0)?;
+            let stream = TcpConnector::configure_socket(self.tcp.accept().await?.0)?;
             let server = self.tls.current().server;
             let mode = self.tls.mode;
-            let shaking = async move {
-                if mode == PeerMode::Accept && !says_tls(&stream).await? {
-                    return Ok(Wire::Plain(stream));
+            let handshaking = async move {
+                if mode == PeerMode::Accept && !starts_with_tls(&stream).await? {
+                    return Ok(PeerSocket::Plain(stream));
                 }
-                let shaken = TlsAcceptor::from(server).accept(buffered(stream)).await?;
-                Ok(Wire::Tls(Box::new(TlsStream::from(shaken))))
+                let result = TlsAcceptor::from(server).accept(buffered(stream)).await?;
+                Ok(PeerSocket::Tls(Box::new(TlsStream::from(result))))
             };
-            let certified = Arc::<OnceLock<Certified>>::default();
-            let naming = Naming {
+            let certified = Arc::<OnceLock<CertifiedIdentity>>::default();
+            let publisher = IdentityPublisher {
                 cluster_id: self.tls.cluster_id.clone(),
                 certified: certified.clone(),
             };
-            Ok(Arrived {
-                stream: Box::new(Lazy::new(shaking.boxed(), Some(naming))),
+            Ok(AcceptedStream {
+                stream: Box::new(LazyTlsStream::new(handshaking.boxed(), Some(publisher))),
                 certified: Some(certified),
             })
         }
@@ -372,69 +374,71 @@ fn buffered(stream: TcpStream) -> BufReader<TcpStream> {
 /// First byte of a TLS handshake; our own begins with `transport::hello::MAGIC`.
 const TLS_HANDSHAKE: u8 = 22;
 
-async fn says_tls(stream: &TcpStream) -> io::Result<bool> {
+async fn starts_with_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     Ok(stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE)
 }
 
 /// Tells whom the caller's certificate names, once that is known.
-struct Naming {
+struct IdentityPublisher {
     cluster_id: String,
-    certified: Arc<OnceLock<Certified>>,
+    certified: Arc<OnceLock<CertifiedIdentity>>,
 }
 
 /// A stream whose handshake takes place when it is first read or written.
-struct Lazy {
-    state: State,
-    naming: Option<Naming>,
+struct LazyTlsStream {
+    state: LazyStreamState,
+    publisher: Option<IdentityPublisher>,
 }
 
-enum State {
-    Shaking(BoxFuture<'static, io::Result<Wire>>),
-    Open(Wire),
+enum LazyStreamState {
+    Handshaking(BoxFuture<'static, io::Result<PeerSocket>>),
+    Open(PeerSocket),
     Failed,
 }
 
-enum Wire {
+enum PeerSocket {
     Tls(Box<TlsStream<BufReader<TcpStream>>>),
     Plain(TcpStream),
 }
 
-impl Lazy {
-    fn new(shaking: BoxFuture<'static, io::Result<Wire>>, naming: Option<Naming>) -> Self {
+impl LazyTlsStream {
+    fn new(handshaking: BoxFuture<'static, io::Result<PeerSocket>>, publisher: Option<IdentityPublisher>) -> Self {
         Self {
-            state: State::Shaking(shaking),
-            naming,
+            state: LazyStreamState::Handshaking(handshaking),
+            publisher,
         }
     }
 
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn ByteStream>>> {
-        if let State::Shaking(shaking) = &mut self.state {
-            let shaken = ready!(shaking.poll_unpin(cx));
-            self.state = State::Failed;
-            let wire = shaken?;
-            if let Some(naming) = self.naming.take() {
-                naming.name(&wire)?;
+        if let LazyStreamState::Handshaking(handshaking) = &mut self.state {
+            let result = ready!(handshaking.poll_unpin(cx));
+            self.state = LazyStreamState::Failed;
+            let socket = result?;
+            if let Some(publisher) = self.publisher.take() {
+                publisher.publish(&socket)?;
             }
-            self.state = State::Open(wire);
+            self.state = LazyStreamState::Open(socket);
         }
         match &mut self.state {
-            State::Open(Wire::Tls(stream)) => Poll::Ready(Ok(Pin::new(&mut **stream))),
-            State::Open(Wire::Plain(stream)) => Poll::Ready(Ok(Pin::new(stream))),
-            State::Shaking(_) | State::Failed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+            LazyStreamState::Open(PeerSocket::Tls(stream)) => Poll::Ready(Ok(Pin::new(&mut **stream))),
+            LazyStreamState::Open(PeerSocket::Plain(stream)) => Poll::Ready(Ok(Pin::new(stream))),
+            LazyStreamState::Handshaking(_) | LazyStreamState::Failed => {
+                Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()))
+            }
         }
     }
 }
 
-impl Naming {
-    fn name(self, wire: &Wire) -> io::Result<()> {
-        let certified = match wire {
-            Wire::Plain(_) => Certified::Anyone,
-            Wire::Tls(stream) => {
-                let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let node = shown.and_then(|certificate| node_of(certificate, &self.cluster_id));
+impl IdentityPublisher {
+    fn publish(self, socket: &PeerSocket) -> io::Result<()> {
+        let certified = match socket {
+            PeerSocket::Plain(_) => CertifiedIdentity::Anyone,
+            PeerSocket::Tls(stream) => {
+                let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                let node = presented.and_then(|certificate| node_of(certificate, &self.cluster_id));
                 let reason = "the certificate names no node of this cluster";
-                Certified::Node(node.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, reason))?)
+                CertifiedIdentity::Node(node.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, reason))?)
             }
         };
         // Nobody else holds it.
@@ -443,13 +447,13 @@ impl Naming {
     }
 }
 
-impl AsyncRead for Lazy {
+impl AsyncRead for LazyTlsStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.get_mut().poll_open(cx))?.poll_read(cx, into)
     }
 }
 
-impl AsyncWrite for Lazy {
+impl AsyncWrite for LazyTlsStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.get_mut().poll_open(cx))?.poll_write(cx, bytes)
     }

@@ -15,9 +15,9 @@ use cluster::storage::{LogStore, StateBatch, StateOp, StateStore};
 use super::cache;
 use super::log_contract::{append, read, write, A};
 
-struct SmallDisk(tempfile::TempDir);
+struct TmpfsDisk(tempfile::TempDir);
 
-impl SmallDisk {
+impl TmpfsDisk {
     fn of(megabytes: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mounted = Command::new("mount")
@@ -51,7 +51,7 @@ impl SmallDisk {
     }
 }
 
-impl Drop for SmallDisk {
+impl Drop for TmpfsDisk {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(self.path()).status();
     }
@@ -66,7 +66,7 @@ fn megabyte(index: u64) -> String {
 
 #[test]
 fn a_log_on_a_full_disk_waits_and_loses_nothing() {
-    let disk = SmallDisk::of(400);
+    let disk = TmpfsDisk::of(400);
     let dir = disk.path().join("log");
     let fatal = Arc::new(AtomicUsize::new(0));
     let called = fatal.clone();
@@ -91,9 +91,9 @@ fn a_log_on_a_full_disk_waits_and_loses_nothing() {
         "{counted} of {ENTRIES} were written on a full disk"
     );
     disk.empty();
-    let patience = std::time::Duration::from_secs(60);
+    let timeout = std::time::Duration::from_secs(60);
     for _ in counted + u64::from(first.is_ok())..ENTRIES {
-        rx.recv_timeout(patience).unwrap().unwrap();
+        rx.recv_timeout(timeout).unwrap().unwrap();
     }
     drop(log);
     assert_eq!(fatal.load(Ordering::SeqCst), 0);
@@ -107,8 +107,8 @@ fn a_log_on_a_full_disk_waits_and_loses_nothing() {
 
 /// Room for some entries and not for a whole segment is used: votes and purges go there too.
 #[test]
-fn a_log_uses_what_room_there_is() {
-    let disk = SmallDisk::of(60);
+fn log_uses_remaining_space() {
+    let disk = TmpfsDisk::of(60);
     let log = SegmentLog::open(&disk.path().join("log"), LogOptions::default(), Box::new(|_| {})).unwrap();
     disk.fill();
     let filler = std::fs::OpenOptions::new().write(true).open(disk.filler()).unwrap();
@@ -128,12 +128,12 @@ fn a_log_uses_what_room_there_is() {
 }
 
 #[test]
-fn a_log_that_is_told_of_no_room_writes_nothing_and_can_be_closed() {
+fn log_without_space_blocks_writes_and_can_be_closed() {
     let root = tempfile::tempdir().unwrap();
-    let there_is = Arc::new(AtomicBool::new(false));
-    let asked = there_is.clone();
+    let has_free_space = Arc::new(AtomicBool::new(false));
+    let flag = has_free_space.clone();
     let options = LogOptions {
-        has_space: Arc::new(move || asked.load(Ordering::SeqCst)),
+        has_space: Arc::new(move || flag.load(Ordering::SeqCst)),
         ..LogOptions::default()
     };
     let log = SegmentLog::open(root.path(), options, Box::new(|_| {})).unwrap();
@@ -144,18 +144,18 @@ fn a_log_that_is_told_of_no_room_writes_nothing_and_can_be_closed() {
         Box::new(move |outcome| done.send(outcome).unwrap()),
     );
     assert!(rx.recv_timeout(std::time::Duration::from_millis(200)).is_err());
-    there_is.store(true, Ordering::SeqCst);
+    has_free_space.store(true, Ordering::SeqCst);
     rx.recv().unwrap().unwrap();
     assert_eq!(read(&log, A), "1=a");
-    there_is.store(false, Ordering::SeqCst);
+    has_free_space.store(false, Ordering::SeqCst);
     log.submit(append(A, 2, &["b"]), Box::new(move |outcome| tx.send(outcome).unwrap()));
     log.close();
     rx.recv().unwrap().unwrap();
 }
 
 #[test]
-fn a_state_whose_flush_found_no_room_goes_on_when_there_is_some() {
-    let disk = SmallDisk::of(300);
+fn state_recovers_after_flush_on_full_disk() {
+    let disk = TmpfsDisk::of(300);
     let state = RocksState::open(&disk.path().join("state"), StateOptions::new(cache())).unwrap();
     let put = |n: u64| {
         state.write(StateBatch {

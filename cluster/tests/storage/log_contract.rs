@@ -41,8 +41,8 @@ pub fn put(shard: ShardId, record: LogRecord, value: &str) -> LogOp {
     }
 }
 
-pub fn forget(shard: ShardId) -> LogOp {
-    LogOp::Forget {
+pub fn retire(shard: ShardId) -> LogOp {
+    LogOp::Retire {
         shard,
         record: Bytes::from_static(b"ended"),
     }
@@ -82,9 +82,9 @@ pub fn entries_follow_the_operations(open: &dyn Fn() -> Box<dyn LogStore>) {
             None,
         ),
         (vec![append(A, 0, &["a"])], "0=a", Some(0), None),
-        (vec![append(A, 5, &["a", "b"]), purge(A, 5), forget(A)], "", None, None),
+        (vec![append(A, 5, &["a", "b"]), purge(A, 5), retire(A)], "", None, None),
         (
-            vec![append(A, 5, &["a", "b"]), forget(A), append(A, 0, &["c"])],
+            vec![append(A, 5, &["a", "b"]), retire(A), append(A, 0, &["c"])],
             "0=c",
             Some(0),
             None,
@@ -202,7 +202,7 @@ pub fn reads_stay_within_the_range_and_the_bytes(open: &dyn Fn() -> Box<dyn LogS
 }
 
 /// A hole would lose entries, an overwrite would change the past: both end the store.
-pub fn an_append_out_of_place_is_refused_for_good(open: &dyn Fn() -> Box<dyn LogStore>) {
+pub fn non_contiguous_append_fails_permanently(open: &dyn Fn() -> Box<dyn LogStore>) {
     for out_of_place in [append(A, 2, &["x"]), append(A, 4, &["x"]), append(A, 1, &["x"])] {
         let log = open();
         write(&*log, append(A, 1, &["a", "b"])).unwrap();
@@ -262,7 +262,7 @@ pub fn a_completion_may_read_and_submit(open: &dyn Fn() -> Box<dyn LogStore>) {
 }
 
 /// What was voted outlives everything else that a replica gives back.
-pub fn forgetting_keeps_the_vote_and_says_where_the_log_ended(open: &dyn Fn() -> Box<dyn LogStore>) {
+pub fn retiring_keeps_vote_and_records_log_end(open: &dyn Fn() -> Box<dyn LogStore>) {
     let log = open();
     let records = |log: &dyn LogStore| {
         [
@@ -278,7 +278,7 @@ pub fn forgetting_keeps_the_vote_and_says_where_the_log_ended(open: &dyn Fn() ->
     log.submit(append(A, 1, &["a", "b"]), Box::new(|_| {}));
     log.submit(append(B, 1, &["x"]), Box::new(|_| {}));
     log.submit(purge(A, 1), Box::new(|_| {}));
-    log.submit(forget(A), Box::new(|_| {}));
+    log.submit(retire(A), Box::new(|_| {}));
     let expected = [
         Some(Bytes::from_static(b"for 2")),
         None,

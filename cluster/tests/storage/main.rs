@@ -80,7 +80,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// Flips one bit.
-fn damage_file(path: &Path, offset: usize) {
+fn corrupt_file(path: &Path, offset: usize) {
     let mut bytes = std::fs::read(path).unwrap();
     bytes[offset] ^= 0x10;
     std::fs::write(path, bytes).unwrap();

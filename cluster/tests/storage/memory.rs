@@ -21,7 +21,7 @@ mod state {
 /// At every point between operations, a crash leaves exactly what was synced, or a prefix of the
 /// rest that the disk happened to keep.
 #[test]
-fn a_crash_at_any_point_leaves_a_prefix_that_holds_everything_completed() {
+fn crash_leaves_prefix_with_all_completed_operations() {
     let ops = [
         append(A, 1, &["a", "b"]),
         put(A, LogRecord::Vote, "v"),
@@ -105,7 +105,7 @@ fn held_completions_run_only_when_released() {
 }
 
 #[test]
-fn a_lone_committed_record_is_not_worth_a_sync() {
+fn lone_commit_record_is_not_synced() {
     let log = MemoryLog::new();
     write(&log, put(A, LogRecord::Committed, "1")).unwrap();
     assert_eq!(log.counters().fsyncs, 0);
@@ -118,16 +118,16 @@ fn a_lone_committed_record_is_not_worth_a_sync() {
 }
 
 #[test]
-fn a_damaged_entry_is_never_served() {
+fn corrupt_entry_is_never_served() {
     let log = MemoryLog::new();
     write(&log, append(A, 1, &["a", "b"])).unwrap();
-    assert!(log.damage(A, 2));
+    assert!(log.corrupt(A, 2));
     let error = log.entries(A, 1..3, usize::MAX).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
 }
 
 #[test]
-fn a_crash_of_the_state_leaves_a_prefix_of_whole_batches() {
+fn state_crash_leaves_prefix_of_complete_batches() {
     use super::state_contract::{put, read, write};
     for flushed in 0..=3 {
         let state = MemoryState::new();
@@ -162,7 +162,7 @@ fn failed_writes_and_flushes_of_the_state_leave_it_as_it_was() {
     state.fail_next_sync();
     state.flush().unwrap_err();
     assert_eq!(state.unflushed_batches(), 1);
-    assert!(state.damage(b"a"));
+    assert!(state.corrupt(b"a"));
     assert_eq!(state.get(b"a").unwrap_err().kind(), std::io::ErrorKind::InvalidData);
     state.crash();
     assert_eq!(state.get(b"a").unwrap(), None);

@@ -7,7 +7,7 @@ use cluster::storage::rocks::{RocksState, StateOptions};
 use cluster::storage::{StateStore, StorageOpenError};
 
 use super::state_contract::{put, read, write};
-use super::{cache, copy_dir, damage_file, files};
+use super::{cache, copy_dir, corrupt_file, files};
 
 fn open(dir: &Path) -> RocksState {
     RocksState::open(dir, StateOptions::new(cache())).unwrap()
@@ -18,7 +18,7 @@ state_contract_tests!(open);
 /// Small memtables are flushed whenever they are full; whatever a crash finds on disk is a prefix:
 /// the applied index in it fits the rows in it.
 #[test]
-fn a_crash_at_any_moment_leaves_a_prefix_of_whole_batches() {
+fn crash_leaves_prefix_of_complete_batches() {
     let root = tempfile::tempdir().unwrap();
     let live = root.path().join("live");
     let options = StateOptions {
@@ -82,7 +82,7 @@ fn applied(dir: &Path) -> u32 {
 }
 
 #[test]
-fn what_was_flushed_survives_and_the_rest_is_gone() {
+fn only_flushed_data_survives() {
     let dir = tempfile::tempdir().unwrap();
     let state = open(dir.path());
     write(&state, vec![put("a", "1")]);
@@ -93,7 +93,7 @@ fn what_was_flushed_survives_and_the_rest_is_gone() {
 }
 
 #[test]
-fn a_damaged_block_is_never_served() {
+fn corrupt_block_is_never_served() {
     let dir = tempfile::tempdir().unwrap();
     let state = open(dir.path());
     write(
@@ -102,7 +102,7 @@ fn a_damaged_block_is_never_served() {
     );
     state.flush().unwrap();
     drop(state);
-    damage_file(&files(dir.path(), "sst")[0], 100);
+    corrupt_file(&files(dir.path(), "sst")[0], 100);
     let state = open(dir.path());
     assert_eq!(state.get(b"row000").unwrap_err().kind(), ErrorKind::InvalidData);
     let scanned = state.view().scan(b"row", b"rox", &mut |_, _| true);
@@ -136,7 +136,7 @@ fn a_directory_that_lost_files_is_refused() {
 }
 
 #[test]
-fn a_second_open_is_an_error_of_the_disk_not_damage() {
+fn second_open_is_disk_error_not_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let _first = open(dir.path());
     let second = RocksState::open(dir.path(), StateOptions::new(cache()));

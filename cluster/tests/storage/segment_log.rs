@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{mpsc, Arc, Barrier, Mutex};
 use std::time::Duration;
 
-use cluster::fatal::{Fatal, FatalKind};
+use cluster::fatal::{FatalError, FatalKind};
 use cluster::storage::fault::DiskFaults;
 use cluster::storage::segments::{LogOptions, SegmentLog};
 use cluster::storage::{LogRecord, LogStore, StorageOpenError};
 
 use super::log_contract::{append, purge, put, read, truncate, write, A, B};
-use super::{copy_dir, damage_file, files};
+use super::{copy_dir, corrupt_file, files};
 
 fn open(dir: &Path) -> SegmentLog {
     SegmentLog::open(dir, LogOptions::default(), Box::new(|_| {})).unwrap()
@@ -22,13 +22,13 @@ log_contract_tests!(open);
 
 /// A disk whose next sync waits, or fails.
 #[derive(Default)]
-struct Disk {
+struct FaultyLogDisk {
     gate: Mutex<Option<(Arc<Barrier>, Arc<Barrier>)>>,
     fail_sync: Mutex<bool>,
     fail_write: Mutex<bool>,
 }
 
-impl DiskFaults for Disk {
+impl DiskFaults for FaultyLogDisk {
     fn before_write(&self) -> io::Result<()> {
         if *self.fail_write.lock().unwrap() {
             return Err(io::Error::other("no disk"));
@@ -38,9 +38,9 @@ impl DiskFaults for Disk {
 
     fn before_sync(&self) -> io::Result<()> {
         let gate = self.gate.lock().unwrap().take();
-        if let Some((reached, go_on)) = gate {
+        if let Some((reached, resume)) = gate {
             reached.wait();
-            go_on.wait();
+            resume.wait();
         }
         if *self.fail_sync.lock().unwrap() {
             return Err(io::Error::other("medium error"));
@@ -49,7 +49,7 @@ impl DiskFaults for Disk {
     }
 }
 
-fn open_faulty(dir: &Path, disk: &Arc<Disk>) -> (SegmentLog, Arc<AtomicUsize>) {
+fn open_faulty(dir: &Path, disk: &Arc<FaultyLogDisk>) -> (SegmentLog, Arc<AtomicUsize>) {
     let fatal = Arc::new(AtomicUsize::new(0));
     let called = fatal.clone();
     let options = LogOptions {
@@ -66,10 +66,10 @@ fn open_faulty(dir: &Path, disk: &Arc<Disk>) -> (SegmentLog, Arc<AtomicUsize>) {
 #[test]
 fn operations_that_wait_for_a_slow_sync_share_the_next_one() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Disk::default());
+    let disk = Arc::new(FaultyLogDisk::default());
     let (log, _) = open_faulty(dir.path(), &disk);
-    let (reached, go_on) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
-    *disk.gate.lock().unwrap() = Some((reached.clone(), go_on.clone()));
+    let (reached, resume) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
+    *disk.gate.lock().unwrap() = Some((reached.clone(), resume.clone()));
     let (tx, rx) = mpsc::channel();
     let first = tx.clone();
     log.submit(append(A, 1, &["a"]), Box::new(move |_| first.send(0).unwrap()));
@@ -93,7 +93,7 @@ fn operations_that_wait_for_a_slow_sync_share_the_next_one() {
         }
     });
     assert!(rx.try_recv().is_err(), "nothing is acknowledged before its sync");
-    go_on.wait();
+    resume.wait();
     let order: Vec<u64> = rx.iter().take(201).collect();
     assert_eq!(order[0], 0);
     for shard in 1..=50 {
@@ -110,20 +110,20 @@ fn an_idle_log_probes_the_disk_without_changing_its_file() {
     write(&open(dir.path()), append(A, 1, &["a"])).unwrap();
     let segment = || std::fs::read(dir.path().join("00000001.log")).unwrap();
     let before = segment();
-    let disk = Arc::new(Disk::default());
-    let (reached, go_on) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
-    *disk.gate.lock().unwrap() = Some((reached.clone(), go_on.clone()));
+    let disk = Arc::new(FaultyLogDisk::default());
+    let (reached, resume) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
+    *disk.gate.lock().unwrap() = Some((reached.clone(), resume.clone()));
     let options = LogOptions {
         faults: Some(disk.clone()),
         probe_interval: Some(Duration::from_millis(5)),
         ..LogOptions::default()
     };
     let (failed, failures) = mpsc::channel();
-    let on_fatal = Box::new(move |fatal: Fatal| failed.send(fatal.to_string()).unwrap());
+    let on_fatal = Box::new(move |fatal: FatalError| failed.send(fatal.to_string()).unwrap());
     let log = SegmentLog::open(dir.path(), options, on_fatal).unwrap();
     reached.wait();
     let age = log.unsynced_age();
-    go_on.wait();
+    resume.wait();
     assert!(age > Duration::ZERO, "the hung probe is visible");
     assert_eq!((segment(), log.counters().fsyncs), (before, 0));
     write(&log, append(A, 2, &["b"])).unwrap();
@@ -137,7 +137,7 @@ fn an_idle_log_probes_the_disk_without_changing_its_file() {
 fn the_first_failed_sync_or_write_is_final_and_announced_once() {
     for fail_write in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let disk = Arc::new(Disk::default());
+        let disk = Arc::new(FaultyLogDisk::default());
         let (log, fatal) = open_faulty(dir.path(), &disk);
         write(&log, append(A, 1, &["a"])).unwrap();
         let fault = if fail_write { &disk.fail_write } else { &disk.fail_sync };
@@ -180,7 +180,7 @@ fn acknowledged_operations_are_there_after_a_crash() {
 }
 
 #[test]
-fn without_their_sync_skipped_votes_and_appends_cost_none() {
+fn skip_fsync_options_skip_only_their_syncs() {
     let dir = tempfile::tempdir().unwrap();
     let options = LogOptions {
         skip_fsync: true,
@@ -204,13 +204,13 @@ fn without_their_sync_skipped_votes_and_appends_cost_none() {
     assert_eq!(log.counters().fsyncs, 1);
 }
 
-fn refused(dir: &Path) -> bool {
+fn is_rejected(dir: &Path) -> bool {
     let outcome = SegmentLog::open(dir, LogOptions::default(), Box::new(|_| {}));
     matches!(outcome, Err(StorageOpenError::Corrupt { .. }))
 }
 
 /// A directory with a WAL of 50 acknowledged writes, as a killed process leaves it.
-fn killed(root: &Path) -> std::path::PathBuf {
+fn killed_copy(root: &Path) -> std::path::PathBuf {
     let log = open(&root.join("live"));
     for index in 1..=50 {
         write(&log, append(A, index, &["some event"])).unwrap();
@@ -221,29 +221,29 @@ fn killed(root: &Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn damage_in_the_middle_of_the_wal_is_refused() {
+fn mid_wal_corruption_is_rejected() {
     let root = tempfile::tempdir().unwrap();
-    let killed = killed(root.path());
-    let wal = files(&killed, "log").pop().unwrap();
+    let killed_dir = killed_copy(root.path());
+    let wal = files(&killed_dir, "log").pop().unwrap();
     let len = std::fs::metadata(&wal).unwrap().len() as usize;
     // Somewhere in what the write of each page but the last says.
     for offset in (1..len / 4096 - 1).map(|page| page * 4096 + page) {
         let copy = root.path().join(format!("at-{offset}"));
-        copy_dir(&killed, &copy);
-        damage_file(&copy.join(wal.file_name().unwrap()), offset);
-        assert!(refused(&copy), "a flipped bit at {offset} of {len}");
+        copy_dir(&killed_dir, &copy);
+        corrupt_file(&copy.join(wal.file_name().unwrap()), offset);
+        assert!(is_rejected(&copy), "a flipped bit at {offset} of {len}");
     }
 }
 
 #[test]
 fn a_torn_last_write_is_dropped() {
     let root = tempfile::tempdir().unwrap();
-    let killed = killed(root.path());
-    let wal = files(&killed, "log").pop().unwrap();
+    let killed_dir = killed_copy(root.path());
+    let wal = files(&killed_dir, "log").pop().unwrap();
     let len = std::fs::metadata(&wal).unwrap().len();
     for torn in [1, 5, 20, 40] {
         let copy = root.path().join(format!("torn-{torn}"));
-        copy_dir(&killed, &copy);
+        copy_dir(&killed_dir, &copy);
         let file = std::fs::OpenOptions::new()
             .write(true)
             .open(copy.join(wal.file_name().unwrap()))
@@ -256,11 +256,11 @@ fn a_torn_last_write_is_dropped() {
 }
 
 #[test]
-fn a_log_that_lost_its_head_is_refused() {
+fn log_with_missing_files_is_rejected() {
     let root = tempfile::tempdir().unwrap();
-    let killed = killed(root.path());
-    std::fs::remove_file(files(&killed, "log").pop().unwrap()).unwrap();
-    for dir in [&killed, &root.path().join("empty")] {
+    let killed_dir = killed_copy(root.path());
+    std::fs::remove_file(files(&killed_dir, "log").pop().unwrap()).unwrap();
+    for dir in [&killed_dir, &root.path().join("empty")] {
         let options = LogOptions {
             must_exist: true,
             ..LogOptions::default()
@@ -291,7 +291,7 @@ fn a_last_write_that_lost_pages_is_dropped() {
 }
 
 /// A log that was closed in good order, after three runs. Returns how many changes it had.
-fn closed(dir: &Path) -> u64 {
+fn write_closed_log(dir: &Path) -> u64 {
     for run in 0..3 {
         let log = open(dir);
         for index in 1..=20 {
@@ -314,13 +314,17 @@ fn closed(dir: &Path) -> u64 {
 /// Whichever file is cut, and wherever: the log is refused, or it has fewer changes than it is known
 /// to have had, or nothing of it was lost.
 #[test]
-fn no_cut_of_a_closed_log_passes_unnoticed() {
+fn truncation_of_closed_log_is_detected() {
     let root = tempfile::tempdir().unwrap();
     let live = root.path().join("live");
-    let had = closed(&live);
-    let whole = root.path().join("whole");
-    copy_dir(&live, &whole);
-    assert_eq!(open(&whole).durable_changes(), had, "counted the same from run to run");
+    let changes_before = write_closed_log(&live);
+    let intact = root.path().join("whole");
+    copy_dir(&live, &intact);
+    assert_eq!(
+        open(&intact).durable_changes(),
+        changes_before,
+        "counted the same from run to run"
+    );
     for (n, file) in files(&live, "log").iter().enumerate() {
         let name = file.file_name().unwrap();
         let len = std::fs::metadata(file).unwrap().len();
@@ -337,7 +341,7 @@ fn no_cut_of_a_closed_log_passes_unnoticed() {
             match SegmentLog::open(&copy, LogOptions::default(), Box::new(|_| {})) {
                 Err(StorageOpenError::Corrupt { .. }) => {}
                 Err(other) => panic!("{what}: {other}"),
-                Ok(log) => assert!(log.durable_changes() < had, "{what} was not noticed"),
+                Ok(log) => assert!(log.durable_changes() < changes_before, "{what} was not noticed"),
             }
             std::fs::remove_dir_all(&copy).unwrap();
         }
@@ -346,7 +350,7 @@ fn no_cut_of_a_closed_log_passes_unnoticed() {
 
 /// After a power cut only what was synced is there, and only that was ever counted.
 #[test]
-fn what_is_counted_as_durable_is_what_a_crash_leaves() {
+fn durable_count_survives_crash() {
     let root = tempfile::tempdir().unwrap();
     let live = root.path().join("live");
     let log = open(&live);
@@ -363,9 +367,9 @@ fn what_is_counted_as_durable_is_what_a_crash_leaves() {
 
 /// A panic ends the process through `fatal`; until then nobody waits for an answer in vain.
 #[test]
-fn a_completion_that_panics_is_fatal_and_leaves_nobody_waiting() {
+fn completion_panic_is_fatal_and_unblocks_callers() {
     let dir = tempfile::tempdir().unwrap();
-    let (log, fatal) = open_faulty(dir.path(), &Arc::new(Disk::default()));
+    let (log, fatal) = open_faulty(dir.path(), &Arc::new(FaultyLogDisk::default()));
     let (tx, rx) = mpsc::channel::<()>();
     log.submit(
         append(A, 1, &["a"]),
@@ -405,7 +409,7 @@ fn bytes_in(dir: &Path) -> u64 {
 
 /// However much passes through, the files stay few, and a quiet shard keeps what it has.
 #[test]
-fn old_segments_are_written_over_and_nothing_that_counts_goes_with_them() {
+fn old_segments_are_recycled_without_losing_live_data() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("live");
     let log = open(&dir);
@@ -421,10 +425,10 @@ fn old_segments_are_written_over_and_nothing_that_counts_goes_with_them() {
     log.check_files().unwrap();
     let expected = "7=a 8=b";
     assert_eq!(read(&log, B), expected);
-    let killed = root.path().join("killed");
-    copy_dir(&dir, &killed);
+    let killed_copy = root.path().join("killed");
+    copy_dir(&dir, &killed_copy);
     drop(log);
-    for dir in [dir, killed] {
+    for dir in [dir, killed_copy] {
         let log = open(&dir);
         assert_eq!(read(&log, B), expected);
         assert_eq!(log.record(B, LogRecord::Vote).unwrap().unwrap(), "v");
@@ -435,14 +439,14 @@ fn old_segments_are_written_over_and_nothing_that_counts_goes_with_them() {
 
 /// A checksum of its own for what is damaged, and no start would notice it any more.
 #[test]
-fn what_is_damaged_is_not_moved_out_of_an_old_segment() {
+fn corrupt_entry_is_not_relocated() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
     write(&log, append(B, 1, &["quiet"])).unwrap();
     roll_over(&log, 1, 40);
     let first = dir.path().join("00000001.log");
     let bytes = std::fs::read(&first).unwrap();
-    damage_file(&first, bytes.windows(5).position(|five| five == b"quiet").unwrap());
+    corrupt_file(&first, bytes.windows(5).position(|five| five == b"quiet").unwrap());
     let entry = "x".repeat(1 << 20);
     let failed = (41..400).any(|index| {
         let outcome = write(&log, append(A, index, &[&entry]));
@@ -450,12 +454,12 @@ fn what_is_damaged_is_not_moved_out_of_an_old_segment() {
     });
     assert!(failed, "nobody looked at what was moved");
     drop(log);
-    assert!(refused(dir.path()));
+    assert!(is_rejected(dir.path()));
 }
 
 /// The oldest file may be written over while it is read.
 #[test]
-fn files_are_found_sound_while_old_ones_are_written_over() {
+fn file_check_passes_during_recycling() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
     std::thread::scope(|scope| {
@@ -475,7 +479,7 @@ fn read_from_disk() -> u64 {
 
 /// What was just written lies in memory, and would be found sound there whatever the disk has made of it.
 #[test]
-fn looking_for_rot_reads_the_disk_and_not_the_memory() {
+fn file_check_bypasses_page_cache() {
     const MIB: usize = 4;
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let log = open(dir.path());
@@ -494,9 +498,9 @@ fn looking_for_rot_reads_the_disk_and_not_the_memory() {
 
 /// A disk that does not give back what it holds has lost it; one that takes nothing more has not.
 #[test]
-fn a_refused_read_is_damage_and_a_refused_write_is_not() {
-    struct Refuses(&'static str, AtomicUsize);
-    impl Refuses {
+fn read_error_is_corruption_and_write_error_is_not() {
+    struct EioInjector(&'static str, AtomicUsize);
+    impl EioInjector {
         fn when(&self, what: &str) -> io::Result<()> {
             match self.0 == what && self.1.load(Ordering::SeqCst) == 1 {
                 true => Err(io::Error::from_raw_os_error(libc::EIO)),
@@ -504,7 +508,7 @@ fn a_refused_read_is_damage_and_a_refused_write_is_not() {
             }
         }
     }
-    impl DiskFaults for Refuses {
+    impl DiskFaults for EioInjector {
         fn before_read(&self) -> io::Result<()> {
             self.when("read")
         }
@@ -516,23 +520,23 @@ fn a_refused_read_is_damage_and_a_refused_write_is_not() {
         }
     }
     for (what, expected) in [
-        ("read", FatalKind::Damage),
+        ("read", FatalKind::Corruption),
         ("write", FatalKind::Disk),
         ("sync", FatalKind::Disk),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let disk = Arc::new(Refuses(what, AtomicUsize::new(0)));
+        let disk = Arc::new(EioInjector(what, AtomicUsize::new(0)));
         let options = LogOptions {
             faults: Some(disk.clone()),
             ..LogOptions::default()
         };
         let (tx, ended) = mpsc::channel();
-        let on_failed = Box::new(move |fatal: Fatal| tx.send(fatal.kind).unwrap());
+        let on_failed = Box::new(move |fatal: FatalError| tx.send(fatal.kind).unwrap());
         let log = SegmentLog::open(dir.path(), options, on_failed).unwrap();
         write(&log, append(A, 0, &["a"])).unwrap();
         disk.1.store(1, Ordering::SeqCst);
         let kind = match what {
-            "read" => Fatal::of("read", &log.check_files().unwrap_err()).kind,
+            "read" => FatalError::from_error("read", &log.check_files().unwrap_err()).kind,
             _ => {
                 write(&log, append(A, 1, &["b"])).unwrap_err();
                 ended.recv().unwrap()
@@ -545,7 +549,7 @@ fn a_refused_read_is_damage_and_a_refused_write_is_not() {
 /// Whichever file is missing, also the first: some write behind it says what was there, unless
 /// nothing in it counted any more.
 #[test]
-fn a_missing_segment_is_refused_if_anything_is_lost_with_it() {
+fn missing_segment_with_live_data_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let live = root.path().join("live");
     let log = open(&live);
@@ -554,25 +558,25 @@ fn a_missing_segment_is_refused_if_anything_is_lost_with_it() {
     let all = (read(&log, B), read(&log, A));
     drop(log);
     let segments = files(&live, "log");
-    let mut noticed = 0;
+    let mut detected = 0;
     for missing in &segments[..segments.len() - 1] {
         let copy = root.path().join("copy");
         copy_dir(&live, &copy);
         std::fs::remove_file(copy.join(missing.file_name().unwrap())).unwrap();
-        if refused(&copy) {
-            noticed += 1;
+        if is_rejected(&copy) {
+            detected += 1;
         } else {
             let log = open(&copy);
             assert_eq!((read(&log, B), read(&log, A)), all, "without {missing:?}");
         }
         std::fs::remove_dir_all(&copy).unwrap();
     }
-    assert!(noticed > 0, "{segments:?}");
+    assert!(detected > 0, "{segments:?}");
 }
 
 /// A whole file deleted at once makes syncs wait.
 #[test]
-fn segments_that_nobody_needs_are_handed_over() {
+fn obsolete_segments_are_moved_for_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
     let entry = "x".repeat(1 << 20);

@@ -2,7 +2,7 @@
 
 use cluster::storage::{StateBatch, StateOp, StateStore, StateView};
 
-type Open<'a> = &'a dyn Fn() -> Box<dyn StateStore>;
+type OpenStateStore<'a> = &'a dyn Fn() -> Box<dyn StateStore>;
 
 pub fn put(key: &str, value: &str) -> StateOp {
     StateOp::Put {
@@ -45,7 +45,7 @@ fn scan(view: &dyn StateView, from: &str, to: &str, rows_max: usize) -> String {
     rows.join(" ")
 }
 
-pub fn a_write_is_visible_at_once(open: Open<'_>) {
+pub fn a_write_is_visible_at_once(open: OpenStateStore<'_>) {
     let state = open();
     assert_eq!(state.get(b"a").unwrap(), None);
     write(&*state, vec![put("a", "1"), put("b", "")]);
@@ -55,7 +55,7 @@ pub fn a_write_is_visible_at_once(open: Open<'_>) {
     assert!(state.unflushed_bytes() > 0);
 }
 
-pub fn operations_of_a_batch_act_in_order(open: Open<'_>) {
+pub fn operations_of_a_batch_act_in_order(open: OpenStateStore<'_>) {
     let rows = [
         (vec![put("a", "1"), put("a", "2")], "a=2"),
         (vec![put("a", "1"), delete("a")], ""),
@@ -85,7 +85,7 @@ pub fn operations_of_a_batch_act_in_order(open: Open<'_>) {
     }
 }
 
-pub fn a_scan_holds_its_range_in_key_order(open: Open<'_>) {
+pub fn a_scan_holds_its_range_in_key_order(open: OpenStateStore<'_>) {
     let state = open();
     write(
         &*state,
@@ -98,7 +98,7 @@ pub fn a_scan_holds_its_range_in_key_order(open: Open<'_>) {
     assert_eq!(scan(&*view, "d", "b", usize::MAX), "");
 }
 
-pub fn a_view_stays_as_it_was_taken(open: Open<'_>) {
+pub fn a_view_stays_as_it_was_taken(open: OpenStateStore<'_>) {
     let state = open();
     write(&*state, vec![put("a", "1"), put("b", "1")]);
     let view = state.view();
@@ -110,7 +110,7 @@ pub fn a_view_stays_as_it_was_taken(open: Open<'_>) {
     assert_eq!(view.get(b"a").unwrap().unwrap(), b"1");
 }
 
-pub fn flushing_changes_nothing_that_is_read(open: Open<'_>) {
+pub fn flushing_changes_nothing_that_is_read(open: OpenStateStore<'_>) {
     let state = open();
     for round in 0..3 {
         write(

@@ -4,9 +4,9 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use node_base::access::operation::Operation;
 use node_base::clock::now;
-use node_base::readers::{Reader, Refused};
+use node_base::consumer_auth::{ConsumerRejection, FeedPrincipal};
 
-use super::client::{At, Client, Use};
+use super::client::{AmqpClient, AmqpLinkId, LinkPurpose};
 use super::wire::performative::Error;
 
 /// SDKs retry after this condition.
@@ -16,44 +16,44 @@ const UNAUTHORIZED: &str = "amqp:unauthorized-access";
 const GRANTS_MAX: usize = 64;
 
 /// A valid token that the client has shown.
-pub struct Grant {
-    pub signed: Reader,
+pub struct TokenGrant {
+    pub principal: FeedPrincipal,
     /// The prefix of the addresses that it covers; empty: all.
     pub path: String,
     pub expires: Option<Timestamp>,
 }
 
-impl Grant {
+impl TokenGrant {
     fn covers(&self, path: &str) -> bool {
         let rest = path.strip_prefix(&self.path);
         rest.is_some_and(|rest| self.path.is_empty() || rest.is_empty() || rest.starts_with('/'))
     }
 }
 
-pub fn error(refused: &Refused) -> Error {
-    let condition = match refused {
-        Refused::Unavailable | Refused::TooManyConnections => SERVER_BUSY,
-        Refused::Denied(_) => UNAUTHORIZED,
+pub fn error(rejection: &ConsumerRejection) -> Error {
+    let condition = match rejection {
+        ConsumerRejection::Unavailable | ConsumerRejection::TooManyConnections => SERVER_BUSY,
+        ConsumerRejection::Denied(_) => UNAUTHORIZED,
     };
-    Error::new(condition, refused.to_string())
+    Error::new(condition, rejection.to_string())
 }
 
 /// What a back end's link needs for as long as it is attached.
-fn requirement(link: &Use) -> Option<(TenantId, Operation)> {
+fn requirement(link: &LinkPurpose) -> Option<(TenantId, Operation)> {
     match link {
-        Use::Events(reading) => Some((reading.tenant, reading.operation())),
-        Use::ToDevices(tenant) => Some((*tenant, Operation::SendMessage)),
-        Use::Feedback(outcomes) => Some((outcomes.tenant, Operation::ConsumeFeedback)),
-        Use::Asks(_) | Use::Hears(..) | Use::Device(..) => None,
+        LinkPurpose::Events(reading) => Some((reading.tenant, reading.operation())),
+        LinkPurpose::ToDevices(tenant) => Some((*tenant, Operation::SendMessage)),
+        LinkPurpose::Feedback(outcomes) => Some((outcomes.tenant, Operation::ConsumeFeedback)),
+        LinkPurpose::Requests(_) | LinkPurpose::Responses(..) | LinkPurpose::Device(..) => None,
     }
 }
 
-impl Client {
+impl AmqpClient {
     /// The newest token that covers the address, if it is still valid and permits the operation.
     ///
     /// # Errors
     /// There is no such token, or this node cannot check it at present.
-    pub fn authorize(&self, address: &str, operation: Operation) -> Result<&Reader, Error> {
+    pub fn authorize(&self, address: &str, operation: Operation) -> Result<&FeedPrincipal, Error> {
         let path = address
             .split_once("://")
             .map_or(address, |(_, rest)| rest.split_once('/').map_or("", |(_, path)| path));
@@ -61,11 +61,11 @@ impl Client {
         let Some(grant) = self.grants.iter().rev().find(|grant| grant.covers(&path)) else {
             return Err(Error::new(UNAUTHORIZED, "show a token for this address at $cbs first"));
         };
-        let reader = &grant.signed;
-        let checked = self.shared.door.revalidate(reader);
+        let reader = &grant.principal;
+        let checked = self.shared.authenticator.revalidate(reader);
         match checked.and_then(|()| reader.authorize(operation)) {
             Ok(()) => Ok(reader),
-            Err(refused) => Err(error(&refused)),
+            Err(rejection) => Err(error(&rejection)),
         }
     }
 
@@ -73,10 +73,12 @@ impl Client {
     ///
     /// # Errors
     /// The connection has too many tokens.
-    pub fn grant(&mut self, grant: Grant) -> Result<(), Refused> {
+    pub fn grant(&mut self, grant: TokenGrant) -> Result<(), ConsumerRejection> {
         self.grants.retain(|known| known.path != grant.path);
         if self.grants.len() >= GRANTS_MAX {
-            return Err(Refused::Denied(format!("a connection has at most {GRANTS_MAX} tokens")));
+            return Err(ConsumerRejection::Denied(format!(
+                "a connection has at most {GRANTS_MAX} tokens"
+            )));
         }
         self.grants.push(grant);
         self.detach_unauthorized_links();
@@ -86,15 +88,15 @@ impl Client {
     /// Counts the connection against the quota of each tenant whose token it has shown, and closes it beyond the quota.
     pub async fn admit_tenants(&mut self) {
         // A close frame cannot precede the open frame.
-        while self.is_open && !self.is_over {
-            let mut tenants = self.grants.iter().map(|grant| grant.signed.tenant);
+        while self.is_open && !self.is_closing {
+            let mut tenants = self.grants.iter().map(|grant| grant.principal.tenant);
             let Some(tenant) = tenants.find(|tenant| !self.permits.contains_key(tenant)) else {
                 return;
             };
             let shared = self.shared.clone();
-            match shared.door.admit(tenant, &shared.connections).await {
+            match shared.authenticator.admit(tenant, &shared.connections).await {
                 Ok(permit) => drop(self.permits.insert(tenant, permit)),
-                Err(refused) => self.close(error(&refused)),
+                Err(rejection) => self.close(error(&rejection)),
             }
         }
     }
@@ -105,38 +107,43 @@ impl Client {
         if self.grants.is_empty() {
             return;
         }
-        let (door, now, count) = (self.shared.door.clone(), now(), self.grants.len());
-        if let Err(refused) = door.check_available() {
-            return self.close(error(&refused));
+        let (authenticator, now, count) = (self.shared.authenticator.clone(), now(), self.grants.len());
+        if let Err(rejection) = authenticator.check_available() {
+            return self.close(error(&rejection));
         }
-        let is_denied = |grant: &Grant| matches!(door.revalidate(&grant.signed), Err(Refused::Denied(_)));
+        let is_denied = |grant: &TokenGrant| {
+            matches!(
+                authenticator.revalidate(&grant.principal),
+                Err(ConsumerRejection::Denied(_))
+            )
+        };
         self.grants
             .retain(|grant| grant.expires.is_none_or(|at| at > now) && !is_denied(grant));
         if self.grants.len() < count {
             self.detach_unauthorized_links();
-            if !self.is_known() {
-                self.close(lost());
+            if !self.is_authenticated() {
+                self.close(token_invalid_error());
             }
         }
     }
 
     fn detach_unauthorized_links(&mut self) {
         let failed = self.links().filter_map(|(at, link)| {
-            let (tenant, operation) = requirement(&link.what)?;
+            let (tenant, operation) = requirement(&link.purpose)?;
             match self.authorize(&link.address, operation) {
                 Ok(reader) if reader.tenant == tenant => None,
                 Err(error) if error.condition == SERVER_BUSY => Some((at, error)),
-                _ => Some((at, lost())),
+                _ => Some((at, token_invalid_error())),
             }
         });
-        let failed: Vec<(At, Error)> = failed.collect();
+        let failed: Vec<(AmqpLinkId, Error)> = failed.collect();
         for (at, error) in failed {
             self.end_link(at, error);
         }
     }
 }
 
-fn lost() -> Error {
-    let why = "the token has expired, was revoked or replaced, or its tenant is disabled";
-    Error::new(UNAUTHORIZED, why)
+fn token_invalid_error() -> Error {
+    let reason = "the token has expired, was revoked or replaced, or its tenant is disabled";
+    Error::new(UNAUTHORIZED, reason)
 }

@@ -1,35 +1,35 @@
 //! What the addresses of links mean, as Azure's SDKs write them.
 
-use actors::feed::Topic;
+use actors::feed::FeedTopic;
 use percent_encoding::percent_decode_str;
 
 /// Where a link leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
+pub enum AmqpAddress {
     /// Takes tokens, and answers.
     Cbs,
     /// Says what hubs and partitions there are.
     Management,
     /// A partition, as a consumer group reads it.
     Partition {
-        topic: Topic,
+        topic: FeedTopic,
         group: String,
         partition: u16,
     },
     /// A feed as a whole, to which programs of Azure's would write.
-    Hub(Topic),
+    Hub(FeedTopic),
     /// The endpoint of an IoT Hub, which sends clients on to its event hub.
     BuiltIn,
     /// Messages to any device.
     ToDevices,
     /// What became of them.
     Feedback,
-    Device(String, Part),
+    Device(String, AmqpDeviceEndpoint),
 }
 
 /// What one device sends or gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum AmqpDeviceEndpoint {
     Telemetry,
     Messages,
     Twin,
@@ -37,7 +37,7 @@ pub enum Part {
 }
 
 /// `Err`: there is no such thing, and why.
-pub fn parse(text: &str) -> Result<Address, String> {
+pub fn parse(text: &str) -> Result<AmqpAddress, String> {
     let path = match text.split_once("://") {
         // Some write whole URLs.
         Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
@@ -51,32 +51,32 @@ pub fn parse(text: &str) -> Result<Address, String> {
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let lower: Vec<String> = segments.iter().map(|segment| segment.to_ascii_lowercase()).collect();
     let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
-    let device = |id: &str, part| Ok(Address::Device(id.to_owned(), part));
+    let device = |id: &str, endpoint| Ok(AmqpAddress::Device(id.to_owned(), endpoint));
     match (&lower[..], &segments[..]) {
-        (["$cbs"], _) => Ok(Address::Cbs),
-        (["$management"] | [_, "$management"], _) => Ok(Address::Management),
-        (["messages", "events", ..], _) => Ok(Address::BuiltIn),
-        (["messages", "devicebound"], _) => Ok(Address::ToDevices),
-        (["messages", "servicebound", "feedback"], _) => Ok(Address::Feedback),
+        (["$cbs"], _) => Ok(AmqpAddress::Cbs),
+        (["$management"] | [_, "$management"], _) => Ok(AmqpAddress::Management),
+        (["messages", "events", ..], _) => Ok(AmqpAddress::BuiltIn),
+        (["messages", "devicebound"], _) => Ok(AmqpAddress::ToDevices),
+        (["messages", "servicebound", "feedback"], _) => Ok(AmqpAddress::Feedback),
         (["messages", "servicebound", "filenotifications"], _) => Err("devices upload no files here".into()),
-        (["devices", _, "messages", "events"], [_, id, ..]) => device(id, Part::Telemetry),
-        (["devices", _, "messages", "devicebound"], [_, id, ..]) => device(id, Part::Messages),
-        (["devices", _, "twin"], [_, id, ..]) => device(id, Part::Twin),
-        (["devices", _, "methods", "devicebound"], [_, id, ..]) => device(id, Part::Methods),
+        (["devices", _, "messages", "events"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Telemetry),
+        (["devices", _, "messages", "devicebound"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Messages),
+        (["devices", _, "twin"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Twin),
+        (["devices", _, "methods", "devicebound"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Methods),
         (["devices", _, "modules", ..], _) => Err("devices have no modules here".into()),
-        ([hub, "consumergroups", _, "partitions", partition], [_, _, group, ..]) => Ok(Address::Partition {
+        ([hub, "consumergroups", _, "partitions", partition], [_, _, group, ..]) => Ok(AmqpAddress::Partition {
             topic: topic(hub)?,
             group: (*group).to_owned(),
             partition: partition.parse().map_err(|_| format!("{partition} is no partition"))?,
         }),
-        ([hub] | [hub, "partitions", _], _) => Ok(Address::Hub(topic(hub)?)),
+        ([hub] | [hub, "partitions", _], _) => Ok(AmqpAddress::Hub(topic(hub)?)),
         _ => Err(format!("there is no {path:?}")),
     }
 }
 
-fn topic(name: &str) -> Result<Topic, String> {
-    let names = Topic::ALL.map(Topic::name).join(" and ");
-    Topic::named(name).ok_or_else(|| format!("there is no event hub {name:?}; there are {names}"))
+fn topic(name: &str) -> Result<FeedTopic, String> {
+    let names = FeedTopic::ALL.map(FeedTopic::name).join(" and ");
+    FeedTopic::from_name(name).ok_or_else(|| format!("there is no event hub {name:?}; there are {names}"))
 }
 
 #[cfg(test)]
@@ -84,35 +84,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_sdks_write_them() {
+    fn sdk_addresses_are_parsed() {
         let partition = |topic, group: &str, partition| {
-            Ok(Address::Partition {
+            Ok(AmqpAddress::Partition {
                 topic,
                 group: group.into(),
                 partition,
             })
         };
-        let device = |id: &str, part| Ok(Address::Device(id.into(), part));
+        let device = |id: &str, endpoint| Ok(AmqpAddress::Device(id.into(), endpoint));
         for (text, expected) in [
-            ("$cbs", Ok(Address::Cbs)),
-            ("$management", Ok(Address::Management)),
+            ("$cbs", Ok(AmqpAddress::Cbs)),
+            ("$management", Ok(AmqpAddress::Management)),
             (
                 "amqps://hub.test/telemetry/ConsumerGroups/$Default/Partitions/3",
-                partition(Topic::Telemetry, "$Default", 3),
+                partition(FeedTopic::Telemetry, "$Default", 3),
             ),
             (
                 "changes/ConsumerGroups/a%20b/Partitions/0",
-                partition(Topic::Changes, "a b", 0),
+                partition(FeedTopic::Changes, "a b", 0),
             ),
-            ("amqps://hub.test/telemetry", Ok(Address::Hub(Topic::Telemetry))),
-            ("amqps://hub.test/messages/events/$management", Ok(Address::BuiltIn)),
-            ("/messages/devicebound", Ok(Address::ToDevices)),
-            ("amqps://hub.test/messages/devicebound", Ok(Address::ToDevices)),
-            ("/messages/serviceBound/feedback", Ok(Address::Feedback)),
-            ("/devices/Lamp/messages/events", device("Lamp", Part::Telemetry)),
-            ("/devices/a%3Ab/messages/devicebound", device("a:b", Part::Messages)),
-            ("/devices/lamp/twin", device("lamp", Part::Twin)),
-            ("/devices/lamp/methods/devicebound", device("lamp", Part::Methods)),
+            ("amqps://hub.test/telemetry", Ok(AmqpAddress::Hub(FeedTopic::Telemetry))),
+            ("amqps://hub.test/messages/events/$management", Ok(AmqpAddress::BuiltIn)),
+            ("/messages/devicebound", Ok(AmqpAddress::ToDevices)),
+            ("amqps://hub.test/messages/devicebound", Ok(AmqpAddress::ToDevices)),
+            ("/messages/serviceBound/feedback", Ok(AmqpAddress::Feedback)),
+            (
+                "/devices/Lamp/messages/events",
+                device("Lamp", AmqpDeviceEndpoint::Telemetry),
+            ),
+            (
+                "/devices/a%3Ab/messages/devicebound",
+                device("a:b", AmqpDeviceEndpoint::Messages),
+            ),
+            ("/devices/lamp/twin", device("lamp", AmqpDeviceEndpoint::Twin)),
+            (
+                "/devices/lamp/methods/devicebound",
+                device("lamp", AmqpDeviceEndpoint::Methods),
+            ),
         ] {
             assert_eq!(parse(text), expected, "{text}");
         }

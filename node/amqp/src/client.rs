@@ -7,161 +7,174 @@ use actors::id::{DeviceId, TenantId};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use node_base::access::operation::Operation;
-use node_base::readers::{ConnectionPermit, Reader as Signed, Refused};
+use node_base::consumer_auth::{ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal as Signed};
 use tokio::sync::mpsc;
 
-use super::access::Grant;
-use super::address::{self, Address, Part};
-use super::connection::Shared;
-use super::desks::TokenRequest;
-use super::device::mqtt::Way;
-use super::device::{Device, FromDevice};
-use super::events::reading::{Page, Reading};
-use super::feedback::Outcomes;
-use super::session::{accepted, Delivery, Link, Outgoing, Session, LINKS_MAX};
-use super::wire::frame::Frame;
-use super::wire::message::Message;
+use super::access::TokenGrant;
+use super::address::{self, AmqpAddress, AmqpDeviceEndpoint};
+use super::connection::AmqpContext;
+use super::device::mqtt::AmqpPeerInfo;
+use super::device::{AmqpDevice, DeviceBridgeEvent};
+use super::events::reader::{PartitionPage, PartitionReader};
+use super::feedback::FeedbackReader;
+use super::request_nodes::TokenRequest;
+use super::session::{accepted, AmqpLink, AmqpSession, IncomingDelivery, OutgoingDelivery, LINKS_MAX};
+use super::wire::frame::AmqpFrame;
+use super::wire::message::AmqpMessage;
 use super::wire::performative::Error;
-use super::wire::{Attach, Body, Kind, Malformed, Open, Performative, Properties, Reader, Value};
+use super::wire::{
+    AmqpBody, AmqpFrameType, AmqpProperties, AmqpReader, AmqpValue, Attach, MalformedAmqp, OpenFrame, Performative,
+};
 
 /// Of one frame, either way.
 pub const FRAME_BYTES_MAX: u32 = 64 << 10;
 /// Sessions of one connection, and its links; and as long as nobody knows whose it is.
 const SESSIONS_MAX: usize = 64;
-const STRANGERS_SESSIONS_MAX: usize = 4;
-const STRANGERS_LINKS_MAX: usize = 8;
+const UNAUTHENTICATED_SESSIONS_MAX: usize = 4;
+const UNAUTHENTICATED_LINKS_MAX: usize = 8;
 /// Devices that one connection may speak for.
 pub const DEVICES_MAX: usize = 1_000;
 /// Whoever is silent for twice as long is let go.
 pub const IDLE_MS: u32 = 120_000;
 
 /// What a link is for.
-pub enum Use {
+pub enum LinkPurpose {
     /// The client puts questions to `$cbs` or `$management`.
-    Asks(Desk),
+    Requests(RequestNode),
     /// … and hears answers, at this address of its own.
-    Hears(Desk, Option<String>),
-    Events(Box<Reading>),
+    Responses(RequestNode, Option<String>),
+    Events(Box<PartitionReader>),
     ToDevices(TenantId),
-    Feedback(Box<Outcomes>),
-    Device(String, Part),
+    Feedback(Box<FeedbackReader>),
+    Device(String, AmqpDeviceEndpoint),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Desk {
+pub enum RequestNode {
     Cbs,
     Management,
 }
 
 /// A link: by the session's channel and its own handle.
-pub type At = (u16, u32);
+pub type AmqpLinkId = (u16, u32);
 
 /// What a question to the cluster has come to.
-pub enum Note {
+pub enum AmqpCompletion {
     /// A link's purpose was looked up.
-    Found {
+    LinkResolved {
         channel: u16,
         attach: Box<Attach>,
-        found: Result<Use, Error>,
+        purpose: Result<LinkPurpose, Error>,
     },
     /// Records for a reader.
     Read {
-        at: At,
+        at: AmqpLinkId,
         serial: u64,
-        page: Result<Page, Error>,
+        page: Result<PartitionPage, Error>,
     },
     /// Whether a reader still has its partition.
-    Looked { at: At, serial: u64, has_it: bool },
+    OwnershipChecked {
+        at: AmqpLinkId,
+        serial: u64,
+        is_owner: bool,
+    },
     /// What became of a client's message.
-    Done {
-        at: At,
+    Settled {
+        at: AmqpLinkId,
         id: u32,
         settled: bool,
         result: Result<(), Error>,
     },
     /// A token was checked against the latest catalog.
-    TokenChecked(Box<(TokenRequest, Result<Signed, Refused>)>),
+    TokenChecked(Box<(TokenRequest, Result<Signed, ConsumerRejection>)>),
     /// An answer to a question at a desk.
-    Answer {
+    Response {
         channel: u16,
-        desk: Desk,
+        node: RequestNode,
         reply_to: Option<String>,
-        message: Box<Message>,
+        message: Box<AmqpMessage>,
     },
     /// What became of messages to devices.
-    Outcomes { at: At, told: super::feedback::Told },
+    Feedback {
+        at: AmqpLinkId,
+        batch: super::feedback::FeedbackBatch,
+    },
 }
 
-pub struct Client {
-    pub shared: Rc<Shared>,
-    pub way: Way,
+pub struct AmqpClient {
+    pub shared: Rc<AmqpContext>,
+    pub peer_info: AmqpPeerInfo,
     pub hostname: String,
     pub is_open: bool,
     /// Bytes of a frame that the client takes.
     frame_bytes: usize,
     /// How often it wants to hear of us.
-    pub beat_ms: Option<u32>,
-    pub sessions: BTreeMap<u16, Session<Use>>,
-    pub grants: Vec<Grant>,
+    pub peer_idle_ms: Option<u32>,
+    pub sessions: BTreeMap<u16, AmqpSession<LinkPurpose>>,
+    pub grants: Vec<TokenGrant>,
     /// One for each tenant whose token the connection has shown.
-    pub permits: BTreeMap<TenantId, ConnectionPermit>,
-    pub devices: BTreeMap<String, Device>,
-    pub notes: FuturesUnordered<LocalBoxFuture<'static, Note>>,
+    pub permits: BTreeMap<TenantId, ConsumerConnectionPermit>,
+    pub devices: BTreeMap<String, AmqpDevice>,
+    pub completions: FuturesUnordered<LocalBoxFuture<'static, AmqpCompletion>>,
     pub output: Vec<u8>,
     /// Wrong tokens.
-    pub refusals: u32,
+    pub auth_failures: u32,
     /// Tokens that wait for the latest catalog.
     pub token_checks: u32,
     /// Counts devices that signed in.
     pub incarnation: u64,
     /// What devices are told comes here.
-    pub told: mpsc::UnboundedSender<FromDevice>,
+    pub device_events: mpsc::UnboundedSender<DeviceBridgeEvent>,
     /// Nothing more is to be said after the output.
-    pub is_over: bool,
+    pub is_closing: bool,
 }
 
-impl Client {
-    pub fn new(shared: Rc<Shared>, way: Way, told: mpsc::UnboundedSender<FromDevice>) -> Self {
+impl AmqpClient {
+    pub fn new(
+        shared: Rc<AmqpContext>,
+        peer_info: AmqpPeerInfo,
+        device_events: mpsc::UnboundedSender<DeviceBridgeEvent>,
+    ) -> Self {
         Self {
             shared,
-            way,
+            peer_info,
             hostname: String::new(),
             is_open: false,
             frame_bytes: 512,
-            beat_ms: None,
+            peer_idle_ms: None,
             sessions: BTreeMap::new(),
             grants: Vec::new(),
             permits: BTreeMap::new(),
             devices: BTreeMap::new(),
-            notes: FuturesUnordered::new(),
+            completions: FuturesUnordered::new(),
             output: Vec::new(),
-            refusals: 0,
+            auth_failures: 0,
             token_checks: 0,
             incarnation: 0,
-            told,
-            is_over: false,
+            device_events,
+            is_closing: false,
         }
     }
 
     pub fn close(&mut self, error: Error) {
-        if !self.is_over {
-            self.is_over = true;
+        if !self.is_closing {
+            self.is_closing = true;
             self.put(0, Performative::Close { error: Some(error) });
         }
     }
 
     /// Whether somebody has proven who they are.
-    pub fn is_known(&self) -> bool {
-        !self.grants.is_empty() || self.devices.values().any(Device::is_open)
+    pub fn is_authenticated(&self) -> bool {
+        !self.grants.is_empty() || self.devices.values().any(AmqpDevice::is_open)
     }
 
     /// Bytes that the client has sent and that are kept for it.
-    pub fn held_bytes(&self) -> usize {
-        self.sessions.values().map(Session::held_bytes).sum()
+    pub fn buffered_bytes(&self) -> usize {
+        self.sessions.values().map(AmqpSession::buffered_bytes).sum()
     }
 
     /// Those of all its sessions.
-    pub fn links(&self) -> impl Iterator<Item = (At, &Link<Use>)> {
+    pub fn links(&self) -> impl Iterator<Item = (AmqpLinkId, &AmqpLink<LinkPurpose>)> {
         self.sessions.iter().flat_map(|(channel, session)| {
             let links = session.links.iter();
             links.map(|(handle, link)| ((*channel, *handle), link))
@@ -169,16 +182,18 @@ impl Client {
     }
 
     fn put(&mut self, channel: u16, performative: Performative) {
-        Frame::put(&mut self.output, Kind::Amqp, channel, |out| performative.write(out));
+        AmqpFrame::put(&mut self.output, AmqpFrameType::Amqp, channel, |out| {
+            performative.write(out)
+        });
     }
 
     /// Writes what links have ready, and asks for more where there is room.
     pub fn pump(&mut self) {
-        if self.is_over {
+        if self.is_closing {
             return;
         }
-        self.read_on();
-        self.look_for_outcomes();
+        self.poll_readers();
+        self.poll_feedback();
         for session in self.sessions.values_mut() {
             session.pump(&mut self.output, self.frame_bytes);
         }
@@ -186,35 +201,35 @@ impl Client {
 
     /// # Errors
     /// The client breaks the protocol.
-    pub fn received(&mut self, frame: &Frame) -> Result<(), Malformed> {
-        if frame.body.is_empty() || self.is_over {
+    pub fn on_frame(&mut self, frame: &AmqpFrame) -> Result<(), MalformedAmqp> {
+        if frame.body.is_empty() || self.is_closing {
             return Ok(());
         }
-        let mut reader = Reader::new(&frame.body);
+        let mut reader = AmqpReader::new(&frame.body);
         let performative = Performative::read(&mut reader)?;
         match performative {
-            Performative::Open(open) if !self.is_open => {
+            Performative::OpenFrame(open) if !self.is_open => {
                 self.open(open);
                 return Ok(());
             }
             Performative::Close { .. } => {
                 self.put(0, Performative::Close { error: None });
-                self.is_over = true;
+                self.is_closing = true;
                 return Ok(());
             }
-            _ if !self.is_open => return Err(Malformed("a connection that was not opened")),
-            Performative::Open(_) => return Err(Malformed("a connection that is opened twice")),
-            Performative::Begin(begin) => {
-                let most = if self.is_known() {
+            _ if !self.is_open => return Err(MalformedAmqp("a connection that was not opened")),
+            Performative::OpenFrame(_) => return Err(MalformedAmqp("a connection that is opened twice")),
+            Performative::BeginFrame(begin) => {
+                let limit = if self.is_authenticated() {
                     SESSIONS_MAX
                 } else {
-                    STRANGERS_SESSIONS_MAX
+                    UNAUTHENTICATED_SESSIONS_MAX
                 };
-                if self.sessions.len() >= most || self.sessions.contains_key(&frame.channel) {
-                    return Err(Malformed("a session too many"));
+                if self.sessions.len() >= limit || self.sessions.contains_key(&frame.channel) {
+                    return Err(MalformedAmqp("a session too many"));
                 }
-                let session = Session::new(frame.channel, &begin);
-                session.begun(&mut self.output);
+                let session = AmqpSession::new(frame.channel, &begin);
+                session.send_begin(&mut self.output);
                 self.sessions.insert(frame.channel, session);
                 return Ok(());
             }
@@ -228,94 +243,100 @@ impl Client {
         let out = &mut self.output;
         match performative {
             Performative::Attach(attach) => self.attach(channel, attach)?,
-            Performative::Flow(flow) => session.flowed(out, &flow),
+            Performative::FlowFrame(flow) => session.on_flow(out, &flow),
             Performative::Transfer(transfer) => {
-                if let Some(delivery) = session.transferred(out, transfer, reader.rest())? {
-                    self.delivered(channel, delivery);
+                if let Some(delivery) = session.on_transfer(out, transfer, reader.rest())? {
+                    self.on_delivery(channel, delivery);
                 }
             }
             Performative::Disposition(disposition) => {
-                let disposed = session.disposed(out, &disposition);
-                for (handle, token) in disposed {
-                    self.disposed((channel, handle), token, &disposition.state);
+                let settled = session.on_disposition(out, &disposition);
+                for (handle, token) in settled {
+                    self.on_disposition((channel, handle), token, &disposition.state);
                 }
             }
             Performative::Detach { handle, .. } => {
                 if let Some(link) = session.end_link(out, handle, None) {
-                    self.let_go(link);
+                    self.release_link(link);
                 }
             }
             Performative::End { .. } => {
                 session.put(out, Performative::End { error: None });
                 let links = self.sessions.remove(&channel).map(|session| session.links);
                 for link in links.unwrap_or_default().into_values() {
-                    self.let_go(link);
+                    self.release_link(link);
                 }
             }
-            Performative::Open(_) | Performative::Begin(_) | Performative::Close { .. } => {}
+            Performative::OpenFrame(_) | Performative::BeginFrame(_) | Performative::Close { .. } => {}
         }
         Ok(())
     }
 
-    fn open(&mut self, open: Open) {
+    fn open(&mut self, open: OpenFrame) {
         self.is_open = true;
         self.hostname = open.hostname.unwrap_or_default();
-        let wanted = open.frame_bytes_max.unwrap_or(u32::MAX).clamp(512, FRAME_BYTES_MAX);
-        self.frame_bytes = wanted as usize;
-        self.beat_ms = open.idle_ms.filter(|ms| *ms > 0);
-        let answer = Open {
+        let negotiated = open.frame_bytes_max.unwrap_or(u32::MAX).clamp(512, FRAME_BYTES_MAX);
+        self.frame_bytes = negotiated as usize;
+        self.peer_idle_ms = open.idle_ms.filter(|ms| *ms > 0);
+        let response = OpenFrame {
             container: "holdfast".to_owned(),
             hostname: None,
             frame_bytes_max: Some(FRAME_BYTES_MAX),
             channel_max: Some(SESSIONS_MAX as u16 - 1),
             idle_ms: Some(IDLE_MS),
         };
-        self.put(0, Performative::Open(answer));
+        self.put(0, Performative::OpenFrame(response));
     }
 
-    fn attach(&mut self, channel: u16, attach: Box<Attach>) -> Result<(), Malformed> {
+    fn attach(&mut self, channel: u16, attach: Box<Attach>) -> Result<(), MalformedAmqp> {
         let Some(session) = self.sessions.get(&channel) else {
             return Ok(());
         };
-        let most = if self.is_known() {
+        let limit = if self.is_authenticated() {
             LINKS_MAX
         } else {
-            STRANGERS_LINKS_MAX
+            UNAUTHENTICATED_LINKS_MAX
         };
-        if session.links.len() >= most || session.links.contains_key(&attach.handle) {
-            return Err(Malformed("a link too many"));
+        if session.links.len() >= limit || session.links.contains_key(&attach.handle) {
+            return Err(MalformedAmqp("a link too many"));
         }
         let address = attach.address().to_owned();
-        let found = match address::parse(&address) {
-            Ok(meant) => self.find(channel, &attach, &address, meant),
-            Err(why) => Some(Err(Error::new("amqp:not-found", why))),
+        let resolved = match address::parse(&address) {
+            Ok(parsed) => self.resolve_link(channel, &attach, &address, parsed),
+            Err(reason) => Some(Err(Error::new("amqp:not-found", reason))),
         };
-        if let Some(found) = found {
-            self.found(channel, &attach, found);
+        if let Some(resolved) = resolved {
+            self.complete_attach(channel, &attach, resolved);
         }
         Ok(())
     }
 
     /// What a link there is for; `None`: that is still looked up.
-    fn find(&mut self, channel: u16, attach: &Attach, path: &str, address: Address) -> Option<Result<Use, Error>> {
-        let refused = |why: &str| Some(Err(Error::new("amqp:not-allowed", why)));
-        let desk = |desk| {
-            let own = match attach.target.plain() {
-                Value::List(fields) => fields.first().and_then(Value::as_text).map(str::to_owned),
+    fn resolve_link(
+        &mut self,
+        channel: u16,
+        attach: &Attach,
+        path: &str,
+        address: AmqpAddress,
+    ) -> Option<Result<LinkPurpose, Error>> {
+        let refused = |reason: &str| Some(Err(Error::new("amqp:not-allowed", reason)));
+        let node = |node| {
+            let own = match attach.target.undescribed() {
+                AmqpValue::List(fields) => fields.first().and_then(AmqpValue::as_text).map(str::to_owned),
                 _ => None,
             };
             Some(Ok(if attach.receives {
-                Use::Hears(desk, own)
+                LinkPurpose::Responses(node, own)
             } else {
-                Use::Asks(desk)
+                LinkPurpose::Requests(node)
             }))
         };
         match (address, attach.receives) {
-            (Address::Cbs, _) => desk(Desk::Cbs),
-            (Address::Management, _) => desk(Desk::Management),
-            (Address::BuiltIn, _) => Some(Err(self.redirect())),
+            (AmqpAddress::Cbs, _) => node(RequestNode::Cbs),
+            (AmqpAddress::Management, _) => node(RequestNode::Management),
+            (AmqpAddress::BuiltIn, _) => Some(Err(self.redirect())),
             (
-                Address::Partition {
+                AmqpAddress::Partition {
                     topic,
                     group,
                     partition,
@@ -323,26 +344,28 @@ impl Client {
                 true,
             ) => {
                 let part = (topic, partition);
-                self.find_reader((channel, attach), path, part, &group)
+                self.resolve_reader_link((channel, attach), path, part, &group)
             }
-            (Address::Partition { .. } | Address::Hub(_), _) => {
+            (AmqpAddress::Partition { .. } | AmqpAddress::Hub(_), _) => {
                 refused("nobody writes but devices; read /ConsumerGroups/$Default/Partitions/0")
             }
-            (Address::ToDevices, false) => {
+            (AmqpAddress::ToDevices, false) => {
                 let reader = self.authorize(path, Operation::SendMessage);
-                Some(reader.map(|reader| Use::ToDevices(reader.tenant)))
+                Some(reader.map(|reader| LinkPurpose::ToDevices(reader.tenant)))
             }
-            (Address::Feedback, true) => match self.authorize(path, Operation::ConsumeFeedback) {
+            (AmqpAddress::Feedback, true) => match self.authorize(path, Operation::ConsumeFeedback) {
                 Ok(reader) => {
                     let tenant = reader.tenant;
-                    self.find_feedback((channel, attach), tenant);
+                    self.resolve_feedback_link((channel, attach), tenant);
                     None
                 }
                 Err(error) => Some(Err(error)),
             },
-            (Address::ToDevices, true) => refused("messages to devices are sent there"),
-            (Address::Feedback, false) => refused("feedback is read there"),
-            (Address::Device(device, part), receives) => self.find_device((channel, attach), device, (part, receives)),
+            (AmqpAddress::ToDevices, true) => refused("messages to devices are sent there"),
+            (AmqpAddress::Feedback, false) => refused("feedback is read there"),
+            (AmqpAddress::Device(device, part), receives) => {
+                self.resolve_device_link((channel, attach), device, (part, receives))
+            }
         }
     }
 
@@ -352,34 +375,34 @@ impl Client {
         let (name, port) = host.rsplit_once(':').unwrap_or((&host, "5671"));
         let address = format!("amqps://{host}/telemetry/");
         let info = [
-            ("hostname", Value::text(name)),
-            ("network-host", Value::text(name)),
-            ("port", Value::Uint(port.parse().unwrap_or(5671))),
-            ("address", Value::Text(address)),
+            ("hostname", AmqpValue::text(name)),
+            ("network-host", AmqpValue::text(name)),
+            ("port", AmqpValue::Uint(port.parse().unwrap_or(5671))),
+            ("address", AmqpValue::Text(address)),
         ];
         Error {
-            info: info.map(|(name, value)| (Value::symbol(name), value)).into(),
+            info: info.map(|(name, value)| (AmqpValue::symbol(name), value)).into(),
             ..Error::new("amqp:link:redirect", "the event hub is called telemetry")
         }
     }
 
-    pub fn found(&mut self, channel: u16, attach: &Attach, found: Result<Use, Error>) {
+    pub fn complete_attach(&mut self, channel: u16, attach: &Attach, resolved: Result<LinkPurpose, Error>) {
         let Some(session) = self.sessions.get_mut(&channel) else {
             return;
         };
-        match found {
-            Ok(what) => session.attached(&mut self.output, attach, what),
-            Err(error) => session.refused(&mut self.output, attach, error),
+        match resolved {
+            Ok(purpose) => session.accept_attach(&mut self.output, attach, purpose),
+            Err(error) => session.reject_attach(&mut self.output, attach, error),
         }
     }
 
-    fn delivered(&mut self, channel: u16, delivery: Delivery) {
+    fn on_delivery(&mut self, channel: u16, delivery: IncomingDelivery) {
         let at = (channel, delivery.handle);
-        let mut messages = match Message::read_all(delivery.format, &delivery.bytes) {
+        let mut messages = match AmqpMessage::read_all(delivery.format, &delivery.bytes) {
             Ok(messages) => messages,
             Err(error) => {
                 let error = Error::new("amqp:decode-error", error.to_string());
-                return self.done(at, (delivery.id, delivery.settled), Err(error));
+                return self.settle(at, (delivery.id, delivery.settled), Err(error));
             }
         };
         let Some(link) = self
@@ -389,155 +412,164 @@ impl Client {
         else {
             return;
         };
-        let which = (delivery.id, delivery.settled);
-        if let Use::Device(device, Part::Telemetry) = &link.what {
+        let delivery_ref = (delivery.id, delivery.settled);
+        if let LinkPurpose::Device(device, AmqpDeviceEndpoint::Telemetry) = &link.purpose {
             let device = device.clone();
-            return self.publish(&device, (at, which), messages);
+            return self.publish(&device, (at, delivery_ref), messages);
         }
         let (Some(message), true) = (messages.pop(), messages.is_empty()) else {
             let error = Error::new("amqp:not-implemented", "send one message at a time there");
-            return self.done(at, which, Err(error));
+            return self.settle(at, delivery_ref, Err(error));
         };
-        match &link.what {
-            Use::Asks(desk) => {
-                let desk = *desk;
-                self.done(at, which, Ok(()));
-                self.asked(channel, desk, message);
+        match &link.purpose {
+            LinkPurpose::Requests(node) => {
+                let node = *node;
+                self.settle(at, delivery_ref, Ok(()));
+                self.on_request(channel, node, message);
             }
-            Use::ToDevices(_) => {
+            LinkPurpose::ToDevices(_) => {
                 let address = link.address.clone();
-                self.send_to_device((at, &address), which, message);
+                self.send_to_device((at, &address), delivery_ref, message);
             }
-            Use::Device(device, part) => {
+            LinkPurpose::Device(device, part) => {
                 let (device, part) = (device.clone(), *part);
-                self.take_from_device((&device, part), (at, which), message);
+                self.on_device_message((&device, part), (at, delivery_ref), message);
             }
-            Use::Hears(..) | Use::Events(_) | Use::Feedback(_) => {}
+            LinkPurpose::Responses(..) | LinkPurpose::Events(_) | LinkPurpose::Feedback(_) => {}
         }
     }
 
     /// Tells the client what became of its message.
-    pub fn done(&mut self, (channel, handle): At, (id, settled): (u32, bool), result: Result<(), Error>) {
+    pub fn settle(&mut self, (channel, handle): AmqpLinkId, (id, settled): (u32, bool), result: Result<(), Error>) {
         let state = match result {
             Ok(()) => accepted(),
-            Err(error) => super::device::words::rejected(&error),
+            Err(error) => super::device::translate::rejected(&error),
         };
         if let Some(session) = self.sessions.get_mut(&channel) {
-            session.answer(&mut self.output, handle, id, (!settled).then_some(state));
+            session.settle(&mut self.output, handle, id, (!settled).then_some(state));
         }
     }
 
     /// What became of a message that was sent to the client.
-    fn disposed(&mut self, at: At, token: u64, state: &Value) {
+    fn on_disposition(&mut self, at: AmqpLinkId, token: u64, state: &AmqpValue) {
         let session = self.sessions.get(&at.0);
         match session
             .and_then(|session| session.links.get(&at.1))
-            .map(|link| &link.what)
+            .map(|link| &link.purpose)
         {
-            Some(Use::Device(device, _)) => {
+            Some(LinkPurpose::Device(device, _)) => {
                 let device = device.clone();
-                self.message_answered(&device, at, token, state);
+                self.on_message_disposition(&device, at, token, state);
             }
-            Some(Use::Feedback(_)) => self.outcomes_answered(at, state),
+            Some(LinkPurpose::Feedback(_)) => self.on_feedback_disposition(at, state),
             _ => {}
         }
     }
 
-    fn let_go(&mut self, link: Link<Use>) {
-        match link.what {
-            Use::Device(device, part) if link.receives => self.unsubscribe(&device, part),
-            Use::Events(reading) => reading.release(self.shared.backend.clone()),
+    fn release_link(&mut self, link: AmqpLink<LinkPurpose>) {
+        match link.purpose {
+            LinkPurpose::Device(device, part) if link.receives => self.unsubscribe(&device, part),
+            LinkPurpose::Events(reading) => reading.release(self.shared.backend.clone()),
             _ => {}
         }
     }
 
     /// Puts a message on a link.
-    pub fn send(&mut self, (channel, handle): At, message: Message, token: Option<u64>) {
+    pub fn send(&mut self, (channel, handle): AmqpLinkId, message: AmqpMessage, token: Option<u64>) {
         let session = self.sessions.get_mut(&channel);
         if let Some(link) = session.and_then(|session| session.links.get_mut(&handle)) {
             let message = message.bytes();
-            link.send(Outgoing { message, token });
+            link.send(OutgoingDelivery { message, token });
         }
     }
 
     /// Answers a question at a desk, where the client listens.
-    pub fn answer(&mut self, channel: u16, (desk, reply_to): (Desk, Option<&str>), message: Message) {
+    pub fn respond(&mut self, channel: u16, (node, reply_to): (RequestNode, Option<&str>), message: AmqpMessage) {
         let Some(session) = self.sessions.get(&channel) else {
             return;
         };
-        let hears = session.links.iter().filter_map(|(handle, link)| match &link.what {
-            Use::Hears(of, own) if *of == desk => Some((*handle, own.as_deref())),
+        let reply_links = session.links.iter().filter_map(|(handle, link)| match &link.purpose {
+            LinkPurpose::Responses(of, own) if *of == node => Some((*handle, own.as_deref())),
             _ => None,
         });
-        let hears: Vec<_> = hears.collect();
-        let meant = hears.iter().find(|(_, own)| own.is_some() && *own == reply_to);
-        if let Some((handle, _)) = meant.or(hears.first()).copied() {
+        let reply_links: Vec<_> = reply_links.collect();
+        let matching = reply_links.iter().find(|(_, own)| own.is_some() && *own == reply_to);
+        if let Some((handle, _)) = matching.or(reply_links.first()).copied() {
             self.send((channel, handle), message, None);
         }
     }
 
-    pub fn noted(&mut self, note: Note) {
-        if matches!(note, Note::Read { .. } | Note::Outcomes { .. }) {
+    pub fn on_completion(&mut self, completion: AmqpCompletion) {
+        if matches!(
+            completion,
+            AmqpCompletion::Read { .. } | AmqpCompletion::Feedback { .. }
+        ) {
             // The read may have waited for records since the last check.
             self.revalidate_grants();
         }
-        match note {
-            Note::Found { channel, attach, found } => self.found(channel, &attach, found),
-            Note::Read { at, serial, page } => self.take_page(at, serial, page),
-            Note::Looked { at, serial, has_it } => self.looked(at, serial, has_it),
-            Note::Done {
+        match completion {
+            AmqpCompletion::LinkResolved {
+                channel,
+                attach,
+                purpose,
+            } => self.complete_attach(channel, &attach, purpose),
+            AmqpCompletion::Read { at, serial, page } => self.on_page(at, serial, page),
+            AmqpCompletion::OwnershipChecked { at, serial, is_owner } => {
+                self.on_ownership_checked(at, serial, is_owner)
+            }
+            AmqpCompletion::Settled {
                 at,
                 id,
                 settled,
                 result,
-            } => self.done(at, (id, settled), result),
-            Note::Answer {
+            } => self.settle(at, (id, settled), result),
+            AmqpCompletion::Response {
                 channel,
-                desk,
+                node,
                 reply_to,
                 message,
             } => {
-                self.answer(channel, (desk, reply_to.as_deref()), *message);
+                self.respond(channel, (node, reply_to.as_deref()), *message);
             }
-            Note::TokenChecked(checked) => {
+            AmqpCompletion::TokenChecked(checked) => {
                 self.token_checks -= 1;
                 let (request, verdict) = *checked;
-                self.answer_token(request, verdict);
+                self.respond_to_put_token(request, verdict);
             }
-            Note::Outcomes { at, told } => self.take_outcomes(at, told),
+            AmqpCompletion::Feedback { at, batch } => self.on_feedback_batch(at, batch),
         }
     }
 
     /// Ends a link and says why.
-    pub fn end_link(&mut self, (channel, handle): At, error: Error) {
+    pub fn end_link(&mut self, (channel, handle): AmqpLinkId, error: Error) {
         let session = self.sessions.get_mut(&channel);
         let link = session.and_then(|session| session.end_link(&mut self.output, handle, Some(error)));
         if let Some(link) = link {
-            self.let_go(link);
+            self.release_link(link);
         }
     }
 }
 
 /// A status, as the desks answer: in both spellings that clients look for.
-pub fn status(question: &Message, code: i32, why: &str, body: Value) -> Message {
-    let correlation = match &question.properties.correlation_id {
-        Value::Null => question.properties.message_id.clone(),
+pub fn status(request: &AmqpMessage, code: i32, reason: &str, body: AmqpValue) -> AmqpMessage {
+    let correlation = match &request.properties.correlation_id {
+        AmqpValue::Null => request.properties.message_id.clone(),
         id => id.clone(),
     };
     let application = [
-        ("status-code", Value::Int(code)),
-        ("status-description", Value::text(why)),
-        ("statusCode", Value::Int(code)),
-        ("statusDescription", Value::text(why)),
+        ("status-code", AmqpValue::Int(code)),
+        ("status-description", AmqpValue::text(reason)),
+        ("statusCode", AmqpValue::Int(code)),
+        ("statusDescription", AmqpValue::text(reason)),
     ];
-    Message {
-        properties: Properties {
+    AmqpMessage {
+        properties: AmqpProperties {
             correlation_id: correlation,
-            ..Properties::default()
+            ..AmqpProperties::default()
         },
-        application: application.map(|(name, value)| (Value::text(name), value)).into(),
-        body: Body::Value(body),
-        ..Message::default()
+        application: application.map(|(name, value)| (AmqpValue::text(name), value)).into(),
+        body: AmqpBody::Value(body),
+        ..AmqpMessage::default()
     }
 }
 

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use cluster::quota::{Resource, SlotPool};
-use node_base::audit::Desk;
+use node_base::audit::AuditBuffer;
+use node_base::consumer_auth::ConsumerAuthenticator;
 use node_base::observe::metrics::names;
-use node_base::pipe::{Pipe, Pipes};
-use node_base::readers::Door;
-use node_base::tls::{Handshake, Listener, ServerTls};
+use node_base::pipe::{Pipe, PipeAcceptor};
+use node_base::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, Semaphore};
 
-use super::connection::{serve, Shared};
-use super::device::mqtt::Way;
+use super::connection::{serve, AmqpContext};
+use super::device::mqtt::AmqpPeerInfo;
 
 /// Clients of this node at a time; further ones wait until others have gone.
 const CONNECTIONS_MAX: usize = 4_096;
@@ -37,23 +37,23 @@ pub struct AmqpConfig {
     pub listen_tls: Option<SocketAddr>,
     pub tls: Option<Arc<ServerTls>>,
     pub handshake_timeout: Duration,
-    pub door: Arc<Door>,
-    pub desk: Arc<Desk>,
+    pub authenticator: Arc<ConsumerAuthenticator>,
+    pub audit: Arc<AuditBuffer>,
     /// Takes devices.
-    pub pipes: Arc<dyn Pipes>,
+    pub pipes: Arc<dyn PipeAcceptor>,
 }
 
 /// The running server. Ends with [`Self::stop`].
 pub struct AmqpServer {
     arbiter: Arbiter,
-    piped: Arc<Piped>,
+    piped: Arc<WebSocketHandoff>,
 }
 
 /// Takes clients that came over WebSocket.
 #[derive(Debug)]
-struct Piped(mpsc::UnboundedSender<Pipe>);
+struct WebSocketHandoff(mpsc::UnboundedSender<Pipe>);
 
-impl Pipes for Piped {
+impl PipeAcceptor for WebSocketHandoff {
     fn take(&self, pipe: Pipe) {
         // Once the server has stopped, clients go on elsewhere.
         let _ = self.0.send(pipe);
@@ -84,37 +84,37 @@ impl AmqpServer {
         let (pipes, piped) = mpsc::unbounded_channel::<Pipe>();
         let arbiter = Arbiter::new();
         arbiter.spawn(async move {
-            let tenants = config.door.backend.tenants();
-            let shared = Rc::new(Shared {
-                backend: config.door.backend.clone(),
-                door: config.door,
-                desk: config.desk,
+            let tenants = config.authenticator.backend.tenants();
+            let shared = Rc::new(AmqpContext {
+                backend: config.authenticator.backend.clone(),
+                authenticator: config.authenticator,
+                audit: config.audit,
                 pipes: config.pipes,
                 readers: SlotPool::new(Resource::AmqpPartitions, READERS_MAX, tenants.clone()),
                 connections: SlotPool::new(Resource::ConsumerConnections, CONNECTIONS_MAX, tenants),
-                held_bytes: Cell::new(0),
+                buffered_bytes: Cell::new(0),
             });
-            let places = Rc::new(Places {
+            let limits = Rc::new(AmqpAcceptLimits {
                 connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-                handshake: Handshake {
+                handshake: TlsHandshakeLimiter {
                     timeout: config.handshake_timeout,
-                    places: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+                    permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
                 },
             });
             for (listener, tls) in bound {
-                actix_rt::spawn(accept(shared.clone(), places.clone(), listener, tls));
+                actix_rt::spawn(accept(shared.clone(), limits.clone(), listener, tls));
             }
-            actix_rt::spawn(let_in(shared, piped));
+            actix_rt::spawn(accept_piped(shared, piped));
         });
         Ok(Some(Self {
             arbiter,
-            piped: Arc::new(Piped(pipes)),
+            piped: Arc::new(WebSocketHandoff(pipes)),
         }))
     }
 
     /// For whoever lets clients in by another door.
     #[must_use]
-    pub fn pipes(&self) -> Arc<dyn Pipes> {
+    pub fn pipes(&self) -> Arc<dyn PipeAcceptor> {
         self.piped.clone()
     }
 
@@ -125,31 +125,36 @@ impl AmqpServer {
 }
 
 /// As many as the gateway has room for.
-async fn let_in(shared: Rc<Shared>, mut piped: mpsc::UnboundedReceiver<Pipe>) {
+async fn accept_piped(shared: Rc<AmqpContext>, mut piped: mpsc::UnboundedReceiver<Pipe>) {
     while let Some(pipe) = piped.recv().await {
-        let way = Way {
+        let peer_info = AmqpPeerInfo {
             pipes: shared.pipes.clone(),
             peer: pipe.peer,
             certificates: pipe.certificates,
             server_name: pipe.server_name,
-            is_private: pipe.is_private,
+            is_private: pipe.is_encrypted,
         };
-        actix_rt::spawn(counted(shared.clone(), pipe.stream, way));
+        actix_rt::spawn(serve_with_metrics(shared.clone(), pipe.stream, peer_info));
     }
 }
 
-struct Places {
+struct AmqpAcceptLimits {
     connections: Arc<Semaphore>,
-    handshake: Handshake,
+    handshake: TlsHandshakeLimiter,
 }
 
-async fn accept(shared: Rc<Shared>, places: Rc<Places>, listener: std::net::TcpListener, tls: Option<Arc<ServerTls>>) {
+async fn accept(
+    shared: Rc<AmqpContext>,
+    limits: Rc<AmqpAcceptLimits>,
+    listener: std::net::TcpListener,
+    tls: Option<Arc<ServerTls>>,
+) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "AMQP is not spoken"),
     };
     loop {
-        let place = places.connections.clone().acquire_owned().await;
+        let permit = limits.connections.clone().acquire_owned().await;
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -158,23 +163,23 @@ async fn accept(shared: Rc<Shared>, places: Rc<Places>, listener: std::net::TcpL
                 continue;
             }
         };
-        let (shared, places, tls) = (shared.clone(), places.clone(), tls.clone());
+        let (shared, limits, tls) = (shared.clone(), limits.clone(), tls.clone());
         actix_rt::spawn(async move {
-            connected(shared, &places, (stream, peer), tls).await;
-            drop(place);
+            serve_connection(shared, &limits, (stream, peer), tls).await;
+            drop(permit);
         });
     }
 }
 
-async fn connected(
-    shared: Rc<Shared>,
-    places: &Places,
+async fn serve_connection(
+    shared: Rc<AmqpContext>,
+    limits: &AmqpAcceptLimits,
     (stream, peer): (TcpStream, SocketAddr),
     tls: Option<Arc<ServerTls>>,
 ) {
     // Frames are written together.
     let _ = stream.set_nodelay(true);
-    let bare = Way {
+    let plaintext = AmqpPeerInfo {
         pipes: shared.pipes.clone(),
         peer,
         certificates: Vec::new(),
@@ -182,30 +187,37 @@ async fn connected(
         is_private: false,
     };
     match tls {
-        None => counted(shared, stream, bare).await,
+        None => serve_with_metrics(shared, stream, plaintext).await,
         Some(tls) => {
-            let accepted = places.handshake.accept(&tls.amqp(), stream, Listener::Amqps).await;
+            let accepted = limits
+                .handshake
+                .accept(&tls.amqp(), stream, TlsListenerKind::Amqps)
+                .await;
             if let Some(stream) = accepted {
                 let session = stream.get_ref().1;
-                let way = Way {
+                let peer_info = AmqpPeerInfo {
                     certificates: session.peer_certificates().unwrap_or_default().to_vec(),
                     server_name: session.server_name().map(str::to_owned),
                     is_private: true,
-                    ..bare
+                    ..plaintext
                 };
-                counted(shared, stream, way).await;
+                serve_with_metrics(shared, stream, peer_info).await;
             }
         }
     }
 }
 
-async fn counted<S: AsyncRead + AsyncWrite + Unpin>(shared: Rc<Shared>, stream: S, way: Way) {
-    let peer = way.peer;
+async fn serve_with_metrics<S: AsyncRead + AsyncWrite + Unpin>(
+    shared: Rc<AmqpContext>,
+    stream: S,
+    peer_info: AmqpPeerInfo,
+) {
+    let peer = peer_info.peer;
     let gauge = metrics::gauge!(names::AMQP_CONNECTIONS);
     gauge.increment(1.0);
-    let ended = serve(shared, stream, way).await;
+    let result = serve(shared, stream, peer_info).await;
     gauge.decrement(1.0);
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::info!(%peer, %error, "an AMQP client was let go");
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::wire::frame::{Frame, Kind};
+use super::wire::frame::{AmqpFrame, AmqpFrameType};
 use super::wire::performative::{described, Error, ACCEPTED};
-use super::wire::{Attach, Begin, Disposition, Flow, Malformed, Performative, Transfer, Value};
+use super::wire::{AmqpValue, Attach, BeginFrame, Disposition, FlowFrame, MalformedAmqp, Performative, Transfer};
 
 /// Links of one session.
 pub const LINKS_MAX: usize = 256;
@@ -19,7 +19,7 @@ pub const MESSAGE_BYTES_MAX: usize = 512 << 10;
 const TRANSFER_BYTES: usize = 64;
 
 /// One client's session; `T` is what a link is for.
-pub struct Session<T> {
+pub struct AmqpSession<T> {
     pub channel: u16,
     /// The client's next transfer.
     next_incoming: u32,
@@ -31,13 +31,13 @@ pub struct Session<T> {
     /// The most that it ever took.
     remote_window_max: u32,
     next_delivery: u32,
-    pub links: BTreeMap<u32, Link<T>>,
+    pub links: BTreeMap<u32, AmqpLink<T>>,
     /// Sent and not settled by the client: to which link, and as what.
     unsettled: BTreeMap<u32, (u32, u64)>,
 }
 
-pub struct Link<T> {
-    pub what: T,
+pub struct AmqpLink<T> {
+    pub purpose: T,
     /// As the client wrote it.
     pub address: String,
     /// The client receives.
@@ -47,21 +47,21 @@ pub struct Link<T> {
     /// Messages that the receiver still takes.
     credit: u32,
     drains: bool,
-    ready: VecDeque<Outgoing>,
+    ready: VecDeque<OutgoingDelivery>,
     /// What has come of a message whose end has not.
-    partial: Option<Partial>,
+    partial: Option<PartialTransfer>,
     /// Taken and not answered yet, with their bytes.
-    unanswered: BTreeMap<u32, usize>,
+    unsettled_inbound: BTreeMap<u32, usize>,
 }
 
 /// A message on its way to the client.
-pub struct Outgoing {
+pub struct OutgoingDelivery {
     pub message: Vec<u8>,
     /// What the client's answer is to be told under; `None`: nobody waits for one.
     pub token: Option<u64>,
 }
 
-struct Partial {
+struct PartialTransfer {
     delivery: u32,
     format: u32,
     settled: bool,
@@ -70,7 +70,7 @@ struct Partial {
 
 /// A whole message of a client.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Delivery {
+pub struct IncomingDelivery {
     pub handle: u32,
     pub id: u32,
     /// The client wants no answer.
@@ -79,11 +79,11 @@ pub struct Delivery {
     pub bytes: Vec<u8>,
 }
 
-impl<T> Link<T> {
+impl<T> AmqpLink<T> {
     /// `delivery_count`: where the client begins to count, if it sends.
-    pub fn new(attach: &Attach, what: T) -> Self {
+    pub fn new(attach: &Attach, purpose: T) -> Self {
         Self {
-            what,
+            purpose,
             address: attach.address().to_owned(),
             receives: attach.receives,
             delivery_count: attach.delivery_count.unwrap_or(0),
@@ -91,22 +91,22 @@ impl<T> Link<T> {
             drains: false,
             ready: VecDeque::new(),
             partial: None,
-            unanswered: BTreeMap::new(),
+            unsettled_inbound: BTreeMap::new(),
         }
     }
 
     /// Messages that the client would take now.
-    pub fn room(&self) -> usize {
+    pub fn available_credit(&self) -> usize {
         (self.credit as usize).saturating_sub(self.ready.len())
     }
 
-    pub fn send(&mut self, outgoing: Outgoing) {
+    pub fn send(&mut self, outgoing: OutgoingDelivery) {
         self.ready.push_back(outgoing);
     }
 }
 
-impl<T> Session<T> {
-    pub fn new(channel: u16, begin: &Begin) -> Self {
+impl<T> AmqpSession<T> {
+    pub fn new(channel: u16, begin: &BeginFrame) -> Self {
         Self {
             channel,
             next_incoming: begin.next_outgoing,
@@ -121,46 +121,46 @@ impl<T> Session<T> {
     }
 
     pub fn put(&self, out: &mut Vec<u8>, performative: Performative) {
-        Frame::put(out, Kind::Amqp, self.channel, |out| performative.write(out));
+        AmqpFrame::put(out, AmqpFrameType::Amqp, self.channel, |out| performative.write(out));
     }
 
-    pub fn begun(&self, out: &mut Vec<u8>) {
-        let begin = Begin {
+    pub fn send_begin(&self, out: &mut Vec<u8>) {
+        let begin = BeginFrame {
             remote_channel: Some(self.channel),
             next_outgoing: self.next_outgoing,
             incoming_window: self.window,
             outgoing_window: WINDOW,
             handle_max: Some(LINKS_MAX as u32 - 1),
         };
-        self.put(out, Performative::Begin(begin));
+        self.put(out, Performative::BeginFrame(begin));
     }
 
-    fn flow(&self) -> Flow {
-        Flow {
+    fn flow(&self) -> FlowFrame {
+        FlowFrame {
             next_incoming: Some(self.next_incoming),
             incoming_window: self.window,
             next_outgoing: self.next_outgoing,
             outgoing_window: WINDOW,
-            ..Flow::default()
+            ..FlowFrame::default()
         }
     }
 
     /// Tells the client how a link stands; `drain`: its credit is used up.
     fn put_flow(&self, out: &mut Vec<u8>, handle: u32, drain: bool) {
         let link = self.links.get(&handle);
-        let flow = Flow {
+        let flow = FlowFrame {
             handle: Some(handle),
             delivery_count: link.map(|link| link.delivery_count),
             credit: link.map(|link| link.credit),
             drain,
             ..self.flow()
         };
-        self.put(out, Performative::Flow(flow));
+        self.put(out, Performative::FlowFrame(flow));
     }
 
     /// Adds the link and answers the client's attach; a sender may send at once.
-    pub fn attached(&mut self, out: &mut Vec<u8>, attach: &Attach, what: T) {
-        let answer = Attach {
+    pub fn accept_attach(&mut self, out: &mut Vec<u8>, attach: &Attach, purpose: T) {
+        let response = Attach {
             name: attach.name.clone(),
             handle: attach.handle,
             receives: !attach.receives,
@@ -172,35 +172,35 @@ impl<T> Session<T> {
             message_bytes_max: (!attach.receives).then_some(MESSAGE_BYTES_MAX as u64),
             ..Attach::default()
         };
-        self.put(out, Performative::Attach(Box::new(answer)));
-        let mut link = Link::new(attach, what);
+        self.put(out, Performative::Attach(Box::new(response)));
+        let mut link = AmqpLink::new(attach, purpose);
         if attach.receives {
             link.delivery_count = 0;
         }
         self.links.insert(attach.handle, link);
-        self.grant(out, attach.handle);
+        self.replenish_credit(out, attach.handle);
     }
 
     /// As AMQP says no: the link is there, leads nowhere, and goes.
-    pub fn refused(&self, out: &mut Vec<u8>, attach: &Attach, error: Error) {
-        let answer = Attach {
+    pub fn reject_attach(&self, out: &mut Vec<u8>, attach: &Attach, error: Error) {
+        let response = Attach {
             name: attach.name.clone(),
             handle: attach.handle,
             receives: !attach.receives,
             source: if attach.receives {
-                Value::Null
+                AmqpValue::Null
             } else {
                 attach.source.clone()
             },
             target: if attach.receives {
                 attach.target.clone()
             } else {
-                Value::Null
+                AmqpValue::Null
             },
             delivery_count: attach.receives.then_some(0),
             ..Attach::default()
         };
-        self.put(out, Performative::Attach(Box::new(answer)));
+        self.put(out, Performative::Attach(Box::new(response)));
         self.detach(out, attach.handle, Some(error));
     }
 
@@ -214,7 +214,7 @@ impl<T> Session<T> {
     }
 
     /// Takes a link away and says why.
-    pub fn end_link(&mut self, out: &mut Vec<u8>, handle: u32, error: Option<Error>) -> Option<Link<T>> {
+    pub fn end_link(&mut self, out: &mut Vec<u8>, handle: u32, error: Option<Error>) -> Option<AmqpLink<T>> {
         let link = self.links.remove(&handle)?;
         self.unsettled.retain(|_, (of, _)| *of != handle);
         self.detach(out, handle, error);
@@ -222,21 +222,21 @@ impl<T> Session<T> {
     }
 
     /// Lets a client send as many messages as it may have on their way.
-    fn grant(&mut self, out: &mut Vec<u8>, handle: u32) {
+    fn replenish_credit(&mut self, out: &mut Vec<u8>, handle: u32) {
         let Some(link) = self.links.get_mut(&handle).filter(|link| !link.receives) else {
             return;
         };
-        let waiting = u32::try_from(link.unanswered.len()).unwrap_or(u32::MAX);
-        let wanted = CREDIT.saturating_sub(waiting);
-        if wanted < link.credit + CREDIT / 2 {
+        let waiting = u32::try_from(link.unsettled_inbound.len()).unwrap_or(u32::MAX);
+        let target = CREDIT.saturating_sub(waiting);
+        if target < link.credit + CREDIT / 2 {
             return;
         }
-        link.credit = wanted;
+        link.credit = target;
         self.put_flow(out, handle, false);
     }
 
     /// What the client says of windows and credit.
-    pub fn flowed(&mut self, out: &mut Vec<u8>, flow: &Flow) {
+    pub fn on_flow(&mut self, out: &mut Vec<u8>, flow: &FlowFrame) {
         // Without it, the client has not seen our begin yet.
         let next = flow.next_incoming.unwrap_or(0);
         let seen = self.next_outgoing.wrapping_sub(next);
@@ -244,7 +244,7 @@ impl<T> Session<T> {
         self.remote_window_max = self.remote_window_max.max(self.remote_window);
         let Some(handle) = flow.handle else {
             if flow.echo {
-                self.put(out, Performative::Flow(self.flow()));
+                self.put(out, Performative::FlowFrame(self.flow()));
             }
             return;
         };
@@ -287,7 +287,7 @@ impl<T> Session<T> {
         if self.remote_window == 0 || !fits {
             return false;
         }
-        let Some(Outgoing { message, token }) = link.ready.pop_front() else {
+        let Some(OutgoingDelivery { message, token }) = link.ready.pop_front() else {
             return false;
         };
         (link.credit, link.delivery_count) = (link.credit - 1, link.delivery_count.wrapping_add(1));
@@ -306,7 +306,7 @@ impl<T> Session<T> {
                 more: number + 1 < frames,
                 aborted: false,
             };
-            Frame::put(out, Kind::Amqp, self.channel, |out| {
+            AmqpFrame::put(out, AmqpFrameType::Amqp, self.channel, |out| {
                 Performative::Transfer(transfer).write(out);
                 out.extend_from_slice(bytes);
             });
@@ -335,43 +335,43 @@ impl<T> Session<T> {
     ///
     /// # Errors
     /// It is for no link, or longer than allowed.
-    pub fn transferred(
+    pub fn on_transfer(
         &mut self,
         out: &mut Vec<u8>,
         transfer: Transfer,
         part: &[u8],
-    ) -> Result<Option<Delivery>, Malformed> {
+    ) -> Result<Option<IncomingDelivery>, MalformedAmqp> {
         self.next_incoming = self.next_incoming.wrapping_add(1);
         self.window = self
             .window
             .checked_sub(1)
-            .ok_or(Malformed("more transfers than the window allows"))?;
+            .ok_or(MalformedAmqp("more transfers than the window allows"))?;
         if self.window < WINDOW / 2 {
             self.window = WINDOW;
-            self.put(out, Performative::Flow(self.flow()));
+            self.put(out, Performative::FlowFrame(self.flow()));
         }
         let handle = transfer.handle;
         // A link that is gone here, and of which the client has not heard yet.
         let Some(link) = self.links.get_mut(&handle).filter(|link| !link.receives) else {
             return Ok(None);
         };
-        let begun = link.partial.take();
-        let mut partial = match (begun, transfer.delivery) {
+        let existing = link.partial.take();
+        let mut partial = match (existing, transfer.delivery) {
             (Some(partial), _) => partial,
-            (None, Some(delivery)) => Partial {
+            (None, Some(delivery)) => PartialTransfer {
                 delivery,
                 format: transfer.format,
                 settled: false,
                 bytes: Vec::new(),
             },
-            (None, None) => return Err(Malformed("a message without a number")),
+            (None, None) => return Err(MalformedAmqp("a message without a number")),
         };
         if transfer.aborted {
             return Ok(None);
         }
         partial.settled |= transfer.settled;
         if partial.bytes.len() + part.len() > MESSAGE_BYTES_MAX {
-            return Err(Malformed("a message that is longer than the link allows"));
+            return Err(MalformedAmqp("a message that is longer than the link allows"));
         }
         partial.bytes.extend_from_slice(part);
         if transfer.more {
@@ -381,10 +381,10 @@ impl<T> Session<T> {
         link.credit = link
             .credit
             .checked_sub(1)
-            .ok_or(Malformed("more messages than the credit allows"))?;
+            .ok_or(MalformedAmqp("more messages than the credit allows"))?;
         link.delivery_count = link.delivery_count.wrapping_add(1);
-        link.unanswered.insert(partial.delivery, partial.bytes.len());
-        Ok(Some(Delivery {
+        link.unsettled_inbound.insert(partial.delivery, partial.bytes.len());
+        Ok(Some(IncomingDelivery {
             handle,
             id: partial.delivery,
             settled: partial.settled,
@@ -394,20 +394,20 @@ impl<T> Session<T> {
     }
 
     /// Bytes of messages that have not come whole, or are not answered yet.
-    pub fn held_bytes(&self) -> usize {
-        let of = |link: &Link<T>| {
+    pub fn buffered_bytes(&self) -> usize {
+        let of = |link: &AmqpLink<T>| {
             let partial = link.partial.as_ref().map_or(0, |partial| partial.bytes.len());
-            partial + link.unanswered.values().sum::<usize>()
+            partial + link.unsettled_inbound.values().sum::<usize>()
         };
         self.links.values().map(of).sum()
     }
 
     /// Answers a client's message. `state`: what became of it; `None`: the client settled it itself.
-    pub fn answer(&mut self, out: &mut Vec<u8>, handle: u32, id: u32, state: Option<Value>) {
+    pub fn settle(&mut self, out: &mut Vec<u8>, handle: u32, id: u32, state: Option<AmqpValue>) {
         let Some(link) = self.links.get_mut(&handle) else {
             return;
         };
-        link.unanswered.remove(&id);
+        link.unsettled_inbound.remove(&id);
         if let Some(state) = state {
             let disposition = Disposition {
                 by_receiver: true,
@@ -418,23 +418,23 @@ impl<T> Session<T> {
             };
             self.put(out, Performative::Disposition(disposition));
         }
-        self.grant(out, handle);
+        self.replenish_credit(out, handle);
     }
 
     /// What the client says became of messages: each with its link and what it was sent under.
-    pub fn disposed(&mut self, out: &mut Vec<u8>, disposition: &Disposition) -> Vec<(u32, u64)> {
+    pub fn on_disposition(&mut self, out: &mut Vec<u8>, disposition: &Disposition) -> Vec<(u32, u64)> {
         if !disposition.by_receiver {
             return Vec::new();
         }
         let (first, last) = (disposition.first, disposition.last.unwrap_or(disposition.first));
         if !disposition.settled && !disposition.state.is_null() {
             // It waits for us to forget the delivery first.
-            let answer = Disposition {
+            let response = Disposition {
                 by_receiver: false,
                 settled: true,
                 ..disposition.clone()
             };
-            self.put(out, Performative::Disposition(answer));
+            self.put(out, Performative::Disposition(response));
         }
         let ids: Vec<u32> = match first <= last {
             true => self.unsettled.range(first..=last).map(|(id, _)| *id).collect(),
@@ -444,21 +444,21 @@ impl<T> Session<T> {
     }
 }
 
-pub fn accepted() -> Value {
+pub fn accepted() -> AmqpValue {
     described(ACCEPTED, Vec::new())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Reader;
+    use crate::wire::AmqpReader;
 
-    fn session() -> (Session<()>, Vec<u8>) {
-        let begin = Begin {
+    fn session() -> (AmqpSession<()>, Vec<u8>) {
+        let begin = BeginFrame {
             incoming_window: 100,
-            ..Begin::default()
+            ..BeginFrame::default()
         };
-        (Session::new(0, &begin), Vec::new())
+        (AmqpSession::new(0, &begin), Vec::new())
     }
 
     fn attach(handle: u32, receives: bool) -> Attach {
@@ -469,43 +469,47 @@ mod tests {
         }
     }
 
-    fn told(out: &mut Vec<u8>) -> Vec<(Performative, Vec<u8>)> {
+    fn take_frames(out: &mut Vec<u8>) -> Vec<(Performative, Vec<u8>)> {
         std::iter::from_fn(|| {
-            let frame = Frame::take(out, 1 << 20).unwrap()?;
-            let mut reader = Reader::new(&frame.body);
+            let frame = AmqpFrame::take(out, 1 << 20).unwrap()?;
+            let mut reader = AmqpReader::new(&frame.body);
             let performative = Performative::read(&mut reader).unwrap();
             Some((performative, reader.rest().to_vec()))
         })
         .collect()
     }
 
-    fn credit(session: &mut Session<()>, out: &mut Vec<u8>, credit: u32, drain: bool) {
-        let flow = Flow {
+    fn credit(session: &mut AmqpSession<()>, out: &mut Vec<u8>, credit: u32, drain: bool) {
+        let flow = FlowFrame {
             next_incoming: Some(session.next_outgoing),
             incoming_window: 100,
             handle: Some(1),
             delivery_count: Some(session.links[&1].delivery_count),
             credit: Some(credit),
             drain,
-            ..Flow::default()
+            ..FlowFrame::default()
         };
-        session.flowed(out, &flow);
+        session.on_flow(out, &flow);
         session.pump(out, 264);
     }
 
     #[test]
-    fn messages_wait_for_credit_and_are_cut_into_frames() {
+    fn messages_wait_for_credit_and_are_split() {
         let (mut session, mut out) = session();
-        session.attached(&mut out, &attach(1, true), ());
+        session.accept_attach(&mut out, &attach(1, true), ());
         let message: Vec<u8> = (0..=255).cycle().take(500).collect();
         for token in [Some(7), None] {
             let message = message.clone();
-            session.links.get_mut(&1).unwrap().send(Outgoing { message, token });
+            session
+                .links
+                .get_mut(&1)
+                .unwrap()
+                .send(OutgoingDelivery { message, token });
         }
         session.pump(&mut out, 264);
-        assert_eq!(told(&mut out).len(), 1, "only the attach");
+        assert_eq!(take_frames(&mut out).len(), 1, "only the attach");
         credit(&mut session, &mut out, 1, false);
-        let parts = told(&mut out);
+        let parts = take_frames(&mut out);
         assert_eq!(parts.len(), 3);
         assert_eq!(
             parts.iter().flat_map(|(_, part)| part.clone()).collect::<Vec<_>>(),
@@ -521,54 +525,54 @@ mod tests {
             settled: true,
             ..Disposition::default()
         };
-        assert_eq!(session.disposed(&mut out, &disposition), [(1, 7)]);
-        assert_eq!(session.disposed(&mut out, &disposition), []);
+        assert_eq!(session.on_disposition(&mut out, &disposition), [(1, 7)]);
+        assert_eq!(session.on_disposition(&mut out, &disposition), []);
         credit(&mut session, &mut out, 10, true);
-        let drained = told(&mut out);
+        let drained = take_frames(&mut out);
         assert_eq!(
             drained.len(),
             4,
             "the second message, and the credit that is given back"
         );
-        assert_eq!(session.links[&1].room(), 0);
+        assert_eq!(session.links[&1].available_credit(), 0);
     }
 
     #[test]
-    fn a_client_sends_as_much_as_it_may() {
+    fn inbound_credit_and_size_are_enforced() {
         let (mut session, mut out) = session();
-        session.attached(&mut out, &attach(1, false), ());
+        session.accept_attach(&mut out, &attach(1, false), ());
         let transfer = |delivery, more| Transfer {
             handle: 1,
             delivery,
             more,
             ..Transfer::default()
         };
-        assert_eq!(session.transferred(&mut out, transfer(Some(0), true), b"a"), Ok(None));
-        let whole = session
-            .transferred(&mut out, transfer(None, false), b"b")
+        assert_eq!(session.on_transfer(&mut out, transfer(Some(0), true), b"a"), Ok(None));
+        let complete = session
+            .on_transfer(&mut out, transfer(None, false), b"b")
             .unwrap()
             .unwrap();
-        assert_eq!((whole.id, &whole.bytes[..]), (0, &b"ab"[..]));
+        assert_eq!((complete.id, &complete.bytes[..]), (0, &b"ab"[..]));
         for id in 1..CREDIT {
-            assert!(session.transferred(&mut out, transfer(Some(id), false), b"").is_ok());
+            assert!(session.on_transfer(&mut out, transfer(Some(id), false), b"").is_ok());
         }
         assert!(session
-            .transferred(&mut out, transfer(Some(CREDIT), false), b"")
+            .on_transfer(&mut out, transfer(Some(CREDIT), false), b"")
             .is_err());
         out.clear();
         for id in 0..CREDIT {
-            session.answer(&mut out, 1, id, Some(accepted()));
+            session.settle(&mut out, 1, id, Some(accepted()));
         }
-        let flows = told(&mut out)
+        let flows = take_frames(&mut out)
             .into_iter()
-            .filter(|(told, _)| matches!(told, Performative::Flow(_)));
+            .filter(|(performative, _)| matches!(performative, Performative::FlowFrame(_)));
         assert!(flows.count() >= 1, "there is credit again");
         assert!(session
-            .transferred(&mut out, transfer(Some(CREDIT), false), b"")
+            .on_transfer(&mut out, transfer(Some(CREDIT), false), b"")
             .is_ok());
         let large = vec![0; MESSAGE_BYTES_MAX + 1];
         assert!(session
-            .transferred(&mut out, transfer(Some(200), false), &large)
+            .on_transfer(&mut out, transfer(Some(200), false), &large)
             .is_err());
     }
 }

@@ -2,66 +2,71 @@
 
 use std::time::Duration;
 
-use actors::audit::By;
-use actors::device::{Answer, Command, Message as ToDevice};
+use actors::audit::AuditOrigin;
+use actors::device::{CloudToDeviceMessage as ToDevice, Command, CommandResponse};
 use actors::id::DeviceKey;
 use actors::ports::CallError;
 use node_base::access::operation::Operation;
 use node_base::clock::now;
 
-use super::address::{self, Address, Part};
-use super::client::{At, Client, Note};
+use super::address::{self, AmqpAddress, AmqpDeviceEndpoint};
+use super::client::{AmqpClient, AmqpCompletion, AmqpLinkId};
 use super::wire::performative::Error;
-use super::wire::{Message, Value};
+use super::wire::{AmqpMessage, AmqpValue};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-impl Client {
+impl AmqpClient {
     /// Who asks, for the audit log.
-    pub fn by(&self, what: &str) -> By {
-        By {
+    pub fn audit_origin(&self, operation: &str) -> AuditOrigin {
+        AuditOrigin {
             who: self
                 .grants
                 .last()
-                .map_or_else(|| "nobody".to_owned(), |grant| grant.signed.who()),
-            from: self.way.peer.ip().to_canonical().to_string(),
+                .map_or_else(|| "nobody".to_owned(), |grant| grant.principal.principal_name()),
+            from: self.peer_info.peer.ip().to_canonical().to_string(),
             node: self.shared.backend.node(),
-            what: what.to_owned(),
-            ..By::default()
+            what: operation.to_owned(),
+            ..AuditOrigin::default()
         }
     }
 
-    pub fn send_to_device(&mut self, (at, address): (At, &str), (id, settled): (u32, bool), message: Message) {
+    pub fn send_to_device(
+        &mut self,
+        (at, address): (AmqpLinkId, &str),
+        (id, settled): (u32, bool),
+        message: AmqpMessage,
+    ) {
         let prepared = self.authorize(address, Operation::SendMessage).and_then(|reader| {
             let (device, command) = prepare(message)?;
             let device = DeviceKey::new(reader.tenant, super::client::device_id(&device)?);
-            Ok((reader.who(), device, command))
+            Ok((reader.principal_name(), device, command))
         });
         let (who, device, command) = match prepared {
             Ok(prepared) => prepared,
-            Err(error) => return self.done(at, (id, settled), Err(error)),
+            Err(error) => return self.settle(at, (id, settled), Err(error)),
         };
         let command = Command::Audited {
-            by: Box::new(By {
+            by: Box::new(AuditOrigin {
                 who,
-                ..self.by("AMQP /messages/devicebound")
+                ..self.audit_origin("AMQP /messages/devicebound")
             }),
             command: Box::new(command),
         };
         let backend = self.shared.backend.clone();
-        self.notes.push(Box::pin(async move {
+        self.completions.push(Box::pin(async move {
             let result = match backend.call(&device, command, DEADLINE).await {
                 Ok(reply) => match reply.answer {
-                    Answer::Refused(refusal) => Err(refused(&refusal)),
+                    CommandResponse::Refused(refusal) => Err(rejection_error(&refusal)),
                     _ => Ok(()),
                 },
-                Err(CallError::Refused(refusal)) => Err(refused(&refusal)),
+                Err(CallError::Refused(refusal)) => Err(rejection_error(&refusal)),
                 Err(_) => Err(Error::new(
                     "com.microsoft:timeout",
                     "it is not certain whether the message was queued; send it again with its message id",
                 )),
             };
-            Note::Done {
+            AmqpCompletion::Settled {
                 at,
                 id,
                 settled,
@@ -72,7 +77,7 @@ impl Client {
 }
 
 /// In the words that Azure's SDKs turn into errors of their own.
-fn refused(refusal: &actors::device::Refusal) -> Error {
+fn rejection_error(refusal: &actors::device::Refusal) -> Error {
     use actors::device::Refusal;
     let condition = match refusal {
         Refusal::NotRegistered => "amqp:not-found",
@@ -83,12 +88,12 @@ fn refused(refusal: &actors::device::Refusal) -> Error {
 }
 
 /// The device that is meant, and what its queue gets.
-fn prepare(message: Message) -> Result<(String, Command), Error> {
+fn prepare(message: AmqpMessage) -> Result<(String, Command), Error> {
     let properties = message.properties;
     let to = properties.to.as_deref().unwrap_or_default();
-    let Ok(Address::Device(device, Part::Messages)) = address::parse(to) else {
-        let why = format!("a message is for /devices/ID/messages/devicebound, not {to:?}");
-        return Err(Error::new("amqp:not-found", why));
+    let Ok(AmqpAddress::Device(device, AmqpDeviceEndpoint::Messages)) = address::parse(to) else {
+        let reason = format!("a message is for /devices/ID/messages/devicebound, not {to:?}");
+        return Err(Error::new("amqp:not-found", reason));
     };
     let ttl_secs = match properties.expires_at {
         None | Some(0) => None,
@@ -100,23 +105,25 @@ fn prepare(message: Message) -> Result<(String, Command), Error> {
             Some(u32::try_from(left.div_ceil(1000)).unwrap_or(u32::MAX))
         }
     };
-    let id = properties.message_id.told().filter(|id| !id.is_empty());
+    let id = properties.message_id.to_text().filter(|id| !id.is_empty());
     let system = [
-        ("$.cid", properties.correlation_id.told()),
-        ("$.uid", properties.user_id.told()),
+        ("$.cid", properties.correlation_id.to_text()),
+        ("$.uid", properties.user_id.to_text()),
         ("$.ce", properties.content_encoding),
     ];
     let system = system
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    let own = message.application.into_iter();
-    let own = own.filter_map(|(name, value): (Value, Value)| Some((name.told()?, value.told().unwrap_or_default())));
+    let application = message.application.into_iter();
+    let application = application.filter_map(|(name, value): (AmqpValue, AmqpValue)| {
+        Some((name.to_text()?, value.to_text().unwrap_or_default()))
+    });
     let body = message.body.into_bytes();
     let body = body.map_err(|error| Error::new("amqp:decode-error", error.to_string()))?;
     let message = ToDevice {
         id: id.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())),
         content_type: properties.content_type,
-        properties: system.chain(own).collect(),
+        properties: system.chain(application).collect(),
         body,
     };
     let message = Box::new(message);
@@ -126,24 +133,24 @@ fn prepare(message: Message) -> Result<(String, Command), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{Body, Properties};
+    use crate::wire::{AmqpBody, AmqpProperties};
 
-    fn message(to: &str) -> Message {
-        Message {
-            properties: Properties {
+    fn message(to: &str) -> AmqpMessage {
+        AmqpMessage {
+            properties: AmqpProperties {
                 to: Some(to.into()),
-                message_id: Value::text("m-1"),
-                correlation_id: Value::Ulong(7),
-                ..Properties::default()
+                message_id: AmqpValue::text("m-1"),
+                correlation_id: AmqpValue::Ulong(7),
+                ..AmqpProperties::default()
             },
-            application: vec![(Value::text("iothub-ack"), Value::text("full"))],
-            body: Body::Data(b"on".to_vec()),
-            ..Message::default()
+            application: vec![(AmqpValue::text("iothub-ack"), AmqpValue::text("full"))],
+            body: AmqpBody::Data(b"on".to_vec()),
+            ..AmqpMessage::default()
         }
     }
 
     #[test]
-    fn a_message_goes_to_the_device_that_it_names() {
+    fn message_is_queued_for_the_addressed_device() {
         let (device, command) = prepare(message("/devices/Lamp/messages/deviceBound")).expect("lawful");
         let Command::EnqueueMessage { message, ttl_secs } = command else {
             panic!("{command:?}");
@@ -154,10 +161,10 @@ mod tests {
             message.properties,
             expected.map(|(name, value)| (name.into(), value.into()))
         );
-        assert!(prepare(message_to_nobody()).is_err());
+        assert!(prepare(message_without_device()).is_err());
     }
 
-    fn message_to_nobody() -> Message {
+    fn message_without_device() -> AmqpMessage {
         message("/messages/devicebound")
     }
 }

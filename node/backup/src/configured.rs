@@ -1,20 +1,21 @@
 //! What the section `backup` of a node's configuration means to a depot and a keeper.
 
 use node_base::config::NodeConfig;
-use node_base::identity::Mode;
+use node_base::identity::SecurityMode;
 
-use crate::settings::{DepotSettings, KeeperSettings, S3Settings, Secret};
+use crate::settings::{BackupWriterSettings, BlobStoreSettings, RedactedString, S3Settings};
 
 /// Beside the data: what waits for a depot that takes nothing.
 const SPOOL: &str = "backup";
 
 /// `None`: the node makes no backups.
-pub fn depot(config: &NodeConfig) -> Option<DepotSettings> {
-    let place = config.backup.depot.as_ref()?;
+pub fn store_settings(config: &NodeConfig) -> Option<BlobStoreSettings> {
+    let location = config.backup.url.as_ref()?;
     let store = &config.backup.store;
-    let text = |secret: &cluster::config::Secret| Secret(String::from_utf8_lossy(&secret.0).into_owned());
-    Some(DepotSettings {
-        place: place.to_string(),
+    let text =
+        |secret: &cluster::config::ClusterSecret| RedactedString(String::from_utf8_lossy(&secret.0).into_owned());
+    Some(BlobStoreSettings {
+        location: location.to_string(),
         s3: S3Settings {
             endpoint: store.endpoint.as_ref().map(ToString::to_string),
             region: store.region.clone(),
@@ -22,21 +23,21 @@ pub fn depot(config: &NodeConfig) -> Option<DepotSettings> {
             secret_access_key: store.secret_access_key.as_ref().map(text),
             session_token: None,
             ca_file: store.ca_file.clone(),
-            allow_http: config.security.mode == Mode::Development,
+            allow_http: config.security.mode == SecurityMode::Development,
             virtual_hosted: false,
         },
     })
 }
 
-pub fn keeper(config: &NodeConfig) -> KeeperSettings {
+pub fn writer_settings(config: &NodeConfig) -> BackupWriterSettings {
     let backup = &config.backup;
     let root_keys = config.security.keyring.iter().flat_map(|keyring| keyring.ids());
-    KeeperSettings {
+    BackupWriterSettings {
         interval: backup.interval,
-        keep: backup.keep,
+        retention: backup.retention,
         spool_dir: config.node.data_dir.join(SPOOL),
         spool_bytes_max: backup.spool_bytes,
-        base_bytes_per_second: backup.rate_bytes,
+        full_backup_bytes_per_second: backup.rate_bytes,
         ancestors: ancestors(config),
         root_keys: root_keys.map(|id| id.to_string()).collect(),
         ignore_other_clusters: backup.ignore_other_clusters,

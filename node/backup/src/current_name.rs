@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::layout::History;
+use crate::layout::BackupHistory;
 
 /// Hidden, so that every release ignores it when it opens the directory.
 pub const FILE: &str = ".backup-name";
@@ -19,6 +19,6 @@ pub fn read(data_dir: &Path) -> Option<String> {
 
 /// # Errors
 /// The disk failed.
-pub fn write(data_dir: &Path, history: &History) -> io::Result<()> {
+pub fn write(data_dir: &Path, history: &BackupHistory) -> io::Result<()> {
     fs::write(data_dir.join(FILE), format!("{}\n", history.folder))
 }

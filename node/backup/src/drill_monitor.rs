@@ -13,9 +13,9 @@ use node_base::clock;
 use node_base::observe::metrics::names;
 use tokio::time::{sleep, timeout};
 
-use crate::depot::DepotError;
+use crate::blob_store::BlobStoreError;
 use crate::drills::{self, DrillReport};
-use crate::{current_name, pending_drill, Service};
+use crate::{current_name, pending_drill, BackupService};
 
 const HOUR_MS: u64 = 3_600 * 1_000;
 /// The first drill runs when the backup is this old.
@@ -129,13 +129,13 @@ impl DrillMonitor {
 }
 
 /// Keeps the service's drill status and metrics up to date. Never returns.
-pub async fn run(service: &Service, data_dir: &Path, (period, backup_interval): (Option<Duration>, Duration)) {
+pub async fn run(service: &BackupService, data_dir: &Path, (period, backup_interval): (Option<Duration>, Duration)) {
     lock(&service.drills.status).period = period;
     service.drills.status().export(clock::now());
     service.drills.data_dir.get_or_init(|| data_dir.to_owned());
     let (refresh_interval, mut refreshed) = (REFRESH_MAX.min(backup_interval * 3), Instant::now());
     let history = loop {
-        match service.of_history() {
+        match service.store_and_history() {
             Ok((_, history)) => break history,
             Err(_) => sleep(STARTUP_POLL).await,
         }
@@ -156,7 +156,7 @@ pub async fn run(service: &Service, data_dir: &Path, (period, backup_interval): 
 }
 
 /// Reads the newest reports. If the store fails, the status ages and the backup's own alert names the cause.
-pub async fn refresh(service: &Service) {
+pub async fn refresh(service: &BackupService) {
     let pending = service.drills.read_pending().await;
     match (timeout(STORE_TIMEOUT, synchronize(service)).await, pending) {
         (Ok(Ok(())), Some(stored)) => service.drills.remove_pending(stored).await,
@@ -166,21 +166,21 @@ pub async fn refresh(service: &Service) {
     service.drills.status().export(clock::now());
 }
 
-async fn synchronize(service: &Service) -> Result<(), DepotError> {
+async fn synchronize(service: &BackupService) -> Result<(), BlobStoreError> {
     let monitor = &service.drills;
-    let (depot, history) = service.of_history()?;
-    let (last, last_passed) = drills::last(depot, &history).await?;
+    let (store, history) = service.store_and_history()?;
+    let (last, last_passed) = drills::last(store, &history).await?;
     for report in last.iter().chain(&last_passed) {
         lock(&monitor.status).add(report);
     }
     let status = monitor.status();
     if status.last_passed.is_none() && status.backup_since.is_none() {
-        let oldest = service.overview().await.depot?.oldest;
+        let oldest = service.overview().await.store?.oldest;
         lock(&monitor.status).backup_since = oldest;
     }
     let unsaved = lock(&monitor.unsaved).clone();
     if let Some(report) = unsaved {
-        drills::write(depot, &history, &report).await?;
+        drills::write(store, &history, &report).await?;
         lock(&monitor.unsaved).take_if(|unsaved| *unsaved == report);
     }
     Ok(())

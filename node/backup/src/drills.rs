@@ -3,11 +3,11 @@
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::depot::{Depot, DepotError};
-use crate::layout::History;
+use crate::blob_store::{BlobStore, BlobStoreError};
+use crate::layout::BackupHistory;
 
 /// Documents that are looked at for one that passed.
-const LOOKED_AT_MAX: usize = 20;
+const SCANNED_REPORTS_MAX: usize = 20;
 
 /// One restore on trial.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,23 +31,26 @@ pub struct DrillReport {
 }
 
 /// # Errors
-/// See [`DepotError`].
-pub async fn write(depot: &Depot, history: &History, report: &DrillReport) -> Result<(), DepotError> {
-    depot.put_json(&history.drill(report.at), report).await
+/// See [`BlobStoreError`].
+pub async fn write(store: &BlobStore, history: &BackupHistory, report: &DrillReport) -> Result<(), BlobStoreError> {
+    store.put_json(&history.drill(report.at), report).await
 }
 
 /// The last drill, and the last one that passed.
 ///
 /// # Errors
-/// See [`DepotError`].
-pub async fn last(depot: &Depot, history: &History) -> Result<(Option<DrillReport>, Option<DrillReport>), DepotError> {
-    let listed = depot.list(&history.drills()).await?;
+/// See [`BlobStoreError`].
+pub async fn last(
+    store: &BlobStore,
+    history: &BackupHistory,
+) -> Result<(Option<DrillReport>, Option<DrillReport>), BlobStoreError> {
+    let listed = store.list(&history.drills()).await?;
     let mut last = None;
-    for listed in listed.iter().rev().take(LOOKED_AT_MAX) {
-        let report = match depot.get_json::<DrillReport>(&listed.name).await {
+    for listed in listed.iter().rev().take(SCANNED_REPORTS_MAX) {
+        let report = match store.get_json::<DrillReport>(&listed.name).await {
             Ok(Some(report)) => report,
             // A damaged report proves nothing, and must not hide the others.
-            Ok(None) | Err(DepotError::Damaged { .. }) => continue,
+            Ok(None) | Err(BlobStoreError::Damaged { .. }) => continue,
             Err(error) => return Err(error),
         };
         let passed = report.passed.then(|| report.clone());
@@ -62,32 +65,32 @@ pub async fn last(depot: &Depot, history: &History) -> Result<(Option<DrillRepor
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::DepotSettings;
+    use crate::settings::BlobStoreSettings;
 
     #[tokio::test]
-    async fn the_last_drill_and_the_last_that_passed_are_found() {
+    async fn finds_latest_and_latest_passed_drill() {
         let dir = tempfile::tempdir().unwrap();
-        let place = dir.path().to_str().unwrap().to_owned();
-        let depot = Depot::open(&DepotSettings {
-            place,
-            ..DepotSettings::default()
+        let location = dir.path().to_str().unwrap().to_owned();
+        let store = BlobStore::open(&BlobStoreSettings {
+            location,
+            ..BlobStoreSettings::default()
         })
         .unwrap();
-        let history = History::named("plant-0a1b2c3d");
-        assert_eq!(last(&depot, &history).await.unwrap(), (None, None));
+        let history = BackupHistory::named("plant-0a1b2c3d");
+        assert_eq!(last(&store, &history).await.unwrap(), (None, None));
         for (at, passed) in [(1_000, true), (3_000, false), (2_000, true)] {
             let report = DrillReport {
                 at: Timestamp(at),
                 passed,
                 ..DrillReport::default()
             };
-            write(&depot, &history, &report).await.unwrap();
+            write(&store, &history, &report).await.unwrap();
         }
-        depot
+        store
             .put(&history.drill(Timestamp(4_000)), vec!["{".into()])
             .await
             .unwrap();
-        let (newest, passed) = last(&depot, &history).await.unwrap();
+        let (newest, passed) = last(&store, &history).await.unwrap();
         assert_eq!(newest.map(|report| report.at), Some(Timestamp(3_000)));
         assert_eq!(passed.map(|report| report.at), Some(Timestamp(2_000)));
     }

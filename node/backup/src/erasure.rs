@@ -6,9 +6,9 @@ use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::depot::{Depot, DepotError};
-use crate::layout::{time_of, time_text, History};
-use crate::library::histories;
+use crate::blob_store::{BlobStore, BlobStoreError};
+use crate::inventory::histories;
+use crate::layout::{parse_time, time_text, BackupHistory};
 use crate::lineage::{are_related, last_write, unless_foreign, Lineage};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,8 +33,8 @@ fn file_name(device: &DeviceKey, at: Timestamp) -> String {
 }
 
 /// The name of an erasure record in the store.
-pub(crate) fn object_name(history: &History, device: &DeviceKey, at: Timestamp) -> String {
-    format!("{}/{}", history.erased_all(), file_name(device, at))
+pub(crate) fn object_name(history: &BackupHistory, device: &DeviceKey, at: Timestamp) -> String {
+    format!("{}/{}", history.erasure_folder(), file_name(device, at))
 }
 
 /// The erasures that apply to one backup.
@@ -43,7 +43,7 @@ pub struct Erasures {
     /// The last erasure of each device.
     pub devices: Vec<(DeviceKey, Timestamp)>,
     /// Records that cannot be read. They still apply: the name of a record holds the time and a hash of the device.
-    pub damaged: Vec<DepotError>,
+    pub damaged: Vec<BlobStoreError>,
     /// The times of erasures that the backup's catalog lists and whose records are missing.
     unrecorded: Vec<Timestamp>,
     /// Why that catalog could not be read.
@@ -95,38 +95,39 @@ impl Erasures {
 /// that have replaced it.
 ///
 /// # Errors
-/// See [`DepotError`]. Without this list nothing may be restored.
-pub async fn erasures(depot: &Depot, history: &History) -> Result<Erasures, DepotError> {
-    let lineage = Lineage::read(depot, history).await?;
-    let last_write = last_write(depot, history).await?;
+/// See [`BlobStoreError`]. Without this list nothing may be restored.
+pub async fn erasures(store: &BlobStore, history: &BackupHistory) -> Result<Erasures, BlobStoreError> {
+    let lineage = Lineage::read(store, history).await?;
+    let last_write = last_write(store, history).await?;
     let mut found = Erasures::default();
     let mut devices: BTreeMap<DeviceKey, Timestamp> = BTreeMap::new();
-    for source in histories(depot, None).await? {
-        let records = unless_foreign(depot.list(&source.erased_all()).await, (history, &source))?;
+    for source in histories(store, None).await? {
+        let records = unless_foreign(store.list(&source.erasure_folder()).await, (history, &source))?;
         let Some(records) = records.filter(|records| !records.is_empty()) else {
             continue;
         };
-        let of_source = Lineage::read(depot, &source).await?;
-        let applies = |of_source: &Lineage, at: Timestamp| {
+        let source_lineage = Lineage::read(store, &source).await?;
+        let applies = |source_lineage: &Lineage, at: Timestamp| {
             source == *history
                 || lineage.descends_from(&source)
-                || are_related((history, &lineage), (&source, of_source)) && of_source.has_replaced(last_write, at)
+                || are_related((history, &lineage), (&source, source_lineage))
+                    && source_lineage.has_replaced(last_write, at)
         };
         for record in records {
-            match depot.get_json::<Erasure>(&record.name).await {
+            match store.get_json::<Erasure>(&record.name).await {
                 Ok(Some(erasure)) => {
-                    let of_source = match of_source.ancestors.is_empty() {
+                    let source_lineage = match source_lineage.ancestors.is_empty() {
                         true => &erasure.lineage,
-                        false => &of_source,
+                        false => &source_lineage,
                     };
-                    if applies(of_source, erasure.at) {
+                    if applies(source_lineage, erasure.at) {
                         let at = devices.entry(erasure.device).or_default();
                         *at = erasure.at.max(*at);
                     }
                 }
                 Ok(None) => {}
-                Err(error @ DepotError::Damaged { .. }) => {
-                    if let Some((at, hash)) = parse_name(&record.name).filter(|(at, _)| applies(&of_source, *at)) {
+                Err(error @ BlobStoreError::Damaged { .. }) => {
+                    if let Some((at, hash)) = parse_name(&record.name).filter(|(at, _)| applies(&source_lineage, *at)) {
                         let last = found.by_hash.entry(hash).or_default();
                         *last = at.max(*last);
                         found.damaged.push(error);
@@ -147,14 +148,14 @@ fn hash(device: &DeviceKey) -> u64 {
 /// The time and the device's hash in the name of a record.
 pub(crate) fn parse_name(object: &str) -> Option<(Timestamp, u64)> {
     let (time, hash) = object.rsplit('/').next()?.strip_suffix(".json")?.split_once('-')?;
-    Some((time_of(time)?, u64::from_str_radix(hash, 16).ok()?))
+    Some((parse_time(time)?, u64::from_str_radix(hash, 16).ok()?))
 }
 
-/// Writes an erasure into the depot at once. A running node has [`crate::keeper::Keeper::erase`].
+/// Writes an erasure into the depot at once. A running node has [`crate::keeper::BackupWriter::erase`].
 ///
 /// # Errors
-/// See [`DepotError`].
-pub async fn erase(depot: &Depot, history: &History, erasure: &Erasure) -> Result<(), DepotError> {
+/// See [`BlobStoreError`].
+pub async fn erase(store: &BlobStore, history: &BackupHistory, erasure: &Erasure) -> Result<(), BlobStoreError> {
     let object = object_name(history, &erasure.device, erasure.at);
-    depot.put_json(&object, erasure).await
+    store.put_json(&object, erasure).await
 }

@@ -16,23 +16,23 @@
 
 use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
-use cluster::backup::Position;
-use cluster::catalog::{Catalog, NodeRecord, Stage};
+use cluster::backup::RaftPosition;
+use cluster::catalog::{Catalog, NodeRecord, NodeStage};
 use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
 /// One cluster from its first start on, until it is restored.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct History {
+pub struct BackupHistory {
     /// Its folder in the depot.
     pub folder: String,
 }
 
-impl History {
+impl BackupHistory {
     /// `None` until the first node has started: were another one taken meanwhile, a new cluster would begin two of them.
-    pub fn of(cluster_id: &str, catalog: &Catalog) -> Option<Self> {
-        let never_came = |node: &&NodeRecord| node.uuid == 0 && node.stage == Stage::Removed;
-        let first = catalog.nodes.values().find(|node| !never_came(node));
+    pub fn from_catalog(cluster_id: &str, catalog: &Catalog) -> Option<Self> {
+        let never_joined = |node: &&NodeRecord| node.uuid == 0 && node.stage == NodeStage::Removed;
+        let first = catalog.nodes.values().find(|node| !never_joined(node));
         let uuid = format!("{:032x}", first.filter(|node| node.uuid != 0)?.uuid);
         Some(Self {
             folder: format!("{cluster_id}-{}", &uuid[..8]),
@@ -46,7 +46,7 @@ impl History {
     }
 
     /// Whether it is one of this cluster's.
-    pub fn is_of(&self, cluster_id: &str) -> bool {
+    pub fn belongs_to(&self, cluster_id: &str) -> bool {
         let rest = self
             .folder
             .strip_prefix(cluster_id)
@@ -78,15 +78,15 @@ impl History {
         format!("{}/log", self.folder)
     }
 
-    pub fn reached_all(&self) -> String {
+    pub fn progress_folder(&self) -> String {
         format!("{}/reached", self.folder)
     }
 
-    pub fn reached(&self, node: NodeId) -> String {
+    pub fn progress_file(&self, node: NodeId) -> String {
         format!("{}/reached/{node}.json", self.folder)
     }
 
-    pub fn erased_all(&self) -> String {
+    pub fn erasure_folder(&self) -> String {
         format!("{}/erased", self.folder)
     }
 
@@ -98,17 +98,17 @@ impl History {
         format!("{}/drills/{}.json", self.folder, time_text(at))
     }
 
-    pub fn wanted(&self) -> String {
+    pub fn full_backup_request(&self) -> String {
         format!("{}/wanted.json", self.folder)
     }
 
-    pub fn base(&self, name: &BaseName) -> String {
-        let BaseName { shard, position, at } = name;
+    pub fn base(&self, name: &FullBackupName) -> String {
+        let FullBackupName { shard, position, at } = name;
         let shard = match *shard {
             ShardId::CATALOG => "catalog".to_owned(),
             ShardId(number) => format!("{number:05}"),
         };
-        let Position { term, index } = position;
+        let RaftPosition { term, index } = position;
         format!(
             "{}/base/{shard}/{index:016}-{term:010}-{}.rows",
             self.folder,
@@ -116,21 +116,21 @@ impl History {
         )
     }
 
-    pub fn log(&self, name: &LogName) -> String {
+    pub fn log(&self, name: &LogObjectName) -> String {
         format!("{}/{}", self.logs(), name.file())
     }
 }
 
 /// What a base's name says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BaseName {
+pub struct FullBackupName {
     pub shard: ShardId,
-    pub position: Position,
+    pub position: RaftPosition,
     /// Nothing in it is younger.
     pub at: Timestamp,
 }
 
-impl BaseName {
+impl FullBackupName {
     pub fn parse(object: &str) -> Option<Self> {
         let mut parts = object.rsplit('/');
         let file = parts.next()?.strip_suffix(".rows")?;
@@ -140,42 +140,42 @@ impl BaseName {
         };
         let mut parts = file.split('-');
         let (index, term) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        let at = time_of(parts.next()?)?;
-        let position = Position { term, index };
+        let at = parse_time(parts.next()?)?;
+        let position = RaftPosition { term, index };
         parts.next().is_none().then_some(Self { shard, position, at })
     }
 }
 
 /// What a log object's name says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogName {
+pub struct LogObjectName {
     /// When it was begun.
-    pub begun: Timestamp,
+    pub started: Timestamp,
     pub node: NodeId,
     pub boot: u64,
     /// Counts those of one run of the node.
     pub number: u64,
 }
 
-impl LogName {
+impl LogObjectName {
     pub fn file(&self) -> String {
         let Self {
-            begun,
+            started,
             node,
             boot,
             number,
         } = self;
-        format!("{}-{node}-{boot}-{number}.log", time_text(*begun))
+        format!("{}-{node}-{boot}-{number}.log", time_text(*started))
     }
 
     pub fn parse(object: &str) -> Option<Self> {
         let file = object.rsplit('/').next()?.strip_suffix(".log")?;
         let mut parts = file.split('-');
-        let begun = time_of(parts.next()?)?;
+        let started = parse_time(parts.next()?)?;
         let mut number = || parts.next()?.parse().ok();
         let (node, boot, count) = (number()?, number()?, number()?);
         parts.next().is_none().then_some(Self {
-            begun,
+            started,
             node,
             boot,
             number: count,
@@ -185,11 +185,11 @@ impl LogName {
 
 /// E.g. `20261123T111602.000Z`.
 pub fn time_text(at: Timestamp) -> String {
-    let text = node_base::stamp::text(at);
+    let text = node_base::rfc3339::text(at);
     text.replace(['-', ':'], "")
 }
 
-pub(crate) fn time_of(text: &str) -> Option<Timestamp> {
+pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
     let format = format_description!("[year][month][day]T[hour][minute][second].[subsecond digits:3]Z");
     let when: OffsetDateTime = PrimitiveDateTime::parse(text, format).ok()?.assume_utc();
     let ms = when.unix_timestamp_nanos() / 1_000_000;
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn a_cluster_has_one_history() {
         let mut catalog = Catalog::default();
-        let mut told = Vec::new();
+        let mut names = Vec::new();
         let invited = NodeRecord {
             uuid: 0,
             boot: 0,
@@ -214,54 +214,58 @@ mod tests {
             http: String::new(),
             peer: String::new(),
             draining: false,
-            stage: Stage::Joining,
+            stage: NodeStage::Joining,
         };
         catalog.nodes.extend((1..=3).map(|node| (node, invited.clone())));
         for node in [2, 1, 3] {
             catalog.nodes.get_mut(&node).unwrap().uuid = u128::from(node) << 124;
-            told.push(History::of("c", &catalog).map(|history| history.folder));
+            names.push(BackupHistory::from_catalog("c", &catalog).map(|history| history.folder));
         }
         let first = Some("c-10000000".to_owned());
-        assert_eq!(told, [None, first.clone(), first]);
+        assert_eq!(names, [None, first.clone(), first]);
         // One that never came and was removed is waited for no longer.
         let gone = catalog.nodes.get_mut(&1).unwrap();
-        (gone.uuid, gone.stage) = (0, Stage::Removed);
-        assert_eq!(History::of("c", &catalog).unwrap().folder, "c-20000000");
+        (gone.uuid, gone.stage) = (0, NodeStage::Removed);
+        assert_eq!(BackupHistory::from_catalog("c", &catalog).unwrap().folder, "c-20000000");
     }
 
     #[test]
-    fn names_say_what_they_were_made_of() {
-        let history = History::named("plant-0a1b2c3d");
-        assert!(history.is_of("plant") && !history.is_of("plan") && !history.is_of("plant-0a1b"));
+    fn object_names_round_trip() {
+        let history = BackupHistory::named("plant-0a1b2c3d");
+        assert!(history.belongs_to("plant") && !history.belongs_to("plan") && !history.belongs_to("plant-0a1b"));
         let at = Timestamp(1_795_000_000_123);
-        let position = Position { term: 3, index: 81_200 };
+        let position = RaftPosition { term: 3, index: 81_200 };
         for shard in [ShardId(7), ShardId(0), ShardId::CATALOG] {
-            let name = BaseName { shard, position, at };
-            assert_eq!(BaseName::parse(&history.base(&name)), Some(name));
+            let name = FullBackupName { shard, position, at };
+            assert_eq!(FullBackupName::parse(&history.base(&name)), Some(name));
         }
-        let name = LogName {
-            begun: at,
+        let name = LogObjectName {
+            started: at,
             node: 2,
             boot: 1_795_000_000_000_001,
             number: 12,
         };
-        assert_eq!(LogName::parse(&history.log(&name)), Some(name));
+        assert_eq!(LogObjectName::parse(&history.log(&name)), Some(name));
         let text = history.log(&name);
         assert_eq!(
             text,
             "plant-0a1b2c3d/log/20261118T110640.123Z-2-1795000000000001-12.log"
         );
         for other in ["", "x.rows", "a/b/c.log", "00007/1-2-20261118T110640.123Z-9.rows"] {
-            assert_eq!((BaseName::parse(other), LogName::parse(other)), (None, None), "{other}");
+            assert_eq!(
+                (FullBackupName::parse(other), LogObjectName::parse(other)),
+                (None, None),
+                "{other}"
+            );
         }
     }
 
     #[test]
     fn names_sort_by_index_and_by_time() {
-        let history = History::named("plant-0a1b2c3d");
+        let history = BackupHistory::named("plant-0a1b2c3d");
         let base = |index, at| {
-            let position = Position { term: 1, index };
-            let name = BaseName {
+            let position = RaftPosition { term: 1, index };
+            let name = FullBackupName {
                 shard: ShardId(1),
                 position,
                 at: Timestamp(at),

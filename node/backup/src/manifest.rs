@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::depot::{Depot, DepotError};
-use crate::layout::History;
+use crate::blob_store::{BlobStore, BlobStoreError};
+use crate::layout::BackupHistory;
 use crate::lineage::Lineage;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,9 +41,9 @@ impl Manifest {
     /// `None`: it is missing or damaged.
     ///
     /// # Errors
-    /// See [`DepotError`].
-    pub async fn read(depot: &Depot, history: &History) -> Result<Option<Self>, DepotError> {
-        depot.get_json_if_valid(&history.manifest()).await
+    /// See [`BlobStoreError`].
+    pub async fn read(store: &BlobStore, history: &BackupHistory) -> Result<Option<Self>, BlobStoreError> {
+        store.get_json_if_valid(&history.manifest()).await
     }
 
     /// Records a loss if every full backup up to `newest_before`, the newest of the previous check, is gone. Drops the

@@ -3,11 +3,11 @@
 use actors::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::depot::{Depot, DepotError};
-use crate::layout::History;
+use crate::blob_store::{BlobStore, BlobStoreError};
+use crate::layout::BackupHistory;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyFile {
+pub struct RootKeyFileInfo {
     pub node: NodeId,
     /// As the node calls it.
     pub file: String,
@@ -16,21 +16,28 @@ pub struct KeyFile {
 }
 
 /// # Errors
-/// See [`DepotError`].
-pub async fn tell(depot: &Depot, history: &History, told: &KeyFile) -> Result<(), DepotError> {
-    depot
-        .put_json(&format!("{}/roots/{}.json", history.folder, told.node), told)
+/// See [`BlobStoreError`].
+pub async fn write_key_file(
+    store: &BlobStore,
+    history: &BackupHistory,
+    key_file: &RootKeyFileInfo,
+) -> Result<(), BlobStoreError> {
+    store
+        .put_json(&format!("{}/roots/{}.json", history.folder, key_file.node), key_file)
         .await
 }
 
 /// What every node told.
 ///
 /// # Errors
-/// See [`DepotError`].
-pub async fn told(depot: &Depot, history: &History) -> Result<Vec<KeyFile>, DepotError> {
+/// See [`BlobStoreError`].
+pub async fn read_key_files(
+    store: &BlobStore,
+    history: &BackupHistory,
+) -> Result<Vec<RootKeyFileInfo>, BlobStoreError> {
     let mut found = Vec::new();
-    for listed in depot.list(&format!("{}/roots", history.folder)).await? {
-        found.extend(depot.get_json_if_valid(&listed.name).await?);
+    for listed in store.list(&format!("{}/roots", history.folder)).await? {
+        found.extend(store.get_json_if_valid(&listed.name).await?);
     }
     Ok(found)
 }

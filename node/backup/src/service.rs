@@ -14,262 +14,270 @@ use metrics::gauge;
 use node_base::observe::metrics::names;
 use tokio::time::{sleep, timeout};
 
-use crate::depot::{Depot, DepotError};
+use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::drill_monitor::DrillMonitor;
 use crate::drills::{self, DrillReport};
 use crate::erasure;
-use crate::keeper::{Groups, Keeper, State, Trouble};
-use crate::layout::{BaseName, History};
-use crate::settings::{DepotSettings, KeeperSettings};
-use crate::{reached, wanted};
+use crate::layout::{BackupHistory, FullBackupName};
+use crate::settings::{BackupWriterSettings, BlobStoreSettings};
+use crate::writer::{BackupShardSource, BackupStoreFailure, BackupWriter, BackupWriterStatus};
+use crate::{full_backup_request, progress_file};
 
 /// For what is read of the depot while a person waits.
-const DEADLINE: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Between attempts to open a depot.
-const OPEN_AGAIN: Duration = Duration::from_secs(10);
+const OPEN_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A node's keeper, from the moment on that the depot could be opened, and the depot as those see it who ask.
-pub struct Service {
+pub struct BackupService {
     pub drills: DrillMonitor,
-    place: String,
+    location: String,
     interval: Duration,
-    keep: Duration,
-    opened: OnceLock<Opened>,
+    retention: Duration,
+    running: OnceLock<RunningBackup>,
     /// Why there is no keeper yet.
-    trouble: Mutex<Option<Trouble>>,
+    failure: Mutex<Option<BackupStoreFailure>>,
     faults: Arc<Faults>,
 }
 
-struct Opened {
-    keeper: Keeper,
+struct RunningBackup {
+    writer: BackupWriter,
     /// Of its own: the keeper's belongs to the keeper's thread.
-    depot: Depot,
+    store: BlobStore,
 }
 
-impl fmt::Debug for Service {
+impl fmt::Debug for BackupService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Service").field(&self.place).finish()
+        f.debug_tuple("Service").field(&self.location).finish()
     }
 }
 
 /// How the backup of a cluster is.
 #[derive(Clone, Debug)]
-pub struct Overview {
-    pub state: State,
+pub struct BackupOverview {
+    pub state: BackupWriterStatus,
     /// From one writing of what is new to the next.
     pub interval: Duration,
     /// The retention period.
-    pub keep: Duration,
-    pub depot: Result<Found, DepotError>,
+    pub retention: Duration,
+    pub store: Result<BackupStoreStatus, BlobStoreError>,
 }
 
 /// What lies in the depot, beside what the keeper knows.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct BackupStoreStatus {
     /// The oldest moment for which every shard has a base.
     pub oldest: Option<Timestamp>,
     /// Since when no shard has needed a new full backup because of a gap.
     pub continuous_since: Option<Timestamp>,
-    pub bases: Option<Bases>,
+    pub full_backups: Option<FullBackupProgress>,
     pub last_drill: Option<DrillReport>,
     pub last_passed: Option<DrillReport>,
 }
 
 /// New bases that somebody wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bases {
+pub struct FullBackupProgress {
     pub since: Timestamp,
     pub done: usize,
     pub total: usize,
 }
 
-impl Service {
+impl BackupService {
     /// `faults`: what drills may do to the depot as this node sees it.
-    pub fn new(depot: &DepotSettings, keeper: &KeeperSettings, faults: Arc<Faults>) -> Self {
+    pub fn new(store: &BlobStoreSettings, writer: &BackupWriterSettings, faults: Arc<Faults>) -> Self {
         Self {
             drills: DrillMonitor::default(),
-            place: depot.place.clone(),
-            interval: keeper.interval,
-            keep: keeper.keep,
-            opened: OnceLock::new(),
-            trouble: Mutex::new(None),
+            location: store.location.clone(),
+            interval: writer.interval,
+            retention: writer.retention,
+            running: OnceLock::new(),
+            failure: Mutex::new(None),
             faults,
         }
     }
 
     /// Starts the keeper; returns once that is done.
-    pub async fn start(&self, groups: Arc<dyn Groups>, depot: DepotSettings, keeper: KeeperSettings) {
+    pub async fn start(
+        &self,
+        groups: Arc<dyn BackupShardSource>,
+        store: BlobStoreSettings,
+        writer: BackupWriterSettings,
+    ) {
         gauge!(names::BACKUP_RESTORABLE_AGE).set(f64::INFINITY);
         loop {
-            let (groups, depot, keeper) = (groups.clone(), depot.clone(), keeper.clone());
+            let (groups, store, writer) = (groups.clone(), store.clone(), writer.clone());
             let (now, faults) = (groups.now(), self.faults.clone());
             // Directories may be on disks that take their time.
-            let opened = tokio::task::spawn_blocking(move || Opened::new(groups, (&depot, &faults), keeper)).await;
-            let error = match opened {
-                Ok(Ok(opened)) => {
-                    *self.trouble() = None;
+            let running =
+                tokio::task::spawn_blocking(move || RunningBackup::new(groups, (&store, &faults), writer)).await;
+            let error = match running {
+                Ok(Ok(running)) => {
+                    *self.failure() = None;
                     // There is one start.
-                    let _ = self.opened.set(opened);
+                    let _ = self.running.set(running);
                     return;
                 }
                 Ok(Err(error)) => error,
                 Err(panic) => panic.to_string(),
             };
-            let before = self.trouble().take();
+            let before = self.failure().take();
             if before.as_ref().is_none_or(|before| before.error != error) {
-                tracing::warn!(error, place = self.place, "no backup is made; trying again");
+                tracing::warn!(error, place = self.location, "no backup is made; trying again");
             }
             let since = before.map_or(now, |before| before.since);
-            *self.trouble() = Some(Trouble { since, error });
-            sleep(OPEN_AGAIN).await;
+            *self.failure() = Some(BackupStoreFailure { since, error });
+            sleep(OPEN_RETRY_INTERVAL).await;
         }
     }
 
-    pub async fn overview(&self) -> Overview {
-        let Some(Opened { keeper, .. }) = self.opened.get() else {
-            return Overview {
-                state: State {
-                    place: self.place.clone(),
+    pub async fn overview(&self) -> BackupOverview {
+        let Some(RunningBackup { writer, .. }) = self.running.get() else {
+            return BackupOverview {
+                state: BackupWriterStatus {
+                    location: self.location.clone(),
                     history: None,
                     restorable: None,
-                    looked: None,
-                    trouble: self.trouble().clone(),
+                    last_polled: None,
+                    failure: self.failure().clone(),
                     problems: Vec::new(),
                     objects: 0,
                     bytes: 0,
                     spool_bytes: 0,
                 },
                 interval: self.interval,
-                keep: self.keep,
-                depot: Ok(Found::default()),
+                retention: self.retention,
+                store: Ok(BackupStoreStatus::default()),
             };
         };
-        let state = keeper.state();
-        let depot = match self.of_history() {
-            Ok((depot, history)) => within(find(depot, &history)).await,
+        let state = writer.state();
+        let store = match self.store_and_history() {
+            Ok((store, history)) => with_timeout(read_store_status(store, &history)).await,
             // It has just begun.
-            Err(_) => Ok(Found::default()),
+            Err(_) => Ok(BackupStoreStatus::default()),
         };
-        Overview {
+        BackupOverview {
             state,
             interval: self.interval,
-            keep: self.keep,
-            depot,
+            retention: self.retention,
+            store,
         }
     }
 
     /// Every shard shall have a new base from `now` on.
     ///
     /// # Errors
-    /// See [`DepotError`]; nobody was asked then.
-    pub async fn want(&self, now: Timestamp) -> Result<(), DepotError> {
-        let (depot, history) = self.of_history()?;
-        within(wanted::want(depot, &history, now)).await
+    /// See [`BlobStoreError`]; nobody was asked then.
+    pub async fn request_full_backups(&self, now: Timestamp) -> Result<(), BlobStoreError> {
+        let (store, history) = self.store_and_history()?;
+        with_timeout(full_backup_request::submit(store, &history, now)).await
     }
 
     /// Whoever restores finds that the device is erased. Returns once this lies in the depot.
     ///
     /// # Errors
-    /// `Kept`: it lies on this node's disk, and is sent as soon as the depot answers.
-    pub async fn erase(&self, device: DeviceKey, at: Timestamp) -> Result<(), NotErased> {
-        let written = match (self.of_history(), self.opened.get()) {
-            (Ok((depot, history)), Some(opened)) => {
-                within(erasure::erase(
-                    depot,
+    /// `Spooled`: it lies on this node's disk, and is sent as soon as the depot answers.
+    pub async fn erase(&self, device: DeviceKey, at: Timestamp) -> Result<(), ErasureRecordError> {
+        let written = match (self.store_and_history(), self.running.get()) {
+            (Ok((store, history)), Some(running)) => {
+                with_timeout(erasure::erase(
+                    store,
                     &history,
-                    &opened.keeper.erasure(device.clone(), at),
+                    &running.writer.erasure(device.clone(), at),
                 ))
                 .await
             }
-            (result, _) => Err(result.err().unwrap_or_else(|| DepotError::Unreachable(just_begun()))),
+            (result, _) => Err(result
+                .err()
+                .unwrap_or_else(|| BlobStoreError::Unreachable(still_starting()))),
         };
-        if let Some(opened) = self.opened.get() {
-            opened.keeper.replicate_erasure(device.clone(), at).await;
+        if let Some(running) = self.running.get() {
+            running.writer.replicate_erasure(device.clone(), at).await;
         }
         let Err(error) = written else { return Ok(()) };
-        let kept = match self.opened.get() {
-            Some(opened) => opened.keeper.erase(device, at),
+        let spooled = match self.running.get() {
+            Some(running) => running.writer.erase(device, at),
             None => Err(std::io::ErrorKind::NotConnected.into()),
         };
-        match kept {
-            Ok(()) => Err(NotErased::Kept(error)),
-            Err(disk) => Err(NotErased::Lost(error, disk)),
+        match spooled {
+            Ok(()) => Err(ErasureRecordError::Spooled(error)),
+            Err(disk) => Err(ErasureRecordError::Lost(error, disk)),
         }
     }
 
     /// The backups that the cluster descends from, as far as this node knows them.
     pub fn ancestors(&self) -> Vec<String> {
-        let lineage = self.opened.get().map(|opened| opened.keeper.lineage());
+        let lineage = self.running.get().map(|running| running.writer.lineage());
         lineage.unwrap_or_default().ancestors
     }
 
     /// Writes what is new, and ends. Blocks for some seconds at most.
     pub fn stop(&self) {
-        if let Some(opened) = self.opened.get() {
-            opened.keeper.stop();
+        if let Some(running) = self.running.get() {
+            running.writer.stop();
         }
     }
 
-    pub(crate) fn of_history(&self) -> Result<(&Depot, History), DepotError> {
-        let Some(opened) = self.opened.get() else {
-            let trouble = self.trouble().as_ref().map(|trouble| trouble.error.clone());
-            return Err(DepotError::Unreachable(trouble.unwrap_or_else(just_begun)));
+    pub(crate) fn store_and_history(&self) -> Result<(&BlobStore, BackupHistory), BlobStoreError> {
+        let Some(running) = self.running.get() else {
+            let failure = self.failure().as_ref().map(|failure| failure.error.clone());
+            return Err(BlobStoreError::Unreachable(failure.unwrap_or_else(still_starting)));
         };
-        let folder = opened.keeper.state().history;
-        let history = folder.map(|folder| History::named(&folder));
-        let history = history.ok_or_else(|| DepotError::Unreachable(just_begun()))?;
-        Ok((&opened.depot, history))
+        let folder = running.writer.state().history;
+        let history = folder.map(|folder| BackupHistory::named(&folder));
+        let history = history.ok_or_else(|| BlobStoreError::Unreachable(still_starting()))?;
+        Ok((&running.store, history))
     }
 
-    fn trouble(&self) -> MutexGuard<'_, Option<Trouble>> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    fn failure(&self) -> MutexGuard<'_, Option<BackupStoreFailure>> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Opened {
+impl RunningBackup {
     fn new(
-        groups: Arc<dyn Groups>,
-        (settings, faults): (&DepotSettings, &Arc<Faults>),
-        keeper: KeeperSettings,
+        groups: Arc<dyn BackupShardSource>,
+        (settings, faults): (&BlobStoreSettings, &Arc<Faults>),
+        writer: BackupWriterSettings,
     ) -> Result<Self, String> {
-        let open = || match Depot::create(settings) {
-            Ok(depot) => Ok(depot.under(faults)),
+        let open = || match BlobStore::create(settings) {
+            Ok(store) => Ok(store.with_faults(faults)),
             Err(error) => Err(error.to_string()),
         };
-        let spool = keeper.spool_dir.clone();
-        let keeper = Keeper::start(groups, open()?, keeper);
+        let spool = writer.spool_dir.clone();
+        let writer = BackupWriter::start(groups, open()?, writer);
         Ok(Self {
-            keeper: keeper.map_err(|error| format!("{}: {error}", spool.display()))?,
-            depot: open()?,
+            writer: writer.map_err(|error| format!("{}: {error}", spool.display()))?,
+            store: open()?,
         })
     }
 }
 
-async fn find(depot: &Depot, history: &History) -> Result<Found, DepotError> {
-    let all = reached::read_all(depot, history).await?;
+async fn read_store_status(store: &BlobStore, history: &BackupHistory) -> Result<BackupStoreStatus, BlobStoreError> {
+    let all = progress_file::read_all(store, history).await?;
     let shard_count = all.iter().map(|reached| reached.shard_count).max().unwrap_or(0);
     let mut first: BTreeMap<ShardId, Timestamp> = BTreeMap::new();
-    for listed in depot.list(&history.bases()).await? {
-        if let Some(name) = BaseName::parse(&listed.name) {
+    for listed in store.list(&history.bases()).await? {
+        if let Some(name) = FullBackupName::parse(&listed.name) {
             let at = first.entry(name.shard).or_insert(name.at);
             *at = name.at.min(*at);
         }
     }
-    let firsts = reached::groups(shard_count).map(|shard| first.get(&shard).copied());
+    let firsts = progress_file::all_shards(shard_count).map(|shard| first.get(&shard).copied());
     let firsts: Option<Vec<Timestamp>> = firsts.collect();
-    let bases = wanted::read(depot, history).await?.map(|since| {
-        let (done, total) = wanted::done(&all, since);
-        Bases { since, done, total }
+    let full_backups = full_backup_request::read(store, history).await?.map(|since| {
+        let (done, total) = full_backup_request::progress(&all, since);
+        FullBackupProgress { since, done, total }
     });
-    let (last_drill, last_passed) = drills::last(depot, history).await?;
+    let (last_drill, last_passed) = drills::last(store, history).await?;
     let oldest = firsts.and_then(|firsts| firsts.into_iter().max());
-    let complete = reached::groups(shard_count).map(|shard| reached::newest(&all, shard)?.whole);
+    let complete = progress_file::all_shards(shard_count).map(|shard| progress_file::newest(&all, shard)?.whole);
     let complete: Option<Vec<Timestamp>> = complete.collect();
-    Ok(Found {
+    Ok(BackupStoreStatus {
         oldest,
         continuous_since: complete.and_then(|complete| complete.into_iter().chain(oldest).max()),
-        bases,
+        full_backups,
         last_drill,
         last_passed,
     })
@@ -277,18 +285,20 @@ async fn find(depot: &Depot, history: &History) -> Result<Found, DepotError> {
 
 /// Why the depot does not know of an erasure.
 #[derive(Debug, thiserror::Error)]
-pub enum NotErased {
+pub enum ErasureRecordError {
     #[error("{0}")]
-    Kept(DepotError),
+    Spooled(BlobStoreError),
     #[error("{0}; and this node's disk does not take it either: {1}")]
-    Lost(DepotError, std::io::Error),
+    Lost(BlobStoreError, std::io::Error),
 }
 
-fn just_begun() -> String {
+fn still_starting() -> String {
     "this node has only just begun".to_owned()
 }
 
-async fn within<T>(asked: impl std::future::Future<Output = Result<T, DepotError>>) -> Result<T, DepotError> {
-    let answered = timeout(DEADLINE, asked).await;
-    answered.unwrap_or_else(|_| Err(DepotError::Unreachable("it takes too long to answer".to_owned())))
+async fn with_timeout<T>(
+    operation: impl std::future::Future<Output = Result<T, BlobStoreError>>,
+) -> Result<T, BlobStoreError> {
+    let result = timeout(STORE_TIMEOUT, operation).await;
+    result.unwrap_or_else(|_| Err(BlobStoreError::Unreachable("it takes too long to answer".to_owned())))
 }

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The default of `backup.keep`.
-pub const KEEP_DEFAULT: Duration = Duration::from_secs(35 * 24 * 3600);
+pub const RETENTION_DEFAULT: Duration = Duration::from_secs(35 * 24 * 3600);
 
 /// Text that is in no log.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(pub String);
+pub struct RedactedString(pub String);
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for RedactedString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[hidden]")
     }
@@ -19,9 +19,9 @@ impl fmt::Debug for Secret {
 
 /// Where backups lie.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DepotSettings {
+pub struct BlobStoreSettings {
     /// An absolute path, `file:///path`, or `s3://bucket/prefix`.
-    pub place: String,
+    pub location: String,
     /// For `s3://` only.
     pub s3: S3Settings,
 }
@@ -36,9 +36,9 @@ pub struct S3Settings {
     /// Else `AWS_ACCESS_KEY_ID`.
     pub access_key_id: Option<String>,
     /// Else `AWS_SECRET_ACCESS_KEY`.
-    pub secret_access_key: Option<Secret>,
+    pub secret_access_key: Option<RedactedString>,
     /// Else `AWS_SESSION_TOKEN`, if there is one.
-    pub session_token: Option<Secret>,
+    pub session_token: Option<RedactedString>,
     /// PEM file with the roots that the store's certificate is checked against. `None`: the system's.
     pub ca_file: Option<PathBuf>,
     /// Whether an endpoint on another machine may be `http://`.
@@ -49,17 +49,17 @@ pub struct S3Settings {
 
 /// How a node writes its part of the backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeeperSettings {
+pub struct BackupWriterSettings {
     /// Between two writes of what is new. Default 10 s.
     pub interval: Duration,
     /// How far back every moment can be restored. Default 35 days.
-    pub keep: Duration,
+    pub retention: Duration,
     /// Where objects wait for a depot that takes none.
     pub spool_dir: PathBuf,
     /// Bytes that may wait there; then the oldest go, and new bases are made. Default 1 GiB.
     pub spool_bytes_max: u64,
     /// Bytes a second of a base that is sent. Default 32 MiB.
-    pub base_bytes_per_second: u64,
+    pub full_backup_bytes_per_second: u64,
     /// The backups that this node's state was restored from; see [`crate::lineage`].
     pub ancestors: Vec<String>,
     /// The check values of the root keys that this node has.
@@ -68,14 +68,14 @@ pub struct KeeperSettings {
     pub ignore_other_clusters: bool,
 }
 
-impl KeeperSettings {
+impl BackupWriterSettings {
     pub fn new(spool_dir: PathBuf) -> Self {
         Self {
             interval: Duration::from_secs(10),
-            keep: KEEP_DEFAULT,
+            retention: RETENTION_DEFAULT,
             spool_dir,
             spool_bytes_max: 1 << 30,
-            base_bytes_per_second: 32 << 20,
+            full_backup_bytes_per_second: 32 << 20,
             ancestors: Vec::new(),
             root_keys: Vec::new(),
             ignore_other_clusters: false,

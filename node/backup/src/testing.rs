@@ -13,7 +13,7 @@ use actors::level::Level;
 use actors::time::Timestamp;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cluster::backup::{BaseHead, Logged, Position, Row};
+use cluster::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
 use cluster::catalog::{ErasedDevice, ErasureChange};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
@@ -25,23 +25,23 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-use crate::depot::Depot;
-use crate::keeper::{Groups, Moment};
-use crate::layout::History;
+use crate::blob_store::BlobStore;
+use crate::layout::BackupHistory;
+use crate::writer::{BackupShardSource, ShardRowSnapshot};
 
 pub const HISTORY: &str = "plant-0a1b2c3d";
 
 /// The logs of all groups, and who leads them. A shard's rows are its entries.
-pub struct Plant {
+pub struct FakeBackupCluster {
     pub shard_count: u16,
-    inner: Mutex<Logs>,
+    inner: Mutex<FakeGroupLogs>,
     /// Milliseconds by which the clock is ahead.
     pub ahead_ms: AtomicU64,
 }
 
 #[derive(Default)]
-pub struct Logs {
-    entries: BTreeMap<ShardId, Vec<Logged>>,
+pub struct FakeGroupLogs {
+    entries: BTreeMap<ShardId, Vec<PlainLogEntry>>,
     purged: BTreeMap<ShardId, u64>,
     pub leaders: BTreeMap<ShardId, NodeId>,
     pub term: u64,
@@ -49,29 +49,29 @@ pub struct Logs {
     pub erasures: BTreeSet<ErasedDevice>,
 }
 
-impl Plant {
+impl FakeBackupCluster {
     /// Node 1 leads everything.
     pub fn new(shard_count: u16) -> Arc<Self> {
-        let plant = Self {
+        let cluster = Self {
             shard_count,
-            inner: Mutex::new(Logs {
+            inner: Mutex::new(FakeGroupLogs {
                 term: 1,
-                ..Logs::default()
+                ..FakeGroupLogs::default()
             }),
             ahead_ms: AtomicU64::new(0),
         };
-        for shard in plant.shards() {
-            plant.lock().leaders.insert(shard, 1);
-            plant.write(shard, b"barrier");
+        for shard in cluster.shards() {
+            cluster.lock().leaders.insert(shard, 1);
+            cluster.write(shard, b"barrier");
         }
-        Arc::new(plant)
+        Arc::new(cluster)
     }
 
     pub fn shards(&self) -> Vec<ShardId> {
-        crate::reached::groups(self.shard_count).collect()
+        crate::progress_file::all_shards(self.shard_count).collect()
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Logs> {
+    pub fn lock(&self) -> MutexGuard<'_, FakeGroupLogs> {
         self.inner.lock().unwrap()
     }
 
@@ -79,7 +79,7 @@ impl Plant {
         let mut logs = self.lock();
         let term = logs.term;
         let entries = logs.entries.entry(shard).or_default();
-        entries.push(Logged {
+        entries.push(PlainLogEntry {
             index: entries.len() as u64 + 1,
             term,
             payload: Some(Bytes::copy_from_slice(payload)),
@@ -87,7 +87,7 @@ impl Plant {
     }
 
     /// What a complete restore of now brings back.
-    pub fn rows(&self, shard: ShardId) -> Vec<Row> {
+    pub fn rows(&self, shard: ShardId) -> Vec<BackupRow> {
         self.lock().entries[&shard].iter().map(row).collect()
     }
 
@@ -107,19 +107,19 @@ impl Plant {
     }
 }
 
-pub fn row(entry: &Logged) -> Row {
+pub fn row(entry: &PlainLogEntry) -> BackupRow {
     let payload = entry.payload.as_deref().unwrap_or_default();
     (entry.index.to_be_bytes().to_vec(), payload.to_vec())
 }
 
 /// One node of the plant.
-pub struct Member {
-    pub plant: Arc<Plant>,
+pub struct FakeBackupNode {
+    pub cluster: Arc<FakeBackupCluster>,
     pub node: NodeId,
     pub boot: u64,
 }
 
-impl Groups for Member {
+impl BackupShardSource for FakeBackupNode {
     fn node(&self) -> NodeId {
         self.node
     }
@@ -129,11 +129,11 @@ impl Groups for Member {
     }
 
     fn now(&self) -> Timestamp {
-        self.plant.now()
+        self.cluster.now()
     }
 
-    fn history(&self) -> Option<History> {
-        Some(History::named(HISTORY))
+    fn history(&self) -> Option<BackupHistory> {
+        Some(BackupHistory::named(HISTORY))
     }
 
     fn nodes(&self) -> Vec<NodeId> {
@@ -141,26 +141,26 @@ impl Groups for Member {
     }
 
     fn shard_count(&self) -> u16 {
-        self.plant.shard_count
+        self.cluster.shard_count
     }
 
-    fn led(&self) -> BTreeSet<ShardId> {
-        let logs = self.plant.lock();
+    fn led_shards(&self) -> BTreeSet<ShardId> {
+        let logs = self.cluster.lock();
         let led = logs.leaders.iter().filter(|(_, leader)| **leader == self.node);
         led.map(|(shard, _)| *shard).collect()
     }
 
-    fn reached(&self, shard: ShardId) -> BoxFuture<'_, Option<Position>> {
-        let leads = self.led().contains(&shard);
-        let last = self.plant.lock().entries[&shard].last().map(|last| Position {
+    fn committed_position(&self, shard: ShardId) -> BoxFuture<'_, Option<RaftPosition>> {
+        let leads = self.led_shards().contains(&shard);
+        let last = self.cluster.lock().entries[&shard].last().map(|last| RaftPosition {
             term: last.term,
             index: last.index,
         });
         async move { last.filter(|_| leads) }.boxed()
     }
 
-    fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<Logged>> {
-        let logs = self.plant.lock();
+    fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<PlainLogEntry>> {
+        let logs = self.cluster.lock();
         let first = after.max(logs.purged.get(&shard).copied().unwrap_or_default());
         let mut bytes = 0;
         let entries = logs.entries[&shard].iter().filter(|entry| entry.index > first);
@@ -172,51 +172,51 @@ impl Groups for Member {
         Ok(some.cloned().collect())
     }
 
-    fn base(&self, shard: ShardId) -> io::Result<Box<dyn Moment>> {
-        let rows = self.plant.rows(shard);
-        let position = Position {
-            term: self.plant.lock().term,
+    fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>> {
+        let rows = self.cluster.rows(shard);
+        let position = RaftPosition {
+            term: self.cluster.lock().term,
             index: rows.len() as u64,
         };
-        Ok(Box::new(Rows {
-            head: BaseHead {
+        Ok(Box::new(FakeSnapshot {
+            head: FullBackupHeader {
                 shard,
                 position,
                 terms: vec![(1, 1)],
-                level: Level::SPOKEN,
+                level: Level::MAX_SUPPORTED,
             },
             rows: rows.into(),
         }))
     }
 
-    fn has_room(&self) -> bool {
+    fn has_disk_space(&self) -> bool {
         true
     }
 
     fn erasures(&self) -> io::Result<Option<Vec<ErasedDevice>>> {
-        Ok(Some(self.plant.lock().erasures.iter().cloned().collect()))
+        Ok(Some(self.cluster.lock().erasures.iter().cloned().collect()))
     }
 
     fn change_erasures(&self, change: ErasureChange) -> BoxFuture<'_, io::Result<()>> {
         let ErasureChange { added, expired } = change;
-        let mut logs = self.plant.lock();
+        let mut logs = self.cluster.lock();
         logs.erasures.extend(added);
         logs.erasures.retain(|erasure| !expired.contains(erasure));
         Box::pin(async { Ok(()) })
     }
 }
 
-struct Rows {
-    head: BaseHead,
-    rows: std::collections::VecDeque<Row>,
+struct FakeSnapshot {
+    head: FullBackupHeader,
+    rows: std::collections::VecDeque<BackupRow>,
 }
 
-impl Moment for Rows {
-    fn head(&self) -> &BaseHead {
+impl ShardRowSnapshot for FakeSnapshot {
+    fn head(&self) -> &FullBackupHeader {
         &self.head
     }
 
-    fn rows(&mut self, _: usize) -> io::Result<Vec<Row>> {
+    fn rows(&mut self, _: usize) -> io::Result<Vec<BackupRow>> {
         let some = self.rows.len().min(10);
         Ok(self.rows.drain(..some).collect())
     }
@@ -228,24 +228,24 @@ impl Moment for Rows {
 
 /// A store in memory that can be out of reach.
 #[derive(Debug, Default)]
-pub struct Flaky {
+pub struct FlakyStore {
     store: InMemory,
-    pub is_away: AtomicBool,
+    pub is_unreachable: AtomicBool,
     /// An object that cannot be deleted.
     pub locked: Mutex<Option<String>>,
 }
 
-impl Flaky {
-    pub fn depot(self: &Arc<Self>) -> Depot {
-        Depot::of(self.clone(), "memory")
+impl FlakyStore {
+    pub fn blob_store(self: &Arc<Self>) -> BlobStore {
+        BlobStore::from_store(self.clone(), "memory")
     }
 
-    pub fn go_away(&self, away: bool) {
-        self.is_away.store(away, Ordering::Relaxed);
+    pub fn set_unreachable(&self, unreachable: bool) {
+        self.is_unreachable.store(unreachable, Ordering::Relaxed);
     }
 
     fn check(&self) -> Result<()> {
-        match self.is_away.load(Ordering::Relaxed) {
+        match self.is_unreachable.load(Ordering::Relaxed) {
             true => Err(Error::Generic {
                 store: "memory",
                 source: "the network is down".into(),
@@ -255,14 +255,14 @@ impl Flaky {
     }
 }
 
-impl fmt::Display for Flaky {
+impl fmt::Display for FlakyStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Flaky")
     }
 }
 
 #[async_trait]
-impl ObjectStore for Flaky {
+impl ObjectStore for FlakyStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         self.check()?;
         self.store.put_opts(location, payload, options).await
@@ -321,12 +321,15 @@ impl ObjectStore for Flaky {
 }
 
 /// Waits until something holds; fails with what was seen last.
-pub async fn eventually<T: fmt::Debug>(what: &str, mut look: impl AsyncFnMut() -> std::result::Result<T, String>) -> T {
-    let begun = Instant::now();
+pub async fn eventually<T: fmt::Debug>(
+    what: &str,
+    mut check: impl AsyncFnMut() -> std::result::Result<T, String>,
+) -> T {
+    let started = Instant::now();
     loop {
-        match look().await {
+        match check().await {
             Ok(found) => return found,
-            Err(seen) if begun.elapsed() > Duration::from_secs(30) => panic!("{what}: {seen}"),
+            Err(error) if started.elapsed() > Duration::from_secs(30) => panic!("{what}: {error}"),
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }

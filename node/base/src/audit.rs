@@ -8,11 +8,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use actors::audit::{cut, By, TEXT_BYTES_MAX};
+use actors::audit::{truncate_utf8, AuditOrigin, TEXT_BYTES_MAX};
 use actors::id::TenantId;
 use actors::ports::CallError;
 use actors::time::Timestamp;
-use cluster::audit::{Kind, Note, CLUSTER};
+use cluster::audit::{AuditEvent, AuditRecordKind, CLUSTER};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -25,46 +25,52 @@ pub const CHANGES_MAX: usize = 256;
 /// Distinct notes of either kind that a tenant gets even when other tenants have used up those limits.
 const NOTES_PER_TENANT_MIN: usize = 4;
 /// How often is looked whether something is to be written.
-const LOOK: Duration = Duration::from_secs(2);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// How long like notes are counted before they are written again.
-const QUIET: Duration = Duration::from_secs(60);
+const AGGREGATION_WINDOW: Duration = Duration::from_secs(60);
 /// For one attempt to write; then it waits for the next look.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const OBJECT_BYTES_MAX: usize = 192;
 
 /// Writes notes into the log; see [`cluster::Cluster::note`].
-pub trait Log: Send + Sync {
-    fn note(&self, notes: Vec<Note>, deadline: Duration) -> BoxFuture<'_, Result<(), CallError>>;
+pub trait AuditSink: Send + Sync {
+    fn note(&self, notes: Vec<AuditEvent>, deadline: Duration) -> BoxFuture<'_, Result<(), CallError>>;
 }
 
 /// Where notes wait for the log.
 #[derive(Debug, Default)]
-pub struct Desk {
+pub struct AuditBuffer {
     slots: Mutex<Vec<Slot>>,
 }
 
 #[derive(Debug)]
 struct Slot {
     /// `count` is what is not written yet.
-    note: Note,
+    note: AuditEvent,
     written: Option<Instant>,
 }
 
 /// What a note tells beside its times.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
+pub struct AuditDetails {
     pub object: String,
     /// JSON, or empty.
     pub before: String,
     pub after: String,
 }
 
-impl Desk {
+impl AuditBuffer {
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
 
-    pub fn note(&self, (tenant, kind): (TenantId, Kind), by: By, told: Told, now: Timestamp) {
+    pub fn note(
+        &self,
+        (tenant, kind): (TenantId, AuditRecordKind),
+        by: AuditOrigin,
+        details: AuditDetails,
+        now: Timestamp,
+    ) {
         let short = |text: String| {
             if text.len() > TEXT_BYTES_MAX {
                 String::new()
@@ -72,24 +78,24 @@ impl Desk {
                 text
             }
         };
-        let note = Note {
+        let note = AuditEvent {
             tenant,
             kind,
-            by: by.bounded(),
-            object: cut(told.object, OBJECT_BYTES_MAX),
-            before: short(told.before),
-            after: short(told.after),
+            by: by.truncated(),
+            object: truncate_utf8(details.object, OBJECT_BYTES_MAX),
+            before: short(details.before),
+            after: short(details.after),
             since: now,
             until: now,
             count: 1,
         };
         metrics::counter!(names::AUDIT_NOTES, "kind" => kind.name()).increment(1);
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        if count_in(&mut slots, &note) {
+        if merge_duplicate(&mut slots, &note) {
             return;
         }
-        let of_kind = |slot: &&Slot| (slot.note.kind == Kind::Refused) == (kind == Kind::Refused);
-        let max = if kind == Kind::Refused {
+        let of_kind = |slot: &&Slot| (slot.note.kind == AuditRecordKind::Refused) == (kind == AuditRecordKind::Refused);
+        let max = if kind == AuditRecordKind::Refused {
             REFUSALS_MAX
         } else {
             CHANGES_MAX
@@ -99,13 +105,13 @@ impl Desk {
             slots.push(Slot { note, written: None });
             return;
         }
-        let others = Note {
+        let overflow = AuditEvent {
             tenant: CLUSTER,
-            by: By {
+            by: AuditOrigin {
                 who: "others".into(),
                 node: note.by.node,
                 what: "more than are told apart".into(),
-                ..By::default()
+                ..AuditOrigin::default()
             },
             object: String::new(),
             before: String::new(),
@@ -113,27 +119,27 @@ impl Desk {
             ..note
         };
         metrics::counter!(names::AUDIT_UNTOLD, "kind" => kind.name()).increment(1);
-        if !count_in(&mut slots, &others) {
+        if !merge_duplicate(&mut slots, &overflow) {
             slots.push(Slot {
-                note: others,
+                note: overflow,
                 written: None,
             });
         }
     }
 
     /// What is to be written now.
-    fn due(&self, now: Instant) -> Vec<Note> {
+    fn due(&self, now: Instant) -> Vec<AuditEvent> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let quiet = |slot: &Slot| slot.written.is_some_and(|at| now < at + QUIET);
-        slots.retain(|slot| slot.note.count > 0 || quiet(slot));
-        let due = slots.iter().filter(|slot| slot.note.count > 0 && !quiet(slot));
+        let in_window = |slot: &Slot| slot.written.is_some_and(|at| now < at + AGGREGATION_WINDOW);
+        slots.retain(|slot| slot.note.count > 0 || in_window(slot));
+        let due = slots.iter().filter(|slot| slot.note.count > 0 && !in_window(slot));
         due.map(|slot| slot.note.clone()).collect()
     }
 
-    fn written(&self, notes: &[Note], now: Instant) {
+    fn written(&self, notes: &[AuditEvent], now: Instant) {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         for note in notes {
-            if let Some(slot) = slots.iter_mut().find(|slot| same(&slot.note, note)) {
+            if let Some(slot) = slots.iter_mut().find(|slot| is_duplicate(&slot.note, note)) {
                 slot.note.count -= note.count.min(slot.note.count);
                 slot.note.since = note.until;
                 slot.written = Some(now);
@@ -142,29 +148,29 @@ impl Desk {
     }
 
     /// Writes what is due, if the log takes it; else it stays due.
-    pub async fn write(&self, log: &dyn Log, now: Instant) {
+    pub async fn write(&self, log: &dyn AuditSink, now: Instant) {
         let notes = self.due(now);
         if notes.is_empty() {
             return;
         }
-        match log.note(notes.clone(), PATIENCE).await {
+        match log.note(notes.clone(), WRITE_TIMEOUT).await {
             Ok(()) => self.written(&notes, now),
             Err(error) => tracing::debug!(%error, notes = notes.len(), "the audit log does not take notes now"),
         }
     }
 
     /// Runs for as long as the node does.
-    pub async fn keep_writing(self: Arc<Self>, log: Arc<dyn Log>) {
+    pub async fn run_flush_loop(self: Arc<Self>, log: Arc<dyn AuditSink>) {
         loop {
-            cluster::grid::sleep(LOOK).await;
+            cluster::aligned_tick::sleep(FLUSH_INTERVAL).await;
             self.write(&*log, Instant::now()).await;
         }
     }
 }
 
 /// Counts a note among those like it, if there are any.
-fn count_in(slots: &mut [Slot], note: &Note) -> bool {
-    let Some(slot) = slots.iter_mut().find(|slot| same(&slot.note, note)) else {
+fn merge_duplicate(slots: &mut [Slot], note: &AuditEvent) -> bool {
+    let Some(slot) = slots.iter_mut().find(|slot| is_duplicate(&slot.note, note)) else {
         return false;
     };
     if slot.note.count == 0 {
@@ -175,7 +181,7 @@ fn count_in(slots: &mut [Slot], note: &Note) -> bool {
     true
 }
 
-fn same(one: &Note, other: &Note) -> bool {
+fn is_duplicate(one: &AuditEvent, other: &AuditEvent) -> bool {
     (one.tenant, one.kind) == (other.tenant, other.kind)
         && one.by == other.by
         && one.object == other.object
@@ -189,13 +195,13 @@ mod tests {
 
     /// Keeps what is written, unless it is out of order.
     #[derive(Default)]
-    struct Kept {
-        notes: Mutex<Vec<Note>>,
+    struct RecordingAuditSink {
+        notes: Mutex<Vec<AuditEvent>>,
         broken: std::sync::atomic::AtomicBool,
     }
 
-    impl Log for Kept {
-        fn note(&self, notes: Vec<Note>, _: Duration) -> BoxFuture<'_, Result<(), CallError>> {
+    impl AuditSink for RecordingAuditSink {
+        fn note(&self, notes: Vec<AuditEvent>, _: Duration) -> BoxFuture<'_, Result<(), CallError>> {
             let broken = self.broken.load(std::sync::atomic::Ordering::Relaxed);
             Box::pin(async move {
                 if broken {
@@ -207,51 +213,64 @@ mod tests {
         }
     }
 
-    impl Kept {
+    impl RecordingAuditSink {
         fn counts(&self) -> Vec<(String, u64)> {
             let notes = std::mem::take(&mut *self.notes.lock().unwrap());
             notes.into_iter().map(|note| (note.by.who, note.count)).collect()
         }
     }
 
-    fn refuse(desk: &Desk, who: &str, times: u64) {
+    fn refuse(buffer: &AuditBuffer, who: &str, times: u64) {
         for at in 0..times {
-            let by = By {
+            let by = AuditOrigin {
                 who: who.into(),
-                ..By::default()
+                ..AuditOrigin::default()
             };
-            desk.note((CLUSTER, Kind::Refused), by, Told::default(), Timestamp(at));
+            buffer.note(
+                (CLUSTER, AuditRecordKind::Refused),
+                by,
+                AuditDetails::default(),
+                Timestamp(at),
+            );
         }
     }
 
     #[tokio::test]
-    async fn the_first_is_written_soon_and_those_like_it_are_counted() {
-        let (desk, log, start) = (Desk::default(), Kept::default(), Instant::now());
-        refuse(&desk, "a", 3);
-        desk.write(&log, start).await;
+    async fn first_record_is_flushed_and_repeats_are_aggregated() {
+        let (buffer, log, start) = (AuditBuffer::default(), RecordingAuditSink::default(), Instant::now());
+        refuse(&buffer, "a", 3);
+        buffer.write(&log, start).await;
         assert_eq!(log.counts(), [("a".to_owned(), 3)]);
-        refuse(&desk, "a", 1_000);
-        desk.write(&log, start + QUIET / 2).await;
+        refuse(&buffer, "a", 1_000);
+        buffer.write(&log, start + AGGREGATION_WINDOW / 2).await;
         assert_eq!(log.counts(), []);
-        desk.write(&log, start + QUIET).await;
+        buffer.write(&log, start + AGGREGATION_WINDOW).await;
         assert_eq!(log.counts(), [("a".to_owned(), 1_000)]);
-        desk.write(&log, start + QUIET * 3).await;
+        buffer.write(&log, start + AGGREGATION_WINDOW * 3).await;
         assert_eq!(log.counts(), []);
-        assert!(desk.slots.lock().unwrap().is_empty(), "nothing is kept of what is over");
+        assert!(
+            buffer.slots.lock().unwrap().is_empty(),
+            "nothing is kept of what is over"
+        );
     }
 
     #[tokio::test]
-    async fn what_there_is_no_room_for_is_counted_too_and_pushes_no_change_out() {
-        let (desk, log, start) = (Desk::default(), Kept::default(), Instant::now());
+    async fn overflow_is_counted_and_does_not_evict_changes() {
+        let (buffer, log, start) = (AuditBuffer::default(), RecordingAuditSink::default(), Instant::now());
         for number in 0..1_000 {
-            refuse(&desk, &number.to_string(), 1);
+            refuse(&buffer, &number.to_string(), 1);
         }
-        let by = By {
+        let by = AuditOrigin {
             who: "config".into(),
-            ..By::default()
+            ..AuditOrigin::default()
         };
-        desk.note((CLUSTER, Kind::Changed), by, Told::default(), Timestamp(0));
-        desk.write(&log, start).await;
+        buffer.note(
+            (CLUSTER, AuditRecordKind::Changed),
+            by,
+            AuditDetails::default(),
+            Timestamp(0),
+        );
+        buffer.write(&log, start).await;
         let counts = log.counts();
         assert_eq!(counts.len(), REFUSALS_MAX + 2, "one for the others, one change");
         assert_eq!(counts.iter().map(|(_, count)| count).sum::<u64>(), 1_001);
@@ -260,14 +279,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_log_does_not_take_waits() {
-        let (desk, log, start) = (Desk::default(), Kept::default(), Instant::now());
+    async fn failed_write_is_retried() {
+        let (buffer, log, start) = (AuditBuffer::default(), RecordingAuditSink::default(), Instant::now());
         log.broken.store(true, std::sync::atomic::Ordering::Relaxed);
-        refuse(&desk, "a", 2);
-        desk.write(&log, start).await;
-        refuse(&desk, "a", 3);
+        refuse(&buffer, "a", 2);
+        buffer.write(&log, start).await;
+        refuse(&buffer, "a", 3);
         log.broken.store(false, std::sync::atomic::Ordering::Relaxed);
-        desk.write(&log, start).await;
+        buffer.write(&log, start).await;
         assert_eq!(log.counts(), [("a".to_owned(), 5)]);
     }
 }

@@ -4,28 +4,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::audit::By;
-use actors::device::{Command, KeyCare};
+use actors::audit::AuditOrigin;
+use actors::device::{Command, KeyProtection};
 use actors::id::{DeviceKey, NodeId, ShardId, TenantId};
 use actors::level::Level;
-use actors::ports::{CallError, CallResult, Reply};
-use actors::rules::Book;
+use actors::ports::{CallError, CallReply, CallResult};
+use actors::rules::RuleSet;
 use actors::wire::receipt::Receipt;
 use cluster::active_consumers::ActiveConsumers;
-use cluster::admin::{AdminAsk, AdminDone, Denied};
+use cluster::admin::{AnyAdminResponse, AdminRejection, AnyAdminRequest};
 use cluster::api::{
-    AlarmPage, AlarmQuery, ClusterStatus, CountQuery, DeviceCount, DeviceQuery, Doors, FeedCursor, FeedGroup,
-    FeedGroupKey, FeedPage, FeedPart, FeedQuery, FeedbackPage, FoundPage, MessagePage, MessageQuery, MethodResult,
-    ReceiptState, ReplicaDigest, SessionCommit, SharePage, ShareQuery, TelemetryPage, TelemetryQuery,
+    AlarmPage, AlarmQuery, ClusterStatus, CountQuery, DeviceCount, DeviceQuery, FeedCursor, FeedGroup, FeedGroupKey,
+    FeedPage, FeedPartition, FeedQuery, FeedbackPage, FoundPage, JobExecutionPage, JobExecutionQuery,
+    ListenerAddresses, MessagePage, MessageQuery, MethodResult, ReceiptState, ReplicaStateDigest, SessionCommit,
+    TelemetryPage, TelemetryQuery,
 };
-use cluster::audit::{AuditAsk, AuditTold, ChainId, Found, Head, Note, Search};
-use cluster::catalog::jobs::{JobKey, JobTallies, Tally};
-use cluster::catalog::{Access, Catalog, Definitions, Jobs, Tenants};
+use cluster::audit::{
+    AuditChainHead, AuditEvent, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId,
+};
+use cluster::catalog::jobs::{JobKey, JobTallies, JobTotals};
+use cluster::catalog::{AccessControl, Catalog, Definitions, JobRegistry, Tenants};
 use cluster::faults::Faults;
-use cluster::figures::NodeHistory;
-use cluster::fitness::Unfit;
-use cluster::quota::{ConnectionSlot, Meter, Use};
-use cluster::requests::protocol::{Ask, AskResult, Refused};
+use cluster::fitness::NodeHealthIssue;
+use cluster::metrics_history::NodeHistory;
+use cluster::quota::{ConnectionSlot, Meter, TenantUsage};
+use cluster::requests::protocol::{AnyRequest, RequestRejection, RpcResult};
 use cluster::Cluster;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use tokio::sync::watch;
@@ -75,7 +78,7 @@ pub trait Backend: Send + Sync + 'static {
     /// `(name, payload)`
     fn invoke<'a>(
         &'a self,
-        by: Option<By>,
+        by: Option<AuditOrigin>,
         device: &'a DeviceKey,
         call: (&'a str, String),
         timeout: Duration,
@@ -86,50 +89,54 @@ pub trait Backend: Send + Sync + 'static {
         shard: ShardId,
         index: Option<u64>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<ReplicaDigest>, CallError>>;
+    ) -> LocalBoxFuture<'_, Result<Vec<ReplicaStateDigest>, CallError>>;
     /// `(node, draining)`
     fn set_draining(
         &self,
-        by: Option<By>,
+        by: Option<AuditOrigin>,
         mark: (NodeId, bool),
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<(), CallError>>;
     /// The feature level that is used.
     fn level(&self) -> Level;
-    fn raise_level(&self, by: By, deadline: Duration) -> LocalBoxFuture<'_, Result<Level, CallError>>;
+    fn raise_level(&self, by: AuditOrigin, deadline: Duration) -> LocalBoxFuture<'_, Result<Level, CallError>>;
     /// Any request to one node, but for those with keys: they go through `admin`.
-    fn ask(&self, node: NodeId, ask: Ask, deadline: Duration) -> LocalBoxFuture<'_, AskResult>;
+    fn ask(&self, node: NodeId, ask: AnyRequest, deadline: Duration) -> LocalBoxFuture<'_, RpcResult>;
     fn admin(
         &self,
-        by: Option<By>,
-        ask: AdminAsk,
+        by: Option<AuditOrigin>,
+        ask: AnyAdminRequest,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<AdminDone, Denied>, CallError>>;
+    ) -> LocalBoxFuture<'_, Result<Result<AnyAdminResponse, AdminRejection>, CallError>>;
     /// This node.
     fn node(&self) -> NodeId;
     /// How keys are kept. What `call` and `admin` take and answer is plain.
-    fn key_care(&self) -> KeyCare;
+    fn key_protection(&self) -> KeyProtection;
     fn audit(
         &self,
-        ask: AuditAsk,
+        ask: AuditReadRequest,
         node: Option<NodeId>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<AuditTold, CallError>>;
+    ) -> LocalBoxFuture<'_, Result<AuditReadResponse, CallError>>;
     fn audit_heads(
         &self,
         tenants: Vec<TenantId>,
         node: Option<NodeId>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<(ChainId, Head)>, CallError>>;
-    fn audit_search(&self, search: Search, deadline: Duration) -> LocalBoxFuture<'_, Result<Found, CallError>>;
+    ) -> LocalBoxFuture<'_, Result<Vec<(ChainId, AuditChainHead)>, CallError>>;
+    fn audit_search(
+        &self,
+        search: AuditSearch,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>>;
     /// The catalog as this node knows it; keys in it are as they are kept.
     fn catalog(&self) -> Arc<Catalog>;
     /// Which tokens there are, as far as this node has applied it.
-    fn access(&self) -> watch::Receiver<Arc<Access>>;
+    fn access(&self) -> watch::Receiver<Arc<AccessControl>>;
     /// Which tenants there are, likewise.
     fn tenants(&self) -> watch::Receiver<Arc<Tenants>>;
     /// Jobs and standing configurations, as this node knows them.
-    fn jobs(&self) -> Arc<Jobs> {
+    fn jobs(&self) -> Arc<JobRegistry> {
         Arc::default()
     }
     /// What people have defined, as this node knows it.
@@ -137,29 +144,33 @@ pub trait Backend: Send + Sync + 'static {
         Arc::default()
     }
     /// What devices of all tenants are watched for, as this node goes by it.
-    fn rules(&self) -> Arc<Book> {
+    fn rules(&self) -> Arc<RuleSet> {
         Arc::default()
     }
     fn alarms(&self, _query: AlarmQuery, _deadline: Duration) -> LocalBoxFuture<'_, Result<AlarmPage, CallError>> {
         Box::pin(std::future::ready(Ok(AlarmPage::default())))
     }
     /// What each job has come to; each with the place below which its shares may begin.
-    fn tallies(
+    fn job_counts(
         &self,
         jobs: Vec<(JobKey, u64)>,
         _deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<Tally>, CallError>> {
-        Box::pin(std::future::ready(Ok(vec![Tally::default(); jobs.len()])))
+    ) -> LocalBoxFuture<'_, Result<Vec<JobTotals>, CallError>> {
+        Box::pin(std::future::ready(Ok(vec![JobTotals::default(); jobs.len()])))
     }
     /// The same without the shards that do not answer in time.
     fn partial_tallies(&self, jobs: Vec<(JobKey, u64)>, _deadline: Duration) -> LocalBoxFuture<'_, JobTallies> {
         Box::pin(std::future::ready(JobTallies::new(jobs.len(), 0)))
     }
-    fn shares(&self, _query: ShareQuery, _deadline: Duration) -> LocalBoxFuture<'_, Result<SharePage, CallError>> {
-        Box::pin(std::future::ready(Ok(SharePage::default())))
+    fn job_executions(
+        &self,
+        _query: JobExecutionQuery,
+        _deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<JobExecutionPage, CallError>> {
+        Box::pin(std::future::ready(Ok(JobExecutionPage::default())))
     }
     /// Whether this node is current enough to authenticate consumers and serve feeds.
-    fn serves_readers(&self) -> bool {
+    fn serves_consumers(&self) -> bool {
         self.caught_up()
     }
     /// Whether there are feeds.
@@ -174,12 +185,12 @@ pub trait Backend: Send + Sync + 'static {
     fn shard_of_group(&self, _group: &FeedGroupKey) -> ShardId {
         ShardId(0)
     }
-    fn move_group(
+    fn set_group_offsets(
         &self,
         _group: FeedGroupKey,
-        _cursors: Option<BTreeMap<FeedPart, FeedCursor>>,
+        _cursors: Option<BTreeMap<FeedPartition, FeedCursor>>,
         _deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
         Box::pin(std::future::ready(Ok(Ok(()))))
     }
     fn feed_group(
@@ -201,14 +212,14 @@ pub trait Backend: Send + Sync + 'static {
         _group: FeedGroupKey,
         _commit: SessionCommit,
         _deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
         Box::pin(std::future::ready(Ok(Ok(()))))
     }
     fn check_group_inactive(
         &self,
         _group: FeedGroupKey,
         _deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
         Box::pin(std::future::ready(Ok(Ok(()))))
     }
     fn session_owner(
@@ -237,7 +248,7 @@ pub trait Backend: Send + Sync + 'static {
         shards.filter_map(|shard| self.leader(shard)).collect()
     }
     /// Where every node that answers takes clients in, by the names of its listeners.
-    fn doors(&self) -> LocalBoxFuture<'_, BTreeMap<NodeId, Doors>> {
+    fn listener_addresses(&self) -> LocalBoxFuture<'_, BTreeMap<NodeId, ListenerAddresses>> {
         Box::pin(std::future::ready(BTreeMap::new()))
     }
     /// Counts what the tenant uses of this node, and holds it to its rate.
@@ -249,7 +260,7 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(std::future::ready(Some(self.meter(tenant).acquire())))
     }
     /// What each tenant uses of all nodes.
-    fn uses(&self) -> LocalBoxFuture<'_, BTreeMap<TenantId, Use>> {
+    fn tenant_usage(&self) -> LocalBoxFuture<'_, BTreeMap<TenantId, TenantUsage>> {
         Box::pin(std::future::ready(BTreeMap::new()))
     }
     /// Whether this node is marked as draining.
@@ -263,7 +274,7 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
     /// Why devices should be sent to other nodes, if they should.
-    fn unready(&self) -> Vec<Unfit>;
+    fn unready_reasons(&self) -> Vec<NodeHealthIssue>;
     /// Whether this node's catalog lease is valid. Without it no token, policy or enrollment group is honoured.
     fn caught_up(&self) -> bool {
         true
@@ -277,7 +288,7 @@ pub trait Backend: Send + Sync + 'static {
         self.caught_up()
     }
     /// Whether the lease is being renewed on time. If not, an unknown credential may be a new one.
-    fn hears_catalog(&self) -> bool {
+    fn is_catalog_lease_healthy(&self) -> bool {
         self.caught_up()
     }
     /// Applies every catalog change committed before the call; `false` if that takes longer than `timeout`.
@@ -307,19 +318,19 @@ impl Backend for KeyWrapping {
         deadline: Duration,
     ) -> LocalBoxFuture<'a, CallResult> {
         Box::pin(async move {
-            let care = self.key_care();
-            let command = keys::kept(care, device, command).map_err(CallError::Refused)?;
+            let protection = self.key_protection();
+            let command = keys::wrap_command(protection, device, command).map_err(CallError::Refused)?;
             let reply = self.0.call(device, command, deadline).await?;
-            let answer = keys::plain(care, device, reply.answer).map_err(CallError::Refused)?;
-            Ok(Reply { answer, ..reply })
+            let answer = keys::unwrap_response(protection, device, reply.answer).map_err(CallError::Refused)?;
+            Ok(CallReply { answer, ..reply })
         })
     }
 
-    fn key_care(&self) -> KeyCare {
+    fn key_protection(&self) -> KeyProtection {
         self.0.policy().get().keys
     }
 
-    fn rules(&self) -> Arc<Book> {
+    fn rules(&self) -> Arc<RuleSet> {
         self.0.policy().get().rules
     }
 
@@ -327,7 +338,7 @@ impl Backend for KeyWrapping {
         Box::pin(self.0.alarms(query, deadline))
     }
 
-    fn serves_readers(&self) -> bool {
+    fn serves_consumers(&self) -> bool {
         self.0.serves_readers()
     }
 
@@ -343,13 +354,13 @@ impl Backend for KeyWrapping {
         self.0.shard_of_group(group)
     }
 
-    fn move_group(
+    fn set_group_offsets(
         &self,
         group: FeedGroupKey,
-        cursors: Option<BTreeMap<FeedPart, FeedCursor>>,
+        cursors: Option<BTreeMap<FeedPartition, FeedCursor>>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
-        Box::pin(self.0.move_group(group, cursors, deadline))
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
+        Box::pin(self.0.commit_offsets(group, cursors, deadline))
     }
 
     fn feed_group(
@@ -373,7 +384,7 @@ impl Backend for KeyWrapping {
         group: FeedGroupKey,
         commit: SessionCommit,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
         Box::pin(self.0.commit_session(group, commit, deadline))
     }
 
@@ -381,7 +392,7 @@ impl Backend for KeyWrapping {
         &self,
         group: FeedGroupKey,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<(), Refused>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
         Box::pin(self.0.check_group_inactive(group, deadline))
     }
 
@@ -405,8 +416,8 @@ impl Backend for KeyWrapping {
         self.0.leader(shard)
     }
 
-    fn doors(&self) -> LocalBoxFuture<'_, BTreeMap<NodeId, Doors>> {
-        Box::pin(self.0.doors())
+    fn listener_addresses(&self) -> LocalBoxFuture<'_, BTreeMap<NodeId, ListenerAddresses>> {
+        Box::pin(self.0.listener_addresses())
     }
 
     fn telemetry<'a>(
@@ -459,7 +470,7 @@ impl Backend for KeyWrapping {
 
     fn invoke<'a>(
         &'a self,
-        by: Option<By>,
+        by: Option<AuditOrigin>,
         device: &'a DeviceKey,
         call: (&'a str, String),
         timeout: Duration,
@@ -476,13 +487,13 @@ impl Backend for KeyWrapping {
         shard: ShardId,
         index: Option<u64>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<ReplicaDigest>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Vec<ReplicaStateDigest>, CallError>> {
         Box::pin(self.0.digest(shard, index, deadline))
     }
 
     fn set_draining(
         &self,
-        by: Option<By>,
+        by: Option<AuditOrigin>,
         mark: (NodeId, bool),
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<(), CallError>> {
@@ -493,26 +504,26 @@ impl Backend for KeyWrapping {
         self.0.level()
     }
 
-    fn raise_level(&self, by: By, deadline: Duration) -> LocalBoxFuture<'_, Result<Level, CallError>> {
+    fn raise_level(&self, by: AuditOrigin, deadline: Duration) -> LocalBoxFuture<'_, Result<Level, CallError>> {
         Box::pin(self.0.raise_level(by, deadline))
     }
 
-    fn ask(&self, node: NodeId, ask: Ask, deadline: Duration) -> LocalBoxFuture<'_, AskResult> {
-        Box::pin(self.0.ask(node, ask, deadline))
+    fn ask(&self, node: NodeId, ask: AnyRequest, deadline: Duration) -> LocalBoxFuture<'_, RpcResult> {
+        Box::pin(self.0.send_request(node, ask, deadline))
     }
 
     fn admin(
         &self,
-        by: Option<By>,
-        ask: AdminAsk,
+        by: Option<AuditOrigin>,
+        ask: AnyAdminRequest,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<AdminDone, Denied>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Result<AnyAdminResponse, AdminRejection>, CallError>> {
         Box::pin(async move {
-            let care = self.key_care();
-            let (tenant, name) = keys::whose(&ask);
-            match keys::kept_ask(care, ask) {
+            let protection = self.key_protection();
+            let (tenant, name) = keys::key_owner(&ask);
+            match keys::wrap_admin_request(protection, ask) {
                 Ok(ask) => match self.0.admin(by, ask, deadline).await? {
-                    Ok(done) => Ok(keys::plain_done(care, (tenant, &name), done)),
+                    Ok(done) => Ok(keys::unwrap_admin_response(protection, (tenant, &name), done)),
                     Err(denied) => Ok(Err(denied)),
                 },
                 Err(refusal) => Err(CallError::Refused(refusal)),
@@ -526,10 +537,10 @@ impl Backend for KeyWrapping {
 
     fn audit(
         &self,
-        ask: AuditAsk,
+        ask: AuditReadRequest,
         node: Option<NodeId>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<AuditTold, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<AuditReadResponse, CallError>> {
         Box::pin(self.0.audit(ask, node, deadline))
     }
 
@@ -538,11 +549,15 @@ impl Backend for KeyWrapping {
         tenants: Vec<TenantId>,
         node: Option<NodeId>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<(ChainId, Head)>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Vec<(ChainId, AuditChainHead)>, CallError>> {
         Box::pin(self.0.audit_heads(tenants, node, deadline))
     }
 
-    fn audit_search(&self, search: Search, deadline: Duration) -> LocalBoxFuture<'_, Result<Found, CallError>> {
+    fn audit_search(
+        &self,
+        search: AuditSearch,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>> {
         Box::pin(self.0.audit_search(search, deadline))
     }
 
@@ -550,7 +565,7 @@ impl Backend for KeyWrapping {
         self.0.catalog()
     }
 
-    fn access(&self) -> watch::Receiver<Arc<Access>> {
+    fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         self.0.access()
     }
 
@@ -558,7 +573,7 @@ impl Backend for KeyWrapping {
         self.0.tenants()
     }
 
-    fn jobs(&self) -> Arc<Jobs> {
+    fn jobs(&self) -> Arc<JobRegistry> {
         self.0.jobs()
     }
 
@@ -566,20 +581,24 @@ impl Backend for KeyWrapping {
         self.0.definitions().borrow().clone()
     }
 
-    fn tallies(
+    fn job_counts(
         &self,
         jobs: Vec<(JobKey, u64)>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<Tally>, CallError>> {
-        Box::pin(self.0.tallies(jobs, deadline))
+    ) -> LocalBoxFuture<'_, Result<Vec<JobTotals>, CallError>> {
+        Box::pin(self.0.job_totals(jobs, deadline))
     }
 
     fn partial_tallies(&self, jobs: Vec<(JobKey, u64)>, deadline: Duration) -> LocalBoxFuture<'_, JobTallies> {
         Box::pin(self.0.partial_tallies(jobs, deadline))
     }
 
-    fn shares(&self, query: ShareQuery, deadline: Duration) -> LocalBoxFuture<'_, Result<SharePage, CallError>> {
-        Box::pin(self.0.shares(query, deadline))
+    fn job_executions(
+        &self,
+        query: JobExecutionQuery,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<JobExecutionPage, CallError>> {
+        Box::pin(self.0.job_executions(query, deadline))
     }
 
     fn meter(&self, tenant: TenantId) -> Arc<Meter> {
@@ -591,9 +610,9 @@ impl Backend for KeyWrapping {
         Box::pin(async move { quotas.connection_slot(tenant).await })
     }
 
-    fn uses(&self) -> LocalBoxFuture<'_, BTreeMap<TenantId, Use>> {
+    fn tenant_usage(&self) -> LocalBoxFuture<'_, BTreeMap<TenantId, TenantUsage>> {
         let quotas = self.0.quotas();
-        Box::pin(async move { quotas.uses().await })
+        Box::pin(async move { quotas.usage().await })
     }
 
     fn draining(&self) -> bool {
@@ -608,7 +627,7 @@ impl Backend for KeyWrapping {
         Some(self.0.faults())
     }
 
-    fn unready(&self) -> Vec<Unfit> {
+    fn unready_reasons(&self) -> Vec<NodeHealthIssue> {
         self.0.unready()
     }
 
@@ -624,8 +643,8 @@ impl Backend for KeyWrapping {
         self.0.freshness().has_started()
     }
 
-    fn hears_catalog(&self) -> bool {
-        self.0.hears_catalog()
+    fn is_catalog_lease_healthy(&self) -> bool {
+        self.0.is_connected_to_catalog()
     }
 
     fn sync_catalog(&self, timeout: Duration) -> BoxFuture<'_, bool> {
@@ -633,8 +652,8 @@ impl Backend for KeyWrapping {
     }
 }
 
-impl crate::audit::Log for Cluster {
-    fn note(&self, notes: Vec<Note>, deadline: Duration) -> BoxFuture<'_, Result<(), CallError>> {
-        Box::pin(Cluster::note(self, notes, deadline))
+impl crate::audit::AuditSink for Cluster {
+    fn note(&self, notes: Vec<AuditEvent>, deadline: Duration) -> BoxFuture<'_, Result<(), CallError>> {
+        Box::pin(Cluster::write_audit_notes(self, notes, deadline))
     }
 }

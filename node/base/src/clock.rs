@@ -3,28 +3,28 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use actors::time::{Clock, Steps, Timestamp};
+use actors::time::{Clock, ClockSteps, Timestamp};
 use rustix::time::{clock_gettime, ClockId};
 
-static CLUSTERS: OnceLock<Arc<dyn Clock>> = OnceLock::new();
+static CLUSTER_CLOCK: OnceLock<Arc<dyn Clock>> = OnceLock::new();
 
 /// From now on this process goes by the time of its cluster, which no wrong clock of one node moves.
-pub fn go_by(cluster: Arc<dyn Clock>) {
+pub fn set_cluster_clock(cluster: Arc<dyn Clock>) {
     // Set once: a process runs one node.
-    let _ = CLUSTERS.set(cluster);
+    let _ = CLUSTER_CLOCK.set(cluster);
 }
 
 pub fn now() -> Timestamp {
-    CLUSTERS.get().map_or_else(machines, |clock| clock.now())
+    CLUSTER_CLOCK.get().map_or_else(system_time, |clock| clock.now())
 }
 
 /// The recorded corrections of that time. They do not count as elapsed time.
-pub fn steps() -> Steps {
-    CLUSTERS.get().map(|clock| clock.steps()).unwrap_or_default()
+pub fn steps() -> ClockSteps {
+    CLUSTER_CLOCK.get().map(|clock| clock.steps()).unwrap_or_default()
 }
 
 /// A clock before 1970 is broken, and gives the earliest time there is.
-fn machines() -> Timestamp {
+fn system_time() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
@@ -51,7 +51,7 @@ impl SystemClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
-        machines()
+        system_time()
     }
 
     fn monotonic_ms(&self) -> u64 {

@@ -11,14 +11,14 @@ use std::time::{Instant, SystemTime};
 use cluster::Cluster;
 use tracing::{info, warn};
 
-use crate::config::settings::{self, is_named, is_reloadable};
-use crate::config::{self, Change, ConfigError, NodeConfig, Place, Problem, Setting};
+use crate::config::settings::{self, is_reloadable, is_user_named};
+use crate::config::{self, ConfigChange, ConfigError, ConfigProblem, ConfigSetting, NodeConfig, ValueSource};
 use crate::observe::level::LogLevel;
 use crate::observe::logs::LogHandle;
 use crate::observe::metrics::names;
 
 /// Takes the reloadable keys it cares for from a new configuration.
-type Taker = Box<dyn Fn(&NodeConfig) + Send + Sync>;
+type ReloadCallback = Box<dyn Fn(&NodeConfig) + Send + Sync>;
 
 pub struct Control {
     pub log: LogLevel,
@@ -29,21 +29,21 @@ pub struct Control {
     file: PathBuf,
     /// What the process started with: in force for every key that cannot be reloaded.
     start: NodeConfig,
-    reloadable: Mutex<InForce>,
+    reloadable: Mutex<ActiveConfig>,
 }
 
-struct InForce {
+struct ActiveConfig {
     config: NodeConfig,
-    takers: Vec<Taker>,
+    callbacks: Vec<ReloadCallback>,
 }
 
 /// What a reload did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reloaded {
+pub struct ReloadResult {
     /// In force now.
-    pub changed: Vec<Change>,
+    pub changed: Vec<ConfigChange>,
     /// In the file, and in force after a restart only.
-    pub restart: Vec<Change>,
+    pub restart: Vec<ConfigChange>,
 }
 
 impl Control {
@@ -58,9 +58,9 @@ impl Control {
             cluster: OnceLock::new(),
             file: config.file.clone(),
             start: config.clone(),
-            reloadable: Mutex::new(InForce {
+            reloadable: Mutex::new(ActiveConfig {
                 config: config.clone(),
-                takers: Vec::new(),
+                callbacks: Vec::new(),
             }),
         })
     }
@@ -71,10 +71,10 @@ impl Control {
     }
 
     /// Registers a part. It is called at once, so that a reload during the start is not lost on it.
-    pub fn on_reload(&self, taker: impl Fn(&NodeConfig) + Send + Sync + 'static) {
-        let mut in_force = self.in_force();
-        taker(&in_force.config);
-        in_force.takers.push(Box::new(taker));
+    pub fn on_reload(&self, callback: impl Fn(&NodeConfig) + Send + Sync + 'static) {
+        let mut active = self.active();
+        callback(&active.config);
+        active.callbacks.push(Box::new(callback));
     }
 
     /// Reads the file and the environment again and takes over what can change while the node
@@ -82,20 +82,20 @@ impl Control {
     ///
     /// # Errors
     /// Everything that is wrong with the file; nothing has changed then.
-    pub fn reload(&self) -> Result<Reloaded, ConfigError> {
+    pub fn reload(&self) -> Result<ReloadResult, ConfigError> {
         let result = config::load(&self.file)
-            .and_then(|config| self.not_expired(config))
+            .and_then(|config| self.reject_expired_certificates(config))
             .inspect(|config| {
                 for warning in &config.warnings {
                     warn!(%warning, "the configuration is accepted, and this is hardly meant");
                 }
             })
-            .and_then(|config| self.take(config));
+            .and_then(|config| self.apply(config));
         match &result {
             Ok(reloaded) => {
                 metrics::counter!(names::CONFIG_RELOADS, "result" => "taken").increment(1);
                 metrics::gauge!(names::CONFIG_RESTART_KEYS).set(reloaded.restart.len() as f64);
-                tell(reloaded);
+                log_reload(reloaded);
             }
             Err(error) => {
                 metrics::counter!(names::CONFIG_RELOADS, "result" => "refused").increment(1);
@@ -110,14 +110,14 @@ impl Control {
 
     /// A certificate that has expired is better than none at a start, and never better than the one
     /// in force.
-    fn not_expired(&self, new: NodeConfig) -> Result<NodeConfig, ConfigError> {
+    fn reject_expired_certificates(&self, new: NodeConfig) -> Result<NodeConfig, ConfigError> {
         let now = SystemTime::now();
-        let in_force = self.in_force();
-        let worse = settings::CERTIFICATES.iter().find_map(|(key, read)| {
-            let (before, after) = (read(&in_force.config)?, read(&new)?);
-            (after.is_expired(now) && !before.is_expired(now)).then(|| Problem {
+        let active = self.active();
+        let expired = settings::CERTIFICATES.iter().find_map(|(key, read)| {
+            let (before, after) = (read(&active.config)?, read(&new)?);
+            (after.is_expired(now) && !before.is_expired(now)).then(|| ConfigProblem {
                 file: self.file.clone(),
-                place: Place::Nowhere,
+                source: ValueSource::Unset,
                 key: (*key).to_owned(),
                 reason: format!(
                     "the certificate expired at {}; the one in force is valid until {}",
@@ -126,48 +126,56 @@ impl Control {
                 ),
             })
         });
-        match worse {
-            Some(problem) => Err(ConfigError::refused(problem)),
+        match expired {
+            Some(problem) => Err(ConfigError::invalid(problem)),
             None => Ok(new),
         }
     }
 
-    fn take(&self, new: NodeConfig) -> Result<Reloaded, ConfigError> {
-        let mut in_force = self.in_force();
-        let changed = settings::changes(&in_force.config, &new);
+    fn apply(&self, new: NodeConfig) -> Result<ReloadResult, ConfigError> {
+        let mut active = self.active();
+        let changed = settings::changes(&active.config, &new);
         let restart = settings::changes(&self.start, &new);
         // A filter was checked when it was read.
         let _ = self.log.configure(&new.log.filter);
-        in_force.takers.iter().for_each(|taker| taker(&new));
-        in_force.config = new;
-        Ok(Reloaded {
+        active.callbacks.iter().for_each(|callback| callback(&new));
+        active.config = new;
+        Ok(ReloadResult {
             changed: changed.into_iter().filter(|change| change.reloadable).collect(),
             restart: restart.into_iter().filter(|change| !change.reloadable).collect(),
         })
     }
 
     /// Every key with the value in force.
-    pub fn settings(&self) -> Vec<Setting> {
-        let in_force = self.in_force();
-        let pick = |setting: &Setting| {
-            let newer = in_force.config.settings.iter().find(|newer| newer.key == setting.key);
+    pub fn settings(&self) -> Vec<ConfigSetting> {
+        let active = self.active();
+        let pick = |setting: &ConfigSetting| {
+            let newer = active.config.settings.iter().find(|newer| newer.key == setting.key);
             newer.filter(|_| is_reloadable(&setting.key)).unwrap_or(setting).clone()
         };
-        let fixed = self.start.settings.iter().filter(|setting| !is_named(&setting.key));
-        let named = in_force.config.settings.iter().filter(|setting| is_named(&setting.key));
+        let fixed = self
+            .start
+            .settings
+            .iter()
+            .filter(|setting| !is_user_named(&setting.key));
+        let named = active
+            .config
+            .settings
+            .iter()
+            .filter(|setting| is_user_named(&setting.key));
         fixed.map(pick).chain(named.cloned()).collect()
     }
 
-    fn in_force(&self) -> std::sync::MutexGuard<'_, InForce> {
+    fn active(&self) -> std::sync::MutexGuard<'_, ActiveConfig> {
         self.reloadable.lock().expect("no holder of this lock panics")
     }
 }
 
-fn tell(reloaded: &Reloaded) {
-    for Change { key, from, to, .. } in &reloaded.changed {
+fn log_reload(reloaded: &ReloadResult) {
+    for ConfigChange { key, from, to, .. } in &reloaded.changed {
         info!(key, from, to, "configuration changed");
     }
-    for Change { key, from, to, .. } in &reloaded.restart {
+    for ConfigChange { key, from, to, .. } in &reloaded.restart {
         warn!(
             key,
             from, to, "this change needs a restart; the former value stays in force"

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use actors::wire::text::quoted;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
-use cluster::config::Secret;
-use cluster::Address;
+use cluster::config::ClusterSecret;
+use cluster::NodeAddress;
 use reqwest::header::HeaderMap;
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
@@ -24,19 +24,19 @@ const KAFKA_TOPIC_BYTES_MAX: usize = 249;
 /// A template of topics, in MQTT.
 const MQTT_TOPIC_BYTES_MAX: usize = 512;
 /// What stands for every tenant.
-const EVERYBODY: &str = "*";
+const ALL_TENANTS: &str = "*";
 
 /// By their names.
 pub type Destinations = BTreeMap<String, Arc<Destination>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destination {
-    pub place: Place,
+    pub target: DestinationTarget,
     pub user: Option<String>,
     /// For Kafka. `None`: negotiated with the broker.
     pub sasl_mechanism: Option<SaslMechanism>,
     /// A password, the key that signs a webhook's requests, or PagerDuty's routing key.
-    pub secret: Option<Secret>,
+    pub secret: Option<ClusterSecret>,
     /// Who vouches for it. `None`: those whom the machine believes.
     pub roots: Option<Vec<CertificateDer<'static>>>,
     /// Names of tenants, or `*`.
@@ -102,15 +102,15 @@ pub struct Mail {
 }
 
 impl Destination {
-    pub fn is_for(&self, tenant: &str) -> bool {
-        self.tenants.iter().any(|known| known == tenant || known == EVERYBODY)
+    pub fn allows_tenant(&self, tenant: &str) -> bool {
+        self.tenants.iter().any(|known| known == tenant || known == ALL_TENANTS)
     }
 
     /// Removes this destination's secrets from a response, which may quote the request. Very short values are kept,
     /// because they would match ordinary words.
     pub fn redact(&self, response: &str) -> String {
-        let decoded: Vec<_> = match &self.place {
-            Place::Webhook(url) => url.query_pairs().map(|(_, value)| value).collect(),
+        let decoded: Vec<_> = match &self.target {
+            DestinationTarget::Webhook(url) => url.query_pairs().map(|(_, value)| value).collect(),
             _ => Vec::new(),
         };
         let mut secrets: Vec<&str> = decoded.iter().map(|value| &**value).collect();
@@ -124,7 +124,7 @@ impl Destination {
             // The last word of `Bearer TOKEN`.
             secrets.extend([value, value.rsplit(' ').next().unwrap_or_default()]);
         }
-        if let Place::Webhook(url) = &self.place {
+        if let DestinationTarget::Webhook(url) = &self.target {
             let (path, query) = (url.path(), url.query().unwrap_or_default());
             secrets.extend([path, query]);
             let parts = path.split('/').chain(query.split(['&', '=']));
@@ -138,27 +138,27 @@ impl Destination {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum DestinationTarget {
     Webhook(Url),
     Kafka {
-        brokers: Vec<Address>,
+        brokers: Vec<NodeAddress>,
         topic: String,
         tls: bool,
     },
     Mqtt {
-        broker: Address,
-        topic: Template,
+        broker: NodeAddress,
+        topic: TopicTemplate,
         tls: bool,
     },
     /// `tls`: from the first byte; otherwise it begins with STARTTLS.
     Mail {
-        server: Address,
+        server: NodeAddress,
         tls: bool,
     },
 }
 
 /// Whether what is said to this host never leaves the machine.
-pub fn is_here(host: &str) -> bool {
+pub fn is_loopback_host(host: &str) -> bool {
     let host = host.trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
@@ -172,14 +172,17 @@ pub fn signing_key(secret: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-const FORMS: &str = "write https://HOST/PATH, kafkas://HOST:PORT/TOPIC, mqtts://HOST:PORT/TOPIC or smtps://HOST:465";
+const URL_FORMAT_HINT: &str =
+    "write https://HOST/PATH, kafkas://HOST:PORT/TOPIC, mqtts://HOST:PORT/TOPIC or smtps://HOST:465";
 
-impl Place {
+impl DestinationTarget {
     /// # Errors
     /// Says what is wrong, without repeating what may be a secret.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let (scheme, rest) = text.split_once("://").ok_or_else(|| format!("is no URL; {FORMS}"))?;
+        let (scheme, rest) = text
+            .split_once("://")
+            .ok_or_else(|| format!("is no URL; {URL_FORMAT_HINT}"))?;
         let scheme = scheme.to_ascii_lowercase();
         let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
         if authority.contains('@') {
@@ -193,18 +196,21 @@ impl Place {
             "kafka" | "kafkas" => Self::kafka(rest, scheme == "kafkas"),
             "mqtt" | "mqtts" => Self::mqtt(rest, scheme == "mqtts"),
             "smtp" | "smtps" => Self::mail(rest, scheme == "smtps"),
-            _ => Err(format!("begins with {}, which is not spoken; {FORMS}", quoted(&scheme))),
+            _ => Err(format!(
+                "begins with {}, which is not spoken; {URL_FORMAT_HINT}",
+                quoted(&scheme)
+            )),
         }
     }
 
     fn kafka(rest: &str, tls: bool) -> Result<Self, String> {
         let (hosts, topic) = rest.split_once('/').unwrap_or((rest, ""));
-        let brokers: Vec<Address> = hosts.split(',').map(address).collect::<Result<_, _>>()?;
+        let brokers: Vec<NodeAddress> = hosts.split(',').map(address).collect::<Result<_, _>>()?;
         if brokers.len() > BROKERS_MAX {
             return Err(format!("names more than {BROKERS_MAX} brokers; a few are enough"));
         }
-        let lawful = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        let is_topic = (1..=KAFKA_TOPIC_BYTES_MAX).contains(&topic.len()) && topic.bytes().all(lawful);
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let is_topic = (1..=KAFKA_TOPIC_BYTES_MAX).contains(&topic.len()) && topic.bytes().all(is_allowed);
         if !is_topic || topic == "." || topic == ".." {
             return Err(format!(
                 "ends in {}, which is no topic: those of Kafka have 1 to {KAFKA_TOPIC_BYTES_MAX} letters, digits and \
@@ -223,7 +229,7 @@ impl Place {
         let (host, topic) = rest.split_once('/').unwrap_or((rest, ""));
         Ok(Self::Mqtt {
             broker: address(host)?,
-            topic: Template::parse(topic)?,
+            topic: TopicTemplate::parse(topic)?,
             tls,
         })
     }
@@ -250,24 +256,24 @@ impl Place {
     }
 
     /// Whether everybody on the way can read along.
-    pub fn is_overheard(&self) -> bool {
+    pub fn is_remote_plaintext(&self) -> bool {
         match self {
-            Self::Webhook(url) => url.scheme() == "http" && !url.host_str().is_some_and(is_here),
-            Self::Kafka { brokers, tls, .. } => !tls && !brokers.iter().all(|broker| is_here(&broker.host())),
-            Self::Mqtt { broker, tls, .. } => !tls && !is_here(&broker.host()),
+            Self::Webhook(url) => url.scheme() == "http" && !url.host_str().is_some_and(is_loopback_host),
+            Self::Kafka { brokers, tls, .. } => !tls && !brokers.iter().all(|broker| is_loopback_host(&broker.host())),
+            Self::Mqtt { broker, tls, .. } => !tls && !is_loopback_host(&broker.host()),
             // It is spoken to over TLS or not at all, unless it is here.
             Self::Mail { .. } => false,
         }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for DestinationTarget {
     /// Without the path of a webhook, which is a secret at many services.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Webhook(url) => write!(f, "{}/…", url.origin().ascii_serialization()),
             Self::Kafka { brokers, topic, tls } => {
-                let brokers: Vec<String> = brokers.iter().map(Address::to_string).collect();
+                let brokers: Vec<String> = brokers.iter().map(NodeAddress::to_string).collect();
                 let scheme = if *tls { "kafkas" } else { "kafka" };
                 write!(f, "{scheme}://{}/{topic}", brokers.join(","))
             }
@@ -283,34 +289,34 @@ impl fmt::Display for Place {
     }
 }
 
-impl fmt::Debug for Place {
+impl fmt::Debug for DestinationTarget {
     /// As for people: the path stays a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-fn address(text: &str) -> Result<Address, String> {
-    let no_address = |_| format!("names {}, which is no address; write HOST:PORT", quoted(text));
-    text.parse().map_err(no_address)
+fn address(text: &str) -> Result<NodeAddress, String> {
+    let invalid_address = |_| format!("names {}, which is no address; write HOST:PORT", quoted(text));
+    text.parse().map_err(invalid_address)
 }
 
 /// A topic of MQTT with places for what a record is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Template(Vec<Piece>);
+pub struct TopicTemplate(Vec<TopicSegment>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum TopicSegment {
     Text(String),
     Device,
     Stream,
     Kind,
 }
 
-impl Template {
+impl TopicTemplate {
     fn parse(text: &str) -> Result<Self, String> {
-        let unlawful = |c: char| c == '+' || c == '#' || c.is_control();
-        if text.is_empty() || text.len() > MQTT_TOPIC_BYTES_MAX || text.contains(unlawful) {
+        let is_forbidden = |c: char| c == '+' || c == '#' || c.is_control();
+        if text.is_empty() || text.len() > MQTT_TOPIC_BYTES_MAX || text.contains(is_forbidden) {
             return Err(format!(
                 "ends in {}, which is no topic to publish to: it has 1 to {MQTT_TOPIC_BYTES_MAX} bytes, and neither + \
                  nor #; {{device}}, {{stream}} and {{kind}} stand for those of a record",
@@ -322,9 +328,9 @@ impl Template {
         while let Some((before, after)) = rest.split_once('{') {
             let (name, after) = after.split_once('}').unwrap_or(("", after));
             let piece = match name {
-                "device" => Piece::Device,
-                "stream" => Piece::Stream,
-                "kind" => Piece::Kind,
+                "device" => TopicSegment::Device,
+                "stream" => TopicSegment::Stream,
+                "kind" => TopicSegment::Kind,
                 _ => {
                     return Err(format!(
                         "has {} in its topic; there are {{device}}, {{stream}} and {{kind}}",
@@ -332,11 +338,11 @@ impl Template {
                     ))
                 }
             };
-            pieces.extend([Piece::Text(before.to_owned()), piece]);
+            pieces.extend([TopicSegment::Text(before.to_owned()), piece]);
             rest = after;
         }
-        pieces.push(Piece::Text(rest.to_owned()));
-        pieces.retain(|piece| *piece != Piece::Text(String::new()));
+        pieces.push(TopicSegment::Text(rest.to_owned()));
+        pieces.retain(|piece| *piece != TopicSegment::Text(String::new()));
         Ok(Self(pieces))
     }
 
@@ -345,15 +351,15 @@ impl Template {
     pub fn topic(&self, device: &str, stream: &str, kind: &str) -> String {
         let mut topic = String::new();
         for piece in &self.0 {
-            let (text, is_given) = match piece {
-                Piece::Text(text) => (text.as_str(), false),
-                Piece::Device => (device, true),
-                Piece::Stream if stream.is_empty() => ("default", true),
-                Piece::Stream => (stream, true),
-                Piece::Kind => (kind, true),
+            let (text, is_substituted) = match piece {
+                TopicSegment::Text(text) => (text.as_str(), false),
+                TopicSegment::Device => (device, true),
+                TopicSegment::Stream if stream.is_empty() => ("default", true),
+                TopicSegment::Stream => (stream, true),
+                TopicSegment::Kind => (kind, true),
             };
             match text.strip_prefix('$') {
-                Some(rest) if is_given && topic.is_empty() => topic.extend(["%24", rest]),
+                Some(rest) if is_substituted && topic.is_empty() => topic.extend(["%24", rest]),
                 _ => topic.push_str(text),
             }
         }
@@ -361,13 +367,13 @@ impl Template {
     }
 }
 
-impl fmt::Display for Template {
+impl fmt::Display for TopicTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|piece| match piece {
-            Piece::Text(text) => f.write_str(text),
-            Piece::Device => f.write_str("{device}"),
-            Piece::Stream => f.write_str("{stream}"),
-            Piece::Kind => f.write_str("{kind}"),
+            TopicSegment::Text(text) => f.write_str(text),
+            TopicSegment::Device => f.write_str("{device}"),
+            TopicSegment::Stream => f.write_str("{stream}"),
+            TopicSegment::Kind => f.write_str("{kind}"),
         })
     }
 }
@@ -377,9 +383,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_as_people_write_them() {
-        let shown = |text: &str| Place::parse(text).map(|place| (place.to_string(), place.is_overheard()));
-        for (text, expected, overheard) in [
+    fn parses_destination_urls() {
+        let shown = |text: &str| {
+            DestinationTarget::parse(text).map(|target| (target.to_string(), target.is_remote_plaintext()))
+        };
+        for (text, expected, plaintext) in [
             (
                 "https://hooks.example.com/T0/secret",
                 "https://hooks.example.com/…",
@@ -401,7 +409,7 @@ mod tests {
                 false,
             ),
         ] {
-            assert_eq!(shown(text), Ok((expected.to_owned(), overheard)), "{text}");
+            assert_eq!(shown(text), Ok((expected.to_owned(), plaintext)), "{text}");
         }
         for (text, expected) in [
             ("hooks.example.com", "is no URL"),
@@ -426,9 +434,9 @@ mod tests {
     }
 
     #[test]
-    fn what_a_device_is_called_moves_no_topic_elsewhere() {
+    fn device_id_cannot_select_system_topic() {
         let topic = |template: &str, device, stream| {
-            let template = Template::parse(template).expect("a template");
+            let template = TopicTemplate::parse(template).expect("a template");
             template.topic(device, stream, "telemetry")
         };
         assert_eq!(topic("fleet/{device}/{stream}", "pump", ""), "fleet/pump/default");

@@ -4,16 +4,17 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use cluster::fitness::{Devices, Unfit};
+use cluster::fitness::{DeviceAdmission, NodeHealthIssue};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 /// Entries a replica may be behind before somebody is told.
-pub const LAG_WORRY: u64 = 10_000;
+pub const LAG_THRESHOLD: u64 = 10_000;
 
 /// Something to worry about.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Worry {
+#[schema(as = Worry)]
+pub struct HealthIssue {
     /// A part of the cluster does not serve as it should, or its data is at risk.
     pub serious: bool,
     pub what: String,
@@ -42,12 +43,12 @@ pub struct NodeRow {
     pub fault: Option<String>,
     pub repaired: Option<String>,
     /// What holds it back, as it says itself.
-    pub unfit: Vec<Unfit>,
+    pub unfit: Vec<NodeHealthIssue>,
     pub pid: Option<u32>,
     /// `None`: other hands run it.
     pub log: Option<PathBuf>,
     /// Why it ended, if it did by itself.
-    pub last_words: Option<String>,
+    pub exit_message: Option<String>,
 }
 
 /// One shard, as its leader (or else whoever knows the highest term) sees it.
@@ -63,7 +64,7 @@ pub struct ShardRow {
 }
 
 /// What is judged.
-pub struct Seen<'a> {
+pub struct HealthInput<'a> {
     pub nodes: &'a [NodeRow],
     /// The catalog is one of them.
     pub shards: &'a [ShardRow],
@@ -71,48 +72,48 @@ pub struct Seen<'a> {
     pub shard_count: usize,
     pub replication: u8,
     /// How commands are told which cluster is meant: `--dir DIR`. Empty: as they are used to.
-    pub named: &'a str,
+    pub cluster_args: &'a str,
     /// The same for nodes that other hands run.
-    pub named_by_address: &'a str,
+    pub remote_cluster_args: &'a str,
 }
 
-impl Seen<'_> {
+impl HealthInput<'_> {
     /// What a responsible person should know, the serious first.
-    pub fn worries(&self) -> Vec<Worry> {
-        let mut worries = Worries(Vec::new());
+    pub fn issues(&self) -> Vec<HealthIssue> {
+        let mut issues = HealthIssueList(Vec::new());
         for row in self.nodes {
-            self.node(row, &mut worries);
+            self.node(row, &mut issues);
         }
-        self.nobody_is_fit(&mut worries);
-        self.leaderless(&mut worries);
+        self.check_all_unhealthy(&mut issues);
+        self.check_leaderless(&mut issues);
         for shard in self.shards {
-            self.shard(shard, &mut worries);
+            self.shard(shard, &mut issues);
         }
-        self.unknown(&mut worries);
-        self.uneven(&mut worries);
-        self.single_replicas(&mut worries);
-        self.versions(&mut worries);
-        worries.0.sort_by_key(|worry| !worry.serious);
-        worries.0
+        self.unknown(&mut issues);
+        self.check_leader_balance(&mut issues);
+        self.check_replication(&mut issues);
+        self.check_versions(&mut issues);
+        issues.0.sort_by_key(|issue| !issue.serious);
+        issues.0
     }
 
     /// A command as it can be run.
-    fn run(&self, command: &str) -> String {
-        run(command, self.named)
+    fn format_command(&self, command: &str) -> String {
+        format_command(command, self.cluster_args)
     }
 
-    fn node(&self, row: &NodeRow, worries: &mut Worries) {
+    fn node(&self, row: &NodeRow, issues: &mut HealthIssueList) {
         let id = row.id;
-        let named = match row.log {
-            Some(_) => self.named,
-            None => self.named_by_address,
+        let cluster_args = match row.log {
+            Some(_) => self.cluster_args,
+            None => self.remote_cluster_args,
         };
-        let run = |command: &str| run(command, named);
+        let node_command = |command: &str| format_command(command, cluster_args);
         let (log, start, restart) = match &row.log {
             Some(log) => (
                 log.display().to_string(),
-                run(&format!("start {id}")),
-                format!("{} and start it again", run(&format!("stop {id}"))),
+                node_command(&format!("start {id}")),
+                format!("{} and start it again", node_command(&format!("stop {id}"))),
             ),
             None => (
                 "its log".to_owned(),
@@ -122,74 +123,77 @@ impl Seen<'_> {
         };
         let pid = row.pid.unwrap_or(0);
         match row.state.as_str() {
-            "stopped" => worries.serious(
+            "stopped" => issues.serious(
                 format!("node {id} does not run"),
                 format!("{start}; why it ended may stand at the end of {log}"),
             ),
-            "silent" => worries.serious(
+            "silent" => issues.serious(
                 format!("node {id} (pid {pid}) runs but does not answer"),
                 format!("look at the end of {log}; a paused process goes on with `kill -CONT {pid}`"),
             ),
-            "down" => worries.serious(
+            "down" => issues.serious(
                 format!("node {id} does not answer its peers"),
                 format!("look at the end of {log}, then {restart}"),
             ),
-            "damaged" => worries.serious(
+            "damaged" => issues.serious(
                 format!(
                     "node {id} is damaged and takes no part: {}",
                     row.fault.as_deref().unwrap_or("see its log")
                 ),
                 format!(
                     "{} replaces it; the other nodes serve meanwhile",
-                    run(&format!("repair {id}"))
+                    node_command(&format!("repair {id}"))
                 ),
             ),
-            "rebuilding" => worries.serious(
+            "rebuilding" => issues.serious(
                 format!("node {id} is being rebuilt: its applied state was damaged or lost"),
                 "nothing: the other replicas send it theirs; look again whether it is done",
             ),
-            "leaving" => worries.mild(
+            "leaving" => issues.warning(
                 format!("node {id} is leaving, its replicas are being moved"),
-                format!("{} shows how far it is", run("rebalance")),
+                format!("{} shows how far it is", node_command("rebalance")),
             ),
-            "joining" => worries.serious(
+            "joining" => issues.serious(
                 format!("node {id} was let in and has not joined"),
-                format!("{start}, or {}", run(&format!("remove {id}"))),
+                format!("{start}, or {}", node_command(&format!("remove {id}"))),
             ),
-            "draining" | "drained" => worries.mild(
+            "draining" | "drained" => issues.warning(
                 format!("node {id} is {} and takes no new connections", row.state),
-                format!("when the work on it is done: {}", run(&format!("undrain {id}"))),
+                format!(
+                    "when the work on it is done: {}",
+                    node_command(&format!("undrain {id}"))
+                ),
             ),
             _ => {}
         }
         if let Some(repaired) = &row.repaired {
-            worries.mild(
+            issues.warning(
                 format!("node {id}: {repaired}"),
                 "look at the disk; when you need the damaged copy no more, remove it",
             );
         }
-        if let Some(words) = &row.last_words {
-            worries.serious(
-                format!("node {id} ended with: {words}"),
+        if let Some(message) = &row.exit_message {
+            issues.serious(
+                format!("node {id} ended with: {message}"),
                 "see docs/operations for this message",
             );
         }
-        for unfit in row.unfit.iter().filter(|unfit| !is_told_by_state(unfit, row)) {
-            worries.unfit(id, unfit);
+        for unfit in row.unfit.iter().filter(|unfit| !is_implied_by_state(unfit, row)) {
+            issues.unfit(id, unfit);
         }
     }
 
     /// Each node has its reason, and together they serve nobody.
-    fn nobody_is_fit(&self, worries: &mut Worries) {
-        let answering = || self.nodes.iter().filter(|row| !is_away(row));
+    fn check_all_unhealthy(&self, issues: &mut HealthIssueList) {
+        let answering = || self.nodes.iter().filter(|row| !is_offline(row));
         let all = |is: &dyn Fn(&NodeRow) -> bool| answering().next().is_some() && answering().all(is);
         if all(&|row| matches!(row.state.as_str(), "draining" | "drained")) {
-            worries.serious(
+            issues.serious(
                 "all nodes that run are drained: no device can connect",
-                format!("{} lets them serve again", self.run("undrain ID")),
+                format!("{} lets them serve again", self.format_command("undrain ID")),
             );
         } else if all(&|row| row.unfit.iter().any(|unfit| !unfit.may_lead)) {
-            worries.serious(
+            issues.serious(
                 "no node is fit to lead: devices are refused, or served worse than they should be",
                 "fix what is said of the nodes, one after the other",
             );
@@ -197,7 +201,7 @@ impl Seen<'_> {
     }
 
     /// All shards without a leader have one cause, so they are one worry.
-    fn leaderless(&self, worries: &mut Worries) {
+    fn check_leaderless(&self, issues: &mut HealthIssueList) {
         let without = self.shards.iter().filter(|shard| shard.leader.is_none());
         let (catalog, devices): (Vec<_>, Vec<_>) = without.partition(|shard| shard.is_catalog());
         let all = self.shards.iter().filter(|shard| !shard.is_catalog()).count();
@@ -212,35 +216,35 @@ impl Seen<'_> {
             what.push("the catalog has no leader, nothing can be drained or configured".to_owned());
         }
         if !what.is_empty() {
-            worries.serious(
+            issues.serious(
                 what.join("; "),
                 "start enough nodes that a majority of the replicas runs; they then elect within seconds",
             );
         }
     }
 
-    fn shard(&self, shard: &ShardRow, worries: &mut Worries) {
+    fn shard(&self, shard: &ShardRow, issues: &mut HealthIssueList) {
         let name = match shard.is_catalog() {
             true => "the catalog".to_owned(),
             false => format!("shard {}", shard.id),
         };
-        for (node, lag) in shard.lags.iter().filter(|(_, lag)| *lag > LAG_WORRY) {
-            let runs = self.nodes.iter().any(|row| row.id == *node && !is_away(row));
+        for (node, lag) in shard.lags.iter().filter(|(_, lag)| *lag > LAG_THRESHOLD) {
+            let runs = self.nodes.iter().any(|row| row.id == *node && !is_offline(row));
             let advice = match runs {
                 true => "it catches up by itself; look again in a minute whether the number falls".to_owned(),
                 false => format!("it cannot catch up while node {node} does not run"),
             };
-            worries.mild(format!("{name} on node {node} is {lag} entries behind"), advice);
+            issues.warning(format!("{name} on node {node} is {lag} entries behind"), advice);
         }
         for (node, fault) in &shard.faults {
-            worries.mild(
+            issues.warning(
                 format!("{name} on node {node} takes no part: {fault}"),
                 "the other replicas serve; one that says it is rebuilding comes back by itself",
             );
         }
     }
 
-    fn unknown(&self, worries: &mut Worries) {
+    fn unknown(&self, issues: &mut HealthIssueList) {
         let known = self.shards.iter().filter(|shard| !shard.is_catalog()).count();
         if known >= self.shard_count {
             return;
@@ -250,20 +254,20 @@ impl Seen<'_> {
             self.shard_count - known,
             self.shard_count
         );
-        worries.serious(
+        issues.serious(
             match known {
                 0 => format!("{unknown}: no node that was asked answers"),
                 _ => format!("{unknown} to whoever answers"),
             },
             format!(
                 "start the nodes with {}; of nodes on other machines, ask one with --url",
-                self.run("up")
+                self.format_command("up")
             ),
         );
     }
 
     /// Some nodes run an older version, and all keep to what that can read.
-    fn versions(&self, worries: &mut Worries) {
+    fn check_versions(&self, issues: &mut HealthIssueList) {
         let levels = || self.nodes.iter().filter_map(|row| Some((row, row.level?)));
         let highest = levels().map(|(_, level)| level).max();
         let behind: Vec<&NodeRow> = levels()
@@ -272,7 +276,7 @@ impl Seen<'_> {
             .collect();
         if let [first, ..] = behind[..] {
             let ids: Vec<String> = behind.iter().map(|row| row.id.to_string()).collect();
-            worries.mild(
+            issues.warning(
                 format!(
                     "older versions run on nodes {} ({}): the cluster does nothing that they could not read",
                     ids.join(", "),
@@ -284,34 +288,34 @@ impl Seen<'_> {
     }
 
     /// Two nodes look like safety and are none: each shard is on one of them.
-    fn single_replicas(&self, worries: &mut Worries) {
+    fn check_replication(&self, issues: &mut HealthIssueList) {
         let count = self.nodes.len();
         if self.replication != 1 || count < 2 {
             return;
         }
         let is_local = self.nodes.iter().any(|row| row.log.is_some());
-        worries.mild(
+        issues.warning(
             format!("each shard has one replica, on one of {count} nodes: a node that stops takes its shards with it"),
             match count {
-                2 if is_local => format!("a third node makes it three replicas: {}", self.run("add")),
+                2 if is_local => format!("a third node makes it three replicas: {}", self.format_command("add")),
                 2 => "a third node makes it three replicas; docs/grow.md says how one joins".to_owned(),
-                _ => self.run("rebalance --replication 3"),
+                _ => self.format_command("rebalance --replication 3"),
             },
         );
     }
 
     /// Leaders should differ by little between the nodes that may lead.
-    fn uneven(&self, worries: &mut Worries) {
+    fn check_leader_balance(&self, issues: &mut HealthIssueList) {
         let may_lead = |row: &&NodeRow| row.unfit.iter().all(|unfit| unfit.may_lead);
         let up = self.nodes.iter().filter(|row| row.state == "up" && row.replicas > 0);
         let leads: BTreeSet<usize> = up.filter(may_lead).map(|row| row.leads).collect();
-        let (Some(least), Some(most)) = (leads.first(), leads.last()) else {
+        let (Some(fewest), Some(highest_count)) = (leads.first(), leads.last()) else {
             return;
         };
         let total: usize = self.nodes.iter().map(|row| row.leads).sum();
-        if most - least > 1 + total / self.nodes.len().max(1) / 2 {
-            worries.mild(
-                format!("leaders are uneven: between {least} and {most} per node"),
+        if highest_count - fewest > 1 + total / self.nodes.len().max(1) / 2 {
+            issues.warning(
+                format!("leaders are uneven: between {fewest} and {highest_count} per node"),
                 "they even out by themselves within a minute after a restart; if not, look into the logs",
             );
         }
@@ -325,11 +329,11 @@ impl ShardRow {
 }
 
 /// Whether the node cannot serve anybody at all.
-fn is_away(row: &NodeRow) -> bool {
+fn is_offline(row: &NodeRow) -> bool {
     matches!(row.state.as_str(), "stopped" | "silent" | "down" | "joining")
 }
 
-fn is_told_by_state(unfit: &Unfit, row: &NodeRow) -> bool {
+fn is_implied_by_state(unfit: &NodeHealthIssue, row: &NodeRow) -> bool {
     match unfit.reason.as_str() {
         "draining" | "stopping" => true,
         "quarantined" => row.state == "damaged",
@@ -339,15 +343,15 @@ fn is_told_by_state(unfit: &Unfit, row: &NodeRow) -> bool {
     }
 }
 
-fn run(command: &str, named: &str) -> String {
-    format!("`{}`", format!("holdfast cluster {command} {named}").trim_end())
+fn format_command(command: &str, cluster_args: &str) -> String {
+    format!("`{}`", format!("holdfast cluster {command} {cluster_args}").trim_end())
 }
 
-struct Worries(Vec<Worry>);
+struct HealthIssueList(Vec<HealthIssue>);
 
-impl Worries {
+impl HealthIssueList {
     fn add(&mut self, serious: bool, what: impl Into<String>, advice: impl Into<String>) {
-        self.0.push(Worry {
+        self.0.push(HealthIssue {
             serious,
             what: what.into(),
             advice: advice.into(),
@@ -359,34 +363,34 @@ impl Worries {
         self.add(true, what, advice);
     }
 
-    fn mild(&mut self, what: impl Into<String>, advice: impl Into<String>) {
+    fn warning(&mut self, what: impl Into<String>, advice: impl Into<String>) {
         self.add(false, what, advice);
     }
 
-    fn unfit(&mut self, node: u64, unfit: &Unfit) {
-        let Unfit { says, detail, .. } = unfit;
+    fn unfit(&mut self, node: u64, unfit: &NodeHealthIssue) {
+        let NodeHealthIssue { says, detail, .. } = unfit;
         let detail = match detail.is_empty() {
             true => String::new(),
             false => format!(" ({detail})"),
         };
-        let others = match (unfit.may_lead, unfit.devices) {
+        let impact = match (unfit.may_lead, unfit.devices) {
             _ if unfit.reason == "disk_stalled" => "it is not ready, and a shard stops if most of its disks hang",
-            (_, Devices::No) => "it is not ready, the others serve meanwhile",
+            (_, DeviceAdmission::No) => "it is not ready, the others serve meanwhile",
             (false, _) => "it gives its leaderships away, the others serve meanwhile",
-            (true, Devices::Elsewhere) => "devices should be sent to other nodes",
-            (true, Devices::Welcome) => "it serves",
+            (true, DeviceAdmission::Elsewhere) => "devices should be sent to other nodes",
+            (true, DeviceAdmission::Welcome) => "it serves",
         };
         self.add(
-            unfit.devices == Devices::No,
+            unfit.devices == DeviceAdmission::No,
             format!("node {node}: {says}{detail}"),
-            format!("{others}; docs/operations, HoldfastNodeUnfit, says what to do"),
+            format!("{impact}; docs/operations, HoldfastNodeUnfit, says what to do"),
         );
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use cluster::fitness::{Fitness, Reason};
+    use cluster::fitness::{NodeHealth, UnhealthyReason};
 
     use super::*;
 
@@ -400,58 +404,60 @@ mod tests {
         }
     }
 
-    fn worries(nodes: &[NodeRow]) -> Vec<Worry> {
+    fn issues(nodes: &[NodeRow]) -> Vec<HealthIssue> {
         let shard = |id: &str| ShardRow {
             id: id.into(),
             leader: Some(1),
             ..ShardRow::default()
         };
-        Seen {
+        HealthInput {
             nodes,
             shards: &[shard("0"), shard("catalog")],
             shard_count: 1,
             replication: 3,
-            named: "",
-            named_by_address: "",
+            cluster_args: "",
+            remote_cluster_args: "",
         }
-        .worries()
+        .issues()
     }
 
-    fn with(reason: Reason, nodes: &mut [NodeRow]) -> Vec<Worry> {
-        let fitness = Fitness::default();
-        fitness.note(reason, Some("so it is".into()));
-        nodes.iter_mut().for_each(|row| row.unfit = fitness.now());
-        worries(nodes)
+    fn with(reason: UnhealthyReason, nodes: &mut [NodeRow]) -> Vec<HealthIssue> {
+        let fitness = NodeHealth::default();
+        fitness.report(reason, Some("so it is".into()));
+        nodes.iter_mut().for_each(|row| row.unfit = fitness.current());
+        issues(nodes)
     }
 
     /// Whatever holds a node back is told, also what somebody adds one day.
     #[test]
-    fn every_reason_is_a_worry_or_a_state() {
-        assert_eq!(worries(&[up(1), up(2), up(3)]), []);
-        for reason in Reason::ALL {
+    fn every_health_reason_is_reported() {
+        assert_eq!(issues(&[up(1), up(2), up(3)]), []);
+        for reason in UnhealthyReason::ALL {
             let mut nodes = [up(1), up(2), up(3)];
             let found = with(reason, &mut nodes[..1]);
             let nodes = [nodes[0].clone()];
-            let told = is_told_by_state(&nodes[0].unfit[0], &nodes[0]);
+            let implied = is_implied_by_state(&nodes[0].unfit[0], &nodes[0]);
             let is_named = found
                 .iter()
-                .any(|worry| worry.what.contains("node 1: ") && worry.what.contains("so it is"));
-            assert!(told || is_named, "{reason:?}: {found:?}");
+                .any(|issue| issue.what.contains("node 1: ") && issue.what.contains("so it is"));
+            assert!(implied || is_named, "{reason:?}: {found:?}");
         }
     }
 
     #[test]
-    fn trouble_that_all_nodes_have_is_serious() {
+    fn issue_on_all_nodes_is_serious() {
         let mut nodes = [up(1), up(2)];
-        assert!(with(Reason::DiskLow, &mut nodes)[0].what.starts_with("no node is fit"));
+        assert!(with(UnhealthyReason::DiskLow, &mut nodes)[0]
+            .what
+            .starts_with("no node is fit"));
         let mut nodes = [up(1), up(2)];
         nodes.iter_mut().for_each(|row| row.state = "draining".into());
-        let found = worries(&nodes);
+        let found = issues(&nodes);
         assert!(found[0].serious && found[0].what.starts_with("all nodes that run are drained"));
         assert_eq!(found[0].advice, "`holdfast cluster undrain ID` lets them serve again");
         nodes[0].state = "up".into();
         assert!(
-            worries(&nodes).iter().all(|worry| !worry.serious),
+            issues(&nodes).iter().all(|issue| !issue.serious),
             "the other one serves"
         );
     }

@@ -15,7 +15,7 @@ use crate::tls::{bundle, provider};
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Where systems keep the roots that every program on them trusts: Debian, Red Hat, SUSE, Alpine.
-const OF_SYSTEMS: [&str; 4] = [
+const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -29,21 +29,29 @@ const OF_SYSTEMS: [&str; 4] = [
 pub fn roots(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
     let file = match file {
         Some(file) => file.to_owned(),
-        None => of_this_machine().ok_or("this machine has no file of roots that it trusts")?,
+        None => default_ca_bundle().ok_or("this machine has no file of roots that it trusts")?,
     };
     bundle(&file, FILE_BYTES_MAX)
 }
 
-fn of_this_machine() -> Option<PathBuf> {
+fn default_ca_bundle() -> Option<PathBuf> {
     let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    named.or_else(|| OF_SYSTEMS.into_iter().map(PathBuf::from).find(|file| file.exists()))
+    named.or_else(|| {
+        SYSTEM_CA_BUNDLES
+            .into_iter()
+            .map(PathBuf::from)
+            .find(|file| file.exists())
+    })
 }
 
 /// A client that believes these roots and nobody else.
 ///
 /// # Errors
 /// None of them is of any use.
-pub fn believing(builder: ClientBuilder, roots: Vec<CertificateDer<'static>>) -> Result<ClientBuilder, String> {
+pub fn with_trusted_roots(
+    builder: ClientBuilder,
+    roots: Vec<CertificateDer<'static>>,
+) -> Result<ClientBuilder, String> {
     Ok(builder.use_preconfigured_tls(client(roots)?))
 }
 
@@ -67,7 +75,7 @@ pub fn client(roots: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Strin
 }
 
 /// Whether somebody was there, and no TLS came about with him.
-pub fn broke_off(error: &reqwest::Error) -> bool {
+pub fn is_tls_failure(error: &reqwest::Error) -> bool {
     let mut next = error.source().filter(|_| error.is_connect());
     while let Some(found) = next {
         let io = found.downcast_ref::<io::Error>();

@@ -10,10 +10,10 @@ use minijinja::{Environment, Error, ErrorKind, Value};
 use serde::de::IgnoredAny;
 use serde::Serialize;
 
-use crate::letter;
+use crate::email_template;
 use crate::template_check::{self, reason, Captures};
 
-/// The context of a route's template. That of a rule is [`letter::VARIABLES`].
+/// The context of a route's template. That of a rule is [`email_template::VARIABLES`].
 pub const ROUTE_VARIABLES: [&str; 2] = ["number", "event"];
 
 const TEMPLATE_BYTES_MAX: usize = 8 * 1024;
@@ -50,7 +50,7 @@ pub fn render<C: Serialize>(template: &str, context: &C) -> Result<String, Strin
 }
 
 fn environment() -> Environment<'static> {
-    let mut environment = letter::environment();
+    let mut environment = email_template::environment();
     environment.set_formatter(|out, _, value| {
         let json = serde_json::to_string(value);
         let json = json.map_err(|error| Error::new(ErrorKind::InvalidOperation, error.to_string()))?;
@@ -171,7 +171,7 @@ mod tests {
             (r#"{"a": {{ event.device }} }"#, "variable event is unknown"),
             (r#"{% set x %}{{ device }}{% endset %}"{{ x }}""#, "captures output"),
         ] {
-            let reason = check(template, &letter::VARIABLES).expect_err(template);
+            let reason = check(template, &email_template::VARIABLES).expect_err(template);
             assert!(reason.contains(expected), "{template}: {reason}");
         }
     }

@@ -24,7 +24,7 @@ pub enum LockError {
 
 /// # Errors
 /// See [`LockError`]; nothing was changed.
-pub fn take(data_dir: &Path) -> Result<DataLock, LockError> {
+pub fn acquire(data_dir: &Path) -> Result<DataLock, LockError> {
     let open = OpenOptions::new()
         .read(true)
         .write(true)
@@ -81,16 +81,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_taker_learns_who_holds_it_until_it_is_released() {
+    fn lock_is_exclusive_and_reports_holder() {
         let dir = tempfile::tempdir().expect("temp dir");
         assert_eq!(holder(dir.path()), None);
-        let lock = take(dir.path()).expect("free");
-        assert!(matches!(take(dir.path()), Err(LockError::Held { pid }) if pid == Some(std::process::id())));
+        let lock = acquire(dir.path()).expect("free");
+        assert!(matches!(acquire(dir.path()), Err(LockError::Held { pid }) if pid == Some(std::process::id())));
         assert_eq!(holder(dir.path()), Some(std::process::id()));
         drop(lock);
         // A process that another test forks just now holds a copy of the lock until it has started.
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
-        while take(dir.path()).is_err() {
+        while acquire(dir.path()).is_err() {
             assert!(std::time::Instant::now() < deadline, "free again");
             std::thread::yield_now();
         }
@@ -99,6 +99,6 @@ mod tests {
 
     #[test]
     fn a_missing_directory_is_a_disk_error() {
-        assert!(matches!(take(Path::new("/nowhere/at/all")), Err(LockError::Disk(_))));
+        assert!(matches!(acquire(Path::new("/nowhere/at/all")), Err(LockError::Disk(_))));
     }
 }

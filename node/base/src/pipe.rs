@@ -20,11 +20,11 @@ pub struct Pipe {
     /// The host name that the client used.
     pub server_name: Option<String>,
     /// Nobody on the way can read what is sent.
-    pub is_private: bool,
+    pub is_encrypted: bool,
 }
 
 /// Takes such pipes.
-pub trait Pipes: Debug + Send + Sync {
+pub trait PipeAcceptor: Debug + Send + Sync {
     /// Serves it from now on, or drops it where there is no room.
     fn take(&self, pipe: Pipe);
 }

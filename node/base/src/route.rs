@@ -1,13 +1,13 @@
 //! Routes: which records of a feed a tenant has sent to which destination, and how far each has come.
 //!
 //! A route is a text that the catalog keeps. How far it has come is the consumer group `route/NAME`; beside each place
-//! stands a [`Note`] of whoever reads that shard.
+//! stands a [`RouteOffsetMetadata`] of whoever reads that shard.
 
-use actors::expr::{Expr, Words};
-use actors::feed::Topic;
+use actors::expr::{Expr, ExprDialect};
+use actors::feed::FeedTopic;
 use actors::id::{NodeId, TenantId};
 use actors::time::Timestamp;
-use cluster::api::{FeedGroupKey, CURSOR_NOTE_BYTES_MAX};
+use cluster::api::{FeedGroupKey, CURSOR_METADATA_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 /// Routes of all tenants together: every node looks after each of them.
@@ -16,12 +16,12 @@ pub const ROUTES_MAX: usize = 1_000;
 pub const NAME_CHARS_MAX: usize = 64;
 /// How often a condition may read through a record: those of all devices pass one thread.
 pub const WEIGHT_MAX: usize = 128;
-/// Of what a destination said, in a [`Note`].
+/// Of what a destination said, in a [`RouteOffsetMetadata`].
 const ERROR_BYTES_MAX: usize = 240;
 
 /// As the catalog keeps it, in JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Route {
+pub struct RouteDefinition {
     /// The name of a feed.
     pub feed: String,
     /// Only records of which this is true.
@@ -30,7 +30,7 @@ pub struct Route {
     /// The name of a destination.
     pub to: String,
     #[serde(default)]
-    pub from: Begin,
+    pub from: RouteStartOffset,
     /// For a webhook: a template for the JSON body of one request per record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
@@ -39,13 +39,13 @@ pub struct Route {
 /// Where a new route begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Begin {
+pub enum RouteStartOffset {
     #[default]
     End,
     Oldest,
 }
 
-impl Begin {
+impl RouteStartOffset {
     pub fn name(self) -> &'static str {
         match self {
             Self::End => "end",
@@ -56,19 +56,22 @@ impl Begin {
 
 /// A route that can be followed.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Read {
-    pub topic: Topic,
+pub struct ParsedRoute {
+    pub topic: FeedTopic,
     pub condition: Option<Expr>,
 }
 
-impl Route {
+impl RouteDefinition {
     /// # Errors
     /// Says what is wrong with feed or condition.
-    pub fn read(&self) -> Result<Read, String> {
-        let names = || Topic::ALL.map(Topic::name).join(" and ");
-        let topic = Topic::named(&self.feed)
+    pub fn read(&self) -> Result<ParsedRoute, String> {
+        let names = || FeedTopic::ALL.map(FeedTopic::name).join(" and ");
+        let topic = FeedTopic::from_name(&self.feed)
             .ok_or_else(|| format!("feed: there is no {:?}; there are {}", self.feed, names()))?;
-        let condition = self.condition.as_deref().map(|text| Expr::parse(text, Words::Event));
+        let condition = self
+            .condition
+            .as_deref()
+            .map(|text| Expr::parse(text, ExprDialect::Event));
         let condition = condition.transpose().map_err(|error| format!("where: {error}"))?;
         if condition
             .as_ref()
@@ -78,14 +81,14 @@ impl Route {
                 "where: the condition is too long: names, values and characters of LIKE are {WEIGHT_MAX} at most"
             ));
         }
-        Ok(Read { topic, condition })
+        Ok(ParsedRoute { topic, condition })
     }
 }
 
 /// Whether routes may have this name.
-pub fn is_name(text: &str) -> bool {
-    let lawful = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    (1..=NAME_CHARS_MAX).contains(&text.len()) && text.chars().all(lawful)
+pub fn is_valid_name(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    (1..=NAME_CHARS_MAX).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
 /// What keeps how far a route has come.
@@ -96,7 +99,7 @@ pub fn group(tenant: TenantId, name: &str) -> FeedGroupKey {
 
 /// One run of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Carrier {
+pub struct RouteOwner {
     pub node: NodeId,
     pub run: u64,
 }
@@ -104,18 +107,18 @@ pub struct Carrier {
 /// Stands beside a route's place in one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Note {
+pub struct RouteOffsetMetadata {
     /// Who sends the records of this shard; `None`: whoever leads it next.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub by: Option<Carrier>,
+    pub by: Option<RouteOwner>,
     #[serde(flatten)]
-    pub told: Told,
+    pub told: RouteDeliveryStats,
 }
 
 /// What became of the records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Told {
+pub struct RouteDeliveryStats {
     /// The destination has them.
     #[serde(skip_serializing_if = "is_zero")]
     pub sent: u64,
@@ -140,8 +143,8 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-impl Told {
-    pub fn took(&mut self, records: u64, at: Timestamp) {
+impl RouteDeliveryStats {
+    pub fn record_delivery(&mut self, records: u64, at: Timestamp) {
         self.sent += records;
         self.taken_at = Some(at.0);
         self.error = None;
@@ -160,7 +163,7 @@ impl Told {
     }
 }
 
-impl Note {
+impl RouteOffsetMetadata {
     /// An operator who moves a route writes none.
     pub fn read(text: &str) -> Self {
         serde_json::from_str(text).unwrap_or_default()
@@ -168,20 +171,20 @@ impl Note {
 
     pub fn text(&self) -> String {
         let text = serde_json::to_string(self).expect("made of strings and numbers");
-        if text.len() <= CURSOR_NOTE_BYTES_MAX {
+        if text.len() <= CURSOR_METADATA_BYTES_MAX {
             return text;
         }
         // Only an error of many characters that JSON writes at length.
-        let told = Told {
+        let stats = RouteDeliveryStats {
             error: Some("what the destination says cannot be shown; the node's log has it".to_owned()),
             ..self.told.clone()
         };
-        serde_json::to_string(&Self { told, ..*self }).expect("made of strings and numbers")
+        serde_json::to_string(&Self { told: stats, ..*self }).expect("made of strings and numbers")
     }
 }
 
-/// Truncates a reason to fit a [`Note`]. It can quote a broker, so control characters are replaced.
-pub fn shortened(mut reason: String) -> String {
+/// Truncates a reason to fit a [`RouteOffsetMetadata`]. It can quote a broker, so control characters are replaced.
+pub fn truncate_error(mut reason: String) -> String {
     reason = reason.replace(char::is_control, " ");
     reason.truncate(reason.floor_char_boundary(ERROR_BYTES_MAX));
     reason
@@ -191,17 +194,17 @@ pub fn shortened(mut reason: String) -> String {
 mod tests {
     use super::*;
 
-    fn route(text: &str) -> Route {
+    fn route(text: &str) -> RouteDefinition {
         serde_json::from_str(text).expect("a route")
     }
 
     #[test]
-    fn a_mistake_is_named() {
-        let route = |feed: &str, condition: &str| Route {
+    fn invalid_routes_are_rejected() {
+        let route = |feed: &str, condition: &str| RouteDefinition {
             feed: feed.to_owned(),
             condition: Some(condition.to_owned()),
             to: "pager".to_owned(),
-            from: Begin::End,
+            from: RouteStartOffset::End,
             body: None,
         };
         for (feed, condition, expected) in [
@@ -224,36 +227,38 @@ mod tests {
     }
 
     #[test]
-    fn a_route_says_as_little_as_it_has_to() {
+    fn minimal_route_uses_defaults() {
         let route = route(r#"{"feed":"telemetry","to":"pager"}"#);
-        assert_eq!((route.from, &route.condition), (Begin::End, &None));
+        assert_eq!((route.from, &route.condition), (RouteStartOffset::End, &None));
         assert!(route.read().expect("it can be followed").condition.is_none());
-        assert!(is_name("a-1.b_2") && !is_name("a/b") && !is_name("") && !is_name(&"a".repeat(65)));
+        assert!(
+            is_valid_name("a-1.b_2") && !is_valid_name("a/b") && !is_valid_name("") && !is_valid_name(&"a".repeat(65))
+        );
     }
 
     #[test]
-    fn a_note_reads_back_and_has_room() {
-        let mut told = Told {
+    fn offset_metadata_round_trips_within_size_limit() {
+        let mut told = RouteDeliveryStats {
             missed: 3,
             error: Some("away".into()),
-            ..Told::default()
+            ..RouteDeliveryStats::default()
         };
-        told.took(7, Timestamp(1_000));
+        told.record_delivery(7, Timestamp(1_000));
         assert_eq!((told.sent, &told.error), (7, &None));
-        let note = Note {
-            by: Some(Carrier { node: 3, run: u64::MAX }),
+        let note = RouteOffsetMetadata {
+            by: Some(RouteOwner { node: 3, run: u64::MAX }),
             told,
         };
-        assert_eq!(Note::read(&note.text()), note);
-        assert_eq!(Note::read(""), Note::default());
-        let loud = Note {
-            told: Told {
+        assert_eq!(RouteOffsetMetadata::read(&note.text()), note);
+        assert_eq!(RouteOffsetMetadata::read(""), RouteOffsetMetadata::default());
+        let oversized = RouteOffsetMetadata {
+            told: RouteDeliveryStats {
                 error: Some("\u{1}".repeat(5_000)),
                 ..note.told.clone()
             },
             ..note
         };
-        assert!(loud.text().len() <= CURSOR_NOTE_BYTES_MAX);
-        assert_eq!(Note::read(&loud.text()).told.sent, 7);
+        assert!(oversized.text().len() <= CURSOR_METADATA_BYTES_MAX);
+        assert_eq!(RouteOffsetMetadata::read(&oversized.text()).told.sent, 7);
     }
 }

@@ -3,7 +3,7 @@
 //! Pure: values go in as they were stored, points come out. A stretch keeps its lowest and highest value, so nothing
 //! hides between two points, however few there are.
 
-use actors::sums::Sums;
+use actors::sums::RunningStats;
 use actors::time::Timestamp;
 
 /// Points of one series.
@@ -36,7 +36,7 @@ const STEPS_MS: [u64; 22] = [
 
 /// What stands where nothing was measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fill {
+pub enum GapFill {
     /// No point.
     #[default]
     None,
@@ -46,7 +46,7 @@ pub enum Fill {
     Linear,
 }
 
-impl Fill {
+impl GapFill {
     pub fn named(name: &str) -> Option<Self> {
         Some(match name {
             "none" => Self::None,
@@ -59,19 +59,19 @@ impl Fill {
 
 /// Stretches of one length. They begin at whole multiples of it since 1970, so that two questions agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct BucketPlan {
     pub from: Timestamp,
     /// Exclusive.
     pub to: Timestamp,
     pub step_ms: u64,
 }
 
-impl Plan {
+impl BucketPlan {
     /// With stretches of this length; `None`: there would be none, or more than [`POINTS_MAX`].
     pub fn by_step(from: Timestamp, to: Timestamp, step_ms: u64) -> Option<Self> {
         let plan = Self { from, to, step_ms };
-        let is_fit = step_ms > 0 && from < to && plan.count() <= POINTS_MAX;
-        is_fit.then_some(plan)
+        let is_valid = step_ms > 0 && from < to && plan.count() <= POINTS_MAX;
+        is_valid.then_some(plan)
     }
 
     /// With so many points at most.
@@ -90,7 +90,7 @@ impl Plan {
 pub struct Point {
     /// When its stretch begins.
     pub at: Timestamp,
-    pub of: Sums,
+    pub of: RunningStats,
     /// It stands where nothing was measured.
     pub is_filled: bool,
 }
@@ -99,7 +99,7 @@ impl Point {
     fn filled(at: Timestamp, value: f64) -> Self {
         Self {
             at,
-            of: Sums::of(at, value),
+            of: RunningStats::of(at, value),
             is_filled: true,
         }
     }
@@ -116,13 +116,13 @@ impl Point {
 
 /// One series while it is read.
 #[derive(Clone, Debug)]
-pub struct Series {
-    plan: Plan,
+pub struct SeriesAggregator {
+    plan: BucketPlan,
     points: Vec<Point>,
 }
 
-impl Series {
-    pub fn new(plan: Plan) -> Self {
+impl SeriesAggregator {
+    pub fn new(plan: BucketPlan) -> Self {
         Self {
             plan,
             points: Vec::new(),
@@ -134,14 +134,14 @@ impl Series {
         if !value.is_finite() || at < self.plan.from || at >= self.plan.to {
             return;
         }
-        let begin = Timestamp(at.0 / self.plan.step_ms * self.plan.step_ms);
-        let of = Sums::of(at, value);
-        match self.points.binary_search_by_key(&begin, |point| point.at) {
-            Ok(index) => self.points[index].of = self.points[index].of.beside(&of),
+        let start = Timestamp(at.0 / self.plan.step_ms * self.plan.step_ms);
+        let of = RunningStats::of(at, value);
+        match self.points.binary_search_by_key(&start, |point| point.at) {
+            Ok(index) => self.points[index].of = self.points[index].of.merge_unordered(&of),
             Err(index) => self.points.insert(
                 index,
                 Point {
-                    at: begin,
+                    at: start,
                     of,
                     is_filled: false,
                 },
@@ -149,8 +149,8 @@ impl Series {
         }
     }
 
-    pub fn points(self, fill: Fill) -> Vec<Point> {
-        if fill == Fill::None {
+    pub fn points(self, fill: GapFill) -> Vec<Point> {
+        if fill == GapFill::None {
             return self.points;
         }
         let step = self.plan.step_ms;
@@ -159,9 +159,9 @@ impl Series {
             if let Some(before) = all.last().copied() {
                 let (gap, mut at) = (point.at.0 - before.at.0, before.at.0 + step);
                 while at < point.at.0 {
-                    let way = (at - before.at.0) as f64 / gap as f64;
+                    let fraction = (at - before.at.0) as f64 / gap as f64;
                     let value = match fill {
-                        Fill::Linear => before.of.avg + (point.of.avg - before.of.avg) * way,
+                        GapFill::Linear => before.of.avg + (point.of.avg - before.of.avg) * fraction,
                         _ => before.of.last,
                     };
                     all.push(Point::filled(Timestamp(at), value));
@@ -171,7 +171,7 @@ impl Series {
             all.push(point);
         }
         // What was measured last holds on; where it goes from there, nobody knows.
-        if let Some(last) = all.last().copied().filter(|_| fill == Fill::Previous) {
+        if let Some(last) = all.last().copied().filter(|_| fill == GapFill::Previous) {
             let mut at = last.at.0 + step;
             while at < self.plan.to.0 {
                 all.push(Point::filled(Timestamp(at), last.of.last));
@@ -186,9 +186,9 @@ impl Series {
 mod tests {
     use super::*;
 
-    fn series(values: &[(u64, f64)]) -> Series {
-        let plan = Plan::by_step(Timestamp(1_000), Timestamp(6_000), 1_000).expect("lawful");
-        let mut series = Series::new(plan);
+    fn series(values: &[(u64, f64)]) -> SeriesAggregator {
+        let plan = BucketPlan::by_step(Timestamp(1_000), Timestamp(6_000), 1_000).expect("lawful");
+        let mut series = SeriesAggregator::new(plan);
         for (at, value) in values {
             series.add(Timestamp(*at), *value);
         }
@@ -196,8 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn a_stretch_keeps_its_extremes() {
-        let points = series(&[(999, 9.0), (1_000, 2.0), (1_500, -4.0), (1_999, 5.0), (6_000, 9.0)]).points(Fill::None);
+    fn bucket_retains_min_and_max() {
+        let points =
+            series(&[(999, 9.0), (1_000, 2.0), (1_500, -4.0), (1_999, 5.0), (6_000, 9.0)]).points(GapFill::None);
         let [Point { at, of, .. }] = points[..] else {
             panic!("{points:?}")
         };
@@ -210,7 +211,8 @@ mod tests {
 
     #[test]
     fn values_may_come_in_any_order() {
-        let points = series(&[(3_500, 4.0), (1_900, 2.0), (1_100, 1.0), (3_000, 3.0), (1_500, 9.0)]).points(Fill::None);
+        let points =
+            series(&[(3_500, 4.0), (1_900, 2.0), (1_100, 1.0), (3_000, 3.0), (1_500, 9.0)]).points(GapFill::None);
         let found: Vec<_> = points
             .iter()
             .map(|point| (point.at.0, point.of.first, point.of.last))
@@ -219,26 +221,30 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_filled_as_asked() {
-        let told = |fill| {
+    fn gaps_are_filled_by_mode() {
+        let filled_points = |fill| {
             let points = series(&[(1_000, 1.0), (1_100, 3.0), (4_000, 8.0)]).points(fill);
-            let told = points
+            let filled_points = points
                 .iter()
                 .map(|point| (point.at.0 / 1_000, point.of.avg, point.count()));
-            told.collect::<Vec<_>>()
+            filled_points.collect::<Vec<_>>()
         };
-        assert_eq!(told(Fill::None), [(1, 2.0, 2), (4, 8.0, 1)]);
+        assert_eq!(filled_points(GapFill::None), [(1, 2.0, 2), (4, 8.0, 1)]);
         assert_eq!(
-            told(Fill::Previous),
+            filled_points(GapFill::Previous),
             [(1, 2.0, 2), (2, 3.0, 0), (3, 3.0, 0), (4, 8.0, 1), (5, 8.0, 0)]
         );
-        assert_eq!(told(Fill::Linear), [(1, 2.0, 2), (2, 4.0, 0), (3, 6.0, 0), (4, 8.0, 1)]);
+        assert_eq!(
+            filled_points(GapFill::Linear),
+            [(1, 2.0, 2), (2, 4.0, 0), (3, 6.0, 0), (4, 8.0, 1)]
+        );
     }
 
     #[test]
-    fn stretches_are_round_and_few_enough() {
+    fn bucket_widths_are_round_and_respect_point_limit() {
         let day = 86_400_000;
-        let step = |from, to, points| Plan::by_points(Timestamp(from), Timestamp(to), points).map(|plan| plan.step_ms);
+        let step =
+            |from, to, points| BucketPlan::by_points(Timestamp(from), Timestamp(to), points).map(|plan| plan.step_ms);
         assert_eq!(step(0, day, 500), Some(5 * 60_000));
         assert_eq!(step(day, 2 * day, 24), Some(3_600_000));
         assert_eq!(step(day, 2 * day, 1), Some(day));
@@ -248,11 +254,11 @@ mod tests {
             (59_999, 60_001, 2),
             (1, 3 * day, 3),
         ] {
-            let plan = Plan::by_points(Timestamp(from), Timestamp(to), points).expect("there is one");
+            let plan = BucketPlan::by_points(Timestamp(from), Timestamp(to), points).expect("there is one");
             assert!(plan.count() <= points, "{plan:?}");
         }
-        assert_eq!(Plan::by_points(Timestamp(5), Timestamp(5), 10), None);
-        assert_eq!(Plan::by_step(Timestamp(0), Timestamp(day), 1), None, "too many");
-        assert_eq!(Plan::by_step(Timestamp(0), Timestamp(day), 0), None);
+        assert_eq!(BucketPlan::by_points(Timestamp(5), Timestamp(5), 10), None);
+        assert_eq!(BucketPlan::by_step(Timestamp(0), Timestamp(day), 1), None, "too many");
+        assert_eq!(BucketPlan::by_step(Timestamp(0), Timestamp(day), 0), None);
     }
 }

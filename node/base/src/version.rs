@@ -7,7 +7,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 static COMMIT: OnceLock<&'static str> = OnceLock::new();
 
 /// Says it once, at the very start: only the program's own file is compiled again for another commit.
-pub fn is_of(commit: Option<&'static str>) {
+pub fn set_commit(commit: Option<&'static str>) {
     if let Some(commit) = commit {
         let _ = COMMIT.set(commit);
     }

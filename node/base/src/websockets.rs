@@ -7,24 +7,24 @@ use std::net::SocketAddr;
 use crate::tls::TlsStream;
 
 /// Takes such connections.
-pub trait WebSockets: Debug + Send + Sync {
+pub trait WebSocketAcceptor: Debug + Send + Sync {
     /// Serves it from now on; `head` is what was read of it.
     fn take(&self, stream: TlsStream, peer: SocketAddr, head: Vec<u8>);
 }
 
 /// Whether a request that begins like this asks for MQTT or AMQP over WebSocket; `None`: more has to be seen of it.
-pub fn is_meant(head: &[u8]) -> Option<bool> {
-    const BEGINNINGS: [&[u8]; 3] = [b"GET /mqtt", b"GET /$iothub/websocket", b"GET /$servicebus/websocket"];
-    let mut may_be = false;
-    for beginning in BEGINNINGS {
-        match head.strip_prefix(beginning) {
+pub fn is_websocket_request(head: &[u8]) -> Option<bool> {
+    const PREFIXES: [&[u8]; 3] = [b"GET /mqtt", b"GET /$iothub/websocket", b"GET /$servicebus/websocket"];
+    let mut undecided = false;
+    for prefix in PREFIXES {
+        match head.strip_prefix(prefix) {
             Some([b' ' | b'?', ..]) => return Some(true),
-            Some([]) => may_be = true,
+            Some([]) => undecided = true,
             Some(_) => {}
-            None => may_be |= beginning.starts_with(head),
+            None => undecided |= prefix.starts_with(head),
         }
     }
-    (!may_be).then_some(false)
+    (!undecided).then_some(false)
 }
 
 #[cfg(test)]
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_for_a_websocket_is_told_by_its_first_line() {
+    fn websocket_request_is_detected_by_request_line() {
         for (head, expected) in [
             ("", None),
             ("G", None),
@@ -46,7 +46,7 @@ mod tests {
             ("POST /mqtt", Some(false)),
             ("\x10", Some(false)),
         ] {
-            assert_eq!(is_meant(head.as_bytes()), expected, "{head:?}");
+            assert_eq!(is_websocket_request(head.as_bytes()), expected, "{head:?}");
         }
     }
 }

@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use actors::device::{check_section_write, Event, Policy, Section, SectionWrite, WriteMode};
+use actors::device::{check_section_write, Event, Policy, SectionWrite, TwinSection, WriteMode};
 use actors::id::DeviceId;
 use actors::wire::{azure, codec, topic};
 use node_base::identity::{azure as names, sas};
@@ -30,10 +30,10 @@ fn fuzz(seeds: &[&str], mut target: impl FnMut(&[u8])) {
     let until = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let mut round = 0;
     while until.map_or(round < INPUTS, |until| Instant::now() < until) {
-        let mut chance = SmallRng::seed_from_u64(round);
-        let input = mangled(seeds, &mut chance);
-        let told = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| target(&input)));
-        if let Err(panic) = told {
+        let mut rng = SmallRng::seed_from_u64(round);
+        let input = mutate(seeds, &mut rng);
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| target(&input)));
+        if let Err(panic) = result {
             eprintln!("seed {round}: {}", input.escape_ascii());
             std::panic::resume_unwind(panic);
         }
@@ -42,38 +42,38 @@ fn fuzz(seeds: &[&str], mut target: impl FnMut(&[u8])) {
     println!("{round} inputs");
 }
 
-fn mangled(seeds: &[&str], chance: &mut SmallRng) -> Vec<u8> {
-    let pick = |chance: &mut SmallRng| seeds[chance.random_range(0..seeds.len())].as_bytes().to_vec();
-    let mut input = pick(chance);
-    for _ in 0..chance.random_range(0..6) {
-        let at = chance.random_range(0..=input.len());
-        match chance.random_range(0..8) {
+fn mutate(seeds: &[&str], rng: &mut SmallRng) -> Vec<u8> {
+    let pick = |rng: &mut SmallRng| seeds[rng.random_range(0..seeds.len())].as_bytes().to_vec();
+    let mut input = pick(rng);
+    for _ in 0..rng.random_range(0..6) {
+        let at = rng.random_range(0..=input.len());
+        match rng.random_range(0..8) {
             0 => input.truncate(at),
-            1 => input.insert(at, chance.random()),
-            2 if at < input.len() => input[at] ^= 1 << chance.random_range(0..8),
+            1 => input.insert(at, rng.random()),
+            2 if at < input.len() => input[at] ^= 1 << rng.random_range(0..8),
             3 if at < input.len() => drop(input.remove(at)),
             // Pieces of another one, once or very often.
             4 => {
-                let other = pick(chance);
-                let piece = &other[chance.random_range(0..=other.len())..];
+                let other = pick(rng);
+                let piece = &other[rng.random_range(0..=other.len())..];
                 input.splice(at..at, piece.iter().copied());
             }
             5 => {
                 let piece = input[at..].to_vec();
-                for _ in 0..chance.random_range(1..40) {
+                for _ in 0..rng.random_range(1..40) {
                     input.extend_from_slice(&piece);
                 }
             }
             6 => {
-                let odd = [
+                let special = [
                     "%", "%2", "%00", "\u{0}", "=", "&", "/", "?", "$", "#", "+", "\u{feff}", "ä", "-1",
                 ];
                 let number = "99999999999999999999";
-                let word = *odd.get(chance.random_range(0..=odd.len())).unwrap_or(&number);
+                let word = *special.get(rng.random_range(0..=special.len())).unwrap_or(&number);
                 input.splice(at..at, word.bytes());
             }
             _ => {
-                let run = vec![chance.random(); chance.random_range(1..300)];
+                let run = vec![rng.random(); rng.random_range(1..300)];
                 input.splice(at..at, run);
             }
         }
@@ -149,7 +149,7 @@ fn twin_patches() {
     ];
     fuzz(&seeds, |input| {
         let write = SectionWrite {
-            section: Section::Reported,
+            section: TwinSection::Reported,
             mode: WriteMode::Merge,
             json: text(input),
         };
@@ -176,7 +176,7 @@ fn configuration_files() {
 fn stored_records() {
     let event = Event::OrdinalAdvanced { ordinal: 7 };
     let sealed = codec::seal(&event);
-    let mut taken = 0;
+    let mut rejected = 0;
     fuzz(&["x"], |noise| {
         let mut bytes = sealed.clone();
         for (at, byte) in noise.iter().enumerate() {
@@ -185,8 +185,8 @@ fn stored_records() {
         }
         match codec::open::<Event>(&bytes) {
             Ok(read) => assert_eq!((read, bytes == sealed), (event.clone(), true)),
-            Err(_) => taken += 1,
+            Err(_) => rejected += 1,
         }
     });
-    assert!(taken > 0);
+    assert!(rejected > 0);
 }

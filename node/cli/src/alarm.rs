@@ -4,29 +4,29 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::device::{call, escape, query, show_next, shown, Target, JSON};
-use super::failure::Failure;
-use super::output::{self, Output};
-use super::typed;
+use super::device::{call, display_value, escape, query, show_next, ClusterTarget, JSON};
+use super::failure::CliError;
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/alarms";
 
 #[derive(Args, Clone, Debug)]
-pub struct Listed {
+pub struct AlarmListArgs {
     /// pending, active, acknowledged, snoozed, latched, or cleared; several with commas. Default: all open ones
-    #[arg(long, value_name = "STATES", value_parser = typed::word)]
+    #[arg(long, value_name = "STATES", value_parser = value_parsers::trimmed)]
     state: Option<String>,
     /// info, warning, critical; several with commas
-    #[arg(long, value_name = "SEVERITIES", value_parser = typed::word)]
+    #[arg(long, value_name = "SEVERITIES", value_parser = value_parsers::trimmed)]
     severity: Option<String>,
     /// Only of this rule
-    #[arg(long, value_name = "NAME", value_parser = typed::word)]
+    #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
     rule: Option<String>,
     /// Only of devices of which this is true: tags.site = 'north'
     #[arg(long = "where", value_name = "CONDITION")]
     condition: Option<String>,
     /// Only raised since: a time such as 2026-03-01T08:00:00Z, or so long ago, as -7d
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = typed::word)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_parsers::trimmed)]
     from: Option<String>,
     /// Devices of a page, 1..=1000
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -35,54 +35,54 @@ pub struct Listed {
     #[arg(long)]
     cursor: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct OneAlarm {
+pub struct AlarmIdArgs {
     /// Rule and device, as `holdfast alarm list` shows them: hot-pump:pump-7
-    #[arg(value_name = "ALARM", value_parser = typed::word)]
+    #[arg(value_name = "ALARM", value_parser = value_parsers::trimmed)]
     id: String,
     /// What others should know
     #[arg(long, value_name = "TEXT", default_value = "")]
     note: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum AlarmCommand {
     /// List alarms
     #[command(after_help = "Example:\n  holdfast alarm list --severity critical --where \"tags.site = 'north'\"")]
-    List(Listed),
+    List(AlarmListArgs),
     /// Say that you have seen an alarm
     #[command(after_help = "Example:\n  holdfast alarm ack hot-pump:pump-7 --note \"on my way\"")]
-    Ack(OneAlarm),
+    Ack(AlarmIdArgs),
     /// Hear nothing of an alarm for a while
     #[command(after_help = "Example:\n  holdfast alarm snooze hot-pump:pump-7 --until 2h")]
     Snooze {
         #[command(flatten)]
-        one: OneAlarm,
+        one: AlarmIdArgs,
         /// How long, as 2h, or until when; 0s ends it
-        #[arg(long, value_name = "TIME", value_parser = typed::word)]
+        #[arg(long, value_name = "TIME", value_parser = value_parsers::trimmed)]
         until: String,
     },
     /// End an alarm by hand
     #[command(after_help = "Example:\n  holdfast alarm clear hot-pump:pump-7 --note \"sensor replaced\"")]
-    Clear(OneAlarm),
+    Clear(AlarmIdArgs),
     /// List alarms that are over, with what happened to them
     #[command(after_help = "Example:\n  holdfast alarm history --from -7d --rule hot-pump")]
-    History(Listed),
+    History(AlarmListArgs),
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: AlarmCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: AlarmCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
-        AlarmCommand::List(listed) => list(listed, output, false).await,
-        AlarmCommand::History(mut listed) => {
-            listed.state = Some("cleared".to_owned());
-            list(listed, output, true).await
+        AlarmCommand::List(args) => list(args, output, false).await,
+        AlarmCommand::History(mut args) => {
+            args.state = Some("cleared".to_owned());
+            list(args, output, true).await
         }
         AlarmCommand::Ack(one) => {
             let body = json!({ "note": one.note });
@@ -100,31 +100,36 @@ pub async fn run(command: AlarmCommand, output: Output) -> Result<(), Failure> {
     }
 }
 
-async fn change(one: &OneAlarm, (what, body): (&str, Value), output: Output, done: &str) -> Result<(), Failure> {
-    let path = format!("{PATH}/{}/{what}", escape(&one.id));
-    call(&one.target, Method::POST, &path, vec![], Some((JSON, body))).await?;
+async fn change(
+    args: &AlarmIdArgs,
+    (action, body): (&str, Value),
+    output: OutputMode,
+    outcome: &str,
+) -> Result<(), CliError> {
+    let path = format!("{PATH}/{}/{action}", escape(&args.id));
+    call(&args.target, Method::POST, &path, vec![], Some((JSON, body))).await?;
     match output {
-        Output::Json => output::json(&json!({ "id": one.id, "done": what })),
-        Output::Table => output::line(&format!("{} {done}", one.id)),
+        OutputMode::Json => output::json(&json!({ "id": args.id, "done": action })),
+        OutputMode::Table => output::line(&format!("{} {outcome}", args.id)),
     }
     Ok(())
 }
 
-async fn list(listed: Listed, output: Output, with_steps: bool) -> Result<(), Failure> {
+async fn list(args: AlarmListArgs, output: OutputMode, with_steps: bool) -> Result<(), CliError> {
     let query = query(&[
-        ("state", listed.state),
-        ("severity", listed.severity),
-        ("rule", listed.rule),
-        ("where", listed.condition),
-        ("from", listed.from),
-        ("limit", Some(listed.limit.to_string())),
-        ("cursor", listed.cursor),
+        ("state", args.state),
+        ("severity", args.severity),
+        ("rule", args.rule),
+        ("where", args.condition),
+        ("from", args.from),
+        ("limit", Some(args.limit.to_string())),
+        ("cursor", args.cursor),
     ]);
-    let answer = call(&listed.target, Method::GET, &format!("{PATH}{query}"), vec![], None).await?;
+    let response = call(&args.target, Method::GET, &format!("{PATH}{query}"), vec![], None).await?;
     match output {
-        Output::Json => output::json(&answer.body),
-        Output::Table => {
-            let items = answer.body["items"].as_array().map_or(&[][..], Vec::as_slice);
+        OutputMode::Json => output::json(&response.body),
+        OutputMode::Table => {
+            let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
             let head = [
                 "ALARM",
                 "SEVERITY",
@@ -133,7 +138,7 @@ async fn list(listed: Listed, output: Output, with_steps: bool) -> Result<(), Fa
                 if with_steps { "WHAT HAPPENED" } else { "VALUES" },
             ];
             output::table(&head, items.iter().map(|item| row(item, with_steps)).collect());
-            show_next(&answer.body);
+            show_next(&response.body);
         }
     }
     Ok(())
@@ -141,21 +146,21 @@ async fn list(listed: Listed, output: Output, with_steps: bool) -> Result<(), Fa
 
 fn row(alarm: &Value, with_steps: bool) -> Vec<String> {
     let mut row: Vec<String> = ["id", "severity", "state", "since"]
-        .map(|field| shown(&alarm[field]))
+        .map(|field| display_value(&alarm[field]))
         .into();
     if alarm["shadow"] == true {
         row[2].push_str(" (shadow)");
     }
     let steps = alarm["steps"].as_array().into_iter().flatten().map(|step| {
-        let by = shown(&step["by"]);
+        let by = display_value(&step["by"]);
         let by = if by.is_empty() { by } else { format!(" by {by}") };
-        format!("{} {}{by}", shown(&step["at"]), shown(&step["change"]))
+        format!("{} {}{by}", display_value(&step["at"]), display_value(&step["change"]))
     });
     row.push(match with_steps {
         true => steps.collect::<Vec<_>>().join("; "),
         false => match alarm["group"].as_str() {
-            Some(group) => format!("{group}: {}", shown(&alarm["values"])),
-            None => shown(&alarm["values"]),
+            Some(group) => format!("{group}: {}", display_value(&alarm["values"])),
+            None => display_value(&alarm["values"]),
         },
     });
     row
@@ -166,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_says_what_and_who() {
+    fn row_shows_values_or_state_changes() {
         let alarm = json!({
             "id": "hot:pump", "severity": "critical", "state": "cleared", "since": "T", "values": { "t": 81 },
             "steps": [{ "at": "A", "change": "raised", "by": "" }, { "at": "B", "change": "acknowledged", "by": "Ada" }],

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::wire::text::{is_in_quotes, token_fault};
+use actors::wire::text::{is_in_quotes, token_syntax_error};
 use bytes::Bytes;
 use node_base::https;
 use node_base::view::TENANT_HEADER;
@@ -15,26 +15,26 @@ use reqwest::header::{HeaderMap, HeaderName, HeaderValue, ETAG};
 use reqwest::{ClientBuilder, Method};
 use serde_json::Value;
 
-use super::failure::{Exit, Failure};
+use super::failure::{CliError, Exit};
 use super::numbers;
 
 /// Time for one request, to be longer than the node's own deadline.
-const REQUEST_DEADLINE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for a large body: whoever is too slow for it is cut off by the node.
-const UPLOAD_DEADLINE: Duration = Duration::from_secs(12 * 3600);
-const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const UNAUTHORIZED: u16 = 401;
 
-const NOBODY: &str = "see what runs with `holdfast cluster status`, start it with `holdfast cluster up` (or `systemctl status holdfast`), \
+const UNREACHABLE_ADVICE: &str = "see what runs with `holdfast cluster status`, start it with `holdfast cluster up` (or `systemctl status holdfast`), \
                       and check the address given with --url";
-const NO_TLS: &str = "name the file with the roots that vouch for it with --ca or HOLDFAST_CA (of a local cluster \
+const TLS_ADVICE: &str = "name the file with the roots that vouch for it with --ca or HOLDFAST_CA (of a local cluster \
                       DIR/ca/ca.pem), and dial a name or an address that its certificate has";
-const NOT_HTTP: &str =
+const NOT_HTTP_ADVICE: &str =
     "name the address of a node's HTTP API: listen.http, on a local cluster base port + 1 (MQTT is base port + 0)";
 
-pub struct Client {
+pub struct ApiClient {
     http: reqwest::Client,
-    bases: Vec<Base>,
+    endpoints: Vec<NodeEndpoint>,
     /// Tried one after the other, while they are refused.
     tokens: Vec<String>,
     /// Whose devices are meant.
@@ -44,22 +44,22 @@ pub struct Client {
 
 /// A node that may be asked.
 #[derive(Clone)]
-pub struct Base {
+pub struct NodeEndpoint {
     /// `http://host:port`, without a slash at the end.
     pub url: String,
     /// Says why whoever is there must not be asked, if so; looked at before each request.
-    pub refuses: Option<Refuses>,
+    pub guard: Option<EndpointGuard>,
 }
 
-pub type Refuses = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+pub type EndpointGuard = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
-impl Base {
-    fn refusal(&self) -> Option<String> {
-        self.refuses.as_ref().and_then(|refuses| refuses())
+impl NodeEndpoint {
+    fn skip_reason(&self) -> Option<String> {
+        self.guard.as_ref().and_then(|guard| guard())
     }
 }
 
-pub struct Answer {
+pub struct ApiResponse {
     pub status: u16,
     pub etag: Option<String>,
     pub receipt: Option<String>,
@@ -67,7 +67,7 @@ pub struct Answer {
     pub body: Value,
 }
 
-impl Answer {
+impl ApiResponse {
     /// Whether it is the problem of that name.
     pub fn is(&self, name: &str) -> bool {
         let kind = self.body.get("type").and_then(Value::as_str);
@@ -77,49 +77,49 @@ impl Answer {
 
 /// What is asked; `headers` are names and values.
 #[derive(Clone, Default)]
-pub struct Request<'a> {
+pub struct ApiRequest<'a> {
     pub path: &'a str,
     pub headers: Vec<(&'static str, String)>,
     pub body: Option<(&'static str, Value)>,
 }
 
-impl Client {
+impl ApiClient {
     /// # Errors
     /// The token cannot be sent, or the client cannot be made.
-    pub fn new(bases: Vec<String>, token: &str) -> Result<Self, Failure> {
-        Self::trusting(bases, token, None)
+    pub fn new(endpoints: Vec<String>, token: &str) -> Result<Self, CliError> {
+        Self::with_ca(endpoints, token, None)
     }
 
     /// As [`Self::new`]; over HTTPS the roots in `ca` are believed, or else those of this machine.
     ///
     /// # Errors
     /// As [`Self::new`], or there are no roots.
-    pub fn trusting(bases: Vec<String>, token: &str, ca: Option<&Path>) -> Result<Self, Failure> {
+    pub fn with_ca(endpoints: Vec<String>, token: &str, ca: Option<&Path>) -> Result<Self, CliError> {
         check_token(token)?;
-        let http = build(builder(), &bases, ca)?;
-        let base = |url: String| Base {
+        let http = build(builder(), &endpoints, ca)?;
+        let base = |url: String| NodeEndpoint {
             url: url.trim_end_matches('/').to_owned(),
-            refuses: None,
+            guard: None,
         };
-        Ok(Self::with(http, bases.into_iter().map(base).collect(), token))
+        Ok(Self::from_parts(http, endpoints.into_iter().map(base).collect(), token))
     }
 
     /// For nodes of this machine, by plain HTTP.
     ///
     /// # Errors
     /// The client cannot be made.
-    pub fn of(bases: Vec<Base>, token: &str) -> Result<Self, Failure> {
+    pub fn for_endpoints(endpoints: Vec<NodeEndpoint>, token: &str) -> Result<Self, CliError> {
         check_token(token)?;
-        Ok(Self::with(build(builder(), &[], None)?, bases, token))
+        Ok(Self::from_parts(build(builder(), &[], None)?, endpoints, token))
     }
 
-    fn with(http: reqwest::Client, bases: Vec<Base>, token: &str) -> Self {
+    fn from_parts(http: reqwest::Client, endpoints: Vec<NodeEndpoint>, token: &str) -> Self {
         Self {
             http,
-            bases,
+            endpoints,
             tokens: vec![token.to_owned()],
             tenant: None,
-            deadline: REQUEST_DEADLINE,
+            deadline: REQUEST_TIMEOUT,
         }
     }
 
@@ -136,7 +136,7 @@ impl Client {
         Self { tenant, ..self }
     }
 
-    fn named(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
+    fn add_tenant_header(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
         match &self.tenant {
             Some(name) => request.header(TENANT_HEADER, name),
             None => request,
@@ -150,20 +150,21 @@ impl Client {
     }
 
     /// Nodes it may ask.
-    pub fn bases(&self) -> &[Base] {
-        &self.bases
+    pub fn endpoints(&self) -> &[NodeEndpoint] {
+        &self.endpoints
     }
 
     /// Opens a feed at the node `base`: server-sent events without an end, after `last_id`.
     ///
     /// # Errors
     /// `Unavailable` when another node may do better, or this one later.
-    pub async fn open(&self, base: usize, path: &str, last_id: Option<&str>) -> Result<reqwest::Response, Failure> {
-        let node = &self.bases[base];
+    pub async fn open(&self, base: usize, path: &str, last_id: Option<&str>) -> Result<reqwest::Response, CliError> {
+        let node = &self.endpoints[base];
         let base = &node.url;
-        let silent = |why: String| Failure::new(Exit::Unavailable, format!("{base} does not answer")).because(why);
-        if let Some(why) = node.refusal() {
-            return Err(silent(why));
+        let unreachable =
+            |reason: String| CliError::new(Exit::Unavailable, format!("{base} does not answer")).because(reason);
+        if let Some(reason) = node.skip_reason() {
+            return Err(unreachable(reason));
         }
         let mut tokens = self.tokens.iter();
         let (response, status) = loop {
@@ -176,8 +177,8 @@ impl Client {
             if let Some(id) = last_id {
                 request = request.header("last-event-id", id);
             }
-            let response = self.named(request).send().await;
-            let response = response.map_err(|error| silent(innermost(&error)))?;
+            let response = self.add_tenant_header(request).send().await;
+            let response = response.map_err(|error| unreachable(root_cause(&error)))?;
             let status = response.status().as_u16();
             if status != UNAUTHORIZED || tokens.len() == 0 {
                 break (response, status);
@@ -187,14 +188,14 @@ impl Client {
             return Ok(response);
         }
         let body = serde_json::from_str(&response.text().await.unwrap_or_default()).unwrap_or(Value::Null);
-        let answer = Answer {
+        let answer = ApiResponse {
             status,
             etag: None,
             receipt: None,
             body,
         };
-        match judge(answer, &Method::GET, path) {
-            Ok(_) => Err(Failure::new(
+        match check_status(answer, &Method::GET, path) {
+            Ok(_) => Err(CliError::new(
                 Exit::Internal,
                 format!("{base} answered with {status} instead of a feed"),
             )),
@@ -204,29 +205,29 @@ impl Client {
 
     /// # Errors
     /// Nobody answered, or the answer was no success; the text says which.
-    pub async fn get(&self, path: &str) -> Result<Answer, Failure> {
-        let request = Request {
+    pub async fn get(&self, path: &str) -> Result<ApiResponse, CliError> {
+        let request = ApiRequest {
             path,
-            ..Request::default()
+            ..ApiRequest::default()
         };
         self.send(Method::GET, request).await
     }
 
     /// # Errors
     /// As [`Self::get`]; says so when the outcome is unknown.
-    pub async fn send(&self, method: Method, request: Request<'_>) -> Result<Answer, Failure> {
+    pub async fn send(&self, method: Method, request: ApiRequest<'_>) -> Result<ApiResponse, CliError> {
         let path = request.path;
-        let answer = self.ask(&method, request).await?;
-        let is_unknown = answer.status == 401;
-        judge(answer, &method, path).map_err(|failure| {
-            match is_unknown && self.tokens.iter().any(|token| is_in_quotes(token)) {
+        let response = self.send_unchecked(&method, request).await?;
+        let is_unauthorized = response.status == 401;
+        check_status(response, &method, path).map_err(|failure| {
+            match is_unauthorized && self.tokens.iter().any(|token| is_in_quotes(token)) {
                 true => {
-                    let why = format!(
+                    let reason = format!(
                         "{}\nthe token that was sent begins and ends with a quotation mark",
-                        failure.why
+                        failure.cause
                     );
                     failure
-                        .because(why)
+                        .because(reason)
                         .advise("leave the quotation marks out of --token or HOLDFAST_TOKEN")
                 }
                 false => failure,
@@ -238,75 +239,81 @@ impl Client {
     ///
     /// # Errors
     /// As [`Self::send`].
-    pub async fn upload<B>(&self, path: &str, open: impl Fn() -> Result<B, Failure>) -> Result<Answer, Failure>
+    pub async fn upload<B>(&self, path: &str, open: impl Fn() -> Result<B, CliError>) -> Result<ApiResponse, CliError>
     where
         B: http_body::Body<Data = Bytes, Error = std::io::Error> + Send + Sync + 'static,
     {
-        let mut silent = Vec::new();
-        for node in &self.bases {
+        let mut errors = Vec::new();
+        for node in &self.endpoints {
             let base = &node.url;
-            if let Some(why) = node.refusal() {
-                silent.push(format!("{base}: {why}"));
+            if let Some(reason) = node.skip_reason() {
+                errors.push(format!("{base}: {reason}"));
                 continue;
             }
             let mut tokens = self.tokens.iter();
             loop {
                 let token = tokens.next().map_or("", String::as_str);
-                let request = self.http.post(format!("{base}{path}")).timeout(UPLOAD_DEADLINE);
+                let request = self.http.post(format!("{base}{path}")).timeout(UPLOAD_TIMEOUT);
                 let request = request.bearer_auth(token).body(reqwest::Body::wrap(open()?));
-                match self.named(request).send().await {
+                match self.add_tenant_header(request).send().await {
                     Ok(response) if response.status().as_u16() == UNAUTHORIZED && tokens.len() > 0 => {}
                     Ok(response) => {
                         let answer = read(response).await;
-                        let answer = answer.map_err(|error| unknown(&Method::POST, path, &innermost(&error)))?;
-                        return judge(answer, &Method::POST, path);
+                        let answer =
+                            answer.map_err(|error| unknown_outcome(&Method::POST, path, &root_cause(&error)))?;
+                        return check_status(answer, &Method::POST, path);
                     }
                     Err(error) if error.is_connect() => {
-                        silent.push(format!("{base}: {}", meaning(&error)));
+                        errors.push(format!("{base}: {}", describe_error(&error)));
                         break;
                     }
-                    Err(error) => return Err(unknown(&Method::POST, path, &innermost(&error))),
+                    Err(error) => return Err(unknown_outcome(&Method::POST, path, &root_cause(&error))),
                 }
             }
         }
-        Err(Failure::new(Exit::Unavailable, "no node answers")
-            .because(silent.join("\n"))
-            .advise(NOBODY))
+        Err(CliError::new(Exit::Unavailable, "no node answers")
+            .because(errors.join("\n"))
+            .advise(UNREACHABLE_ADVICE))
     }
 
     /// As [`Self::send`], for whoever judges the answer himself.
     ///
     /// # Errors
     /// Nobody answered.
-    pub async fn ask(&self, method: &Method, request: Request<'_>) -> Result<Answer, Failure> {
-        let mut silent = Vec::new();
-        let mut advice = NOBODY;
-        for node in &self.bases {
+    pub async fn send_unchecked(&self, method: &Method, request: ApiRequest<'_>) -> Result<ApiResponse, CliError> {
+        let mut errors = Vec::new();
+        let mut advice = UNREACHABLE_ADVICE;
+        for node in &self.endpoints {
             let base = &node.url;
-            if let Some(why) = node.refusal() {
-                silent.push(format!("{base}: {why}"));
+            if let Some(reason) = node.skip_reason() {
+                errors.push(format!("{base}: {reason}"));
                 continue;
             }
             let url = format!("{base}{}", request.path);
             match self.attempt(method, &url, &request).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) if error.is_connect() || *method == Method::GET => {
-                    if https::broke_off(&error) {
-                        advice = NO_TLS;
+                    if https::is_tls_failure(&error) {
+                        advice = TLS_ADVICE;
                     } else if !error.is_connect() && !error.is_timeout() {
-                        advice = NOT_HTTP;
+                        advice = NOT_HTTP_ADVICE;
                     }
-                    silent.push(format!("{base}: {}", meaning(&error)));
+                    errors.push(format!("{base}: {}", describe_error(&error)));
                 }
-                Err(error) => return Err(unknown(method, request.path, &innermost(&error))),
+                Err(error) => return Err(unknown_outcome(method, request.path, &root_cause(&error))),
             }
         }
-        Err(Failure::new(Exit::Unavailable, "no node answers")
-            .because(silent.join("\n"))
+        Err(CliError::new(Exit::Unavailable, "no node answers")
+            .because(errors.join("\n"))
             .advise(advice))
     }
 
-    async fn attempt(&self, method: &Method, url: &str, request: &Request<'_>) -> Result<Answer, reqwest::Error> {
+    async fn attempt(
+        &self,
+        method: &Method,
+        url: &str,
+        request: &ApiRequest<'_>,
+    ) -> Result<ApiResponse, reqwest::Error> {
         let mut tokens = self.tokens.iter();
         loop {
             let token = tokens.next().map_or("", String::as_str);
@@ -323,8 +330,8 @@ impl Client {
         token: &str,
         method: &Method,
         url: &str,
-        request: &Request<'_>,
-    ) -> Result<Answer, reqwest::Error> {
+        request: &ApiRequest<'_>,
+    ) -> Result<ApiResponse, reqwest::Error> {
         let mut builder = self
             .http
             .request(method.clone(), url)
@@ -334,11 +341,11 @@ impl Client {
         if let Some((content_type, body)) = &request.body {
             builder = builder.header("content-type", *content_type).body(body.to_string());
         }
-        read(self.named(builder).send().await?).await
+        read(self.add_tenant_header(builder).send().await?).await
     }
 }
 
-async fn read(response: reqwest::Response) -> Result<Answer, reqwest::Error> {
+async fn read(response: reqwest::Response) -> Result<ApiResponse, reqwest::Error> {
     let status = response.status().as_u16();
     let header = |name: &str| {
         response
@@ -349,12 +356,12 @@ async fn read(response: reqwest::Response) -> Result<Answer, reqwest::Error> {
     };
     let (etag, receipt) = (header(ETAG.as_str()), header("x-holdfast-receipt"));
     let text = response.text().await?;
-    let body = match serde_json::from_str(&numbers::kept(&text)) {
+    let body = match serde_json::from_str(&numbers::quote_inexact(&text)) {
         Ok(value) => value,
         Err(_) if text.is_empty() => Value::Null,
         Err(_) => Value::String(text),
     };
-    Ok(Answer {
+    Ok(ApiResponse {
         status,
         etag,
         receipt,
@@ -362,43 +369,43 @@ async fn read(response: reqwest::Response) -> Result<Answer, reqwest::Error> {
     })
 }
 
-fn check_token(token: &str) -> Result<(), Failure> {
-    match token_fault(token) {
+fn check_token(token: &str) -> Result<(), CliError> {
+    match token_syntax_error(token) {
         None => Ok(()),
-        Some(why) => Err(Failure::new(Exit::BadInput, "the token cannot be sent")
-            .because(format!("it {why}"))
+        Some(reason) => Err(CliError::new(Exit::BadInput, "the token cannot be sent")
+            .because(format!("it {reason}"))
             .advise("copy it again, whole and alone; it comes from --token, HOLDFAST_TOKEN or cluster.json")),
     }
 }
 
 fn builder() -> ClientBuilder {
-    reqwest::Client::builder().no_proxy().connect_timeout(CONNECT_DEADLINE)
+    reqwest::Client::builder().no_proxy().connect_timeout(CONNECT_TIMEOUT)
 }
 
 pub fn is_https(url: &str) -> bool {
     reqwest::Url::parse(url).is_ok_and(|url| url.scheme() == "https")
 }
 
-/// A client for these addresses; see [`Client::trusting`].
+/// A client for these addresses; see [`Client::with_ca`].
 ///
 /// # Errors
 /// One of them is HTTPS, and there are no roots.
-pub fn build(builder: ClientBuilder, bases: &[String], ca: Option<&Path>) -> Result<reqwest::Client, Failure> {
-    let builder = match bases.iter().any(|base| is_https(base)) {
+pub fn build(builder: ClientBuilder, endpoints: &[String], ca: Option<&Path>) -> Result<reqwest::Client, CliError> {
+    let builder = match endpoints.iter().any(|base| is_https(base)) {
         true => https::roots(ca)
-            .and_then(|roots| https::believing(builder, roots))
-            .map_err(|why| {
-                Failure::new(Exit::BadInput, "no trusted root certificates for HTTPS")
-                    .because(why)
+            .and_then(|roots| https::with_trusted_roots(builder, roots))
+            .map_err(|reason| {
+                CliError::new(Exit::BadInput, "no trusted root certificates for HTTPS")
+                    .because(reason)
                     .advise("name the file with the root certificates: --ca or HOLDFAST_CA")
             })?,
         false => builder,
     };
     let built = builder.build();
-    built.map_err(|error| Failure::new(Exit::Internal, "no HTTP client").because(error))
+    built.map_err(|error| CliError::new(Exit::Internal, "no HTTP client").because(error))
 }
 
-fn headers(request: &Request<'_>) -> HeaderMap {
+fn headers(request: &ApiRequest<'_>) -> HeaderMap {
     let pairs = request
         .headers
         .iter()
@@ -410,12 +417,12 @@ fn headers(request: &Request<'_>) -> HeaderMap {
 ///
 /// # Errors
 /// The answer is no success.
-pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Failure> {
-    if (200..300).contains(&answer.status) {
-        return Ok(answer);
+pub fn check_status(response: ApiResponse, method: &Method, path: &str) -> Result<ApiResponse, CliError> {
+    if (200..300).contains(&response.status) {
+        return Ok(response);
     }
     let text = |key: &str| {
-        answer
+        response
             .body
             .get(key)
             .and_then(Value::as_str)
@@ -423,20 +430,20 @@ pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Fail
             .to_owned()
     };
     let (title, detail) = (text("title"), text("detail"));
-    let why = match (title.is_empty(), detail.is_empty()) {
-        (true, true) => answer.body.to_string(),
+    let reason = match (title.is_empty(), detail.is_empty()) {
+        (true, true) => response.body.to_string(),
         (_, true) => title,
         (true, false) => detail,
         (false, false) => format!("{title}: {detail}"),
     };
-    let (exit, advice) = match answer.status {
-        404 if answer.is("not-connected") || answer.is("not-subscribed") => (
+    let (exit, advice) = match response.status {
+        404 if response.is("not-connected") || response.is("not-subscribed") => (
             Exit::Unavailable,
             "nothing was sent; try again when the device is connected and listens",
         ),
-        504 if answer.is("not-delivered") => (Exit::Unavailable, "nothing was sent; calling again is safe"),
+        504 if response.is("not-delivered") => (Exit::Unavailable, "nothing was sent; calling again is safe"),
         502 => (Exit::BadInput, "correct what the device answers"),
-        403 if answer.is("forbidden") => (
+        403 if response.is("forbidden") => (
             Exit::BadInput,
             "ask with a token that has it: an owner makes one with `holdfast token create`",
         ),
@@ -444,7 +451,7 @@ pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Fail
             Exit::BadInput,
             "give a token of this cluster with --token, HOLDFAST_TOKEN or --dir",
         ),
-        404 if answer.is("tenant-not-found") => (
+        404 if response.is("tenant-not-found") => (
             Exit::BadInput,
             "check the name, --tenant and HOLDFAST_TENANT; `holdfast tenant list`, without them, shows the tenants",
         ),
@@ -463,7 +470,7 @@ pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Fail
         404 if path.starts_with("/api/v1/groups") => {
             (Exit::BadInput, "check the name; `holdfast group list` shows the groups")
         }
-        404 if path.starts_with("/api/v1/jobs") && answer.is("artifact-not-found") => {
+        404 if path.starts_with("/api/v1/jobs") && response.is("artifact-not-found") => {
             (Exit::BadInput, "upload the image with `holdfast artifact add`")
         }
         404 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "check the id; `holdfast job list` shows the jobs"),
@@ -480,7 +487,7 @@ pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Fail
             "check the name; `holdfast device list` shows what there is",
         ),
         409 if text("type").ends_with(":cluster-conflict") => (Exit::BadInput, "nothing was changed"),
-        409 if answer.is("managed") => (
+        409 if response.is("managed") => (
             Exit::BadInput,
             "`holdfast configuration explain DEVICE` shows what holds it: change that configuration",
         ),
@@ -489,35 +496,35 @@ pub fn judge(answer: Answer, method: &Method, path: &str) -> Result<Answer, Fail
             Exit::BadInput,
             "somebody changed it meanwhile: read it again, then decide",
         ),
-        429 if answer.is("quota-exceeded") => (
+        429 if response.is("quota-exceeded") => (
             Exit::Unavailable,
             "make room, or have whoever runs the cluster raise the quota: `holdfast tenant show` tells it",
         ),
-        503 if answer.is("depot-unavailable") => {
+        503 if response.is("depot-unavailable") => {
             (Exit::Unavailable, "repeat the command when the backup store answers")
         }
         429 | 503 => (Exit::Unavailable, "nothing was done; try again in a moment"),
-        504 => return Err(unknown(method, path, &why)),
+        504 => return Err(unknown_outcome(method, path, &reason)),
         400..=499 => (Exit::BadInput, "correct what the answer names"),
         _ => (Exit::Internal, "look into the log of the node"),
     };
-    let what = format!("{method} {path} was answered with {}", answer.status);
-    Err(Failure::new(exit, what).because(why).advise(advice))
+    let summary = format!("{method} {path} was answered with {}", response.status);
+    Err(CliError::new(exit, summary).because(reason).advise(advice))
 }
 
-fn unknown(method: &Method, path: &str, why: &str) -> Failure {
-    Failure::new(Exit::Unavailable, format!("the outcome of {method} {path} is unknown"))
-        .because(why)
+fn unknown_outcome(method: &Method, path: &str, reason: &str) -> CliError {
+    CliError::new(Exit::Unavailable, format!("the outcome of {method} {path} is unknown"))
+        .because(reason)
         .advise("it may have been done: read it back before trying again")
 }
 
 /// What went wrong with a request, in words.
-fn meaning(error: &reqwest::Error) -> String {
-    let reason = innermost(error);
+fn describe_error(error: &reqwest::Error) -> String {
+    let reason = root_cause(error);
     if error.is_timeout() {
         return format!("no answer in time ({reason}); the node is paused, overloaded or cut off");
     }
-    if https::broke_off(error) {
+    if https::is_tls_failure(error) {
         return format!("{reason}; something answers there, and no TLS came about with it");
     }
     if error.is_connect() {
@@ -527,7 +534,7 @@ fn meaning(error: &reqwest::Error) -> String {
 }
 
 /// The innermost reason; reqwest's own text only repeats the URL.
-pub fn innermost(error: &reqwest::Error) -> String {
+pub fn root_cause(error: &reqwest::Error) -> String {
     let mut source: &dyn std::error::Error = error;
     while let Some(inner) = source.source() {
         source = inner;

@@ -17,18 +17,18 @@ use reqwest::Method;
 use serde_json::{json, Value};
 use sha2::{Digest as _, Sha256};
 
-use super::api::{Answer, Client, Request};
-use super::device::{call, client, escape, query, Target, JSON};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output, Progress};
-use super::typed;
+use super::api::{ApiClient, ApiRequest, ApiResponse};
+use super::device::{call, client, escape, query, ClusterTarget, JSON};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode, ProgressLine};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/artifacts";
 /// Bytes that are read and sent at once.
 const BLOCK_BYTES: usize = 256 << 10;
 /// How long other nodes may take to fetch an image before this says that they still do.
-const COPIES_PATIENCE: Duration = Duration::from_secs(15 * 60);
-const COPIES_POLL: Duration = Duration::from_millis(500);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const REPLICATION_POLL: Duration = Duration::from_millis(500);
 /// Digits of a digest that may stand for all of it.
 const DIGITS_MIN: usize = 6;
 
@@ -41,25 +41,25 @@ pub enum ArtifactCommand {
     #[command(alias = "add")]
     Create {
         /// The image, at most 2 GiB
-        #[arg(value_name = "FILE", value_parser = typed::path())]
+        #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
         /// What people call it [default: the file's name]
-        #[arg(long, value_name = "NAME", value_parser = typed::word)]
+        #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: Option<String>,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// List images, the newest first
     #[command(after_help = "Example:\n  holdfast artifact list --dir /tmp/hf")]
-    List(Target),
+    List(ClusterTarget),
     /// Show one image, and how many nodes have it
     #[command(after_help = "Example:\n  holdfast artifact show pump-2.4.1.bin --dir /tmp/hf")]
-    Show(One),
+    Show(ArtifactRefArgs),
     /// Print a link by which anybody gets the image until it ends
     #[command(after_help = "Example:\n  curl -O \"$(holdfast artifact link pump-2.4.1.bin --for 1h --dir /tmp/hf)\"")]
     Link {
         #[command(flatten)]
-        one: One,
+        one: ArtifactRefArgs,
         /// How long the link is good for, 1m to 90d
         #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = life)]
         life: Duration,
@@ -67,16 +67,16 @@ pub enum ArtifactCommand {
     /// Remove an image from every node; no device gets it any more
     #[command(after_help = "Example:\n  holdfast artifact remove pump-2.4.1.bin --dir /tmp/hf")]
     #[command(alias = "remove")]
-    Delete(One),
+    Delete(ArtifactRefArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct One {
+pub struct ArtifactRefArgs {
     /// Its digest (sha256:…), the first 6 or more digits of that, or its name
-    #[arg(value_name = "SHA|NAME", value_parser = typed::word)]
+    #[arg(value_name = "SHA|NAME", value_parser = value_parsers::trimmed)]
     artifact: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 fn life(text: &str) -> Result<Duration, String> {
@@ -89,22 +89,22 @@ fn life(text: &str) -> Result<Duration, String> {
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: ArtifactCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: ArtifactCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ArtifactCommand::Create { file, name, target } => add(&file, name, &target, output).await,
         ArtifactCommand::List(target) => {
             let body = call(&target, Method::GET, PATH, vec![], None).await?.body;
             match output {
-                Output::Json => output::json(&body),
-                Output::Table => show(body["items"].as_array().map_or(&[], Vec::as_slice)),
+                OutputMode::Json => output::json(&body),
+                OutputMode::Table => show(body["items"].as_array().map_or(&[], Vec::as_slice)),
             }
             Ok(())
         }
         ArtifactCommand::Show(one) => {
             let artifact = find(&one).await?;
             match output {
-                Output::Json => output::json(&artifact),
-                Output::Table => show(&[artifact]),
+                OutputMode::Json => output::json(&artifact),
+                OutputMode::Table => show(&[artifact]),
             }
             Ok(())
         }
@@ -114,8 +114,8 @@ pub async fn run(command: ArtifactCommand, output: Output) -> Result<(), Failure
             let path = format!("{}/link", path(&artifact));
             let link = call(&one.target, Method::POST, &path, vec![], body).await?.body;
             match output {
-                Output::Json => output::json(&link),
-                Output::Table => output::line(link["url"].as_str().unwrap_or_default()),
+                OutputMode::Json => output::json(&link),
+                OutputMode::Table => output::line(link["url"].as_str().unwrap_or_default()),
             }
             Ok(())
         }
@@ -124,8 +124,8 @@ pub async fn run(command: ArtifactCommand, output: Output) -> Result<(), Failure
             call(&one.target, Method::DELETE, &path(&artifact), vec![], None).await?;
             let (id, name) = (&artifact["artifact"], &artifact["name"]);
             match output {
-                Output::Json => output::json(&json!({ "artifact": id, "name": name, "removed": true })),
-                Output::Table => output::line(&format!("no device gets {} any more", text(name))),
+                OutputMode::Json => output::json(&json!({ "artifact": id, "name": name, "removed": true })),
+                OutputMode::Table => output::line(&format!("no device gets {} any more", text(name))),
             }
             Ok(())
         }
@@ -153,112 +153,116 @@ fn show(artifacts: &[Value]) {
 }
 
 /// The one image that is meant.
-async fn find(one: &One) -> Result<Value, Failure> {
+async fn find(one: &ArtifactRefArgs) -> Result<Value, CliError> {
     let body = call(&one.target, Method::GET, PATH, vec![], None).await?.body;
     let items = body["items"].as_array().cloned().unwrap_or_default();
-    let meant = one.artifact.as_str();
-    let digits = meant.strip_prefix("sha256:").unwrap_or(meant).to_ascii_lowercase();
+    let reference = one.artifact.as_str();
+    let digits = reference
+        .strip_prefix("sha256:")
+        .unwrap_or(reference)
+        .to_ascii_lowercase();
     let is_digits = digits.len() >= DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_meant = |item: &&Value| {
+    let is_match = |item: &&Value| {
         let id = item["artifact"].as_str().unwrap_or_default();
-        item["name"] == meant || is_digits && id.strip_prefix("sha256:").is_some_and(|id| id.starts_with(&digits))
+        item["name"] == reference || is_digits && id.strip_prefix("sha256:").is_some_and(|id| id.starts_with(&digits))
     };
-    let found: Vec<&Value> = items.iter().filter(is_meant).collect();
+    let found: Vec<&Value> = items.iter().filter(is_match).collect();
     match found[..] {
         [one] => Ok(one.clone()),
-        [] => Err(Failure::new(Exit::BadInput, format!("there is no image {meant}"))
+        [] => Err(CliError::new(Exit::BadInput, format!("there is no image {reference}"))
             .advise("`holdfast artifact list` shows what there is")),
         _ => {
             let ids: Vec<String> = found.iter().map(|item| text(&item["artifact"])).collect();
-            Err(
-                Failure::new(Exit::BadInput, format!("{meant} may be any of {} images", found.len()))
-                    .because(ids.join("\n"))
-                    .advise("name it by its digest"),
+            Err(CliError::new(
+                Exit::BadInput,
+                format!("{reference} may be any of {} images", found.len()),
             )
+            .because(ids.join("\n"))
+            .advise("name it by its digest"))
         }
     }
 }
 
-async fn add(file: &Path, name: Option<String>, target: &Target, output: Output) -> Result<(), Failure> {
-    let unreadable = |error: &io::Error| Failure::disk(format!("cannot read {}", file.display()), error);
+async fn add(file: &Path, name: Option<String>, target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
+    let unreadable = |error: &io::Error| CliError::disk(format!("cannot read {}", file.display()), error);
     let name = name.or_else(|| Some(file.file_name()?.to_string_lossy().into_owned()));
     let client = client(target)?;
-    let mut progress = Progress::new();
-    progress.say(&format!("reading {}", file.display()));
+    let mut progress = ProgressLine::new();
+    progress.set_status(&format!("reading {}", file.display()));
     let (id, bytes) = digest(file).map_err(|error| unreadable(&error))?;
     if bytes == 0 {
-        return Err(Failure::new(Exit::BadInput, format!("{} is empty", file.display())));
+        return Err(CliError::new(Exit::BadInput, format!("{} is empty", file.display())));
     }
-    let there = of(&client, id).await?;
-    let mut artifact = match there {
+    let existing = fetch_artifact(&client, id).await?;
+    let mut artifact = match existing {
         Some(artifact) if artifact["copies"].as_u64().is_some_and(|copies| copies > 0) => artifact,
         _ => {
             let digits = Some(id.digits());
             let path = format!("{PATH}{}", query(&[("name", name), ("sha256", digits)]));
             let sent = Arc::new(AtomicU64::new(0));
             let body = || FileBody::open(file, bytes, sent.clone()).map_err(|error| unreadable(&error));
-            let sending = client.upload(&path, body);
-            told(&mut progress, (&sent, bytes), sending).await?.body
+            let upload = client.upload(&path, body);
+            with_progress(&mut progress, (&sent, bytes), upload).await?.body
         }
     };
-    let until = Instant::now() + COPIES_PATIENCE;
-    while !is_safe(&artifact) && Instant::now() < until {
-        progress.say(&format!(
+    let until = Instant::now() + REPLICATION_TIMEOUT;
+    while !is_on_majority(&artifact) && Instant::now() < until {
+        progress.set_status(&format!(
             "{} of {} nodes have it",
             artifact["copies"], artifact["nodes"]
         ));
-        tokio::time::sleep(COPIES_POLL).await;
-        artifact = of(&client, id).await?.unwrap_or(Value::Null);
+        tokio::time::sleep(REPLICATION_POLL).await;
+        artifact = fetch_artifact(&client, id).await?.unwrap_or(Value::Null);
     }
     drop(progress);
     match output {
-        Output::Json => output::json(&artifact),
-        Output::Table => output::line(&id.to_string()),
+        OutputMode::Json => output::json(&artifact),
+        OutputMode::Table => output::line(&id.to_string()),
     }
-    if is_safe(&artifact) {
+    if is_on_majority(&artifact) {
         return Ok(());
     }
-    let few = format!(
+    let summary = format!(
         "only {} of {} nodes have the image",
         artifact["copies"], artifact["nodes"]
     );
-    Err(Failure::new(Exit::Unavailable, few)
+    Err(CliError::new(Exit::Unavailable, summary)
         .because("the others fetch it as soon as they run and have room on their disks")
         .advise("see `holdfast cluster status`, then `holdfast artifact show`"))
 }
 
 /// Whether the greater half of the nodes has it.
-fn is_safe(artifact: &Value) -> bool {
+fn is_on_majority(artifact: &Value) -> bool {
     let number = |key: &str| artifact[key].as_u64().unwrap_or(0);
     number("copies") > number("nodes") / 2
 }
 
-async fn of(client: &Client, id: ImageId) -> Result<Option<Value>, Failure> {
+async fn fetch_artifact(client: &ApiClient, id: ImageId) -> Result<Option<Value>, CliError> {
     let path = format!("{PATH}/{}", id.digits());
-    let request = Request {
+    let request = ApiRequest {
         path: &path,
-        ..Request::default()
+        ..ApiRequest::default()
     };
-    let answer = client.ask(&Method::GET, request).await?;
-    if answer.is("artifact-not-found") {
+    let response = client.send_unchecked(&Method::GET, request).await?;
+    if response.is("artifact-not-found") {
         return Ok(None);
     }
-    super::api::judge(answer, &Method::GET, &path).map(|answer| Some(answer.body))
+    super::api::check_status(response, &Method::GET, &path).map(|response| Some(response.body))
 }
 
 /// Says how far it is.
-async fn told(
-    progress: &mut Progress,
-    (sent, all): (&AtomicU64, u64),
-    sending: impl std::future::Future<Output = Result<Answer, Failure>>,
-) -> Result<Answer, Failure> {
-    let mut sending = std::pin::pin!(sending);
+async fn with_progress(
+    progress: &mut ProgressLine,
+    (sent, total): (&AtomicU64, u64),
+    upload: impl std::future::Future<Output = Result<ApiResponse, CliError>>,
+) -> Result<ApiResponse, CliError> {
+    let mut upload = std::pin::pin!(upload);
     loop {
         // In steps, for those who keep what is printed.
-        let percent = sent.load(Ordering::Relaxed) * 10 / all * 10;
-        progress.say(&format!("sending: {percent} % of {all} bytes"));
+        let percent = sent.load(Ordering::Relaxed) * 10 / total * 10;
+        progress.set_status(&format!("sending: {percent} % of {total} bytes"));
         tokio::select! {
-            answer = &mut sending => return answer,
+            response = &mut upload => return response,
             () = tokio::time::sleep(Duration::from_millis(100)) => {}
         }
     }
@@ -282,7 +286,7 @@ fn digest(path: &Path) -> io::Result<(ImageId, u64)> {
 /// A file, as the body of a request.
 struct FileBody {
     file: File,
-    left: u64,
+    remaining: u64,
     sent: Arc<AtomicU64>,
 }
 
@@ -291,7 +295,7 @@ impl FileBody {
         sent.store(0, Ordering::Relaxed);
         Ok(Self {
             file: File::open(path)?,
-            left: bytes,
+            remaining: bytes,
             sent,
         })
     }
@@ -303,20 +307,20 @@ impl http_body::Body for FileBody {
 
     /// Reads at once: nothing else runs on this thread but what waits for it.
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        if self.left == 0 {
+        if self.remaining == 0 {
             return Poll::Ready(None);
         }
-        let bytes = usize::try_from(self.left).unwrap_or(usize::MAX).min(BLOCK_BYTES);
+        let bytes = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(BLOCK_BYTES);
         let mut block = vec![0; bytes];
         if let Err(error) = self.file.read_exact(&mut block) {
             return Poll::Ready(Some(Err(error)));
         }
-        self.left -= bytes as u64;
+        self.remaining -= bytes as u64;
         self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
         Poll::Ready(Some(Ok(Frame::data(block.into()))))
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.left)
+        SizeHint::with_exact(self.remaining)
     }
 }

@@ -6,20 +6,20 @@
 //! messages per second only within one run. Every section is bounded in count and time. A figure that
 //! has a target is told with it, and a target that is missed fails nothing.
 
-mod beside;
-mod consumer;
+mod comparison;
 mod consumers;
 mod failover;
 mod fleet;
+mod idle;
 mod ingest;
+mod kafka_consumer;
 mod limits;
 mod memory;
 mod messages;
 mod methods;
 mod mosquitto;
 mod overload;
-mod questions;
-mod quiet;
+mod queries;
 mod recorded;
 mod report;
 mod restart;
@@ -33,15 +33,15 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::local::{HarnessError, Interrupt, LocalCluster, Plan};
-use super::output::Output;
-use report::Report;
+use super::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
+use super::output::OutputMode;
+use report::BenchReport;
 
 /// The test equipment failed; nothing is said about the product.
 const EXIT_HARNESS: u8 = 75;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Section {
+pub enum BenchSection {
     /// fsync rate and loopback round trips of this machine
     Limits,
     /// QoS 1 throughput, CPU, fsyncs and latency, beside Mosquitto
@@ -85,7 +85,7 @@ pub enum Section {
 pub struct BenchArgs {
     /// What to measure; may be given several times [default: all but scale]
     #[arg(long = "section", value_enum)]
-    pub sections: Vec<Section>,
+    pub sections: Vec<BenchSection>,
     /// Directory for the clusters' data; measure on the disk that matters [default: temporary files]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
@@ -137,18 +137,18 @@ pub struct BenchArgs {
 }
 
 impl BenchArgs {
-    fn wants(&self, section: Section) -> bool {
+    fn is_selected(&self, section: BenchSection) -> bool {
         match self.sections.is_empty() {
-            true => section != Section::Scale,
+            true => section != BenchSection::Scale,
             false => self.sections.contains(&section),
         }
     }
 
-    fn plan(&self) -> Plan {
-        Plan {
+    fn plan(&self) -> LocalClusterOptions {
+        LocalClusterOptions {
             nodes: 3,
             parent: self.dir.clone(),
-            ..Plan::default()
+            ..LocalClusterOptions::default()
         }
     }
 }
@@ -175,8 +175,8 @@ fn bytes(text: &str) -> Result<u64, String> {
 
 /// Measures, prints, and returns the exit code: 0 measured, 1 an acknowledged message was lost on
 /// the way, 75 something could not be measured.
-pub async fn run(args: BenchArgs, output: Output) -> u8 {
-    let result = match Interrupt::follow() {
+pub async fn run(args: BenchArgs, output: OutputMode) -> u8 {
+    let result = match Interrupt::install() {
         Ok(interrupt) => tokio::task::spawn_blocking(move || bench(&args, output, &interrupt)).await,
         Err(error) => Ok(Err(error)),
     };
@@ -194,80 +194,80 @@ pub async fn run(args: BenchArgs, output: Output) -> u8 {
 }
 
 /// Sections run one after another; what was measured is printed even if a later one fails.
-fn bench(args: &BenchArgs, output: Output, interrupt: &Interrupt) -> Result<u8, HarnessError> {
+fn bench(args: &BenchArgs, output: OutputMode, interrupt: &Interrupt) -> Result<u8, HarnessError> {
     raise_file_limit();
-    let mut report = Report::default();
+    let mut report = BenchReport::default();
     let measured = sections(args, &mut report, interrupt);
     match output {
-        Output::Table => report.print_table(),
-        Output::Json => report.print_json()?,
+        OutputMode::Table => report.print_table(),
+        OutputMode::Json => report.print_json()?,
     }
     measured?;
     Ok(report.exit_code())
 }
 
-fn sections(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> Result<(), HarnessError> {
-    if args.wants(Section::Limits) {
-        note("machine limits");
+fn sections(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
+    if args.is_selected(BenchSection::Limits) {
+        log_progress("machine limits");
         limits::measure(args, report, interrupt)?;
     }
-    if args.wants(Section::Ingest) {
+    if args.is_selected(BenchSection::Ingest) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         ingest::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Twin) {
+    if args.is_selected(BenchSection::Twin) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         twin::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Methods) {
+    if args.is_selected(BenchSection::Methods) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         methods::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Overload) {
+    if args.is_selected(BenchSection::Overload) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         overload::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Failover) {
+    if args.is_selected(BenchSection::Failover) {
         let mut cluster = LocalCluster::up(args.plan(), interrupt)?;
         failover::measure(args, &mut cluster, report, interrupt)?;
     }
-    if args.wants(Section::Memory) {
+    if args.is_selected(BenchSection::Memory) {
         memory::measure(args, report, interrupt)?;
     }
-    if args.wants(Section::Restart) {
+    if args.is_selected(BenchSection::Restart) {
         restart::measure(args, report, interrupt)?;
     }
-    if args.wants(Section::Scale) {
+    if args.is_selected(BenchSection::Scale) {
         scale::measure(args, report, interrupt)?;
     }
-    if args.wants(Section::Messages) {
+    if args.is_selected(BenchSection::Messages) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         messages::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Queries) {
+    if args.is_selected(BenchSection::Queries) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        questions::measure(args, &cluster, report, interrupt)?;
+        queries::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Consumers) {
+    if args.is_selected(BenchSection::Consumers) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         consumers::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Rules) {
+    if args.is_selected(BenchSection::Rules) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         rules::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Tls) {
+    if args.is_selected(BenchSection::Tls) {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         tls::measure(args, &cluster, report, interrupt)?;
     }
-    if args.wants(Section::Idle) {
-        quiet::measure(args, report, interrupt)?;
+    if args.is_selected(BenchSection::Idle) {
+        idle::measure(args, report, interrupt)?;
     }
     Ok(())
 }
 
 /// Progress, on stderr so that the table or JSON stands alone on stdout.
-fn note(text: &str) {
+fn log_progress(text: &str) {
     eprintln!("bench: {text}");
 }
 
@@ -276,7 +276,7 @@ fn raise_file_limit() {
     use nix::sys::resource::{getrlimit, setrlimit, Resource};
     if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         if let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
-            note(&format!("the limit of open files stays as it is: {error}"));
+            log_progress(&format!("the limit of open files stays as it is: {error}"));
         }
     }
 }

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use node_base::config::settings::{is_reloadable, problem_json};
-use node_base::config::{self, ConfigError, NodeConfig, Setting};
+use node_base::config::{self, ConfigError, ConfigSetting, NodeConfig};
 use serde_json::{json, Value};
 
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 #[derive(Subcommand, Debug)]
 pub enum ConfigCommand {
@@ -36,17 +36,17 @@ pub enum ConfigCommand {
 
 /// # Errors
 /// 65 when the file is refused.
-pub fn run(command: ConfigCommand, output: Output) -> Result<(), Failure> {
+pub fn run(command: ConfigCommand, output: OutputMode) -> Result<(), CliError> {
     let ConfigCommand::Check { file, show_effective } = command;
     let checked = config::load(&file);
     match (output, checked) {
-        (Output::Json, checked) => {
+        (OutputMode::Json, checked) => {
             output::json(&document(&file, &checked, show_effective));
             checked
                 .map(|_| ())
-                .map_err(|_| Failure::new(Exit::BadInput, "the configuration is refused").because("see `problems`"))
+                .map_err(|_| CliError::new(Exit::BadInput, "the configuration is refused").because("see `problems`"))
         }
-        (Output::Table, Ok(config)) => {
+        (OutputMode::Table, Ok(config)) => {
             output::line(&format!(
                 "{} is accepted: node {} of cluster {}",
                 file.display(),
@@ -64,13 +64,13 @@ pub fn run(command: ConfigCommand, output: Output) -> Result<(), Failure> {
             }
             Ok(())
         }
-        (Output::Table, Err(error)) => Err(bad_config(error)),
+        (OutputMode::Table, Err(error)) => Err(bad_config(error)),
     }
 }
 
 fn document(file: &std::path::Path, checked: &Result<NodeConfig, ConfigError>, show_effective: bool) -> Value {
     let (problems, more): (Vec<Value>, usize) = match checked {
-        Err(ConfigError::Refused { problems, more }) => (problems.iter().map(problem_json).collect(), *more),
+        Err(ConfigError::Invalid { problems, more }) => (problems.iter().map(problem_json).collect(), *more),
         Err(unreadable) => (vec![json!({ "file": file, "reason": unreadable.to_string() })], 0),
         Ok(_) => (vec![], 0),
     };
@@ -88,7 +88,7 @@ fn document(file: &std::path::Path, checked: &Result<NodeConfig, ConfigError>, s
 /// The longest value that a table shows whole; JSON has all of it.
 const SHOWN_CHARS_MAX: usize = 60;
 
-fn shortened(value: &str) -> String {
+fn truncate(value: &str) -> String {
     if value.chars().count() <= SHOWN_CHARS_MAX {
         return value.to_owned();
     }
@@ -96,8 +96,8 @@ fn shortened(value: &str) -> String {
     format!("{start} …")
 }
 
-fn table(settings: &[Setting]) {
-    let row = |setting: &Setting| {
+fn table(settings: &[ConfigSetting]) {
+    let row = |setting: &ConfigSetting| {
         let changes = if is_reloadable(&setting.key) {
             "SIGHUP"
         } else {
@@ -105,7 +105,7 @@ fn table(settings: &[Setting]) {
         };
         vec![
             setting.key.clone(),
-            shortened(setting.value.as_deref().unwrap_or_default()),
+            truncate(setting.value.as_deref().unwrap_or_default()),
             setting.source(),
             changes.to_owned(),
         ]
@@ -117,12 +117,12 @@ fn table(settings: &[Setting]) {
 }
 
 /// As it ends every command that reads one.
-pub fn bad_config(error: ConfigError) -> Failure {
+pub fn bad_config(error: ConfigError) -> CliError {
     let advice = match &error {
         ConfigError::Unreadable { .. } => "name a file that this user can read",
-        ConfigError::Refused { .. } => "fix what is named; every key is explained in deploy/config/node.toml",
+        ConfigError::Invalid { .. } => "fix what is named; every key is explained in deploy/config/node.toml",
     };
-    Failure::new(Exit::BadInput, "the configuration is refused")
+    CliError::new(Exit::BadInput, "the configuration is refused")
         .because(error)
         .advise(advice)
 }

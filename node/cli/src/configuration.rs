@@ -6,21 +6,21 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::Value;
 
-use super::device::{call, device_path, escape, show_device, show_rows, One, Target, JSON};
-use super::failure::{Exit, Failure};
+use super::device::{call, device_path, escape, show_device, show_rows, ClusterTarget, DeviceArgs, JSON};
+use super::failure::{CliError, Exit};
 use super::job::document;
-use super::output::{self, Output};
-use super::typed;
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/configurations";
 
 #[derive(Args, Clone, Debug)]
-pub struct OneConfiguration {
+pub struct ConfigurationArgs {
     /// Configuration id
-    #[arg(value_name = "ID", value_parser = typed::word)]
+    #[arg(value_name = "ID", value_parser = value_parsers::trimmed)]
     id: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -31,69 +31,69 @@ pub enum ConfigurationCommand {
     )]
     Put {
         /// TOML or JSON file with id, where, desired, priority and waves; - reads standard input
-        #[arg(value_name = "FILE", value_parser = typed::path())]
+        #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
         /// Its id, instead of the one in the file
-        #[arg(long, value_name = "ID", value_parser = typed::word)]
+        #[arg(long, value_name = "ID", value_parser = value_parsers::trimmed)]
         id: Option<String>,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// List standing configurations
     #[command(after_help = "Example:\n  holdfast configuration list")]
-    List(Target),
+    List(ClusterTarget),
     /// Show one standing configuration
     #[command(after_help = "Example:\n  holdfast configuration show north-fast --output json")]
-    Show(OneConfiguration),
+    Show(ConfigurationArgs),
     /// Remove a standing configuration; its devices fall back to the next one
     #[command(after_help = "Example:\n  holdfast configuration remove north-fast")]
     #[command(alias = "remove")]
-    Delete(OneConfiguration),
+    Delete(ConfigurationArgs),
     /// Show which configuration gives a device which setting
     #[command(after_help = "Example:\n  holdfast configuration explain pump-1")]
-    Explain(One),
+    Explain(DeviceArgs),
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: ConfigurationCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ConfigurationCommand::Put { file, id, target } => {
             let mut configuration = document::read(&file, &document::configuration())?;
-            let said = configuration.remove("id").and_then(|id| id.as_str().map(str::to_owned));
-            let id = id.or(said).ok_or_else(|| {
-                Failure::new(Exit::BadInput, format!("{} has no id", file.display()))
+            let file_id = configuration.remove("id").and_then(|id| id.as_str().map(str::to_owned));
+            let id = id.or(file_id).ok_or_else(|| {
+                CliError::new(Exit::BadInput, format!("{} has no id", file.display()))
                     .advise("write id = \"north-fast\" into it, or --id north-fast")
             })?;
             let body = Some((JSON, Value::Object(configuration)));
-            let answer = call(&target, Method::PUT, &path(&id), vec![], body).await?;
-            show_change(output, &answer.body, &format!("configuration {id} stands"));
+            let response = call(&target, Method::PUT, &path(&id), vec![], body).await?;
+            show_change(output, &response.body, &format!("configuration {id} stands"));
         }
         ConfigurationCommand::List(target) => {
-            let answer = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = call(&target, Method::GET, PATH, vec![], None).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => show_rows(
-                    &answer.body,
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => show_rows(
+                    &response.body,
                     &["id", "priority", "where"],
                     Some(("/desired", "desired")),
                 ),
             }
         }
         ConfigurationCommand::Show(one) => {
-            let answer = call(&one.target, Method::GET, &path(&one.id), vec![], None).await?;
-            show_device(output, &answer.body);
+            let response = call(&one.target, Method::GET, &path(&one.id), vec![], None).await?;
+            show_device(output, &response.body);
         }
         ConfigurationCommand::Delete(one) => {
-            let answer = call(&one.target, Method::DELETE, &path(&one.id), vec![], None).await?;
-            show_change(output, &answer.body, &format!("configuration {} is removed", one.id));
+            let response = call(&one.target, Method::DELETE, &path(&one.id), vec![], None).await?;
+            show_change(output, &response.body, &format!("configuration {} is removed", one.id));
         }
         ConfigurationCommand::Explain(one) => {
             let path = device_path(&one.id, "/configurations");
-            let answer = call(&one.target, Method::GET, &path, vec![], None).await?;
+            let response = call(&one.target, Method::GET, &path, vec![], None).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => explained(&one.id, &answer.body),
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => print_explanation(&one.id, &response.body),
             }
         }
     }
@@ -105,19 +105,19 @@ fn path(id: &str) -> String {
 }
 
 /// A change reaches devices that match already by a job.
-fn show_change(output: Output, answer: &Value, what: &str) {
-    match (output, answer["job"]["id"].as_str()) {
-        (Output::Json, _) => output::json(answer),
-        (Output::Table, _) if answer["changed"] == false => output::line(&format!("{what}; nothing changed")),
-        (Output::Table, Some(job)) => output::line(&format!(
-            "{what}; job {job} tells the devices that match already: holdfast job watch {job}"
+fn show_change(output: OutputMode, response: &Value, summary: &str) {
+    match (output, response["job"]["id"].as_str()) {
+        (OutputMode::Json, _) => output::json(response),
+        (OutputMode::Table, _) if response["changed"] == false => output::line(&format!("{summary}; nothing changed")),
+        (OutputMode::Table, Some(job)) => output::line(&format!(
+            "{summary}; job {job} tells the devices that match already: holdfast job watch {job}"
         )),
-        (Output::Table, None) => output::line(what),
+        (OutputMode::Table, None) => output::line(summary),
     }
 }
 
-fn explained(device: &str, answer: &Value) {
-    let settings = answer["settings"].as_array().map_or(&[][..], Vec::as_slice);
+fn print_explanation(device: &str, response: &Value) {
+    let settings = response["settings"].as_array().map_or(&[][..], Vec::as_slice);
     if settings.is_empty() {
         return output::line(&format!("no configuration holds a setting of {device}"));
     }
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_says_where_it_comes_from_and_what_it_hides() {
+    fn setting_row_shows_source_and_overridden_configurations() {
         let row =
             setting(&json!({"path": "interval", "value": "30", "from": "north", "priority": 10, "over": ["base"]}));
         assert_eq!(row, ["interval", "\"30\"", "north", "10", "base"]);

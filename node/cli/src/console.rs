@@ -4,11 +4,11 @@ use clap::Args;
 use reqwest::Method;
 use serde_json::Value;
 
-use super::api::{Client, Request};
-use super::cluster::{view, Directory};
-use super::device::{client, Target};
-use super::failure::Failure;
-use super::output::{self, Output};
+use super::api::{ApiClient, ApiRequest};
+use super::cluster::{view, ClusterDirectory};
+use super::device::{client, ClusterTarget};
+use super::failure::CliError;
+use super::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 #[command(
@@ -16,16 +16,16 @@ use super::output::{self, Output};
 )]
 pub struct ConsoleArgs {
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 /// # Errors
 /// Nobody answers, or the token is not valid.
-pub async fn run(args: ConsoleArgs, output: Output) -> Result<(), Failure> {
+pub async fn run(args: ConsoleArgs, output: OutputMode) -> Result<(), CliError> {
     let link = link(&client(&args.target)?).await?;
     match output {
-        Output::Json => output::json(&link),
-        Output::Table => {
+        OutputMode::Json => output::json(&link),
+        OutputMode::Table => {
             output::line(link["url"].as_str().unwrap_or_default());
             let until = link["until"].as_str().unwrap_or("?");
             output::warn(&format!("it signs in once, until {until}"));
@@ -34,16 +34,16 @@ pub async fn run(args: ConsoleArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn link(client: &Client) -> Result<Value, Failure> {
-    let request = Request {
+async fn link(client: &ApiClient) -> Result<Value, CliError> {
+    let request = ApiRequest {
         path: "/api/v1/session/link",
-        ..Request::default()
+        ..ApiRequest::default()
     };
     Ok(client.send(Method::POST, request).await?.body)
 }
 
 /// To the first node of a local cluster that answers; `None`: there is none, or it is of a version without a console.
-pub async fn link_of(directory: &Directory) -> Option<String> {
+pub async fn local_link(directory: &ClusterDirectory) -> Option<String> {
     for node in &directory.file.nodes {
         if let Ok(link) = link(&view::client(directory, node).ok()?).await {
             return Some(link["url"].as_str()?.to_owned());
@@ -52,7 +52,7 @@ pub async fn link_of(directory: &Directory) -> Option<String> {
     None
 }
 
-/// As [`link_of`], for who cannot wait otherwise.
-pub fn link_to(directory: &Directory) -> Option<String> {
-    super::wait(async { Ok(link_of(directory).await) }).ok()?
+/// As [`local_link`], for who cannot wait otherwise.
+pub fn local_link_blocking(directory: &ClusterDirectory) -> Option<String> {
+    super::block_on(async { Ok(local_link(directory).await) }).ok()?
 }

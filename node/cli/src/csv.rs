@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Text without its quotes, on one line, and without what would steer a terminal; everything else as JSON.
-pub fn shown(value: &Value) -> String {
+pub fn cell_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.replace(char::is_control, " "),
         Value::Null => String::new(),
@@ -14,8 +14,8 @@ pub fn shown(value: &Value) -> String {
 /// A row of CSV, whose texts are text to spreadsheets, too.
 pub fn line<'a>(cells: impl IntoIterator<Item = &'a Value>) -> String {
     let cell = |value: &Value| {
-        let text = shown(value);
-        let text = if value.is_string() { guarded(&text) } else { text };
+        let text = cell_text(value);
+        let text = if value.is_string() { escape_formula(&text) } else { text };
         match text.contains([',', ';', '"']) {
             true => format!("\"{}\"", text.replace('"', "\"\"")),
             false => text,
@@ -35,15 +35,15 @@ fn is_formula(text: &str) -> bool {
 }
 
 /// A quote in front keeps a spreadsheet from computing what a device or a person wrote.
-fn guarded(text: &str) -> String {
+fn escape_formula(text: &str) -> String {
     match is_formula(text) {
         true => format!("'{text}"),
         false => text.to_owned(),
     }
 }
 
-/// What [`guarded`] was given.
-pub fn unguarded(text: &str) -> &str {
+/// What [`escape_formula`] was given.
+pub fn unescape_formula(text: &str) -> &str {
     text.strip_prefix('\'').filter(|rest| is_formula(rest)).unwrap_or(text)
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_stays_text_in_a_spreadsheet_and_comes_back_as_it_was() {
+    fn formula_escaping_round_trips() {
         for (text, cell) in [
             ("pump-1", "pump-1"),
             ("=HYPERLINK(\"x\")", "'=HYPERLINK(\"x\")"),
@@ -66,8 +66,8 @@ mod tests {
             ("'quoted'", "'quoted'"),
             ("", ""),
         ] {
-            assert_eq!(guarded(text), cell);
-            assert_eq!(unguarded(cell), text);
+            assert_eq!(escape_formula(text), cell);
+            assert_eq!(unescape_formula(cell), text);
         }
         let row = json!(["a,b", "say \"no\"", "-1", -1, null, {"a": 1}]);
         let text = "\"a,b\",\"say \"\"no\"\"\",'-1,-1,,\"{\"\"a\"\":1}\"\n";

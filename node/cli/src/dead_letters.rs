@@ -4,21 +4,21 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::device::{call, escape, show_device, shown, Target};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
-use super::typed;
+use super::device::{call, display_value, escape, show_device, ClusterTarget};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 #[derive(Args, Clone, Debug)]
-pub struct Selection {
+pub struct DeadLetterSelection {
     /// Route name
-    #[arg(value_name = "ROUTE", value_parser = typed::word)]
+    #[arg(value_name = "ROUTE", value_parser = value_parsers::trimmed)]
     route: String,
     /// One dead letter, as the list shows it; without it, all of the route
-    #[arg(value_name = "ID", value_parser = typed::word)]
+    #[arg(value_name = "ID", value_parser = value_parsers::trimmed)]
     id: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -27,54 +27,54 @@ pub enum DeadLetterCommand {
     #[command(after_help = "Example:\n  holdfast route dead-letters list hot")]
     List {
         /// Route name
-        #[arg(value_name = "ROUTE", value_parser = typed::word)]
+        #[arg(value_name = "ROUTE", value_parser = value_parsers::trimmed)]
         route: String,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// Show one dead letter with its record
     #[command(after_help = "Example:\n  holdfast route dead-letters show hot telemetry-3-70")]
     Show {
         /// Route name
-        #[arg(value_name = "ROUTE", value_parser = typed::word)]
+        #[arg(value_name = "ROUTE", value_parser = value_parsers::trimmed)]
         route: String,
         /// The dead letter, as the list shows it
-        #[arg(value_name = "ID", value_parser = typed::word)]
+        #[arg(value_name = "ID", value_parser = value_parsers::trimmed)]
         id: String,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// Send dead letters to the destination again
     #[command(after_help = "Example:\n  holdfast route dead-letters replay hot")]
-    Replay(Selection),
+    Replay(DeadLetterSelection),
     /// Remove dead letters without sending them
     #[command(after_help = "Example:\n  holdfast route dead-letters purge hot telemetry-3-70")]
-    Purge(Selection),
+    Purge(DeadLetterSelection),
 }
 
 /// # Errors
 /// The failure, with its exit code.
-pub async fn run(command: DeadLetterCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: DeadLetterCommand, output: OutputMode) -> Result<(), CliError> {
     let (selection, method, suffix, outcome) = match command {
         DeadLetterCommand::List { route, target } => return list(&route, &target, output).await,
         DeadLetterCommand::Show { route, id, target } => {
-            let answer = call(&target, Method::GET, &path(&route, Some(&id))?, vec![], None).await?;
-            show_device(output, &answer.body);
+            let response = call(&target, Method::GET, &path(&route, Some(&id))?, vec![], None).await?;
+            show_device(output, &response.body);
             return Ok(());
         }
         DeadLetterCommand::Replay(selection) => (selection, Method::POST, "/replay", "queued for replay"),
         DeadLetterCommand::Purge(selection) => (selection, Method::DELETE, "", "purged"),
     };
     let path = path(&selection.route, selection.id.as_deref())? + suffix;
-    let answer = call(&selection.target, method, &path, vec![], None).await?;
+    let response = call(&selection.target, method, &path, vec![], None).await?;
     match output {
-        Output::Json => output::json(&answer.body),
-        Output::Table => output::line(&format!("dead letters {outcome}: {}", answer.body["count"])),
+        OutputMode::Json => output::json(&response.body),
+        OutputMode::Table => output::line(&format!("dead letters {outcome}: {}", response.body["count"])),
     }
     Ok(())
 }
 
-async fn list(route: &str, target: &Target, output: Output) -> Result<(), Failure> {
+async fn list(route: &str, target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
     let (mut items, mut after) = (Vec::new(), String::new());
     let dropped = loop {
         let path = format!("{}?limit=1000{after}", path(route, None)?);
@@ -86,11 +86,11 @@ async fn list(route: &str, target: &Target, output: Output) -> Result<(), Failur
         }
     };
     match output {
-        Output::Json => output::json(&json!({ "total": items.len(), "dropped": dropped, "items": items })),
-        Output::Table => {
+        OutputMode::Json => output::json(&json!({ "total": items.len(), "dropped": dropped, "items": items })),
+        OutputMode::Table => {
             let head = ["ID", "DEVICE", "STORED", "REJECTED", "REPLAYING", "REASON"];
             let fields = ["id", "device", "stored_at", "rejected_at", "replaying", "reason"];
-            let row = |item: &Value| fields.map(|field| shown(&item[field])).to_vec();
+            let row = |item: &Value| fields.map(|field| display_value(&item[field])).to_vec();
             output::table(&head, items.iter().map(row).collect());
             if dropped != 0 {
                 output::warn(&format!(
@@ -103,12 +103,12 @@ async fn list(route: &str, target: &Target, output: Output) -> Result<(), Failur
 }
 
 /// An id that is empty or only dots would address the whole list, or the route itself.
-fn path(route: &str, id: Option<&str>) -> Result<String, Failure> {
+fn path(route: &str, id: Option<&str>) -> Result<String, CliError> {
     let list = format!("/api/v1/routes/{}/dead-letters", escape(route));
     match id {
         None => Ok(list),
         Some(id) if id.chars().all(|c| c == '.') => {
-            let failure = Failure::new(Exit::BadInput, format!("{id:?} is not the id of a dead letter"));
+            let failure = CliError::new(Exit::BadInput, format!("{id:?} is not the id of a dead letter"));
             Err(failure.advise("`holdfast route dead-letters list` shows the ids"))
         }
         Some(id) => Ok(format!("{list}/{}", escape(id))),

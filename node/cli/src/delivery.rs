@@ -4,20 +4,20 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::device::{call, escape, query, shown, Target};
-use super::failure::Failure;
-use super::output::{self, Output};
-use super::typed;
+use super::device::{call, display_value, escape, query, ClusterTarget};
+use super::failure::CliError;
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/deliveries";
 
 #[derive(Args, Clone, Debug)]
-pub struct OneDelivery {
+pub struct DeliveryArgs {
     /// As `holdfast delivery list` shows it: 3:pump-7
-    #[arg(value_name = "DELIVERY", value_parser = typed::word)]
+    #[arg(value_name = "DELIVERY", value_parser = value_parsers::trimmed)]
     id: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -26,36 +26,36 @@ pub enum DeliveryCommand {
     #[command(after_help = "Example:\n  holdfast delivery list --state dead")]
     List {
         /// waiting or dead. Default: both
-        #[arg(long, value_parser = typed::word)]
+        #[arg(long, value_parser = value_parsers::trimmed)]
         state: Option<String>,
         /// At most so many, 1..=1000
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// Try a dead notice again
     #[command(after_help = "Example:\n  holdfast delivery replay 3:pump-7")]
-    Replay(OneDelivery),
+    Replay(DeliveryArgs),
     /// Forget a dead notice
     #[command(after_help = "Example:\n  holdfast delivery delete 3:pump-7")]
-    Delete(OneDelivery),
+    Delete(DeliveryArgs),
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: DeliveryCommand, output: Output) -> Result<(), Failure> {
-    let (one, method, rest, done) = match command {
+pub async fn run(command: DeliveryCommand, output: OutputMode) -> Result<(), CliError> {
+    let (one, method, suffix, done) = match command {
         DeliveryCommand::List { state, limit, target } => {
             let query = query(&[("state", state), ("limit", Some(limit.to_string()))]);
-            let answer = call(&target, Method::GET, &format!("{PATH}{query}"), vec![], None).await?;
+            let response = call(&target, Method::GET, &format!("{PATH}{query}"), vec![], None).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => {
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => {
                     let head = ["DELIVERY", "STATE", "RULE", "CHANGE", "TO", "SINCE", "REASON"];
-                    let items = answer.body["items"].as_array().map_or(&[][..], Vec::as_slice);
+                    let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
                     output::table(&head, items.iter().map(row).collect());
-                    if answer.body["has_more"] == true {
+                    if response.body["has_more"] == true {
                         output::line("there are more; --limit shows them");
                     }
                 }
@@ -65,16 +65,16 @@ pub async fn run(command: DeliveryCommand, output: Output) -> Result<(), Failure
         DeliveryCommand::Replay(one) => (one, Method::POST, "/replay", "is tried again"),
         DeliveryCommand::Delete(one) => (one, Method::DELETE, "", "is forgotten"),
     };
-    let path = format!("{PATH}/{}{rest}", escape(&one.id));
+    let path = format!("{PATH}/{}{suffix}", escape(&one.id));
     call(&one.target, method, &path, vec![], None).await?;
     match output {
-        Output::Json => output::json(&json!({ "id": one.id })),
-        Output::Table => output::line(&format!("{} {done}", one.id)),
+        OutputMode::Json => output::json(&json!({ "id": one.id })),
+        OutputMode::Table => output::line(&format!("{} {done}", one.id)),
     }
     Ok(())
 }
 
-fn row(notice: &Value) -> Vec<String> {
+fn row(notification: &Value) -> Vec<String> {
     let fields = ["id", "state", "rule", "change", "to", "since", "reason"];
-    fields.map(|field| shown(&notice[field])).into()
+    fields.map(|field| display_value(&notification[field])).into()
 }

@@ -11,19 +11,19 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use simulator::audit::{Fact, Findings};
-use simulator::report::conclude::{conclude, Auditing};
+use simulator::audit::{AuditFindings, AuditInvariant};
+use simulator::report::conclude::{conclude, AuditMode};
 use simulator::report::numbers::grouped;
-use simulator::report::{Report, Verdict};
-use simulator::run::{self, Options, RunControl, View, Watcher};
-use simulator::scenario::{self, Loaded};
+use simulator::report::{SimulatorReport, SimulatorVerdict};
+use simulator::run::{self, RunControl, RunObserver, RunProgress, SimRunOptions};
+use simulator::scenario::{self, LoadedScenario};
 
-use super::local::{HarnessError, Interrupt, LocalCluster, Plan};
+use super::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
 
 /// The test equipment failed; nothing is said about the product.
 const EXIT_HARNESS: u8 = 75;
 /// How long the killed node stays away.
-const AWAY: Duration = Duration::from_secs(4);
+const DOWNTIME: Duration = Duration::from_secs(4);
 /// Connections opened a second before the fleet publishes in full.
 const CONNECT_RATE: u32 = 200;
 /// Names the only run of the demo in message ids.
@@ -63,7 +63,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 
 /// Runs the demo and returns the exit code: 0 nothing lost, 1 a promise broken, 75 it failed itself.
 pub async fn run(args: DemoArgs) -> u8 {
-    let interrupt = match Interrupt::follow() {
+    let interrupt = match Interrupt::install() {
         Ok(interrupt) => interrupt,
         Err(error) => return failed(&error),
     };
@@ -81,36 +81,36 @@ fn failed(error: &HarnessError) -> u8 {
 }
 
 fn demo(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
-    let mut screen = Screen::new(args.duration + ramp(args.devices));
-    screen.say(&format!("starting {} nodes", args.nodes));
+    let mut screen = DemoProgress::new(args.duration + ramp(args.devices));
+    screen.set_status(&format!("starting {} nodes", args.nodes));
     let mut cluster = LocalCluster::up(
-        Plan {
+        LocalClusterOptions {
             nodes: args.nodes,
             keep: args.keep,
-            ..Plan::default()
+            ..LocalClusterOptions::default()
         },
         interrupt,
     )?;
     let (nodes, shards) = (cluster.file.nodes.len(), usize::from(cluster.file.shards));
-    screen.say(&format!(
+    screen.set_status(&format!(
         "{nodes} nodes serve {shards} shards; connecting {} devices",
         args.devices
     ));
     let out = cluster.dir().with_file_name("report");
     let loaded = scenario(args, cluster.dir(), &out)?;
-    let options = Options {
+    let options = SimRunOptions {
         out: out.clone(),
         run: RUN,
         worker: Vec::new(),
         version: format!("holdfast {}", env!("CARGO_PKG_VERSION")),
         resume: false,
     };
-    let mut course = Course::new(args, &mut cluster, &mut screen, interrupt);
-    let ran = run::run(loaded, &options, &mut course);
-    course.finish()?;
-    ran.map_err(|e| HarnessError::new("the fleet", e))?;
-    screen.say("reading back what was acknowledged");
-    let report = judge(&out, interrupt)?;
+    let mut driver = DemoFaultDriver::new(args, &mut cluster, &mut screen, interrupt);
+    let result = run::run(loaded, &options, &mut driver);
+    driver.finish()?;
+    result.map_err(|e| HarnessError::new("the fleet", e))?;
+    screen.set_status("reading back what was acknowledged");
+    let report = verify(&out, interrupt)?;
     screen.clear();
     if args.keep {
         println!("kept: {}", cluster.dir().display());
@@ -125,7 +125,7 @@ fn ramp(devices: u32) -> Duration {
     Duration::from_secs(u64::from(devices.div_ceil(CONNECT_RATE)).max(2))
 }
 
-fn scenario(args: &DemoArgs, cluster: &Path, out: &Path) -> Result<Loaded, HarnessError> {
+fn scenario(args: &DemoArgs, cluster: &Path, out: &Path) -> Result<LoadedScenario, HarnessError> {
     let quoted = |path: &Path| toml::Value::String(path.display().to_string()).to_string();
     let text = SCENARIO
         .replace("@CLUSTER@", &quoted(cluster))
@@ -137,9 +137,9 @@ fn scenario(args: &DemoArgs, cluster: &Path, out: &Path) -> Result<Loaded, Harne
 
 /// What happens to the cluster while the fleet runs: in the middle a leader is killed, and later
 /// started again.
-struct Course<'a> {
+struct DemoFaultDriver<'a> {
     cluster: &'a mut LocalCluster,
-    screen: &'a mut Screen,
+    screen: &'a mut DemoProgress,
     interrupt: &'a Interrupt,
     kill_at: Duration,
     heal_at: Duration,
@@ -151,15 +151,20 @@ struct Course<'a> {
     failure: Option<HarnessError>,
 }
 
-impl<'a> Course<'a> {
-    fn new(args: &DemoArgs, cluster: &'a mut LocalCluster, screen: &'a mut Screen, interrupt: &'a Interrupt) -> Self {
+impl<'a> DemoFaultDriver<'a> {
+    fn new(
+        args: &DemoArgs,
+        cluster: &'a mut LocalCluster,
+        screen: &'a mut DemoProgress,
+        interrupt: &'a Interrupt,
+    ) -> Self {
         let kill_at = ramp(args.devices) + args.duration / 2;
         Self {
             cluster,
             screen,
             interrupt,
             kill_at,
-            heal_at: kill_at + AWAY.min(args.duration / 4),
+            heal_at: kill_at + DOWNTIME.min(args.duration / 4),
             victim: None,
             healing: None,
             healed: false,
@@ -174,12 +179,12 @@ impl<'a> Course<'a> {
         process.kill().map_err(|e| HarnessError::new("the kill", e))?;
         self.victim = Some(victim);
         let shards = self.cluster.file.shards;
-        self.tell(format!("kill -9 of node {victim}, which led {led} of {shards} shards"));
+        self.record_event(format!("kill -9 of node {victim}, which led {led} of {shards} shards"));
         Ok(())
     }
 
     fn heal(&mut self, victim: u64) {
-        self.tell(format!("starting node {victim} again"));
+        self.record_event(format!("starting node {victim} again"));
         self.healing = Some(std::thread::spawn(self.cluster.starter(victim)));
     }
 
@@ -191,18 +196,18 @@ impl<'a> Course<'a> {
             self.cluster.reload()?;
             self.healed = true;
             if let Some(victim) = self.victim {
-                self.tell(format!("node {victim} serves again"));
+                self.record_event(format!("node {victim} serves again"));
             }
         }
         Ok(())
     }
 
-    fn tell(&mut self, text: String) {
+    fn record_event(&mut self, text: String) {
         self.screen.note(&text);
         self.notes.push(text);
     }
 
-    fn disturb(&mut self, elapsed: Duration) -> Result<(), HarnessError> {
+    fn advance(&mut self, elapsed: Duration) -> Result<(), HarnessError> {
         match self.victim {
             None if elapsed >= self.kill_at => self.kill(),
             Some(victim) if elapsed >= self.heal_at && self.healing.is_none() && !self.healed => {
@@ -226,10 +231,10 @@ impl<'a> Course<'a> {
     }
 }
 
-impl Watcher for Course<'_> {
+impl RunObserver for DemoFaultDriver<'_> {
     fn prepared(&mut self, _: &str) {}
 
-    fn update(&mut self, view: &View<'_>) {
+    fn update(&mut self, view: &RunProgress<'_>) {
         let elapsed = Duration::from_micros(view.elapsed_us);
         let counts = format!(
             "{} acknowledged, {} twin reports, {} of {} devices connected, {} connections lost",
@@ -240,8 +245,8 @@ impl Watcher for Course<'_> {
             grouped(view.total.counts.lost),
         );
         self.screen.progress(elapsed, &counts);
-        if self.failure.is_none() && view.mode == simulator::drive::Mode::Run {
-            self.failure = self.disturb(elapsed).err();
+        if self.failure.is_none() && view.mode == simulator::drive::DriveMode::Run {
+            self.failure = self.advance(elapsed).err();
         }
     }
 
@@ -254,16 +259,16 @@ impl Watcher for Course<'_> {
         }
     }
 
-    fn outside_notes(&mut self) -> Vec<String> {
+    fn external_notes(&mut self) -> Vec<String> {
         std::mem::take(&mut self.notes)
     }
 }
 
 /// Reads everything back. When the user interrupts, the reading thread is left alone and ends with
 /// the command.
-fn judge(out: &Path, interrupt: &Interrupt) -> Result<Report, HarnessError> {
+fn verify(out: &Path, interrupt: &Interrupt) -> Result<SimulatorReport, HarnessError> {
     let dir: PathBuf = out.to_owned();
-    let reading = std::thread::spawn(move || conclude(&dir, Auditing::Now, &AtomicU64::new(0)));
+    let reading = std::thread::spawn(move || conclude(&dir, AuditMode::Now, &AtomicU64::new(0)));
     while !reading.is_finished() {
         interrupt.sleep(Duration::from_millis(50))?;
     }
@@ -277,8 +282,8 @@ fn judge(out: &Path, interrupt: &Interrupt) -> Result<Report, HarnessError> {
 }
 
 /// The verdict line is the last one, whatever was found.
-fn print_verdict(report: &Report, (nodes, shards): (usize, usize)) {
-    let none = Findings::default();
+fn print_verdict(report: &SimulatorReport, (nodes, shards): (usize, usize)) {
+    let none = AuditFindings::default();
     let (counts, audit) = (&report.counts, report.audit.as_ref().unwrap_or(&none));
     println!(
         "{} telemetry messages and {} twin reports acknowledged, {} answers unknown ({} of them stored), {} connections lost",
@@ -291,13 +296,13 @@ fn print_verdict(report: &Report, (nodes, shards): (usize, usize)) {
     for violation in audit.violations.iter().take(20) {
         println!("BROKEN {violation}");
     }
-    if report.verdict != Verdict::Pass {
+    if report.verdict != SimulatorVerdict::Pass {
         println!("{}: {}", report.verdict, report.reasons.join("; "));
     }
-    let summary = Summary {
+    let summary = DemoSummary {
         acknowledged: counts.acked + counts.reports_acked,
-        lost: audit.count(Fact::AckedSurvive) + audit.count(Fact::TwinWritesSurvive),
-        duplicated: audit.count(Fact::StoredOnce),
+        lost: audit.count(AuditInvariant::AckedSurvive) + audit.count(AuditInvariant::TwinWritesSurvive),
+        duplicated: audit.count(AuditInvariant::StoredOnce),
         longest_gap: Duration::from_secs_f64(report.longest_wait_ms / 1e3),
         nodes,
         shards,
@@ -306,7 +311,7 @@ fn print_verdict(report: &Report, (nodes, shards): (usize, usize)) {
 }
 
 /// The line a person reads last.
-struct Summary {
+struct DemoSummary {
     acknowledged: u64,
     lost: u64,
     duplicated: u64,
@@ -315,7 +320,7 @@ struct Summary {
     shards: usize,
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for DemoSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -331,13 +336,13 @@ impl fmt::Display for Summary {
 }
 
 /// A bar on a terminal, a line every few seconds elsewhere.
-struct Screen {
+struct DemoProgress {
     bar: Option<ProgressBar>,
     last_line: Option<Instant>,
 }
 
-impl Screen {
-    const LINE_EVERY: Duration = Duration::from_secs(5);
+impl DemoProgress {
+    const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
     fn new(duration: Duration) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
@@ -351,7 +356,7 @@ impl Screen {
     }
 
     /// What is going on now.
-    fn say(&self, text: &str) {
+    fn set_status(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.set_message(text.to_owned()),
             None => eprintln!("{text}"),
@@ -370,7 +375,7 @@ impl Screen {
         if let Some(bar) = &self.bar {
             bar.set_position(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
             bar.set_message(counts.to_owned());
-        } else if self.last_line.is_none_or(|at| at.elapsed() >= Self::LINE_EVERY) {
+        } else if self.last_line.is_none_or(|at| at.elapsed() >= Self::LINE_INTERVAL) {
             self.last_line = Some(Instant::now());
             eprintln!("{:>4} s  {counts}", elapsed.as_secs());
         }
@@ -383,7 +388,7 @@ impl Screen {
     }
 }
 
-impl Drop for Screen {
+impl Drop for DemoProgress {
     fn drop(&mut self) {
         self.clear();
     }
@@ -396,15 +401,15 @@ mod tests {
 
     /// The scenario is sound for the least and for the most that the command line allows.
     #[test]
-    fn the_scenario_is_sound_for_every_size() {
+    fn scenario_is_valid_for_every_size() {
         use clap::Parser;
         #[derive(Parser)]
-        struct Line {
+        struct DemoCommandLine {
             #[command(flatten)]
             args: DemoArgs,
         }
         for (devices, duration) in [("1", "10s"), ("100", "30s"), ("10000", "1h")] {
-            let line = Line::parse_from(["demo", "--devices", devices, "--duration", duration]);
+            let line = DemoCommandLine::parse_from(["demo", "--devices", devices, "--duration", duration]);
             let out = Path::new("/tmp/a \"demo\"");
             let loaded = scenario(&line.args, out, out).unwrap();
             assert_eq!(loaded.scenario.fleet[0].count.to_string(), devices);
@@ -415,8 +420,8 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_reads_as_promised() {
-        let summary = Summary {
+    fn summary_line_format() {
+        let summary = DemoSummary {
             acknowledged: 61_204,
             lost: 0,
             duplicated: 0,
@@ -431,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_with_their_unit() {
+    fn durations_parse_with_units() {
         for (text, millis) in [
             ("30s", 30_000),
             ("2m", 120_000),

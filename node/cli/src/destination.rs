@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use node_base::health::Worry;
+use node_base::health::HealthIssue;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::device::{call, client, escape, shown, Target};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
-use super::typed;
+use super::device::{call, client, display_value, escape, ClusterTarget};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/destinations";
 /// The node gives up first, and returns the failures that it has found.
@@ -22,29 +22,29 @@ const FAILURES_DEADLINE: Duration = Duration::from_secs(3);
 pub enum DestinationCommand {
     /// List the tenant's destinations, and why they fail
     #[command(after_help = "Example:\n  holdfast destination list --dir /tmp/hf")]
-    List(Target),
+    List(ClusterTarget),
     /// Send a test notification
     #[command(after_help = "Example:\n  holdfast destination test pager")]
     Test {
         /// Destination name, as in the nodes' configuration
-        #[arg(value_name = "NAME", value_parser = typed::word)]
+        #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: String,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
 }
 
 /// # Errors
 /// The request or the test notification failed.
-pub async fn run(command: DestinationCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: DestinationCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         DestinationCommand::List(target) => {
-            let answer = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = call(&target, Method::GET, PATH, vec![], None).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => {
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => {
                     let head = ["NAME", "KIND", "FORMAT", "STATE", "LAST ERROR"];
-                    let items = answer.body["items"].as_array().map_or(&[][..], Vec::as_slice);
+                    let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
                     output::table(&head, items.iter().map(row).collect());
                 }
             }
@@ -53,20 +53,20 @@ pub async fn run(command: DestinationCommand, output: Output) -> Result<(), Fail
         DestinationCommand::Test { name, target } => {
             let path = format!("{PATH}/{}/test?timeout_ms=12000", escape(&name));
             let result = call(&target, Method::POST, &path, vec![], None).await?.body;
-            let (is_delivered, node) = (result["delivered"] == true, shown(&result["node"]));
+            let (is_delivered, node) = (result["delivered"] == true, display_value(&result["node"]));
             match output {
-                Output::Json => output::json(&result),
-                Output::Table if is_delivered => {
+                OutputMode::Json => output::json(&result),
+                OutputMode::Table if is_delivered => {
                     output::line(&format!("{name} accepted a test notification from node {node}"));
                 }
-                Output::Table => {}
+                OutputMode::Table => {}
             }
             if is_delivered {
                 return Ok(());
             }
-            let what = format!("the test notification from node {node} to {name} failed");
-            Err(Failure::new(Exit::Unavailable, what)
-                .because(shown(&result["error"]))
+            let message = format!("the test notification from node {node} to {name} failed");
+            Err(CliError::new(Exit::Unavailable, message)
+                .because(display_value(&result["error"]))
                 .advise(format!(
                     "check the receiver, and [destinations.{name}] in the node's configuration"
                 )))
@@ -76,11 +76,11 @@ pub async fn run(command: DestinationCommand, output: Output) -> Result<(), Fail
 
 fn row(destination: &Value) -> Vec<String> {
     let fields = ["name", "kind", "format", "state", "last_error"];
-    fields.map(|field| shown(&destination[field])).into()
+    fields.map(|field| display_value(&destination[field])).into()
 }
 
 #[derive(Deserialize)]
-struct DestinationFailure {
+struct DestinationFailureItem {
     tenant: String,
     destination: String,
     route: Option<String>,
@@ -88,26 +88,26 @@ struct DestinationFailure {
 }
 
 /// One warning per failure. Empty also if no node answers, or the nodes are of an older version.
-pub async fn warnings(target: &Target) -> Vec<Worry> {
+pub async fn warnings(target: &ClusterTarget) -> Vec<HealthIssue> {
     let Ok(client) = client(target) else { return Vec::new() };
-    let answer = client.with_deadline(FAILURES_DEADLINE).get(FAILURES_PATH).await;
-    let body = answer.map(|answer| answer.body).unwrap_or_default();
-    let failures = Vec::<DestinationFailure>::deserialize(&body["items"]).unwrap_or_default();
+    let response = client.with_deadline(FAILURES_DEADLINE).get(FAILURES_PATH).await;
+    let body = response.map(|response| response.body).unwrap_or_default();
+    let failures = Vec::<DestinationFailureItem>::deserialize(&body["items"]).unwrap_or_default();
     failures.iter().map(warning).collect()
 }
 
-fn warning(failure: &DestinationFailure) -> Worry {
+fn warning(failure: &DestinationFailureItem) -> HealthIssue {
     let (tenant, name, error) = (&failure.tenant, &failure.destination, &failure.error);
     let (source, list) = match &failure.route {
         Some(route) => (format!("route {route}"), "route"),
         None => ("notifications".to_owned(), "delivery"),
     };
-    Worry {
+    HealthIssue {
         what: format!("destination {name} is failing for {source} of tenant {tenant}: {error}"),
         advice: format!(
             "`holdfast {list} list --tenant {tenant}` shows the backlog; after a fix, run `holdfast destination test \
              {name} --tenant {tenant}`"
         ),
-        ..Worry::default()
+        ..HealthIssue::default()
     }
 }

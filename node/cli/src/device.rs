@@ -1,28 +1,28 @@
 //! `holdfast device …`: the everyday calls on devices, over the HTTP API.
 
-mod follow;
 mod invoke;
 mod keys;
 mod list;
+mod paging;
 mod rejected;
 mod series;
 mod target;
 mod watch;
 
-pub(super) use follow::{list, Wanted};
-pub(super) use keys::Which;
-pub use target::{client, Target};
-pub use watch::for_people;
+pub(super) use keys::DeviceKeySlot;
+pub(super) use paging::{list, PageRange};
+pub use target::{client, ClusterTarget};
+pub use watch::format_event;
 
 use clap::{Args, Subcommand, ValueEnum};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::{Answer, Request};
-use super::failure::Failure;
+use super::api::{ApiRequest, ApiResponse};
+use super::failure::CliError;
 use super::messages;
 use super::numbers;
-use super::output::{self, Format, Output};
+use super::output::{self, Format, OutputMode};
 
 pub(super) const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -43,18 +43,18 @@ impl StatusArg {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct One {
+pub struct DeviceArgs {
     /// Device id
     #[arg(value_name = "ID")]
     pub(super) id: String,
     #[command(flatten)]
-    pub(super) target: Target,
+    pub(super) target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Conditional {
+pub struct ConditionalDeviceArgs {
     #[command(flatten)]
-    one: One,
+    one: DeviceArgs,
     /// Only if the registration still has this etag
     #[arg(long)]
     etag: Option<String>,
@@ -66,7 +66,7 @@ pub enum DeviceCommand {
     #[command(after_help = "Example:\n  holdfast device create lamp-1 --dir /tmp/hf")]
     Create {
         #[command(flatten)]
-        one: One,
+        one: DeviceArgs,
         /// Whether the device may connect
         #[arg(long, value_enum, default_value = "enabled")]
         status: StatusArg,
@@ -77,19 +77,19 @@ pub enum DeviceCommand {
     /// Show one device
     #[command(after_help = "Example:\n  holdfast device get lamp-1 --output json")]
     #[command(alias = "get")]
-    Show(One),
+    Show(DeviceArgs),
     /// List devices in the order of their ids
     #[command(
         after_help = "Example:\n  holdfast device list --where \"connected and tags.site = 'north'\" --limit 20\n  holdfast device list --where \"not connected\" --select id,tags.site,reported.fw\n  holdfast device list --count --by tags.site"
     )]
-    List(list::List),
+    List(list::DeviceListArgs),
     /// Change a device's registration
     #[command(
         after_help = "Example:\n  holdfast device update lamp-1 --status disabled --etag 3\n  holdfast device update meter-7 --gateway hub-1"
     )]
     Update {
         #[command(flatten)]
-        device: Conditional,
+        device: ConditionalDeviceArgs,
         /// Whether the device may connect
         #[arg(long, value_enum, required_unless_present_any = ["gateway", "no_gateway"])]
         status: Option<StatusArg>,
@@ -104,24 +104,24 @@ pub enum DeviceCommand {
     #[command(after_help = "Example:\n  holdfast device delete lamp-1\n  holdfast device delete lamp-1 --erase")]
     Delete {
         #[command(flatten)]
-        device: Conditional,
+        device: ConditionalDeviceArgs,
         /// Also from every backup: no restore brings the device back
         #[arg(long)]
         erase: bool,
     },
     /// Let a device connect
     #[command(after_help = "Example:\n  holdfast device enable lamp-1")]
-    Enable(Conditional),
+    Enable(ConditionalDeviceArgs),
     /// Disconnect a device and refuse it from now on
     #[command(after_help = "Example:\n  holdfast device disable lamp-1")]
-    Disable(Conditional),
+    Disable(ConditionalDeviceArgs),
     /// Show a device's twin, or change its tags and desired properties
     #[command(
         after_help = "Example:\n  holdfast device twin lamp-1\n  holdfast device twin lamp-1 --desired '{\"lit\": true, \"colour\": null}'\n  holdfast device twin lamp-1 --desired '{\"interval\": 5}' --override\n\nPatches are JSON merge patches: null deletes."
     )]
     Twin {
         #[command(flatten)]
-        one: One,
+        one: DeviceArgs,
         /// Merge patch for the desired properties
         #[arg(long, value_name = "JSON", value_parser = json_object)]
         desired: Option<Value>,
@@ -136,18 +136,18 @@ pub enum DeviceCommand {
         overrides: bool,
     },
     /// Show or replace the credentials of a device
-    Keys(keys::Keys),
+    Keys(keys::DeviceKeysArgs),
     /// Sign a temporary token with which a device can connect
-    Token(keys::Token),
+    Token(keys::DeviceTokenArgs),
     /// Call a method of a connected device and print its answer
-    Invoke(invoke::Invoke),
+    Invoke(invoke::InvokeArgs),
     /// Print live events of devices
-    Watch(watch::Watch),
+    Watch(watch::DeviceWatchArgs),
     /// Read stored telemetry in order
     #[command(after_help = "Example:\n  holdfast device telemetry lamp-1 --after-seq 100 --limit 10 --output json")]
     Telemetry {
         #[command(flatten)]
-        one: One,
+        one: DeviceArgs,
         /// Only messages after this seq
         #[arg(long, value_name = "SEQ")]
         after_seq: Option<u64>,
@@ -164,37 +164,37 @@ pub enum DeviceCommand {
     /// List the messages of a device that were permanently rejected
     Rejected(rejected::RejectedArgs),
     /// Show stored numbers as averages and extremes over time
-    Series(series::SeriesOf),
+    Series(series::SeriesArgs),
     /// Queue a message for a device, whether it is connected or not
     #[command(
         after_help = "Example:\n  holdfast device send lamp-1 --payload '{\"blink\": 3}' --ttl 10m --property urgent=yes\n  holdfast device send lamp-1 --file firmware-note.txt --message-id note-7"
     )]
-    Send(messages::Send),
+    Send(messages::SendMessageArgs),
     /// Show and change the message queue, dead letters and feedback of a device
     #[command(
         after_help = "Example:\n  holdfast device messages lamp-1\n  holdfast device messages lamp-1 dead\n  holdfast device messages lamp-1 replay note-7 --ttl 1h\n  holdfast device messages lamp-1 purge --all\n  holdfast device messages lamp-1 feedback --limit 10"
     )]
-    Messages(messages::Queue),
+    Messages(messages::MessageQueueArgs),
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: DeviceCommand, format: Format) -> Result<(), Failure> {
+pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError> {
     let output = match &command {
         // Judges for itself what can be printed as CSV.
-        DeviceCommand::List(_) | DeviceCommand::Series(_) => Output::default(),
+        DeviceCommand::List(_) | DeviceCommand::Series(_) => OutputMode::default(),
         _ => format.plain()?,
     };
     match command {
         DeviceCommand::Create { one, status, gateway } => {
             let headers = vec![("if-none-match", "*".to_owned())];
             let body = Some((JSON, json!({ "status": status.name(), "gateway": gateway })));
-            let answer = call(&one.target, Method::PUT, &device_path(&one.id, ""), headers, body).await?;
-            show_device(output, &answer.body);
+            let response = call(&one.target, Method::PUT, &device_path(&one.id, ""), headers, body).await?;
+            show_device(output, &response.body);
         }
         DeviceCommand::Show(one) => {
-            let answer = call(&one.target, Method::GET, &device_path(&one.id, ""), vec![], None).await?;
-            show_device(output, &answer.body);
+            let response = call(&one.target, Method::GET, &device_path(&one.id, ""), vec![], None).await?;
+            show_device(output, &response.body);
         }
         DeviceCommand::List(list) => list.run(format).await?,
         DeviceCommand::Update {
@@ -213,16 +213,16 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), Failure> 
         DeviceCommand::Enable(device) => update(device, json!({ "status": "enabled" }), output).await?,
         DeviceCommand::Disable(device) => update(device, json!({ "status": "disabled" }), output).await?,
         DeviceCommand::Delete {
-            device: Conditional { one, etag },
+            device: ConditionalDeviceArgs { one, etag },
             erase,
         } => {
             let path = device_path(&one.id, if erase { "?erase=true" } else { "" });
-            let answer = call(&one.target, Method::DELETE, &path, if_match(etag), None).await?;
+            let response = call(&one.target, Method::DELETE, &path, if_match(etag), None).await?;
             let from = if erase { ", also from every backup" } else { "" };
             match output {
-                Output::Table => output::line(&format!("device {} is deleted{from}", one.id)),
-                Output::Json => {
-                    output::json(&json!({"id": one.id, "deleted": true, "erased": erase, "receipt": answer.receipt}));
+                OutputMode::Table => output::line(&format!("device {} is deleted{from}", one.id)),
+                OutputMode::Json => {
+                    output::json(&json!({"id": one.id, "deleted": true, "erased": erase, "receipt": response.receipt}));
                 }
             }
         }
@@ -236,14 +236,14 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), Failure> 
             let mut patch = serde_json::Map::new();
             patch.extend(desired.map(|value| ("desired".to_owned(), value)));
             patch.extend(tags.map(|value| ("tags".to_owned(), value)));
-            let answer = if patch.is_empty() {
+            let response = if patch.is_empty() {
                 call(&one.target, Method::GET, &device_path(&one.id, "/twin"), vec![], None).await?
             } else {
                 let path = device_path(&one.id, if overrides { "/twin?override=true" } else { "/twin" });
                 let body = Some((MERGE_PATCH, Value::Object(patch)));
                 call(&one.target, Method::PATCH, &path, if_match(etag), body).await?
             };
-            show_twin(&one.id, &answer, output);
+            show_twin(&one.id, &response, output);
         }
         DeviceCommand::Keys(keys) => keys.run(output).await?,
         DeviceCommand::Token(token) => token.run(output).await?,
@@ -256,13 +256,13 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), Failure> 
             to,
             limit,
         } => {
-            let wanted = Wanted {
+            let range = PageRange {
                 cursor: "after_seq",
                 from: after_seq.map(|seq| seq.to_string()),
                 limit,
             };
             let times = [("from", from), ("to", to)];
-            let page = list(&one.target, &device_path(&one.id, "/telemetry"), &times, wanted).await?;
+            let page = list(&one.target, &device_path(&one.id, "/telemetry"), &times, range).await?;
             show_telemetry(output, &page);
         }
         DeviceCommand::Rejected(rejected) => rejected.run(output).await?,
@@ -273,10 +273,10 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), Failure> 
     Ok(())
 }
 
-async fn update(device: Conditional, patch: Value, output: Output) -> Result<(), Failure> {
-    let Conditional { one, etag } = device;
+async fn update(device: ConditionalDeviceArgs, patch: Value, output: OutputMode) -> Result<(), CliError> {
+    let ConditionalDeviceArgs { one, etag } = device;
     let body = Some((MERGE_PATCH, patch));
-    let answer = call(
+    let response = call(
         &one.target,
         Method::PATCH,
         &device_path(&one.id, ""),
@@ -284,45 +284,45 @@ async fn update(device: Conditional, patch: Value, output: Output) -> Result<(),
         body,
     )
     .await?;
-    show_device(output, &answer.body);
+    show_device(output, &response.body);
     Ok(())
 }
 
-fn show_twin(id: &str, answer: &Answer, output: Output) {
-    if output == Output::Table {
-        if let Some(etag) = &answer.etag {
+fn show_twin(id: &str, response: &ApiResponse, output: OutputMode) {
+    if output == OutputMode::Table {
+        if let Some(etag) = &response.etag {
             output::line(&format!("twin of {id}, etag {etag}"));
         }
     }
     // A document reads best as a document, also for people.
-    output::json(&answer.body);
+    output::json(&response.body);
 }
 
 pub(super) async fn call(
-    target: &Target,
+    target: &ClusterTarget,
     method: Method,
     path: &str,
     headers: Vec<(&'static str, String)>,
     body: Option<(&'static str, Value)>,
-) -> Result<Answer, Failure> {
-    client(target)?.send(method, Request { path, headers, body }).await
+) -> Result<ApiResponse, CliError> {
+    client(target)?.send(method, ApiRequest { path, headers, body }).await
 }
 
-pub(super) fn device_path(id: &str, rest: &str) -> String {
+pub(super) fn device_path(id: &str, suffix: &str) -> String {
     // They would be taken out of the path.
     let mark = if matches!(id, "." | "..") { "~" } else { "" };
-    format!("/api/v1/devices/{mark}{}{rest}", escape(id))
+    format!("/api/v1/devices/{mark}{}{suffix}", escape(id))
 }
 
 pub(super) fn query(pairs: &[(&str, Option<String>)]) -> String {
-    let given = pairs
+    let params = pairs
         .iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", escape(value.as_ref()?))));
-    let given: Vec<String> = given.collect();
-    if given.is_empty() {
+    let params: Vec<String> = params.collect();
+    if params.is_empty() {
         String::new()
     } else {
-        format!("?{}", given.join("&"))
+        format!("?{}", params.join("&"))
     }
 }
 
@@ -348,7 +348,7 @@ fn if_match(etag: Option<String>) -> Vec<(&'static str, String)> {
 
 pub(super) fn json_object(text: &str) -> Result<Value, String> {
     match serde_json::from_str(text) {
-        Ok(Value::Object(_)) if numbers::kept(text) != text => {
+        Ok(Value::Object(_)) if numbers::quote_inexact(text) != text => {
             Err("has a number of more digits than this command can pass on; write it as text, in quotes".to_owned())
         }
         Ok(value @ Value::Object(_)) => Ok(value),
@@ -357,14 +357,16 @@ pub(super) fn json_object(text: &str) -> Result<Value, String> {
     }
 }
 
-pub(super) fn show_device(output: Output, device: &Value) {
-    if output == Output::Json {
+pub(super) fn show_device(output: OutputMode, device: &Value) {
+    if output == OutputMode::Json {
         return output::json(device);
     }
     let Value::Object(fields) = device else {
-        return output::line(&shown(device));
+        return output::line(&display_value(device));
     };
-    let rows = fields.iter().map(|(name, value)| vec![name.clone(), shown(value)]);
+    let rows = fields
+        .iter()
+        .map(|(name, value)| vec![name.clone(), display_value(value)]);
     output::table(&["field", "value"], rows.collect());
 }
 
@@ -378,8 +380,8 @@ pub(super) fn show_next(page: &Value) {
     }
 }
 
-fn show_telemetry(output: Output, page: &Value) {
-    if output == Output::Json {
+fn show_telemetry(output: OutputMode, page: &Value) {
+    if output == OutputMode::Json {
         return output::json(page);
     }
     show_rows(
@@ -397,13 +399,13 @@ pub(super) fn show_rows(page: &Value, columns: &[&str], last: Option<(&str, &str
     let row = |item: &Value| {
         let mut cells: Vec<String> = columns
             .iter()
-            .map(|name| item.get(*name).map(shown).unwrap_or_default())
+            .map(|name| item.get(*name).map(display_value).unwrap_or_default())
             .collect();
         let body = last.map(|(pointer, _)| {
             item.pointer(pointer)
                 .or_else(|| item.get("body_base64"))
                 .or_else(|| item.get("payload_base64"))
-                .map(shown)
+                .map(display_value)
         });
         cells.extend(body.map(Option::unwrap_or_default));
         cells
@@ -413,7 +415,7 @@ pub(super) fn show_rows(page: &Value, columns: &[&str], last: Option<(&str, &str
 }
 
 /// Text without its quotes; everything else as JSON.
-pub(super) fn shown(value: &Value) -> String {
+pub(super) fn display_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
@@ -426,7 +428,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_device_id_fits_into_a_path() {
+    fn device_ids_are_escaped_in_paths() {
         assert_eq!(device_path("a-1", ""), "/api/v1/devices/a-1");
         assert_eq!(
             device_path("a:b@c,d;e!f(g)'h$i*j%k=l", "/twin"),

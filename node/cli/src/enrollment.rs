@@ -7,9 +7,11 @@ use node_base::tls;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::device::{call, escape, json_object, list, show_device, show_next, show_rows, Target, Wanted, JSON};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::device::{
+    call, escape, json_object, list, show_device, show_next, show_rows, ClusterTarget, PageRange, JSON,
+};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum ReprovisionArg {
@@ -32,12 +34,12 @@ impl ReprovisionArg {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct OneGroup {
+pub struct EnrollmentGroupArgs {
     /// Group id
     #[arg(value_name = "ID")]
     id: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -48,7 +50,7 @@ pub enum EnrollmentCommand {
     )]
     Create {
         #[command(flatten)]
-        group: OneGroup,
+        group: EnrollmentGroupArgs,
         /// Instead of keys: a certificate (PEM; root or intermediate) that vouches for devices whose
         /// certificates it issued; twice while one takes the other's place
         #[arg(long = "ca-cert", alias = "authority", value_name = "FILE")]
@@ -72,7 +74,7 @@ pub enum EnrollmentCommand {
     )]
     Registrations {
         #[command(flatten)]
-        group: OneGroup,
+        group: EnrollmentGroupArgs,
         /// Devices of a page, 1 to 1000
         #[arg(long, value_name = "N", default_value_t = 100)]
         limit: u32,
@@ -83,18 +85,18 @@ pub enum EnrollmentCommand {
     /// Show a group, keys included
     #[command(after_help = "Example:\n  holdfast enrollment get meters --output json")]
     #[command(alias = "get")]
-    Show(OneGroup),
+    Show(EnrollmentGroupArgs),
     /// List the groups
     #[command(after_help = "Example:\n  holdfast enrollment list")]
-    List(Target),
+    List(ClusterTarget),
     /// Delete a group; its registered devices stay
     #[command(after_help = "Example:\n  holdfast enrollment delete meters")]
-    Delete(OneGroup),
+    Delete(EnrollmentGroupArgs),
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: EnrollmentCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         EnrollmentCommand::Create {
             group,
@@ -111,36 +113,30 @@ pub async fn run(command: EnrollmentCommand, output: Output) -> Result<(), Failu
                 "quarantine": quarantine,
             });
             let body = Some((JSON, without_nulls(body)));
-            let answer = call(&group.target, Method::PUT, &path(&group.id), headers, body).await?;
-            show_device(output, &answer.body);
+            let response = call(&group.target, Method::PUT, &path(&group.id), headers, body).await?;
+            show_device(output, &response.body);
         }
         EnrollmentCommand::Show(group) => {
-            let answer = call(&group.target, Method::GET, &path(&group.id), vec![], None).await?;
-            show_device(output, &answer.body);
+            let response = call(&group.target, Method::GET, &path(&group.id), vec![], None).await?;
+            show_device(output, &response.body);
         }
         EnrollmentCommand::List(target) => {
-            let answer = call(&target, Method::GET, "/api/v1/enrollments", vec![], None).await?;
+            let response = call(&target, Method::GET, "/api/v1/enrollments", vec![], None).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => show_rows(&answer.body, &["id", "enabled", "reprovision", "updated_at"], None),
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => show_rows(&response.body, &["id", "enabled", "reprovision", "updated_at"], None),
             }
         }
         EnrollmentCommand::Registrations { group, limit, cursor } => {
-            let wanted = Wanted {
+            let range = PageRange {
                 cursor: "cursor",
                 from: cursor,
                 limit,
             };
-            let page = list(
-                &group.target,
-                &format!("{}/registrations", path(&group.id)),
-                &[],
-                wanted,
-            )
-            .await?;
+            let page = list(&group.target, &format!("{}/registrations", path(&group.id)), &[], range).await?;
             match output {
-                Output::Json => output::json(&page),
-                Output::Table => {
+                OutputMode::Json => output::json(&page),
+                OutputMode::Table => {
                     let columns = ["device", "status", "first_at", "last_at", "credentials"];
                     show_rows(&page, &columns, None);
                     show_next(&page);
@@ -150,8 +146,8 @@ pub async fn run(command: EnrollmentCommand, output: Output) -> Result<(), Failu
         EnrollmentCommand::Delete(group) => {
             call(&group.target, Method::DELETE, &path(&group.id), vec![], None).await?;
             match output {
-                Output::Table => output::line(&format!("enrollment group {} is deleted", group.id)),
-                Output::Json => output::json(&json!({"id": group.id, "deleted": true})),
+                OutputMode::Table => output::line(&format!("enrollment group {} is deleted", group.id)),
+                OutputMode::Json => output::json(&json!({"id": group.id, "deleted": true})),
             }
         }
     }
@@ -159,11 +155,11 @@ pub async fn run(command: EnrollmentCommand, output: Output) -> Result<(), Failu
 }
 
 /// The certificates of all these files, as text; `None` without a file.
-fn authorities(files: &[PathBuf]) -> Result<Option<Vec<String>>, Failure> {
+fn authorities(files: &[PathBuf]) -> Result<Option<Vec<String>>, CliError> {
     let mut texts = Vec::new();
     for file in files {
-        let found = tls::certificates(file).map_err(|why| {
-            Failure::new(Exit::BadInput, why).advise("give a certificate in PEM form: -----BEGIN CERTIFICATE-----")
+        let found = tls::certificates(file).map_err(|reason| {
+            CliError::new(Exit::BadInput, reason).advise("give a certificate in PEM form: -----BEGIN CERTIFICATE-----")
         })?;
         texts.extend(found.iter().map(|der| tls::pem(der)));
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use cluster::storage::identity::Identity;
+use cluster::storage::identity::DirIdentity;
 use node_base::config::{self, ConfigError, NodeConfig};
 
 pub const DATA_DIR: &str = "HOLDFAST_NODE_DATA_DIR";
@@ -110,7 +110,7 @@ fn owns_overridden_data(file: &Path) -> bool {
     let (Ok(own), Ok(overridden)) = (load_generated(file), config::load(file)) else {
         return false;
     };
-    let identity = Identity::read(&overridden.node.data_dir).ok().flatten();
+    let identity = DirIdentity::read(&overridden.node.data_dir).ok().flatten();
     overridden.node.data_dir != own.node.data_dir
         && identity.is_some_and(|found| found.cluster_id == own.cluster.id && Some(found.node_id) == own.node.id)
 }

@@ -26,28 +26,28 @@ pub enum Exit {
 
 /// Why a command did not do what it was asked.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct CliError {
     pub exit: Exit,
-    pub what: String,
+    pub message: String,
     /// May be empty when `what` says it all.
-    pub why: String,
+    pub cause: String,
     /// May be empty when nothing can be done.
     pub advice: String,
 }
 
-impl Failure {
+impl CliError {
     pub fn new(exit: Exit, what: impl Into<String>) -> Self {
         Self {
             exit,
-            what: what.into(),
-            why: String::new(),
+            message: what.into(),
+            cause: String::new(),
             advice: String::new(),
         }
     }
 
     #[must_use]
     pub fn because(mut self, why: impl fmt::Display) -> Self {
-        self.why = why.to_string();
+        self.cause = why.to_string();
         self
     }
 
@@ -69,10 +69,10 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "error: {}", self.what)?;
-        for (label, text) in [("why", &self.why), ("what to do", &self.advice)] {
+        write!(f, "error: {}", self.message)?;
+        for (label, text) in [("why", &self.cause), ("what to do", &self.advice)] {
             if !text.is_empty() {
                 write!(f, "\n  {label}: {}", text.replace('\n', "\n    "))?;
             }
@@ -81,4 +81,4 @@ impl fmt::Display for Failure {
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for CliError {}

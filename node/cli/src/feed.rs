@@ -6,16 +6,16 @@ use futures::StreamExt as _;
 use reqwest::Method;
 use serde_json::Value;
 
-use super::api::{Client, Request};
-use super::device::{client, for_people, query, Target};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::api::{ApiClient, ApiRequest};
+use super::device::{client, format_event, query, ClusterTarget};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 /// How long a node waits for something new before it answers.
 const WAIT: &str = "10s";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Topic {
+pub enum FeedTopicArg {
     /// What devices sent
     #[default]
     Telemetry,
@@ -23,7 +23,7 @@ pub enum Topic {
     Changes,
 }
 
-impl Topic {
+impl FeedTopicArg {
     pub fn name(self) -> &'static str {
         match self {
             Self::Telemetry => "telemetry",
@@ -38,23 +38,23 @@ pub enum FeedCommand {
     #[command(
         after_help = "Examples:\n  holdfast feed tail --dir /tmp/hf\n  holdfast feed tail --topic changes --from oldest --count 100 --output json\n\nBetween shards there is no order; all records of one device are in one shard."
     )]
-    Tail(Tail),
+    Tail(FeedTailArgs),
     /// Show where each shard's part begins and ends
     #[command(after_help = "Example:\n  holdfast feed show --dir /tmp/hf")]
     Show {
         /// Which feed
         #[arg(long, value_enum, default_value_t)]
-        topic: Topic,
+        topic: FeedTopicArg,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Tail {
+pub struct FeedTailArgs {
     /// Which feed
     #[arg(long, value_enum, default_value_t)]
-    topic: Topic,
+    topic: FeedTopicArg,
     /// Where to begin: end, oldest, or a time such as 2026-03-01T08:00:00Z
     #[arg(long, value_name = "WHERE", default_value = "end")]
     from: String,
@@ -65,19 +65,19 @@ pub struct Tail {
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: FeedCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: FeedCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         FeedCommand::Tail(tail) => tail.run(output).await,
         FeedCommand::Show { topic, target } => {
             let body = get(&client(&target)?, &format!("/api/v1/feeds/{}", topic.name())).await?;
             match output {
-                Output::Json => output::json(&body),
-                Output::Table => output::table(&["SHARD", "OLDEST", "END", "RECORDS"], parts(&body)),
+                OutputMode::Json => output::json(&body),
+                OutputMode::Table => output::table(&["SHARD", "OLDEST", "END", "RECORDS"], parts(&body)),
             }
             Ok(())
         }
@@ -96,40 +96,41 @@ fn parts(body: &Value) -> Vec<Vec<String>> {
     parts.iter().map(row).collect()
 }
 
-async fn get(client: &Client, path: &str) -> Result<Value, Failure> {
-    let request = Request {
+async fn get(client: &ApiClient, path: &str) -> Result<Value, CliError> {
+    let request = ApiRequest {
         path,
-        ..Request::default()
+        ..ApiRequest::default()
     };
     Ok(client.send(Method::GET, request).await?.body)
 }
 
-impl Tail {
-    async fn run(self, output: Output) -> Result<(), Failure> {
+impl FeedTailArgs {
+    async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let client = &client(&self.target)?;
         let topic = self.topic.name();
         let feed = get(client, &format!("/api/v1/feeds/{topic}")).await?;
-        let all = feed["parts"].as_array().map_or(0, Vec::len);
-        let shards = 0..u16::try_from(all).unwrap_or(u16::MAX);
+        let shard_count = feed["parts"].as_array().map_or(0, Vec::len);
+        let shards = 0..u16::try_from(shard_count).unwrap_or(u16::MAX);
         let shards: Vec<u16> = shards
             .filter(|shard| self.shard.is_none_or(|only| only == *shard))
             .collect();
         if shards.is_empty() {
-            return Err(Failure::new(
+            return Err(CliError::new(
                 Exit::BadInput,
-                format!("there are the shards 0 to {}", all.saturating_sub(1)),
+                format!("there are the shards 0 to {}", shard_count.saturating_sub(1)),
             ));
         }
-        let ask = |shard: u16, after: Option<u64>, from: &str| {
+        let fetch = |shard: u16, after: Option<u64>, from: &str| {
             let from = after.is_none().then(|| from.to_owned());
             let after = after.map(|after| after.to_string());
-            let asked = query(&[("after", after), ("from", from), ("wait", Some(WAIT.to_owned()))]);
-            let path = format!("/api/v1/feeds/{topic}/{shard}{asked}");
+            let params = query(&[("after", after), ("from", from), ("wait", Some(WAIT.to_owned()))]);
+            let path = format!("/api/v1/feeds/{topic}/{shard}{params}");
             async move { (shard, get(client, &path).await) }
         };
-        let mut asks: FuturesUnordered<_> = shards.into_iter().map(|shard| ask(shard, None, &self.from)).collect();
-        let mut left = self.count.unwrap_or(u64::MAX);
-        while let Some((shard, page)) = asks.next().await {
+        let mut requests: FuturesUnordered<_> =
+            shards.into_iter().map(|shard| fetch(shard, None, &self.from)).collect();
+        let mut remaining = self.count.unwrap_or(u64::MAX);
+        while let Some((shard, page)) = requests.next().await {
             let page = page?;
             if page["missed"] == true {
                 let oldest = &page["oldest"];
@@ -138,22 +139,22 @@ impl Tail {
                 ));
             }
             for item in page["items"].as_array().map_or(&[][..], Vec::as_slice) {
-                if left == 0 {
+                if remaining == 0 {
                     return Ok(());
                 }
-                left -= 1;
+                remaining -= 1;
                 match output {
-                    Output::Json => output::line(&item.to_string()),
-                    Output::Table => output::line(&for_people(&item["event"])),
+                    OutputMode::Json => output::line(&item.to_string()),
+                    OutputMode::Table => output::line(&format_event(&item["event"])),
                 }
             }
-            if left == 0 {
+            if remaining == 0 {
                 return Ok(());
             }
             // Where nothing was there yet, the end may have been asked for: it is asked for by its number now.
             let next = page["next"].as_u64();
             let from = if next.is_none() { "oldest" } else { &self.from };
-            asks.push(ask(shard, next, from));
+            requests.push(fetch(shard, next, from));
         }
         Ok(())
     }

@@ -4,11 +4,11 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::device::{call, escape, Target, JSON};
-use super::failure::Failure;
-use super::feed::Topic;
-use super::output::{self, Output};
-use super::typed;
+use super::device::{call, escape, ClusterTarget, JSON};
+use super::failure::CliError;
+use super::feed::FeedTopicArg;
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/groups";
 
@@ -16,41 +16,41 @@ const PATH: &str = "/api/v1/groups";
 pub enum GroupCommand {
     /// List consumer groups, and how many records each has still to read
     #[command(after_help = "Example:\n  holdfast group list --dir /tmp/hf")]
-    List(Target),
+    List(ClusterTarget),
     /// Show how far a group has come in each shard
     #[command(after_help = "Example:\n  holdfast group show billing --dir /tmp/hf")]
-    Show(One),
+    Show(ConsumerGroupArgs),
     /// Reset a group's offsets, or create a group; stop its Kafka consumers first
     #[command(
         after_help = "Examples:\n  holdfast group reset billing --to oldest --dir /tmp/hf\n  holdfast group reset billing --to 2026-03-01T08:00:00Z --topic telemetry"
     )]
     Reset {
         #[command(flatten)]
-        one: One,
+        one: ConsumerGroupArgs,
         /// oldest, end, or a time
-        #[arg(long, value_name = "WHERE", value_parser = typed::word)]
+        #[arg(long, value_name = "WHERE", value_parser = value_parsers::trimmed)]
         to: String,
         /// Only this topic [default: those that the group has read]
         #[arg(long, value_enum)]
-        topic: Option<Topic>,
+        topic: Option<FeedTopicArg>,
     },
     /// Delete a group and its offsets; stop its Kafka consumers first
     #[command(after_help = "Example:\n  holdfast group delete billing --dir /tmp/hf")]
-    Delete(One),
+    Delete(ConsumerGroupArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct One {
+pub struct ConsumerGroupArgs {
     /// As its members call it
-    #[arg(value_name = "GROUP", value_parser = typed::word)]
+    #[arg(value_name = "GROUP", value_parser = value_parsers::trimmed)]
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-impl One {
-    async fn ask(&self, method: Method, rest: &str, body: Option<Value>) -> Result<Value, Failure> {
-        let path = format!("{PATH}/{}{rest}", escape(&self.name));
+impl ConsumerGroupArgs {
+    async fn request(&self, method: Method, suffix: &str, body: Option<Value>) -> Result<Value, CliError> {
+        let path = format!("{PATH}/{}{suffix}", escape(&self.name));
         let body = body.map(|body| (JSON, body));
         Ok(call(&self.target, method, &path, vec![], body).await?.body)
     }
@@ -58,36 +58,36 @@ impl One {
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: GroupCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliError> {
     let shown = match command {
         GroupCommand::List(target) => {
             let body = call(&target, Method::GET, PATH, vec![], None).await?.body;
             match output {
-                Output::Json => output::json(&body),
-                Output::Table => output::table(&["GROUP", "LAST HEARD", "BEHIND"], groups(&body)),
+                OutputMode::Json => output::json(&body),
+                OutputMode::Table => output::table(&["GROUP", "LAST HEARD", "BEHIND"], groups(&body)),
             }
             return Ok(());
         }
         GroupCommand::Delete(one) => {
-            one.ask(Method::DELETE, "", None).await?;
+            one.request(Method::DELETE, "", None).await?;
             match output {
-                Output::Json => output::json(&json!({ "deleted": one.name })),
-                Output::Table => output::line(&format!("group {} is deleted", one.name)),
+                OutputMode::Json => output::json(&json!({ "deleted": one.name })),
+                OutputMode::Table => output::line(&format!("group {} is deleted", one.name)),
             }
             return Ok(());
         }
-        GroupCommand::Show(one) => one.ask(Method::GET, "", None).await?,
+        GroupCommand::Show(one) => one.request(Method::GET, "", None).await?,
         GroupCommand::Reset { one, to, topic } => {
             let mut body = json!({ "to": to });
             if let Some(topic) = topic {
                 body["topics"] = json!([topic.name()]);
             }
-            one.ask(Method::POST, "/cursors", Some(body)).await?
+            one.request(Method::POST, "/cursors", Some(body)).await?
         }
     };
     match output {
-        Output::Json => output::json(&shown),
-        Output::Table => output::table(&["TOPIC", "SHARD", "NEXT", "BEHIND"], cursors(&shown)),
+        OutputMode::Json => output::json(&shown),
+        OutputMode::Table => output::table(&["TOPIC", "SHARD", "NEXT", "BEHIND"], cursors(&shown)),
     }
     Ok(())
 }
@@ -96,27 +96,32 @@ fn list<'a>(body: &'a Value, name: &str) -> &'a [Value] {
     body[name].as_array().map_or(&[], Vec::as_slice)
 }
 
-fn behind(cursor: &Value) -> Option<u64> {
+fn lag(cursor: &Value) -> Option<u64> {
     cursor["behind"].as_u64()
 }
 
 fn groups(body: &Value) -> Vec<Vec<String>> {
     let row = |group: &Value| {
-        let cursors = list(group, "cursors").iter().map(behind);
-        let behind = cursors
+        let cursors = list(group, "cursors").iter().map(lag);
+        let lag_records = cursors
             .sum::<Option<u64>>()
             .map_or("?".to_owned(), |records| records.to_string());
         let text = |name: &str| group[name].as_str().unwrap_or_default().to_owned();
-        vec![text("name"), text("at"), behind]
+        vec![text("name"), text("at"), lag_records]
     };
     list(body, "items").iter().map(row).collect()
 }
 
 fn cursors(group: &Value) -> Vec<Vec<String>> {
     let row = |cursor: &Value| {
-        let behind = behind(cursor).map_or("?".to_owned(), |records| records.to_string());
+        let lag_records = lag(cursor).map_or("?".to_owned(), |records| records.to_string());
         let topic = cursor["topic"].as_str().unwrap_or_default().to_owned();
-        vec![topic, cursor["shard"].to_string(), cursor["next"].to_string(), behind]
+        vec![
+            topic,
+            cursor["shard"].to_string(),
+            cursor["next"].to_string(),
+            lag_records,
+        ]
     };
     list(group, "cursors").iter().map(row).collect()
 }

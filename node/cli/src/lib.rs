@@ -52,7 +52,7 @@ mod tenant;
 #[cfg(test)]
 mod tests;
 mod token;
-mod typed;
+mod value_parsers;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -61,11 +61,11 @@ use std::sync::OnceLock;
 
 use clap::{error::ErrorKind, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use failure::{Exit, Failure};
-use output::{Format, Output};
+use failure::{CliError, Exit};
+use output::{Format, OutputMode};
 
 pub use check::bad_config;
-pub use start::{DevArgs, NodeArgs, Program};
+pub use start::{DevArgs, NodeArgs, NodeEntryPoints};
 
 const EXAMPLES: &str = "Examples:\n  holdfast demo                                   three nodes, a kill -9, a verdict\n  holdfast dev                                    one node to play with\n  holdfast cluster up --nodes 3 --dir /tmp/hf     three nodes, as real processes\n  holdfast cluster status --dir /tmp/hf           what runs, and what to worry about\n  holdfast node --config node.toml                one production node\n\nExit codes: 0 success, 1 a verdict found a violation, 64 usage, 65 bad input, 69 unavailable,\n70 internal error, 74 disk, 75 harness failure.";
 
@@ -84,11 +84,11 @@ struct Cli {
     #[arg(long, value_enum, global = true, default_value = "table")]
     output: Format,
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum Command {
+enum CliCommand {
     /// Three local nodes, a fleet, a kill -9 in the middle, and a verdict
     Demo(demo::DemoArgs),
     /// Measure speed, memory, failover and restart on this machine
@@ -184,7 +184,7 @@ enum Command {
         subcommand,
         after_help = "Example:\n  holdfast token create --name dashboard --role auditor --dir /tmp/hf\n  holdfast token list --dir /tmp/hf"
     )]
-    Token(token::TokenCommand),
+    Token(token::ApiTokenCommand),
     /// Manage shared access policies for back ends of Azure's IoT Hub
     #[command(
         subcommand,
@@ -247,14 +247,14 @@ enum Command {
 }
 
 /// Runs the program; the exit code says how it ended (see [`Exit`]).
-pub fn run(arguments: impl IntoIterator<Item = OsString>, program: Program) -> ExitCode {
+pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoints) -> ExitCode {
     let parsed = command().try_get_matches_from(arguments);
     let cli = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return usage(error),
     };
     match dispatch(cli, program) {
-        Ok(ended) => ExitCode::from(ended),
+        Ok(exit_code) => ExitCode::from(exit_code),
         Err(failure) => {
             let _ = writeln!(std::io::stderr(), "{failure}");
             code(failure.exit)
@@ -274,65 +274,65 @@ fn command() -> clap::Command {
 }
 
 /// Returns the exit code of a command that judges by itself, else success.
-fn dispatch(cli: Cli, program: Program) -> Result<u8, Failure> {
+fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
     let format = cli.output;
     let output = match &cli.command {
         // These judge for themselves what can be printed as CSV.
-        Command::Job(_) | Command::Device(_) => Output::default(),
+        CliCommand::Job(_) | CliCommand::Device(_) => OutputMode::default(),
         _ => format.plain()?,
     };
     match cli.command {
-        Command::Demo(args) => return wait(async { Ok(demo::run(args).await) }),
-        Command::Bench(args) => return wait(async { Ok(bench::run(args, output).await) }),
-        Command::Sim(command) => return sim::run(command, output),
-        Command::Chaos(command) => return chaos::run(command, output),
-        Command::Dev(args) => (program.dev)(&args, output),
-        Command::Node(args) => (program.node)(&args),
-        Command::Status(args) => wait(cluster::run(cluster::ClusterCommand::Status(args), output)),
-        Command::Cluster(command) => wait(cluster::run(command, output)),
-        Command::Console(args) => wait(console::run(args, output)),
-        Command::Device(command) => wait(device::run(command, format)),
-        Command::Job(command) => return wait(job::run(command, format)),
-        Command::Configuration(command) => wait(configuration::run(command, output)),
-        Command::Feed(command) => wait(feed::run(command, output)),
-        Command::Group(command) => wait(group::run(command, output)),
-        Command::Route(command) => wait(route::run(command, output)),
-        Command::Rule(command) => wait(rule::run(command, output)),
-        Command::Table(command) => wait(table::run(command, output)),
-        Command::Alarm(command) => wait(alarm::run(command, output)),
-        Command::Delivery(command) => wait(delivery::run(command, output)),
-        Command::Destination(command) => wait(destination::run(command, output)),
-        Command::Enrollment(command) => wait(enrollment::run(command, output)),
-        Command::Artifact(command) => wait(artifact::run(command, output)),
-        Command::Audit(command) => wait(audit::run(command, output)),
-        Command::Backup(command) => wait(backup::run(command, output)),
-        Command::Tenant(command) => wait(tenant::run(command, output)),
-        Command::Token(command) => wait(token::run(command, output)),
-        Command::Policy(command) => wait(policy::run(command, output)),
-        Command::Config(command) => check::run(command, output),
-        Command::Cert(command) => cert::run(command, output),
-        Command::Log(command) => wait(log::run(command, output)),
-        Command::SupportBundle(args) => wait(support::run(args, output)),
-        Command::Probe(args) => wait(probe::run(args, output)),
-        Command::Completions(args) => {
+        CliCommand::Demo(args) => return block_on(async { Ok(demo::run(args).await) }),
+        CliCommand::Bench(args) => return block_on(async { Ok(bench::run(args, output).await) }),
+        CliCommand::Sim(command) => return sim::run(command, output),
+        CliCommand::Chaos(command) => return chaos::run(command, output),
+        CliCommand::Dev(args) => (program.dev)(&args, output),
+        CliCommand::Node(args) => (program.node)(&args),
+        CliCommand::Status(args) => block_on(cluster::run(cluster::ClusterCommand::Status(args), output)),
+        CliCommand::Cluster(command) => block_on(cluster::run(command, output)),
+        CliCommand::Console(args) => block_on(console::run(args, output)),
+        CliCommand::Device(command) => block_on(device::run(command, format)),
+        CliCommand::Job(command) => return block_on(job::run(command, format)),
+        CliCommand::Configuration(command) => block_on(configuration::run(command, output)),
+        CliCommand::Feed(command) => block_on(feed::run(command, output)),
+        CliCommand::Group(command) => block_on(group::run(command, output)),
+        CliCommand::Route(command) => block_on(route::run(command, output)),
+        CliCommand::Rule(command) => block_on(rule::run(command, output)),
+        CliCommand::Table(command) => block_on(table::run(command, output)),
+        CliCommand::Alarm(command) => block_on(alarm::run(command, output)),
+        CliCommand::Delivery(command) => block_on(delivery::run(command, output)),
+        CliCommand::Destination(command) => block_on(destination::run(command, output)),
+        CliCommand::Enrollment(command) => block_on(enrollment::run(command, output)),
+        CliCommand::Artifact(command) => block_on(artifact::run(command, output)),
+        CliCommand::Audit(command) => block_on(audit::run(command, output)),
+        CliCommand::Backup(command) => block_on(backup::run(command, output)),
+        CliCommand::Tenant(command) => block_on(tenant::run(command, output)),
+        CliCommand::Token(command) => block_on(token::run(command, output)),
+        CliCommand::Policy(command) => block_on(policy::run(command, output)),
+        CliCommand::Config(command) => check::run(command, output),
+        CliCommand::Cert(command) => cert::run(command, output),
+        CliCommand::Log(command) => block_on(log::run(command, output)),
+        CliCommand::SupportBundle(args) => block_on(support::run(args, output)),
+        CliCommand::Probe(args) => block_on(probe::run(args, output)),
+        CliCommand::Completions(args) => {
             pages::completions(&args, command());
             Ok(())
         }
-        Command::Man(args) => pages::man(&args, command(), output),
+        CliCommand::Man(args) => pages::man(&args, command(), output),
     }?;
     Ok(Exit::Success as u8)
 }
 
 /// Runs an asynchronous command to its end on this thread.
-fn wait<T>(command: impl std::future::Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+fn block_on<T>(command: impl std::future::Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(Exit::Internal, "no runtime").because(error))?;
+    let runtime = runtime.map_err(|error| CliError::new(Exit::Internal, "no runtime").because(error))?;
     runtime.block_on(command)
 }
 
 /// `--help` and `--version` are answers, everything else clap says is a mistake.
 fn usage(mut error: clap::Error) -> ExitCode {
-    typed::shorten(&mut error);
+    value_parsers::shorten(&mut error);
     let _ = error.print();
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => code(Exit::Success),

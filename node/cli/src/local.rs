@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actors::wire::cluster::{self, ClusterFile, NodeEntry};
-use chaos::process::{with_argument_below, Process};
+use actors::wire::cluster::{self, LocalClusterFile, NodeEntry};
+use chaos::process::{with_argument_below, ProcessHandle};
 use serde::Deserialize;
 use tempfile::TempDir;
 
@@ -37,8 +37,8 @@ pub enum HarnessError {
 }
 
 impl HarnessError {
-    pub fn new(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Self {
-        Self::Failed(format!("{what}: {why}"))
+    pub fn new(context: impl std::fmt::Display, cause: impl std::fmt::Display) -> Self {
+        Self::Failed(format!("{context}: {cause}"))
     }
 }
 
@@ -51,7 +51,7 @@ impl Interrupt {
     ///
     /// # Errors
     /// The signals cannot be followed.
-    pub fn follow() -> Result<Self, HarnessError> {
+    pub fn install() -> Result<Self, HarnessError> {
         use tokio::signal::unix::{signal, SignalKind};
         let watch = |kind| signal(kind).map_err(|e| HarnessError::new("signals cannot be followed", e));
         let (mut int, mut term) = (watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?);
@@ -90,19 +90,19 @@ impl Interrupt {
 }
 
 #[derive(Debug, Deserialize)]
-struct Status {
-    shards: Vec<ShardStatus>,
+struct LeadershipResponse {
+    shards: Vec<ShardLeaderEntry>,
 }
 
 #[derive(Debug, Deserialize)]
-struct ShardStatus {
+struct ShardLeaderEntry {
     id: u16,
     leader: Option<u64>,
     term: u64,
 }
 
 pub struct LocalCluster {
-    pub file: ClusterFile,
+    pub file: LocalClusterFile,
     dir: PathBuf,
     /// `None`: the directory is kept.
     _temporary: Option<TempDir>,
@@ -114,7 +114,7 @@ pub struct LocalCluster {
 
 /// What cluster to start.
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
+pub struct LocalClusterOptions {
     pub nodes: u16,
     /// `None`: as many as a local cluster has.
     pub shards: Option<u16>,
@@ -131,7 +131,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// No free ports, no directory, or the nodes did not start; nothing is left behind.
-    pub fn up(plan: Plan, interrupt: &Interrupt) -> Result<Self, HarnessError> {
+    pub fn up(plan: LocalClusterOptions, interrupt: &Interrupt) -> Result<Self, HarnessError> {
         // The nodes' command lines hold absolute paths, by which they are recognised in the end.
         let parent = std::path::absolute(plan.parent.unwrap_or_else(std::env::temp_dir))
             .map_err(|e| HarnessError::new("the directory for the cluster", e))?;
@@ -146,7 +146,7 @@ impl LocalCluster {
         };
         let base = free_base_port(nodes)?;
         let mut cluster = Self {
-            file: ClusterFile::default(),
+            file: LocalClusterFile::default(),
             dir: dir.join("cluster"),
             _temporary: temporary,
             http: client()?,
@@ -194,17 +194,17 @@ impl LocalCluster {
 
     /// # Errors
     /// The node does not run.
-    pub fn process(&self, id: u64) -> Result<Process, HarnessError> {
+    pub fn process(&self, id: u64) -> Result<ProcessHandle, HarnessError> {
         let node = self.node(id)?;
         let pid = node
             .pid
             .ok_or_else(|| HarnessError::Failed(format!("node {id} has no process")))?;
-        Process::of(pid).map_err(|e| HarnessError::new(format!("node {id}"), e))
+        ProcessHandle::from_pid(pid).map_err(|e| HarnessError::new(format!("node {id}"), e))
     }
 
     /// # Errors
     /// A node does not run.
-    pub fn processes(&self) -> Result<Vec<Process>, HarnessError> {
+    pub fn processes(&self) -> Result<Vec<ProcessHandle>, HarnessError> {
         self.file.nodes.iter().map(|node| self.process(node.id)).collect()
     }
 
@@ -242,14 +242,14 @@ impl LocalCluster {
             .file
             .nodes
             .iter()
-            .filter(|node| node.pid.and_then(|pid| Process::of(pid).ok()).is_some())
+            .filter(|node| node.pid.and_then(|pid| ProcessHandle::from_pid(pid).ok()).is_some())
         {
-            match self.get::<Status>(node, "/api/v1/cluster") {
+            match self.get::<LeadershipResponse>(node, "/api/v1/cluster") {
                 Ok(status) => {
                     let mut leaders = vec![0; usize::from(self.file.shards)];
                     for shard in status.shards {
-                        if let Some(place) = leaders.get_mut(usize::from(shard.id)) {
-                            *place = shard.leader.unwrap_or(0);
+                        if let Some(slot) = leaders.get_mut(usize::from(shard.id)) {
+                            *slot = shard.leader.unwrap_or(0);
                         }
                     }
                     return Ok(leaders);
@@ -267,7 +267,7 @@ impl LocalCluster {
     pub fn terms(&self) -> Result<u64, HarnessError> {
         let mut last = String::new();
         for node in &self.file.nodes {
-            match self.get::<Status>(node, "/api/v1/cluster") {
+            match self.get::<LeadershipResponse>(node, "/api/v1/cluster") {
                 Ok(status) => return Ok(status.shards.iter().map(|shard| shard.term).sum()),
                 Err(error) => last = error,
             }
@@ -282,13 +282,14 @@ impl LocalCluster {
     pub fn busiest_leader(&self) -> Result<(u64, usize), HarnessError> {
         let leaders = self.leaders()?;
         let count = |id: u64| leaders.iter().filter(|leader| **leader == id).count();
-        let most = self
+        let busiest = self
             .file
             .nodes
             .iter()
             .map(|node| (node.id, count(node.id)))
             .max_by_key(|(_, count)| *count);
-        most.filter(|(_, count)| *count > 0)
+        busiest
+            .filter(|(_, count)| *count > 0)
             .ok_or_else(|| HarnessError::Failed("no shard has a leader".into()))
     }
 
@@ -316,7 +317,7 @@ impl LocalCluster {
     /// # Errors
     /// A node does not run.
     pub fn resident_bytes(&self) -> Result<u64, HarnessError> {
-        Ok(self.processes()?.iter().filter_map(Process::resident_bytes).sum())
+        Ok(self.processes()?.iter().filter_map(ProcessHandle::resident_bytes).sum())
     }
 
     /// Reads `cluster.json` again, because pids change.
@@ -371,11 +372,11 @@ fn command(
     env: &[(&'static str, String)],
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    let what = || format!("holdfast {}", arguments.join(" "));
+    let context = || format!("holdfast {}", arguments.join(" "));
     let log = dir.with_extension("log");
     let output = File::create(&log).map_err(|e| HarnessError::new(log.display(), e))?;
     let errors = output.try_clone().map_err(|e| HarnessError::new(log.display(), e))?;
-    let mut command = Command::new(node_base::program::this());
+    let mut command = Command::new(node_base::program::current_binary());
     for name in crate::environment::ignored_by_temporary_cluster() {
         command.env_remove(name);
     }
@@ -388,17 +389,17 @@ fn command(
         .stdout(output)
         .stderr(errors)
         .spawn();
-    let mut child = child.map_err(|e| HarnessError::new(what(), e))?;
-    let ended = wait(&mut child, COMMAND_DEADLINE, interrupt);
-    if ended.is_err() {
+    let mut child = child.map_err(|e| HarnessError::new(context(), e))?;
+    let result = wait(&mut child, COMMAND_DEADLINE, interrupt);
+    if result.is_err() {
         // It is our child and not reaped, so its pid is still its own.
         let _ = child.kill();
         let _ = child.wait();
     }
-    match ended? {
+    match result? {
         Some(status) if status.success() => Ok(()),
-        Some(status) => Err(HarnessError::new(what(), format!("{status}\n{}", tail(&log)))),
-        None => Err(HarnessError::new(what(), "did not end in time")),
+        Some(status) => Err(HarnessError::new(context(), format!("{status}\n{}", tail(&log)))),
+        None => Err(HarnessError::new(context(), "did not end in time")),
     }
 }
 

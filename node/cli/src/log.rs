@@ -4,10 +4,10 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::Request;
-use super::failure::{Exit, Failure};
-use super::nodes::{self, Reach};
-use super::output::{self, Output};
+use super::api::ApiRequest;
+use super::failure::{CliError, Exit};
+use super::nodes::{self, NodeSelection};
+use super::output::{self, OutputMode};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum LogCommand {
@@ -42,7 +42,7 @@ pub struct LevelArgs {
     #[arg(long, conflicts_with = "filter")]
     reset: bool,
     #[command(flatten)]
-    reach: Reach,
+    reach: NodeSelection,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -51,7 +51,7 @@ pub struct LinesArgs {
     #[arg(long, value_name = "BYTES", default_value_t = 65_536, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     bytes: u32,
     #[command(flatten)]
-    reach: Reach,
+    reach: NodeSelection,
 }
 
 fn time(text: &str) -> Result<String, String> {
@@ -60,14 +60,14 @@ fn time(text: &str) -> Result<String, String> {
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: LogCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: LogCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         LogCommand::Level(args) => level(args, output).await,
         LogCommand::Tail(args) => lines(args, output).await,
     }
 }
 
-async fn level(args: LevelArgs, output: Output) -> Result<(), Failure> {
+async fn level(args: LevelArgs, output: OutputMode) -> Result<(), CliError> {
     let (method, body) = match (&args.filter, args.reset) {
         (Some(filter), _) => {
             let mut body = json!({ "filter": filter });
@@ -79,7 +79,7 @@ async fn level(args: LevelArgs, output: Output) -> Result<(), Failure> {
         (None, true) => (Method::DELETE, None),
         (None, false) => (Method::GET, None),
     };
-    let told = nodes::ask_each(&args.reach, &method, || Request {
+    let responses = nodes::request_each(&args.reach, &method, || ApiRequest {
         path: "/api/v1/node/log",
         headers: vec![],
         body: body.clone(),
@@ -87,25 +87,25 @@ async fn level(args: LevelArgs, output: Output) -> Result<(), Failure> {
     .await?;
     let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_owned();
     let columns = ["node", "filter", "until", "configured"];
-    nodes::report(told, output, &columns, |view| {
+    nodes::report(responses, output, &columns, |view| {
         ["filter", "until", "configured"].map(|key| text(view, key)).to_vec()
     })
 }
 
-async fn lines(args: LinesArgs, output: Output) -> Result<(), Failure> {
+async fn lines(args: LinesArgs, output: OutputMode) -> Result<(), CliError> {
     let path = format!("/api/v1/node/log/lines?bytes={}", args.bytes);
-    let told = nodes::ask_each(&args.reach, &Method::GET, || Request {
+    let responses = nodes::request_each(&args.reach, &Method::GET, || ApiRequest {
         path: &path,
-        ..Request::default()
+        ..ApiRequest::default()
     })
     .await?;
-    let many = told.len() > 1;
+    let has_several_nodes = responses.len() > 1;
     let mut failed = 0;
     let mut items = Vec::new();
-    for (node, answer) in told {
-        match answer {
-            Ok(Value::String(text)) if output == Output::Table => {
-                if many {
+    for (node, response) in responses {
+        match response {
+            Ok(Value::String(text)) if output == OutputMode::Table => {
+                if has_several_nodes {
                     output::line(&format!("==> {node} <=="));
                 }
                 output::line(text.trim_end());
@@ -119,12 +119,12 @@ async fn lines(args: LinesArgs, output: Output) -> Result<(), Failure> {
             }
         }
     }
-    if output == Output::Json {
+    if output == OutputMode::Json {
         output::json(&json!({ "nodes": items }));
     }
     match failed {
         0 => Ok(()),
-        failed => Err(Failure::new(
+        failed => Err(CliError::new(
             Exit::Unavailable,
             format!("{failed} nodes did not answer"),
         )),

@@ -107,7 +107,7 @@ const PROSE: &[(&str, &str)] = &[
 ];
 
 /// How commands end, by the beginning of their path; the longest that fits counts.
-const ENDS: &[(&str, &str)] = &[
+const EXIT_CODES: &[(&str, &str)] = &[
     ("", "0 done; 64 invalid command line; 65 a file or value is refused; 69 nothing answers, or a port is taken; 70 a bug in holdfast; 74 the disk"),
     ("bench", "0 measured; 64 invalid command line; 75 the measurement failed, which says nothing about the product"),
     ("demo", "0 nothing acknowledged was lost; 1 something was; 64 invalid command line; 75 the demo itself failed, which says nothing about the product"),
@@ -139,14 +139,14 @@ const ENDS: &[(&str, &str)] = &[
 
 /// The command and all below it, with their prose and ends.
 pub fn complete(command: Command) -> Command {
-    below(command.bin_name("holdfast"), "")
+    apply_help(command.bin_name("holdfast"), "")
 }
 
-fn below(command: Command, path: &str) -> Command {
+fn apply_help(command: Command, path: &str) -> Command {
     if command.has_subcommands() {
         return command.mut_subcommands(|sub| {
             let path = format!("{path} {}", sub.get_name());
-            below(sub, path.trim_start())
+            apply_help(sub, path.trim_start())
         });
     }
     let path = if path == "status" { "cluster status" } else { path };
@@ -158,35 +158,35 @@ fn below(command: Command, path: &str) -> Command {
         }
     }
     let after = command.get_after_long_help().or(command.get_after_help());
-    let mut after = flowing(&after.map(ToString::to_string).unwrap_or_default());
+    let mut after = reflow(&after.map(ToString::to_string).unwrap_or_default());
     if !after.contains("Exit codes:") {
-        after = format!("{}\n\nExit codes: {}.", after.trim_end(), ends(path));
+        after = format!("{}\n\nExit codes: {}.", after.trim_end(), exit_codes(path));
     }
     command.after_long_help(after)
 }
 
 /// Prose in whole lines, which the terminal breaks where it ends; examples, which are indented, as they
 /// stand.
-fn flowing(text: &str) -> String {
-    let mut flowing = String::new();
+fn reflow(text: &str) -> String {
+    let mut reflow = String::new();
     let mut before = "";
     for line in text.lines() {
         let is_prose = |line: &str| !line.is_empty() && !line.starts_with(' ');
-        let goes_on = is_prose(before) && is_prose(line) && !before.ends_with(':');
-        if !flowing.is_empty() {
-            flowing.push(if goes_on { ' ' } else { '\n' });
+        let continues = is_prose(before) && is_prose(line) && !before.ends_with(':');
+        if !reflow.is_empty() {
+            reflow.push(if continues { ' ' } else { '\n' });
         }
-        flowing.push_str(line);
+        reflow.push_str(line);
         before = line;
     }
-    flowing
+    reflow
 }
 
-fn ends(path: &str) -> &'static str {
-    let fits = |name: &str| name.is_empty() || path == name || path.starts_with(&format!("{name} "));
-    let best = ENDS
+fn exit_codes(path: &str) -> &'static str {
+    let is_prefix = |name: &str| name.is_empty() || path == name || path.starts_with(&format!("{name} "));
+    let best = EXIT_CODES
         .iter()
-        .filter(|(name, _)| fits(name))
+        .filter(|(name, _)| is_prefix(name))
         .max_by_key(|(name, _)| name.len());
     best.map_or("", |(_, text)| text)
 }
@@ -208,7 +208,7 @@ mod tests {
 
     /// A page that is fit to be printed: why, an example, what each option means, how it ends.
     #[test]
-    fn every_command_has_a_whole_page() {
+    fn every_command_has_complete_help() {
         leaves(&command(), "", &mut |path, command| {
             let after = command
                 .get_after_long_help()
@@ -235,17 +235,17 @@ mod tests {
 
     /// Lines that are broken twice, by us and by the terminal, are hard to read.
     #[test]
-    fn prose_is_broken_by_the_terminal_alone() {
+    fn prose_is_wrapped_only_by_the_terminal() {
         let text = "Example:\n  holdfast x\n  holdfast y\n\nRuns until\ninterrupted.\n\nEnds:\n  0 done";
         let expected = "Example:\n  holdfast x\n  holdfast y\n\nRuns until interrupted.\n\nEnds:\n  0 done";
-        assert_eq!(flowing(text), expected);
+        assert_eq!(reflow(text), expected);
     }
 
     #[test]
-    fn the_longest_beginning_that_fits_counts() {
-        assert_eq!(ends("cluster status"), ENDS[9].1);
-        assert_eq!(ends("cluster up"), ENDS[0].1);
-        assert_eq!(ends("device show"), ENDS[5].1);
-        assert_eq!(ends("devices"), ENDS[0].1);
+    fn longest_matching_prefix_wins() {
+        assert_eq!(exit_codes("cluster status"), EXIT_CODES[9].1);
+        assert_eq!(exit_codes("cluster up"), EXIT_CODES[0].1);
+        assert_eq!(exit_codes("device show"), EXIT_CODES[5].1);
+        assert_eq!(exit_codes("devices"), EXIT_CODES[0].1);
     }
 }

@@ -10,14 +10,14 @@ use clap::{Args, ValueEnum};
 use reqwest::Method;
 use serde_json::{json, Map, Value};
 
-use super::device::{call, device_path, escape, query, show_rows, One, JSON};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::device::{call, device_path, escape, query, show_rows, DeviceArgs, JSON};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
-pub struct Send {
+pub struct SendMessageArgs {
     #[command(flatten)]
-    one: One,
+    one: DeviceArgs,
     /// The payload as text
     #[arg(long, value_name = "TEXT", conflicts_with = "file", required_unless_present = "file")]
     payload: Option<String>,
@@ -39,7 +39,7 @@ pub struct Send {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Action {
+pub enum MessageQueueAction {
     /// What waits or is on its way
     List,
     /// One message
@@ -59,13 +59,13 @@ pub enum Action {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Queue {
+pub struct MessageQueueArgs {
     /// Device id
     #[arg(value_name = "ID")]
     id: String,
     /// What to do
     #[arg(value_enum, default_value = "list")]
-    action: Action,
+    action: MessageQueueAction,
     /// Which message: for get, replay, purge and drop
     #[arg(value_name = "MESSAGE_ID")]
     message_id: Option<String>,
@@ -82,7 +82,7 @@ pub struct Queue {
     #[arg(long, value_name = "NUMBER")]
     cursor: Option<u64>,
     #[command(flatten)]
-    target: super::device::Target,
+    target: super::device::ClusterTarget,
 }
 
 /// Refuses a file that no node accepts before it is in memory.
@@ -101,10 +101,10 @@ fn read_payload(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn send(send: Send, output: Output) -> Result<(), Failure> {
+pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliError> {
     let bytes = match (&send.file, send.payload) {
         (Some(file), _) => read_payload(file).map_err(|error| {
-            Failure::new(Exit::BadInput, format!("{} cannot be read", file.display())).because(error)
+            CliError::new(Exit::BadInput, format!("{} cannot be read", file.display())).because(error)
         })?,
         (None, text) => text.unwrap_or_default().into_bytes(),
     };
@@ -116,16 +116,16 @@ pub async fn send(send: Send, output: Output) -> Result<(), Failure> {
     body.extend(content_type.map(|text| ("content_type".to_owned(), text.into())));
     body.extend(send.ttl.map(|secs| ("ttl_secs".to_owned(), secs.into())));
     body.extend(send.message_id.map(|id| ("message_id".to_owned(), id.into())));
-    body.insert("properties".into(), grouped(send.properties));
+    body.insert("properties".into(), group_properties(send.properties));
     let path = device_path(&send.one.id, "/messages");
     let body = Some((JSON, Value::Object(body)));
-    let answer = call(&send.one.target, Method::POST, &path, vec![], body).await?.body;
-    show_stored(output, &answer);
+    let response = call(&send.one.target, Method::POST, &path, vec![], body).await?.body;
+    show_stored(output, &response);
     Ok(())
 }
 
 /// A name that came several times has an array.
-fn grouped(properties: Vec<(String, String)>) -> Value {
+fn group_properties(properties: Vec<(String, String)>) -> Value {
     let mut object = Map::new();
     for (name, value) in properties {
         let values = object.entry(name).or_insert_with(|| json!([]));
@@ -136,13 +136,19 @@ fn grouped(properties: Vec<(String, String)>) -> Value {
     Value::Object(object)
 }
 
-fn show_stored(output: Output, answer: &Value) {
-    if output == Output::Json {
-        return output::json(answer);
+fn show_stored(output: OutputMode, response: &Value) {
+    if output == OutputMode::Json {
+        return output::json(response);
     }
-    let text = |name: &str| answer.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let text = |name: &str| {
+        response
+            .get(name)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned()
+    };
     let (id, expires) = (text("id"), text("expires_at"));
-    output::line(&match (text("state").as_str(), answer.get("repeated").is_some()) {
+    output::line(&match (text("state").as_str(), response.get("repeated").is_some()) {
         ("queued", false) => format!("message {id} is queued until {expires}"),
         ("queued", true) => format!("message {id} was queued already, until {expires}"),
         _ => format!("message {id} was queued before, and has ended: see `messages … feedback`"),
@@ -151,55 +157,57 @@ fn show_stored(output: Output, answer: &Value) {
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn queue(queue: Queue, output: Output) -> Result<(), Failure> {
+pub async fn queue(queue: MessageQueueArgs, output: OutputMode) -> Result<(), CliError> {
     match queue.action {
-        Action::List => page(&queue, "", output).await,
-        Action::DeadLetters => page(&queue, "/dead", output).await,
-        Action::Feedback => page(&queue, "/feedback", output).await,
-        Action::Show => {
-            let id = one_message(&queue)?;
-            let answer = call(&queue.target, Method::GET, &path(&queue, "", Some(id)), vec![], None).await?;
-            super::device::show_device(output, &answer.body);
+        MessageQueueAction::List => page(&queue, "", output).await,
+        MessageQueueAction::DeadLetters => page(&queue, "/dead", output).await,
+        MessageQueueAction::Feedback => page(&queue, "/feedback", output).await,
+        MessageQueueAction::Show => {
+            let id = required_message_id(&queue)?;
+            let response = call(&queue.target, Method::GET, &path(&queue, "", Some(id)), vec![], None).await?;
+            super::device::show_device(output, &response.body);
             Ok(())
         }
-        Action::Purge => end(&queue, "", output).await,
-        Action::Drop => end(&queue, "/dead", output).await,
-        Action::Replay if queue.all => replay_all(&queue, output).await,
-        Action::Replay => {
-            let answer = replay(&queue, one_message(&queue)?).await?;
-            show_stored(output, &answer);
+        MessageQueueAction::Purge => delete_messages(&queue, "", output).await,
+        MessageQueueAction::Drop => delete_messages(&queue, "/dead", output).await,
+        MessageQueueAction::Replay if queue.all => replay_all(&queue, output).await,
+        MessageQueueAction::Replay => {
+            let response = replay(&queue, required_message_id(&queue)?).await?;
+            show_stored(output, &response);
             Ok(())
         }
     }
 }
 
-fn path(queue: &Queue, list: &str, message_id: Option<&str>) -> String {
+fn path(queue: &MessageQueueArgs, list: &str, message_id: Option<&str>) -> String {
     let message = message_id.map(|id| format!("/{}", escape(id))).unwrap_or_default();
     device_path(&queue.id, &format!("/messages{list}{message}"))
 }
 
-fn one_message(queue: &Queue) -> Result<&str, Failure> {
+fn required_message_id(queue: &MessageQueueArgs) -> Result<&str, CliError> {
     queue.message_id.as_deref().ok_or_else(|| {
-        Failure::new(Exit::Usage, "no message is named")
+        CliError::new(Exit::Usage, "no message is named")
             .advise("write its id behind the action, or --all where every message is meant")
     })
 }
 
-async fn page(queue: &Queue, list: &str, output: Output) -> Result<(), Failure> {
+async fn page(queue: &MessageQueueArgs, list: &str, output: OutputMode) -> Result<(), CliError> {
     let parameters = query(&[
         ("limit", Some(queue.limit.to_string())),
         ("cursor", queue.cursor.map(|cursor| cursor.to_string())),
     ]);
     let path = format!("{}{parameters}", path(queue, list, None));
     let page = call(&queue.target, Method::GET, &path, vec![], None).await?.body;
-    if output == Output::Json {
+    if output == OutputMode::Json {
         output::json(&page);
         return Ok(());
     }
     let payload = Some(("/payload", "payload"));
     match queue.action {
-        Action::Feedback => show_rows(&page, &["seq", "message_id", "outcome", "delivery_count", "at"], None),
-        Action::DeadLetters => show_rows(
+        MessageQueueAction::Feedback => {
+            show_rows(&page, &["seq", "message_id", "outcome", "delivery_count", "at"], None)
+        }
+        MessageQueueAction::DeadLetters => show_rows(
             &page,
             &["id", "reason", "delivery_count", "enqueued_at", "dead_at"],
             payload,
@@ -216,26 +224,30 @@ async fn page(queue: &Queue, list: &str, output: Output) -> Result<(), Failure> 
     Ok(())
 }
 
-async fn end(queue: &Queue, list: &str, output: Output) -> Result<(), Failure> {
-    let id = if queue.all { None } else { Some(one_message(queue)?) };
-    let answer = call(&queue.target, Method::DELETE, &path(queue, list, id), vec![], None).await?;
-    let count = |name: &str| answer.body.get(name).and_then(Value::as_u64);
+async fn delete_messages(queue: &MessageQueueArgs, list: &str, output: OutputMode) -> Result<(), CliError> {
+    let id = if queue.all {
+        None
+    } else {
+        Some(required_message_id(queue)?)
+    };
+    let response = call(&queue.target, Method::DELETE, &path(queue, list, id), vec![], None).await?;
+    let count = |name: &str| response.body.get(name).and_then(Value::as_u64);
     match (output, count("purged"), count("dropped")) {
-        (Output::Json, ..) => output::json(&answer.body),
+        (OutputMode::Json, ..) => output::json(&response.body),
         (_, Some(purged), _) => output::line(&format!("{purged} purged; `replay` brings them back")),
         (_, _, dropped) => output::line(&format!("{} dropped", dropped.unwrap_or(0))),
     }
     Ok(())
 }
 
-async fn replay(queue: &Queue, id: &str) -> Result<Value, Failure> {
+async fn replay(queue: &MessageQueueArgs, id: &str) -> Result<Value, CliError> {
     let body = queue.ttl.map(|secs| (JSON, json!({ "ttl_secs": secs })));
     let path = format!("{}/replay", path(queue, "/dead", Some(id)));
     Ok(call(&queue.target, Method::POST, &path, vec![], body).await?.body)
 }
 
 /// Those that were dead when it began, in the order in which they were queued.
-async fn replay_all(queue: &Queue, output: Output) -> Result<(), Failure> {
+async fn replay_all(queue: &MessageQueueArgs, output: OutputMode) -> Result<(), CliError> {
     let list = format!("{}?limit=1000", path(queue, "/dead", None));
     let page = call(&queue.target, Method::GET, &list, vec![], None).await?.body;
     let items = page.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -244,8 +256,8 @@ async fn replay_all(queue: &Queue, output: Output) -> Result<(), Failure> {
         replayed.push(replay(queue, id).await?);
     }
     match output {
-        Output::Json => output::json(&json!({ "items": replayed })),
-        Output::Table => output::line(&format!("{} queued again", replayed.len())),
+        OutputMode::Json => output::json(&json!({ "items": replayed })),
+        OutputMode::Table => output::line(&format!("{} queued again", replayed.len())),
     }
     Ok(())
 }

@@ -4,55 +4,55 @@ use clap::Args;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::{Client, Request};
-use super::cluster::Directory;
-use super::device::Target;
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::api::{ApiClient, ApiRequest};
+use super::cluster::ClusterDirectory;
+use super::device::ClusterTarget;
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 /// Which nodes are asked.
 #[derive(Args, Clone, Debug)]
-pub struct Reach {
+pub struct NodeSelection {
     /// Only this node of the local cluster
     #[arg(long, value_name = "ID")]
     pub node: Option<u64>,
     #[command(flatten)]
-    pub target: Target,
+    pub target: ClusterTarget,
 }
 
 /// The name and the answer of each node.
-pub type NodeAnswers = Vec<(String, Result<Value, Failure>)>;
+pub type NodeResponses = Vec<(String, Result<Value, CliError>)>;
 
 /// # Errors
 /// The target is wrong; a node that does not answer is told of in its place.
-pub async fn ask_each<'a>(
-    reach: &Reach,
+pub async fn request_each<'a>(
+    selection: &NodeSelection,
     method: &Method,
-    request: impl Fn() -> Request<'a>,
-) -> Result<NodeAnswers, Failure> {
-    let clients = clients(reach)?;
-    let asked = clients.into_iter().map(|(name, client)| {
+    request: impl Fn() -> ApiRequest<'a>,
+) -> Result<NodeResponses, CliError> {
+    let clients = clients(selection)?;
+    let requests = clients.into_iter().map(|(name, client)| {
         let request = request();
         async move {
-            let answer = client.send(method.clone(), request).await;
-            (name, answer.map(|answer| answer.body))
+            let response = client.send(method.clone(), request).await;
+            (name, response.map(|response| response.body))
         }
     });
-    Ok(futures::future::join_all(asked).await)
+    Ok(futures::future::join_all(requests).await)
 }
 
-fn clients(reach: &Reach) -> Result<Vec<(String, Client)>, Failure> {
-    let target = &reach.target;
+fn clients(selection: &NodeSelection) -> Result<Vec<(String, ApiClient)>, CliError> {
+    let target = &selection.target;
     if let Some(url) = &target.url {
-        if reach.node.is_some() {
-            return Err(Failure::new(Exit::Usage, "--node names a node of a local cluster")
+        if selection.node.is_some() {
+            return Err(CliError::new(Exit::Usage, "--node names a node of a local cluster")
                 .because(format!("the node at {url} is asked, which --url or HOLDFAST_URL says"))
                 .advise("leave --node out, or name the cluster's directory with --dir"));
         }
         return Ok(vec![(url.clone(), super::device::client(target)?)]);
     }
-    let directory = Directory::open(&target.dir)?;
-    let chosen = match reach.node {
+    let directory = ClusterDirectory::open(&target.dir)?;
+    let chosen = match selection.node {
         Some(id) => vec![directory.node(id)?.clone()],
         None => directory.file.nodes.clone(),
     };
@@ -68,16 +68,16 @@ fn clients(reach: &Reach) -> Result<Vec<(String, Client)>, Failure> {
 /// # Errors
 /// The first failure, with its exit code.
 pub fn report(
-    told: NodeAnswers,
-    output: Output,
+    responses: NodeResponses,
+    output: OutputMode,
     columns: &[&str],
     cells: impl Fn(&Value) -> Vec<String>,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let mut rows = Vec::new();
     let mut items = Vec::new();
-    let mut failures: Vec<(String, Failure)> = Vec::new();
-    for (node, answer) in told {
-        match answer {
+    let mut failures: Vec<(String, CliError)> = Vec::new();
+    for (node, response) in responses {
+        match response {
             Ok(view) => {
                 rows.push(std::iter::once(node.clone()).chain(cells(&view)).collect());
                 let mut item = view;
@@ -87,29 +87,35 @@ pub fn report(
                 items.push(item);
             }
             Err(failure) => {
-                items.push(json!({ "node": name(&node), "error": failure.what, "why": failure.why }));
+                items.push(json!({ "node": name(&node), "error": failure.message, "why": failure.cause }));
                 failures.push((node, failure));
             }
         }
     }
     match output {
-        Output::Json => output::json(&json!({ "nodes": items })),
-        Output::Table if rows.is_empty() => {}
-        Output::Table => output::table(columns, rows),
+        OutputMode::Json => output::json(&json!({ "nodes": items })),
+        OutputMode::Table if rows.is_empty() => {}
+        OutputMode::Table => output::table(columns, rows),
     }
     let Some((node, first)) = failures.first().cloned() else {
         return Ok(());
     };
     if failures.len() == 1 {
-        let what = format!("node {node}: {}", first.what);
-        return Err(Failure { what, ..first });
+        let message = format!("node {node}: {}", first.message);
+        return Err(CliError { message, ..first });
     }
     let reasons: Vec<String> = failures
         .iter()
-        .map(|(node, failure)| format!("node {node}: {} ({})", failure.what, failure.why.replace('\n', "; ")))
+        .map(|(node, failure)| {
+            format!(
+                "node {node}: {} ({})",
+                failure.message,
+                failure.cause.replace('\n', "; ")
+            )
+        })
         .collect();
     Err(
-        Failure::new(first.exit, format!("{} nodes did not do it", failures.len()))
+        CliError::new(first.exit, format!("{} nodes did not do it", failures.len()))
             .because(reasons.join("\n"))
             .advise(first.advice),
     )

@@ -7,15 +7,15 @@ use actors::device::is_exact;
 use node_base::json_numbers;
 
 /// Shorter ones are never rounded.
-const LONG: usize = 16;
+const INEXACT_CHARS_MIN: usize = 16;
 
 /// The JSON text with quotes around every number that would lose digits.
-pub fn kept(json: &str) -> Cow<'_, str> {
+pub fn quote_inexact(json: &str) -> Cow<'_, str> {
     let mut quoted = String::new();
     let mut copied = 0;
     for Range { start, end } in json_numbers::ranges(json) {
         let number = &json[start..end];
-        if number.len() >= LONG && !is_exact(number) {
+        if number.len() >= INEXACT_CHARS_MIN && !is_exact(number) {
             quoted.push_str(&json[copied..start]);
             quoted.extend(["\"", number, "\""]);
             copied = end;
@@ -33,7 +33,7 @@ mod tests {
 
     #[test]
     fn only_numbers_that_would_lose_digits_are_quoted() {
-        for (given, shown) in [
+        for (input, expected) in [
             (
                 r#"{"sim":89490200001234567890,"n":[1,-2.5e3]}"#,
                 r#"{"sim":"89490200001234567890","n":[1,-2.5e3]}"#,
@@ -46,7 +46,7 @@ mod tests {
             ),
             ("", ""),
         ] {
-            assert_eq!(kept(given), shown);
+            assert_eq!(quote_inexact(input), expected);
         }
     }
 }

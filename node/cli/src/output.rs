@@ -7,7 +7,7 @@ use std::time::Duration;
 use comfy_table::{ContentArrangement, Table};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::failure::{Exit, Failure};
+use super::failure::{CliError, Exit};
 
 /// What `--output` may say.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -24,18 +24,18 @@ impl Format {
     ///
     /// # Errors
     /// CSV is wanted.
-    pub fn plain(self) -> Result<Output, Failure> {
+    pub fn plain(self) -> Result<OutputMode, CliError> {
         match self {
-            Self::Table => Ok(Output::Table),
-            Self::Json => Ok(Output::Json),
-            Self::Csv => Err(Failure::new(Exit::Usage, "this command does not print CSV")
+            Self::Table => Ok(OutputMode::Table),
+            Self::Json => Ok(OutputMode::Json),
+            Self::Csv => Err(CliError::new(Exit::Usage, "this command does not print CSV")
                 .advise("write --output json; `holdfast device list` and `holdfast job devices` print CSV")),
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Output {
+pub enum OutputMode {
     #[default]
     Table,
     Json,
@@ -68,10 +68,10 @@ const CELL_CHARS_MAX: usize = 400;
 
 /// Prints rows below a header; as wide as the terminal.
 pub fn table(header: &[&str], rows: Vec<Vec<String>>) {
-    line(&drawn(header, rows, None));
+    line(&render_table(header, rows, None));
 }
 
-fn drawn(header: &[&str], mut rows: Vec<Vec<String>>, width: Option<u16>) -> String {
+fn render_table(header: &[&str], mut rows: Vec<Vec<String>>, width: Option<u16>) -> String {
     for cell in rows.iter_mut().flatten() {
         escape_controls(cell);
         if let Some((end, _)) = cell.char_indices().nth(CELL_CHARS_MAX) {
@@ -101,7 +101,7 @@ fn escape_controls(cell: &mut String) {
 }
 
 /// As [`table`], where cells may hold whole sentences: folded also where there is no terminal to tell a width.
-pub fn folded(header: &[&str], rows: Vec<Vec<String>>) {
+pub fn wrapped_table(header: &[&str], rows: Vec<Vec<String>>) {
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Dynamic);
@@ -114,12 +114,12 @@ pub fn folded(header: &[&str], rows: Vec<Vec<String>>) {
 }
 
 /// One line that says what is going on: redrawn on a terminal, else printed when it changes.
-pub struct Progress {
+pub struct ProgressLine {
     bar: Option<ProgressBar>,
     last: String,
 }
 
-impl Progress {
+impl ProgressLine {
     pub fn new() -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new_spinner();
@@ -135,7 +135,7 @@ impl Progress {
         }
     }
 
-    pub fn say(&mut self, text: &str) {
+    pub fn set_status(&mut self, text: &str) {
         if self.last == text {
             return;
         }
@@ -159,13 +159,13 @@ impl Progress {
     }
 }
 
-impl Default for Progress {
+impl Default for ProgressLine {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
@@ -178,15 +178,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_as_wide_as_people_read() {
+    fn table_width_is_limited() {
         let long = "word ".repeat(200);
-        let text = drawn(&["id", "body"], vec![vec!["lamp-1".into(), long.clone()]], Some(WIDTH));
+        let text = render_table(&["id", "body"], vec![vec!["lamp-1".into(), long.clone()]], Some(WIDTH));
         let widest = text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
         assert!(
             widest <= usize::from(WIDTH) && text.contains('…') && text.contains("lamp-1"),
             "{text}"
         );
-        let few = drawn(
+        let few = render_table(
             &["id", "body"],
             vec![vec!["lamp-1".into(), "short".into()]],
             Some(WIDTH),

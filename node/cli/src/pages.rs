@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 #[command(
@@ -41,24 +41,24 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) {
 
 /// # Errors
 /// The directory cannot be written (74).
-pub fn man(args: &ManArgs, command: Command, output: Output) -> Result<(), Failure> {
-    super::cluster::make_directory(&args.dir)?;
+pub fn man(args: &ManArgs, command: Command, output: OutputMode) -> Result<(), CliError> {
+    super::cluster::create_private_dir(&args.dir)?;
     let mut command = command.disable_help_subcommand(true);
     command.build();
     let mut pages = Vec::new();
     write_pages(&args.dir, command, "holdfast", &mut pages)?;
     match output {
-        Output::Table => output::line(&format!("{} pages are in {}", pages.len(), args.dir.display())),
-        Output::Json => output::json(&serde_json::json!({ "dir": args.dir, "pages": pages })),
+        OutputMode::Table => output::line(&format!("{} pages are in {}", pages.len(), args.dir.display())),
+        OutputMode::Json => output::json(&serde_json::json!({ "dir": args.dir, "pages": pages })),
     }
     Ok(())
 }
 
 /// A page for the command and one for each below it, named `holdfast-a-b.1`.
-fn write_pages(dir: &Path, command: Command, name: &str, pages: &mut Vec<String>) -> Result<(), Failure> {
-    for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
-        let name = format!("{name}-{}", below.get_name());
-        write_pages(dir, below.clone(), &name, pages)?;
+fn write_pages(dir: &Path, command: Command, name: &str, pages: &mut Vec<String>) -> Result<(), CliError> {
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        let name = format!("{name}-{}", subcommand.get_name());
+        write_pages(dir, subcommand.clone(), &name, pages)?;
     }
     let version = env!("CARGO_PKG_VERSION");
     let command = command.display_name(name.to_owned()).version(version);
@@ -68,12 +68,12 @@ fn write_pages(dir: &Path, command: Command, name: &str, pages: &mut Vec<String>
         .manual("Holdfast");
     let mut text = Vec::new();
     let rendered = page.render(&mut text);
-    rendered.map_err(|e| Failure::new(Exit::Internal, format!("no page for {name}")).because(e))?;
+    rendered.map_err(|e| CliError::new(Exit::Internal, format!("no page for {name}")).because(e))?;
     // clap calls what follows the options "EXTRA"; readers of man pages look for notes.
     let text = String::from_utf8_lossy(&text).replace(".SH EXTRA", ".SH NOTES");
     let file = format!("{name}.1");
     let path = dir.join(&file);
-    fs::write(&path, text).map_err(|e| Failure::disk(format!("cannot write {}", path.display()), &e))?;
+    fs::write(&path, text).map_err(|e| CliError::disk(format!("cannot write {}", path.display()), &e))?;
     pages.push(file);
     Ok(())
 }

@@ -8,9 +8,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use reqwest::Method;
 use serde_json::{json, Map, Value};
 
-use super::device::{call, escape, Target, Which, JSON};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::device::{call, escape, ClusterTarget, DeviceKeySlot, JSON};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum PolicyCommand {
@@ -20,7 +20,7 @@ pub enum PolicyCommand {
     )]
     Create {
         #[command(flatten)]
-        one: OnePolicy,
+        one: PolicyNameArgs,
         /// What it permits; may be given several times [default: what Azure's policy of this name does]
         #[arg(long = "right", value_enum, value_name = "RIGHT")]
         rights: Vec<RightArg>,
@@ -31,14 +31,14 @@ pub enum PolicyCommand {
     },
     /// List policies, without their keys
     #[command(after_help = "Example:\n  holdfast policy list --dir /tmp/hf")]
-    List(Target),
+    List(ClusterTarget),
     /// Print the connection string of a policy; the audit log records it
     #[command(
         after_help = "Examples:\n  holdfast policy show service --dir /tmp/hf\n  holdfast policy show service --event-hub"
     )]
     Show {
         #[command(flatten)]
-        one: OnePolicy,
+        one: PolicyNameArgs,
         /// The one for programs that read the hub's event hub
         #[arg(long)]
         event_hub: bool,
@@ -47,14 +47,14 @@ pub enum PolicyCommand {
     #[command(after_help = "Example:\n  holdfast policy rotate service secondary --dir /tmp/hf")]
     Rotate {
         #[command(flatten)]
-        one: OnePolicy,
+        one: PolicyNameArgs,
         /// The key that is replaced
         #[arg(value_enum, value_name = "WHICH")]
-        which: Which,
+        which: DeviceKeySlot,
     },
     /// Delete a policy; tokens signed with its keys are refused from then on
     #[command(after_help = "Example:\n  holdfast policy delete service --dir /tmp/hf")]
-    Delete(OnePolicy),
+    Delete(PolicyNameArgs),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -72,19 +72,19 @@ pub enum RightArg {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct OnePolicy {
+pub struct PolicyNameArgs {
     /// Policy name, such as `iothubowner` or `service`
     #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 const PATH: &str = "/api/v1/policies";
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: PolicyCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: PolicyCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         PolicyCommand::Create { one, rights, keys } => {
             let mut body = Map::new();
@@ -98,15 +98,15 @@ pub async fn run(command: PolicyCommand, output: Output) -> Result<(), Failure> 
                 body.insert("secondary_key".into(), json!(secondary));
             }
             let body = Some((JSON, Value::Object(body)));
-            let made = call(&one.target, Method::PUT, &path(&one.name, ""), vec![], body).await?;
-            let which = Which::Primary;
-            tell(&made.body, (which, connection_string(which)), output);
+            let created = call(&one.target, Method::PUT, &path(&one.name, ""), vec![], body).await?;
+            let which = DeviceKeySlot::Primary;
+            print_connection_string(&created.body, (which, connection_string(which)), output);
         }
         PolicyCommand::List(target) => {
             let body = call(&target, Method::GET, PATH, vec![], None).await?.body;
             match output {
-                Output::Json => output::json(&body),
-                Output::Table => list(&body),
+                OutputMode::Json => output::json(&body),
+                OutputMode::Table => list(&body),
             }
         }
         PolicyCommand::Show { one, event_hub } => {
@@ -114,20 +114,20 @@ pub async fn run(command: PolicyCommand, output: Output) -> Result<(), Failure> 
             let string = if event_hub {
                 "event_hub_connection_string"
             } else {
-                connection_string(Which::Primary)
+                connection_string(DeviceKeySlot::Primary)
             };
-            tell(&shown.body, (Which::Primary, string), output);
+            print_connection_string(&shown.body, (DeviceKeySlot::Primary, string), output);
         }
         PolicyCommand::Rotate { one, which } => {
             let body = Some((JSON, json!({ "key": which.name() })));
             let changed = call(&one.target, Method::POST, &path(&one.name, "/rotate"), vec![], body).await?;
-            tell(&changed.body, (which, connection_string(which)), output);
+            print_connection_string(&changed.body, (which, connection_string(which)), output);
         }
         PolicyCommand::Delete(one) => {
             call(&one.target, Method::DELETE, &path(&one.name, ""), vec![], None).await?;
             match output {
-                Output::Json => output::json(&json!({ "name": one.name, "deleted": true })),
-                Output::Table => output::line(&format!("what policy {} signed is refused from now on", one.name)),
+                OutputMode::Json => output::json(&json!({ "name": one.name, "deleted": true })),
+                OutputMode::Table => output::line(&format!("what policy {} signed is refused from now on", one.name)),
             }
         }
     }
@@ -139,20 +139,20 @@ fn name_of(right: &RightArg) -> String {
     value.get_name().to_owned()
 }
 
-fn path(name: &str, below: &str) -> String {
-    format!("{PATH}/{}{below}", escape(name))
+fn path(name: &str, suffix: &str) -> String {
+    format!("{PATH}/{}{suffix}", escape(name))
 }
 
-fn connection_string(which: Which) -> &'static str {
+fn connection_string(which: DeviceKeySlot) -> &'static str {
     match which {
-        Which::Primary => "connection_string",
-        Which::Secondary => "secondary_connection_string",
+        DeviceKeySlot::Primary => "connection_string",
+        DeviceKeySlot::Secondary => "secondary_connection_string",
     }
 }
 
 /// The connection string alone on its line, to be pasted or piped; what it is good for goes beside.
-fn tell(policy: &Value, (which, string): (Which, &str), output: Output) {
-    if output == Output::Json {
+fn print_connection_string(policy: &Value, (which, string): (DeviceKeySlot, &str), output: OutputMode) {
+    if output == OutputMode::Json {
         return output::json(policy);
     }
     match policy[string].as_str() {
@@ -194,19 +194,19 @@ fn list(body: &Value) {
 const KEYS_BYTES_MAX: u64 = 64 * 1024;
 
 /// Two keys, a line each.
-fn read_keys(file: &Path) -> Result<[String; 2], Failure> {
+fn read_keys(file: &Path) -> Result<[String; 2], CliError> {
     let mut bytes = Vec::new();
     let read = match file == Path::new("-") {
         true => std::io::stdin().take(KEYS_BYTES_MAX).read_to_end(&mut bytes),
         false => std::fs::File::open(file).and_then(|file| file.take(KEYS_BYTES_MAX).read_to_end(&mut bytes)),
     };
     let name = file.display();
-    let unreadable = || Failure::new(Exit::BadInput, format!("{name} cannot be read"));
+    let unreadable = || CliError::new(Exit::BadInput, format!("{name} cannot be read"));
     read.map_err(|error| unreadable().because(error))?;
     let text = text::decode(&bytes).map_err(|error| unreadable().because(error))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     <[String; 2]>::try_from(lines.map(str::to_owned).collect::<Vec<_>>()).map_err(|lines| {
-        Failure::new(Exit::BadInput, format!("{name} has {} lines", lines.len()))
+        CliError::new(Exit::BadInput, format!("{name} has {} lines", lines.len()))
             .advise("write the primary key into the first line and the secondary key into the second, as base64")
     })
 }

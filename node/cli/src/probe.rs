@@ -7,12 +7,12 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
-use super::typed;
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum What {
+enum ProbeKind {
     /// The process answers (/livez): restart it if it does not
     Live,
     /// Devices may be sent here (/readyz): do not restart it if not
@@ -27,21 +27,21 @@ enum What {
 pub struct ProbeArgs {
     /// What is asked
     #[arg(value_enum)]
-    what: What,
+    what: ProbeKind,
     /// Address of the node's HTTP API
     #[arg(
         long,
         env = "HOLDFAST_URL",
         value_name = "URL",
-        value_parser = typed::word,
+        value_parser = value_parsers::trimmed,
         default_value = "http://127.0.0.1:8080"
     )]
     url: String,
     /// Operator token; needed from another machine only
-    #[arg(long, env = "HOLDFAST_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = typed::token)]
+    #[arg(long, env = "HOLDFAST_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = value_parsers::token)]
     token: Option<String>,
     /// PEM file with the root certificates for https:// addresses [default: this machine's]
-    #[arg(long, env = "HOLDFAST_CA", value_name = "FILE", value_parser = typed::path())]
+    #[arg(long, env = "HOLDFAST_CA", value_name = "FILE", value_parser = value_parsers::path())]
     ca: Option<PathBuf>,
     /// How long the node may take to answer, in milliseconds, 10..=60000
     #[arg(long, value_name = "MS", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(10..=60_000))]
@@ -50,37 +50,39 @@ pub struct ProbeArgs {
 
 /// # Errors
 /// The node says no, or nothing (69).
-pub async fn run(args: ProbeArgs, output: Output) -> Result<(), Failure> {
+pub async fn run(args: ProbeArgs, output: OutputMode) -> Result<(), CliError> {
     let path = match args.what {
-        What::Live => "/livez",
-        What::Ready => "/readyz",
+        ProbeKind::Live => "/livez",
+        ProbeKind::Ready => "/readyz",
     };
-    let said = ask(&args, path).await;
-    if output == Output::Json {
-        output::json(&json!({ "path": path, "ok": said.is_ok(), "said": said.clone().unwrap_or_else(|why| why) }));
+    let result = probe(&args, path).await;
+    if output == OutputMode::Json {
+        output::json(
+            &json!({ "path": path, "ok": result.is_ok(), "said": result.clone().unwrap_or_else(|reason| reason) }),
+        );
     }
-    match said {
-        Ok(said) => {
-            if output == Output::Table {
-                output::line(said.trim_end());
+    match result {
+        Ok(result) => {
+            if output == OutputMode::Table {
+                output::line(result.trim_end());
             }
             Ok(())
         }
-        Err(why) => Err(Failure::new(Exit::Unavailable, format!("{}{path} says no", args.url)).because(why)),
+        Err(reason) => Err(CliError::new(Exit::Unavailable, format!("{}{path} says no", args.url)).because(reason)),
     }
 }
 
-async fn ask(args: &ProbeArgs, path: &str) -> Result<String, String> {
+async fn probe(args: &ProbeArgs, path: &str) -> Result<String, String> {
     let builder = reqwest::Client::builder()
         .no_proxy()
         .timeout(Duration::from_millis(args.timeout_ms));
     let client = super::api::build(builder, std::slice::from_ref(&args.url), args.ca.as_deref());
-    let client = client.map_err(|failure| format!("{}; {}", failure.why, failure.advice))?;
+    let client = client.map_err(|failure| format!("{}; {}", failure.cause, failure.advice))?;
     let mut request = client.get(format!("{}{path}", args.url.trim_end_matches('/')));
     if let Some(token) = &args.token {
         request = request.bearer_auth(token);
     }
-    let response = request.send().await.map_err(|error| super::api::innermost(&error))?;
+    let response = request.send().await.map_err(|error| super::api::root_cause(&error))?;
     let (status, text) = (response.status(), response.text().await.unwrap_or_default());
     match status.is_success() {
         true => Ok(text),

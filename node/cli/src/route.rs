@@ -7,21 +7,21 @@ use reqwest::Method;
 use serde_json::{json, Value};
 
 use super::dead_letters::{self, DeadLetterCommand};
-use super::device::{call, escape, show_device, shown, Target, JSON};
-use super::failure::{Exit, Failure};
+use super::device::{call, display_value, escape, show_device, ClusterTarget, JSON};
+use super::failure::{CliError, Exit};
 use super::job::document;
-use super::output::{self, Output};
-use super::typed;
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/routes";
 
 #[derive(Args, Clone, Debug)]
-pub struct OneRoute {
+pub struct RouteNameArgs {
     /// Route name
-    #[arg(value_name = "NAME", value_parser = typed::word)]
+    #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -32,45 +32,45 @@ pub enum RouteCommand {
     )]
     Put {
         /// TOML or JSON file with name, feed, where, to, body and from; - reads standard input
-        #[arg(value_name = "FILE", value_parser = typed::path())]
+        #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
         /// Its name, instead of the one in the file
-        #[arg(long, value_name = "NAME", value_parser = typed::word)]
+        #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: Option<String>,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// List routes, how far each is behind, and what went wrong
     #[command(after_help = "Example:\n  holdfast route list --dir /tmp/hf")]
-    List(Target),
+    List(ClusterTarget),
     /// Show one route
     #[command(after_help = "Example:\n  holdfast route show hot --output json")]
-    Show(OneRoute),
+    Show(RouteNameArgs),
     /// List, replay and purge the records that a destination rejected
     #[command(subcommand, alias = "dead-letter", alias = "dlq")]
     DeadLetters(DeadLetterCommand),
     /// Delete a route with its offsets and dead letters
     #[command(after_help = "Example:\n  holdfast route delete hot")]
-    Delete(OneRoute),
+    Delete(RouteNameArgs),
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: RouteCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         RouteCommand::Put { file, name, target } => {
             let mut route = document::read(&file, &document::route())?;
-            let said = route.remove("name").and_then(|name| name.as_str().map(str::to_owned));
-            let name = name.or(said).ok_or_else(|| {
-                Failure::new(Exit::BadInput, format!("{} has no name", file.display()))
+            let file_name = route.remove("name").and_then(|name| name.as_str().map(str::to_owned));
+            let name = name.or(file_name).ok_or_else(|| {
+                CliError::new(Exit::BadInput, format!("{} has no name", file.display()))
                     .advise("write name = \"hot\" into it, or --name hot")
             })?;
             let body = Some((JSON, Value::Object(route)));
-            let answer = call(&target, Method::PUT, &path(&name), vec![], body).await?;
+            let response = call(&target, Method::PUT, &path(&name), vec![], body).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => {
-                    let to = shown(&answer.body["to"]);
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => {
+                    let to = display_value(&response.body["to"]);
                     output::line(&format!(
                         "route {name} sends to {to}; `holdfast route list` shows how far it has come"
                     ));
@@ -78,10 +78,10 @@ pub async fn run(command: RouteCommand, output: Output) -> Result<(), Failure> {
             }
         }
         RouteCommand::List(target) => {
-            let answer = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = call(&target, Method::GET, PATH, vec![], None).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => {
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => {
                     let head = [
                         "NAME",
                         "FEED",
@@ -94,21 +94,21 @@ pub async fn run(command: RouteCommand, output: Output) -> Result<(), Failure> {
                         "LAST SUCCESS",
                         "LAST ERROR",
                     ];
-                    let items = answer.body["items"].as_array().map_or(&[][..], Vec::as_slice);
+                    let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
                     output::table(&head, items.iter().map(row).collect());
                 }
             }
         }
         RouteCommand::Show(one) => {
-            let answer = call(&one.target, Method::GET, &path(&one.name), vec![], None).await?;
-            show_device(output, &answer.body);
+            let response = call(&one.target, Method::GET, &path(&one.name), vec![], None).await?;
+            show_device(output, &response.body);
         }
         RouteCommand::DeadLetters(command) => dead_letters::run(command, output).await?,
         RouteCommand::Delete(one) => {
             call(&one.target, Method::DELETE, &path(&one.name), vec![], None).await?;
             match output {
-                Output::Json => output::json(&json!({ "deleted": one.name })),
-                Output::Table => output::line(&format!("route {} is deleted", one.name)),
+                OutputMode::Json => output::json(&json!({ "deleted": one.name })),
+                OutputMode::Table => output::line(&format!("route {} is deleted", one.name)),
             }
         }
     }
@@ -120,11 +120,9 @@ fn path(name: &str) -> String {
 }
 
 fn row(route: &Value) -> Vec<String> {
-    let behind = route["behind"]
-        .as_u64()
-        .map_or("?".to_owned(), |behind| behind.to_string());
-    let mut row: Vec<String> = ["name", "feed", "to"].map(|field| shown(&route[field])).into();
-    row.push(behind);
+    let lag = route["behind"].as_u64().map_or("?".to_owned(), |lag| lag.to_string());
+    let mut row: Vec<String> = ["name", "feed", "to"].map(|field| display_value(&route[field])).into();
+    row.push(lag);
     row.extend(
         [
             "sent",
@@ -134,7 +132,7 @@ fn row(route: &Value) -> Vec<String> {
             "last_success_at",
             "last_error",
         ]
-        .map(|field| shown(&route[field])),
+        .map(|field| display_value(&route[field])),
     );
     row
 }
@@ -144,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_says_how_far_a_route_has_come() {
+    fn row_shows_route_progress() {
         let route = json!({
             "name": "hot", "feed": "telemetry", "to": "pager", "behind": null, "sent": 3, "missed": 0, "refused": 0,
             "dead_letters": 2, "last_success_at": null, "last_error": "it answers 500",

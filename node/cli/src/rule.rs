@@ -6,21 +6,21 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Map, Value};
 
-use super::device::{call, escape, query, show_device, shown, Target, JSON};
-use super::failure::{Exit, Failure};
+use super::device::{call, display_value, escape, query, show_device, ClusterTarget, JSON};
+use super::failure::{CliError, Exit};
 use super::job::document;
-use super::output::{self, Output};
-use super::typed;
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/rules";
 
 #[derive(Args, Clone, Debug)]
-pub struct OneRule {
+pub struct RuleNameArgs {
     /// Rule name
-    #[arg(value_name = "NAME", value_parser = typed::word)]
+    #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -31,80 +31,80 @@ pub enum RuleCommand {
     )]
     Put {
         /// TOML or JSON file; - reads standard input
-        #[arg(value_name = "FILE", value_parser = typed::path())]
+        #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
         /// Its name, instead of the one in the file or that of the file
-        #[arg(long, value_name = "NAME", value_parser = typed::word)]
+        #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: Option<String>,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// List rules
     #[command(after_help = "Example:\n  holdfast rule list --dir /tmp/hf")]
-    List(Target),
+    List(ClusterTarget),
     /// Show one rule
     #[command(after_help = "Example:\n  holdfast rule show hot-pump --output json")]
-    Show(OneRule),
+    Show(RuleNameArgs),
     /// Try a rule over stored telemetry
     #[command(after_help = "Example:\n  holdfast rule test hot-pump.toml --from -7d")]
     Test {
         /// TOML or JSON file, or the name of a rule that there is; - reads standard input
-        #[arg(value_name = "FILE", value_parser = typed::path())]
+        #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
         /// Since when: a time such as 2026-03-01T08:00:00Z, or so long ago
-        #[arg(long, value_name = "TIME", default_value = "-24h", allow_hyphen_values = true, value_parser = typed::word)]
+        #[arg(long, value_name = "TIME", default_value = "-24h", allow_hyphen_values = true, value_parser = value_parsers::trimmed)]
         from: String,
         /// Until when
-        #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = typed::word)]
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_parsers::trimmed)]
         to: Option<String>,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// Delete a rule; its alarms end
     #[command(after_help = "Example:\n  holdfast rule delete hot-pump")]
-    Delete(OneRule),
+    Delete(RuleNameArgs),
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: RuleCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         RuleCommand::Put { file, name, target } => {
-            let (known, rule) = read(&file)?;
-            let name = name.or(known).ok_or_else(|| {
-                Failure::new(Exit::BadInput, "the rule has no name")
+            let (default_name, rule) = read(&file)?;
+            let name = name.or(default_name).ok_or_else(|| {
+                CliError::new(Exit::BadInput, "the rule has no name")
                     .advise("write name = \"hot-pump\" into it, or --name hot-pump")
             })?;
             let body = Some((JSON, Value::Object(rule)));
-            let answer = call(&target, Method::PUT, &path(&name, ""), vec![], body).await?;
-            let warnings = answer.body["warnings"].as_array().into_iter().flatten();
+            let response = call(&target, Method::PUT, &path(&name, ""), vec![], body).await?;
+            let warnings = response.body["warnings"].as_array().into_iter().flatten();
             for warning in warnings.filter_map(Value::as_str) {
                 output::warn(&format!("warning: {warning}"));
             }
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => output::line(&format!(
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => output::line(&format!(
                     "rule {name} watches from now on; `holdfast alarm list --rule {name}` shows what it finds"
                 )),
             }
         }
         RuleCommand::List(target) => {
-            let answer = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = call(&target, Method::GET, PATH, vec![], None).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => {
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => {
                     let head = ["NAME", "SEVERITY", "WHERE", "WHEN", "MODE", "CHANGED", "BY"];
-                    let items = answer.body["items"].as_array().map_or(&[][..], Vec::as_slice);
+                    let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
                     output::table(&head, items.iter().map(row).collect());
                 }
             }
         }
         RuleCommand::Show(one) => {
-            let mut answer = call(&one.target, Method::GET, &path(&one.name, ""), vec![], None).await?;
-            let watch = answer.body.get_mut("watch").filter(|_| output == Output::Table);
+            let mut response = call(&one.target, Method::GET, &path(&one.name, ""), vec![], None).await?;
+            let watch = response.body.get_mut("watch").filter(|_| output == OutputMode::Table);
             let watch = watch.and_then(Value::as_object_mut);
             let unevaluated = watch.and_then(|watch| watch.remove("unevaluated"));
-            show_device(output, &answer.body);
+            show_device(output, &response.body);
             show_unevaluated(&unevaluated.unwrap_or_default());
         }
         RuleCommand::Test { file, from, to, target } => {
@@ -118,7 +118,7 @@ pub async fn run(command: RuleCommand, output: Output) -> Result<(), Failure> {
                 ("timeout_ms", Some("60000".to_owned())),
             ]);
             let body = rule.map(|rule| (JSON, Value::Object(rule)));
-            let answer = call(
+            let response = call(
                 &target,
                 Method::POST,
                 &path(&name, &format!("/test{query}")),
@@ -127,15 +127,15 @@ pub async fn run(command: RuleCommand, output: Output) -> Result<(), Failure> {
             )
             .await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => tried(&answer.body),
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => print_backtest(&response.body),
             }
         }
         RuleCommand::Delete(one) => {
             call(&one.target, Method::DELETE, &path(&one.name, ""), vec![], None).await?;
             match output {
-                Output::Json => output::json(&json!({ "deleted": one.name })),
-                Output::Table => output::line(&format!("rule {} is deleted, and its alarms end", one.name)),
+                OutputMode::Json => output::json(&json!({ "deleted": one.name })),
+                OutputMode::Table => output::line(&format!("rule {} is deleted, and its alarms end", one.name)),
             }
         }
     }
@@ -143,19 +143,22 @@ pub async fn run(command: RuleCommand, output: Output) -> Result<(), Failure> {
 }
 
 /// The rule, and its name: the one that it says, or that of its file.
-fn read(file: &Path) -> Result<(Option<String>, Map<String, Value>), Failure> {
+fn read(file: &Path) -> Result<(Option<String>, Map<String, Value>), CliError> {
     let mut rule = document::read(file, &document::rule())?;
-    let said = rule.remove("name").and_then(|name| name.as_str().map(str::to_owned));
+    let declared_name = rule.remove("name").and_then(|name| name.as_str().map(str::to_owned));
     let stem = file.file_stem().filter(|_| file.as_os_str() != "-");
-    Ok((said.or_else(|| Some(stem?.to_string_lossy().into_owned())), rule))
+    Ok((
+        declared_name.or_else(|| Some(stem?.to_string_lossy().into_owned())),
+        rule,
+    ))
 }
 
-fn path(name: &str, rest: &str) -> String {
-    format!("{PATH}/{}{rest}", escape(name))
+fn path(name: &str, suffix: &str) -> String {
+    format!("{PATH}/{}{suffix}", escape(name))
 }
 
 fn row(rule: &Value) -> Vec<String> {
-    let text = |name: &str| shown(&rule[name]);
+    let text = |name: &str| display_value(&rule[name]);
     let mut when = match (rule["silent"].as_str(), rule["raise"].as_str()) {
         (Some(silent), None) => format!("silent for {silent}"),
         _ => text("raise"),
@@ -176,7 +179,8 @@ fn row(rule: &Value) -> Vec<String> {
 }
 
 fn show_unevaluated(counts: &Value) {
-    let row = |counted: &Value| Vec::from(["count", "reason", "device", "detail"].map(|name| shown(&counted[name])));
+    let row =
+        |counted: &Value| Vec::from(["count", "reason", "device", "detail"].map(|name| display_value(&counted[name])));
     let rows: Vec<Vec<String>> = counts.as_array().into_iter().flatten().map(row).collect();
     if !rows.is_empty() {
         output::line("");
@@ -184,42 +188,46 @@ fn show_unevaluated(counts: &Value) {
     }
 }
 
-fn tried(answer: &Value) {
-    let items = answer["items"].as_array().map_or(&[][..], Vec::as_slice);
+fn print_backtest(response: &Value) {
+    let items = response["items"].as_array().map_or(&[][..], Vec::as_slice);
     if !items.is_empty() {
         let row = |item: &Value| {
             let ended = item["ended_at"].as_str().unwrap_or("open").to_owned();
             vec![
-                shown(item.get("group").unwrap_or(&item["device"])),
-                shown(&item["raised_at"]),
+                display_value(item.get("group").unwrap_or(&item["device"])),
+                display_value(&item["raised_at"]),
                 ended,
-                shown(&item["values"]),
+                display_value(&item["values"]),
             ]
         };
-        let of = if answer["groups"].is_null() { "DEVICE" } else { "GROUP" };
-        output::table(&[of, "RAISED", "ENDED", "VALUES"], items.iter().map(row).collect());
+        let subject = if response["groups"].is_null() {
+            "DEVICE"
+        } else {
+            "GROUP"
+        };
+        output::table(&[subject, "RAISED", "ENDED", "VALUES"], items.iter().map(row).collect());
     }
-    let number = |name: &str| answer[name].as_u64().unwrap_or_default();
-    let groups = answer["groups"].as_u64();
+    let number = |name: &str| response[name].as_u64().unwrap_or_default();
+    let groups = response["groups"].as_u64();
     let groups = groups.map(|count| format!("{count} groups with ")).unwrap_or_default();
     output::line(&format!(
         "{} alarms of {groups}{} devices from {} messages; a message costs {:.1} µs",
         number("alarms"),
         number("devices"),
         number("messages"),
-        answer["cost_us"].as_f64().unwrap_or_default()
+        response["cost_us"].as_f64().unwrap_or_default()
     ));
-    let unseen: Vec<String> = answer["never_seen"]
+    let unseen: Vec<String> = response["never_seen"]
         .as_array()
         .into_iter()
         .flatten()
-        .map(shown)
+        .map(display_value)
         .collect();
     if !unseen.is_empty() {
         output::line(&format!("no message has {}: is it spelt so?", unseen.join(", ")));
     }
-    show_unevaluated(&answer["unevaluated"]);
-    if answer["is_complete"] == false {
+    show_unevaluated(&response["unevaluated"]);
+    if response["is_complete"] == false {
         output::line("there was more than could be looked at in a minute; give a shorter time with --from");
     }
 }
@@ -229,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_says_what_is_watched_for() {
+    fn row_shows_rule_condition() {
         let rule = json!({ "name": "quiet", "silent": "10m", "updated_at": "T", "by": "config" });
         assert_eq!(
             row(&rule),

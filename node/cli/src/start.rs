@@ -4,14 +4,14 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::failure::Failure;
-use super::output::Output;
+use super::failure::CliError;
+use super::output::OutputMode;
 
 /// What the program does at these commands. Each returns when the node has ended.
 #[derive(Clone, Copy)]
-pub struct Program {
-    pub node: fn(&NodeArgs) -> Result<(), Failure>,
-    pub dev: fn(&DevArgs, Output) -> Result<(), Failure>,
+pub struct NodeEntryPoints {
+    pub node: fn(&NodeArgs) -> Result<(), CliError>,
+    pub dev: fn(&DevArgs, OutputMode) -> Result<(), CliError>,
 }
 
 #[derive(clap::Args, Debug)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cluster::storage::identity::Identity;
+use cluster::storage::identity::DirIdentity;
 use node_base::config::{self, ConfigError, NodeConfig};
 
 use crate::environment::is_holdfast_variable;
@@ -30,13 +30,13 @@ pub fn load_config(file: &Path) -> Result<NodeConfig, ConfigError> {
     let mut variables = unit_variables(&UNIT_DIRS.map(PathBuf::from), file);
     variables.retain(|name, _| std::env::var_os(name).is_none());
     let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (&**name, &**value)).collect();
-    let of_service = config::load_with(file, &variables)?;
-    let has_data = |config: &NodeConfig| !matches!(Identity::read(&config.node.data_dir), Ok(None));
-    if variables.is_empty() || has_data(&of_service) {
-        return Ok(of_service);
+    let service_config = config::load_with(file, &variables)?;
+    let has_data = |config: &NodeConfig| !matches!(DirIdentity::read(&config.node.data_dir), Ok(None));
+    if variables.is_empty() || has_data(&service_config) {
+        return Ok(service_config);
     }
     // The package is installed, but the node is started without systemd.
-    Ok(config::load(file).ok().filter(has_data).unwrap_or(of_service))
+    Ok(config::load(file).ok().filter(has_data).unwrap_or(service_config))
 }
 
 /// Empty unless the unit is installed and names `config`.

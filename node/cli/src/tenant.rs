@@ -4,9 +4,9 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Map, Value};
 
-use super::device::{call, escape, show_device, Target, JSON};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::device::{call, escape, show_device, ClusterTarget, JSON};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum TenantCommand {
@@ -16,7 +16,7 @@ pub enum TenantCommand {
     )]
     Create {
         #[command(flatten)]
-        one: OneTenant,
+        one: TenantNameArgs,
         /// Host name that devices of the tenant connect to; may be given several times
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
@@ -24,14 +24,14 @@ pub enum TenantCommand {
         #[arg(long, value_name = "ID")]
         id_scope: Option<String>,
         #[command(flatten)]
-        quota: Quota,
+        quota: TenantQuotaArgs,
     },
     /// List tenants
     #[command(after_help = "Example:\n  holdfast tenant list --dir /tmp/hf")]
-    List(Target),
+    List(ClusterTarget),
     /// Show one tenant
     #[command(after_help = "Example:\n  holdfast tenant show acme --output json")]
-    Show(OneTenant),
+    Show(TenantNameArgs),
     /// Change a tenant
     #[command(
         after_help = "Example:\n  holdfast tenant set acme --host acme.example.com --host acme.example.net\n  holdfast tenant set acme --max-devices 5000 --max-messages-per-sec 200\n  holdfast tenant set acme --disable"
@@ -39,23 +39,23 @@ pub enum TenantCommand {
     #[command(alias = "set")]
     Update {
         #[command(flatten)]
-        one: OneTenant,
+        one: TenantNameArgs,
         #[command(flatten)]
-        change: Change,
+        change: TenantUpdateArgs,
     },
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct OneTenant {
+pub struct TenantNameArgs {
     /// Tenant name: 1 to 32 of a-z, 0-9 and -, the first a letter
     #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Change {
+pub struct TenantUpdateArgs {
     /// Host name that devices of the tenant connect to; may be given several times, and replaces all former ones
     #[arg(long = "host", value_name = "HOST", conflicts_with = "no_hosts")]
     hosts: Vec<String>,
@@ -75,47 +75,47 @@ pub struct Change {
     #[arg(long)]
     disable: bool,
     #[command(flatten)]
-    quota: Quota,
+    quota: TenantQuotaArgs,
 }
 
 /// What a tenant may use, on all nodes together.
 #[derive(Args, Clone, Debug)]
-pub struct Quota {
+pub struct TenantQuotaArgs {
     /// Maximum number of devices, or `none`
-    #[arg(long, value_name = "N", value_parser = bound)]
-    max_devices: Option<Bound>,
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_devices: Option<QuotaLimitArg>,
     /// Maximum number of connected devices, or `none`
-    #[arg(long, value_name = "N", value_parser = bound)]
-    max_connections: Option<Bound>,
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_connections: Option<QuotaLimitArg>,
     /// Maximum number of messages a second, each started 4 KiB counted as one, or `none`
-    #[arg(long, value_name = "N", value_parser = bound)]
-    max_messages_per_sec: Option<Bound>,
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_messages_per_sec: Option<QuotaLimitArg>,
 }
 
 /// `None`: as much as there is.
 #[derive(Clone, Copy, Debug)]
-struct Bound(Option<u64>);
+struct QuotaLimitArg(Option<u64>);
 
-fn bound(text: &str) -> Result<Bound, String> {
+fn parse_limit(text: &str) -> Result<QuotaLimitArg, String> {
     match text {
-        "none" => Ok(Bound(None)),
+        "none" => Ok(QuotaLimitArg(None)),
         text => text
             .parse()
-            .map(|bound| Bound(Some(bound)))
+            .map(|parse_limit| QuotaLimitArg(Some(parse_limit)))
             .map_err(|_| "give a whole number, or none".to_owned()),
     }
 }
 
-impl Quota {
+impl TenantQuotaArgs {
     /// What is given of it.
     fn patch(&self) -> Map<String, Value> {
-        let given = [
+        let limits = [
             ("devices", self.max_devices),
             ("connections", self.max_connections),
             ("messages_per_sec", self.max_messages_per_sec),
         ];
-        let given = given.into_iter().filter_map(|(name, bound)| Some((name, bound?.0)));
-        given.map(|(name, bound)| (name.to_owned(), json!(bound))).collect()
+        let limits = limits.into_iter().filter_map(|(name, limit)| Some((name, limit?.0)));
+        limits.map(|(name, limit)| (name.to_owned(), json!(limit))).collect()
     }
 }
 
@@ -123,21 +123,21 @@ const PATH: &str = "/api/v1/tenants";
 
 /// Tenants are the cluster's: whose devices the environment means is nothing to them, least of all to
 /// the command that makes that tenant.
-fn of_cluster(target: &Target) -> Target {
-    Target {
+fn without_tenant(target: &ClusterTarget) -> ClusterTarget {
+    ClusterTarget {
         tenant: None,
         ..target.clone()
     }
 }
 
-async fn ask(target: &Target, method: Method, path: &str, body: Option<Value>) -> Result<Value, Failure> {
+async fn request(target: &ClusterTarget, method: Method, path: &str, body: Option<Value>) -> Result<Value, CliError> {
     let body = body.map(|body| (JSON, body));
-    Ok(call(&of_cluster(target), method, path, vec![], body).await?.body)
+    Ok(call(&without_tenant(target), method, path, vec![], body).await?.body)
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: TenantCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: TenantCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         TenantCommand::Create {
             one,
@@ -147,34 +147,37 @@ pub async fn run(command: TenantCommand, output: Output) -> Result<(), Failure> 
         } => {
             let quota = quota.patch();
             let body = json!({ "name": one.name, "hosts": hosts, "id_scope": id_scope, "quota": quota });
-            show_device(output, &ask(&one.target, Method::POST, PATH, Some(body)).await?);
+            show_device(output, &request(&one.target, Method::POST, PATH, Some(body)).await?);
         }
         TenantCommand::List(target) => {
-            let body = ask(&target, Method::GET, PATH, None).await?;
+            let body = request(&target, Method::GET, PATH, None).await?;
             match output {
-                Output::Json => output::json(&body),
-                Output::Table => show(&body),
+                OutputMode::Json => output::json(&body),
+                OutputMode::Table => show(&body),
             }
         }
         TenantCommand::Show(one) => {
-            show_device(output, &ask(&one.target, Method::GET, &path(&one.name), None).await?);
+            show_device(
+                output,
+                &request(&one.target, Method::GET, &path(&one.name), None).await?,
+            );
         }
         TenantCommand::Update { one, change } => {
             let patch = change.patch();
             if patch.as_object().is_none_or(Map::is_empty) {
-                return Err(Failure::new(Exit::Usage, "no change was given")
+                return Err(CliError::new(Exit::Usage, "no change was given")
                     .advise("say what, as in `holdfast tenant set acme --disable`; --help lists what there is"));
             }
             show_device(
                 output,
-                &ask(&one.target, Method::PATCH, &path(&one.name), Some(patch)).await?,
+                &request(&one.target, Method::PATCH, &path(&one.name), Some(patch)).await?,
             );
         }
     }
     Ok(())
 }
 
-impl Change {
+impl TenantUpdateArgs {
     fn patch(&self) -> Value {
         let mut patch = Map::new();
         if self.no_hosts || !self.hosts.is_empty() {
@@ -199,8 +202,8 @@ fn path(name: &str) -> String {
 }
 
 /// What it uses, and of how much, where that is bounded.
-fn used(tenant: &Value, what: &str) -> String {
-    let (used, quota) = (&tenant["use"][what], &tenant["quota"][what]);
+fn used(tenant: &Value, resource: &str) -> String {
+    let (used, quota) = (&tenant["use"][resource], &tenant["quota"][resource]);
     if quota.is_null() {
         used.to_string()
     } else {

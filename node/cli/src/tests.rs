@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use clap::CommandFactory;
-use node_base::observe::metrics::Metrics;
-use node_http::{serve, HttpConfig, Token};
+use node_base::observe::metrics::MetricsExporter;
+use node_http::{serve, HttpConfig, OperatorToken};
 use serde_json::json;
 
-use super::api::{Client, Request};
+use super::api::{ApiClient, ApiRequest};
 use super::*;
-use fake::{Fake, Trouble};
+use fake::{FakeBackend, InjectedCallFault};
 
 mod documented_commands;
 mod reference_pages;
@@ -44,42 +44,42 @@ fn every_command_has_an_example() {
 }
 
 /// Starts the edge; the address is where the CLI finds it.
-fn edge() -> (Arc<Fake>, SocketAddr) {
-    let token = Token::new(TOKEN).expect("fits a header");
+fn start_server() -> (Arc<FakeBackend>, SocketAddr) {
+    let token = OperatorToken::new(TOKEN).expect("fits a header");
     let config = HttpConfig::new("127.0.0.1:0".parse().expect("an address"), token);
-    let fake = Arc::new(Fake::default());
-    let (metrics, _) = Metrics::detached().expect("constant buckets");
+    let fake = Arc::new(FakeBackend::default());
+    let (metrics, _) = MetricsExporter::detached().expect("constant buckets");
     let server = serve(config, fake.clone(), fake.clone(), metrics).expect("a free port");
     (fake, server.addr())
 }
 
-async fn device(addr: SocketAddr, arguments: &[&str]) -> Result<(), Failure> {
+async fn device(addr: SocketAddr, arguments: &[&str]) -> Result<(), CliError> {
     let url = format!("http://{addr}");
     let line = ["holdfast", "device"].into_iter().chain(arguments.iter().copied());
     let cli = Cli::try_parse_from(line.chain(["--url", &url, "--token", TOKEN])).expect("a good command line");
     match cli.command {
-        Command::Device(command) => device::run(command, cli.output).await,
+        CliCommand::Device(command) => device::run(command, cli.output).await,
         other => panic!("not a device command: {other:?}"),
     }
 }
 
 async fn get(addr: SocketAddr, path: &str) -> serde_json::Value {
-    let client = Client::new(vec![format!("http://{addr}")], TOKEN).expect("a client");
+    let client = ApiClient::new(vec![format!("http://{addr}")], TOKEN).expect("a client");
     client.get(path).await.expect("an answer").body
 }
 
 #[actix_rt::test]
 async fn a_device_is_created_changed_listed_and_deleted() {
-    let (_, addr) = edge();
+    let (_, addr) = start_server();
     device(addr, &["create", "lamp:1"]).await.expect("created");
     let again = device(addr, &["create", "lamp:1"])
         .await
         .expect_err("it is there already");
     assert_eq!(again.exit, Exit::BadInput, "{again}");
     device(addr, &["disable", "lamp:1"]).await.expect("disabled");
-    let seen = get(addr, "/api/v1/devices/lamp%3A1").await;
-    assert_eq!(seen["status"], "disabled");
-    let etag = seen["etag"].as_str().expect("an etag").to_owned();
+    let registration = get(addr, "/api/v1/devices/lamp%3A1").await;
+    assert_eq!(registration["status"], "disabled");
+    let etag = registration["etag"].as_str().expect("an etag").to_owned();
     let stale = device(addr, &["update", "lamp:1", "--status", "enabled", "--etag", "999"]).await;
     assert!(stale.expect_err("a stale etag").advice.contains("read it again"));
     device(addr, &["update", "lamp:1", "--status", "enabled", "--etag", &etag])
@@ -108,7 +108,7 @@ async fn a_device_is_created_changed_listed_and_deleted() {
 
 #[actix_rt::test]
 async fn a_twin_is_patched_and_telemetry_read() {
-    let (_, addr) = edge();
+    let (_, addr) = start_server();
     device(addr, &["create", "d"]).await.expect("created");
     let patch = ["twin", "d", "--desired", r#"{"lit":true}"#, "--tags", r#"{"floor":3}"#];
     device(addr, &patch).await.expect("patched");
@@ -118,16 +118,16 @@ async fn a_twin_is_patched_and_telemetry_read() {
         (&json!({"lit": true}), &json!({"floor": 3}))
     );
     device(addr, &["twin", "d"]).await.expect("read");
-    let client = Client::new(vec![format!("http://{addr}")], TOKEN).expect("a client");
+    let client = ApiClient::new(vec![format!("http://{addr}")], TOKEN).expect("a client");
     let path = "/api/v1/devices/d/telemetry";
     let body = Some(("application/json", json!({"t": 20})));
-    let sent = Request {
+    let sent = ApiRequest {
         path,
         headers: vec![],
         body,
     };
-    let answer = client.send(reqwest::Method::POST, sent).await.expect("stored");
-    assert!(answer.receipt.is_some(), "an acknowledged write has a receipt");
+    let response = client.send(reqwest::Method::POST, sent).await.expect("stored");
+    assert!(response.receipt.is_some(), "an acknowledged write has a receipt");
     for output in ["table", "json"] {
         device(addr, &["telemetry", "d", "--limit", "1", "--output", output])
             .await
@@ -136,44 +136,44 @@ async fn a_twin_is_patched_and_telemetry_read() {
 }
 
 #[actix_rt::test]
-async fn unknown_is_not_failed() {
-    let (fake, addr) = edge();
-    fake.trouble(Trouble::Error(actors::ports::CallError::Unknown));
+async fn unknown_outcome_is_distinct_from_failure() {
+    let (fake, addr) = start_server();
+    fake.inject_fault(InjectedCallFault::Error(actors::ports::CallError::Unknown));
     let unknown = device(addr, &["create", "d"]).await.expect_err("no answer");
     assert_eq!(unknown.exit, Exit::Unavailable);
     assert!(
-        unknown.what.contains("is unknown") && unknown.advice.contains("read it back"),
+        unknown.message.contains("is unknown") && unknown.advice.contains("read it back"),
         "{unknown}"
     );
     let what = "queue".to_owned();
-    fake.trouble(Trouble::Error(actors::ports::CallError::Overloaded { what }));
+    fake.inject_fault(InjectedCallFault::Error(actors::ports::CallError::Overloaded { what }));
     let refused = device(addr, &["create", "d"]).await.expect_err("refused");
     assert_eq!(refused.exit, Exit::Unavailable);
     assert!(refused.advice.contains("nothing was done"), "{refused}");
 }
 
 #[actix_rt::test]
-async fn a_node_that_does_not_answer_is_passed_over() {
-    let (_, addr) = edge();
+async fn unreachable_node_is_skipped() {
+    let (_, addr) = start_server();
     let closed = std::net::TcpListener::bind("127.0.0.1:0")
         .and_then(|l| l.local_addr())
         .expect("a port");
     let bases = vec![format!("http://{closed}"), format!("http://{addr}/")];
-    let client = Client::new(bases, TOKEN).expect("a client");
+    let client = ApiClient::new(bases, TOKEN).expect("a client");
     client.get("/api/v1/cluster").await.expect("the second answers");
-    let wrong = Client::new(vec![format!("http://{addr}")], "another-token").expect("a client");
+    let wrong = ApiClient::new(vec![format!("http://{addr}")], "another-token").expect("a client");
     let refused = wrong.get("/api/v1/cluster").await.map(|_| ()).expect_err("refused");
     assert!(refused.advice.contains("--token"), "{refused}");
 }
 
 /// What `cluster up`, `status` and `drain` read of the HTTP API is what the HTTP API says.
 #[actix_rt::test]
-async fn the_view_of_a_node_reads_what_it_says() {
-    let (_, addr) = edge();
-    let view: cluster::View = serde_json::from_value(get(addr, "/api/v1/cluster").await).expect("a view");
+async fn cluster_response_parses() {
+    let (_, addr) = start_server();
+    let view: cluster::ClusterResponse = serde_json::from_value(get(addr, "/api/v1/cluster").await).expect("a view");
     assert!(!view.nodes.is_empty() && view.nodes.iter().all(|node| !node.state.is_empty()));
     assert!(view.catalog.is_some());
-    assert_eq!(cluster::led_shards(&view), usize::from(fake::SHARDS));
+    assert_eq!(cluster::shards_with_leader(&view), usize::from(fake::SHARDS));
 }
 
 /// A node is silent about the variables of commands; one that is missing there would be taken for a mistake.
@@ -192,27 +192,29 @@ fn a_node_knows_every_variable_of_the_command_line() {
 
 /// As a file of variables, a clipboard or `$(cat FILE)` hands it over.
 #[actix_rt::test]
-async fn a_token_works_with_what_was_copied_around_it() {
-    let (_, addr) = edge();
+async fn token_is_trimmed_before_use() {
+    let (_, addr) = start_server();
     let url = format!("http://{addr}");
-    let ask = |token: String| {
+    let list_devices = |token: String| {
         let line = ["holdfast", "device", "list", "--url", &url, "--token", &token];
         let cli = Cli::try_parse_from(line).expect("a good command line");
         async move {
             match cli.command {
-                Command::Device(command) => device::run(command, cli.output).await,
+                CliCommand::Device(command) => device::run(command, cli.output).await,
                 other => panic!("not a device command: {other:?}"),
             }
         }
     };
-    for around in ["T\n", "T\r", " T\r\n", "Bearer T", "\u{feff}T"] {
-        ask(around.replace('T', TOKEN)).await.expect(around);
+    for template in ["T\n", "T\r", " T\r\n", "Bearer T", "\u{feff}T"] {
+        list_devices(template.replace('T', TOKEN)).await.expect(template);
     }
-    let broken = ask(TOKEN.replacen('-', "\n", 1)).await.expect_err("cannot be sent");
+    let broken = list_devices(TOKEN.replacen('-', "\n", 1))
+        .await
+        .expect_err("cannot be sent");
     assert!(
-        broken.why.contains("line break") && !broken.to_string().contains("of-the"),
+        broken.cause.contains("line break") && !broken.to_string().contains("of-the"),
         "{broken}"
     );
-    let quoted = ask(format!("\"{TOKEN}\"")).await.expect_err("another token");
-    assert!(quoted.why.contains("quotation mark"), "{quoted}");
+    let quoted = list_devices(format!("\"{TOKEN}\"")).await.expect_err("another token");
+    assert!(quoted.cause.contains("quotation mark"), "{quoted}");
 }

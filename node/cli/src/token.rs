@@ -2,25 +2,25 @@
 
 use actors::wire::duration;
 use clap::{Args, Subcommand, ValueEnum};
-use node_base::access::permission::Role;
+use node_base::access::permission::AccessRole;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::Request;
-use super::device::{client, Target, JSON};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
+use super::api::ApiRequest;
+use super::device::{client, ClusterTarget, JSON};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum TokenCommand {
+pub enum ApiTokenCommand {
     /// Create a token; it is shown once
     #[command(
         after_help = "Example:\n  holdfast token create --name dashboard --role auditor --dir /tmp/hf\n  holdfast token create --name ci --role developer --scope devices:read --scope telemetry:write --ttl 7d\n  holdfast token create --name acme --role owner --tenant acme --dir /tmp/hf"
     )]
-    Create(CreateArgs),
+    Create(CreateApiTokenArgs),
     /// List tokens, without their secrets
     #[command(after_help = "Example:\n  holdfast token list --dir /tmp/hf")]
-    List(ListArgs),
+    List(ListApiTokensArgs),
     /// Revoke a token
     #[command(after_help = "Example:\n  holdfast token revoke 0a1b2c3d4e5f --dir /tmp/hf")]
     Revoke(RevokeArgs),
@@ -40,7 +40,7 @@ pub enum RoleArg {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct CreateArgs {
+pub struct CreateApiTokenArgs {
     /// Name of the token, 1 to 64 characters
     #[arg(long, value_name = "TEXT")]
     name: String,
@@ -54,13 +54,13 @@ pub struct CreateArgs {
     #[arg(long, value_name = "TIME", default_value = "90d")]
     ttl: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct ListArgs {
+pub struct ListApiTokensArgs {
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -69,60 +69,60 @@ pub struct RevokeArgs {
     #[arg(value_name = "ID")]
     id: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 const PATH: &str = "/api/v1/tokens";
 
-pub async fn run(command: TokenCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: ApiTokenCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
-        TokenCommand::Create(args) => create(&args, output).await,
-        TokenCommand::List(args) => list(&args, output).await,
-        TokenCommand::Revoke(args) => {
-            let how = Revoking {
+        ApiTokenCommand::Create(args) => create(&args, output).await,
+        ApiTokenCommand::List(args) => list(&args, output).await,
+        ApiTokenCommand::Revoke(args) => {
+            let spec = RevocationSpec {
                 path: PATH,
                 list: "holdfast token list",
                 done: "is refused from now on",
             };
-            args.carry_out(&how, output).await
+            args.revoke(&spec, output).await
         }
     }
 }
 
-async fn create(args: &CreateArgs, output: Output) -> Result<(), Failure> {
-    let life = duration::parse(&args.ttl).map_err(|reason| {
-        Failure::new(Exit::Usage, format!("{:?} is no duration", args.ttl))
+async fn create(args: &CreateApiTokenArgs, output: OutputMode) -> Result<(), CliError> {
+    let lifetime = duration::parse(&args.ttl).map_err(|reason| {
+        CliError::new(Exit::Usage, format!("{:?} is no duration", args.ttl))
             .because(reason)
             .advise("write --ttl 90d")
     })?;
     let role = args.role.to_possible_value().expect("no role is hidden");
     let body = json!({
-        "name": args.name, "role": Role::stored_name(role.get_name()), "scopes": args.scopes, "ttl_secs": life.as_secs(),
+        "name": args.name, "role": AccessRole::stored_name(role.get_name()), "scopes": args.scopes, "ttl_secs": lifetime.as_secs(),
     });
-    let request = Request {
+    let request = ApiRequest {
         path: PATH,
         body: Some((JSON, body)),
-        ..Request::default()
+        ..ApiRequest::default()
     };
-    let made = client(&args.target)?.send(Method::POST, request).await?.body;
+    let created = client(&args.target)?.send(Method::POST, request).await?.body;
     match output {
-        Output::Json => output::json(&made),
-        Output::Table => {
-            output::line(&text(&made["token"]));
+        OutputMode::Json => output::json(&created),
+        OutputMode::Table => {
+            output::line(&text(&created["token"]));
             output::line(&format!(
                 "token {} ({}) is valid until {}; it cannot be shown again",
-                text(&made["id"]),
+                text(&created["id"]),
                 role.get_name(),
-                text(&made["expires_at"])
+                text(&created["expires_at"])
             ));
         }
     }
     Ok(())
 }
 
-async fn list(args: &ListArgs, output: Output) -> Result<(), Failure> {
+async fn list(args: &ListApiTokensArgs, output: OutputMode) -> Result<(), CliError> {
     let body = client(&args.target)?.get(PATH).await?.body;
-    if output == Output::Json {
+    if output == OutputMode::Json {
         output::json(&body);
         return Ok(());
     }
@@ -137,7 +137,7 @@ async fn list(args: &ListArgs, output: Output) -> Result<(), Failure> {
         };
         let columns = ["id", "name", "tenant"].map(|name| text(&item[name]));
         let role = text(&item["role"]);
-        let role = Role::parse(&role).map_or(role, |known| known.display_name().to_owned());
+        let role = AccessRole::parse(&role).map_or(role, |known| known.display_name().to_owned());
         let times = ["created_by", "expires_at", "state"].map(|name| text(&item[name]));
         [&columns[..], &[role, scopes], &times[..]].concat()
     };
@@ -149,7 +149,7 @@ async fn list(args: &ListArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Tokens of one kind, as far as they are taken back alike.
-pub(super) struct Revoking {
+pub(super) struct RevocationSpec {
     pub(super) path: &'static str,
     /// What shows the ids.
     pub(super) list: &'static str,
@@ -160,22 +160,22 @@ pub(super) struct Revoking {
 impl RevokeArgs {
     /// # Errors
     /// What went wrong, with its exit code.
-    pub(super) async fn carry_out(&self, how: &Revoking, output: Output) -> Result<(), Failure> {
+    pub(super) async fn revoke(&self, spec: &RevocationSpec, output: OutputMode) -> Result<(), CliError> {
         let id = &self.id;
-        let fine = !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric());
-        if !fine {
-            return Err(Failure::new(Exit::Usage, format!("{id:?} is no token id"))
-                .advise(format!("`{}` shows the ids", how.list)));
+        let is_valid = !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric());
+        if !is_valid {
+            return Err(CliError::new(Exit::Usage, format!("{id:?} is no token id"))
+                .advise(format!("`{}` shows the ids", spec.list)));
         }
-        let path = format!("{}/{id}", how.path);
-        let request = Request {
+        let path = format!("{}/{id}", spec.path);
+        let request = ApiRequest {
             path: &path,
-            ..Request::default()
+            ..ApiRequest::default()
         };
         client(&self.target)?.send(Method::DELETE, request).await?;
         match output {
-            Output::Json => output::json(&json!({ "revoked": id })),
-            Output::Table => output::line(&format!("token {id} {}", how.done)),
+            OutputMode::Json => output::json(&json!({ "revoked": id })),
+            OutputMode::Table => output::line(&format!("token {id} {}", spec.done)),
         }
         Ok(())
     }

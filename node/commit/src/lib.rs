@@ -15,16 +15,18 @@ const VARIABLE: &str = "HOLDFAST_COMMIT";
 /// The full hash as `Option<&'static str>`; `None`: nothing says it.
 #[proc_macro]
 pub fn commit(_: TokenStream) -> TokenStream {
-    let top = std::env::var_os("CARGO_MANIFEST_DIR").map(|node| Path::new(&node).join(".."));
-    let top = top.and_then(|top| top.canonicalize().ok()).unwrap_or_default();
-    let given = std::env::var(VARIABLE).ok().filter(|given| !given.trim().is_empty());
-    let (commit, sources) = match &given {
-        Some(given) => (hash(given), Vec::new()),
-        None => found(&top),
+    let root = std::env::var_os("CARGO_MANIFEST_DIR").map(|node| Path::new(&node).join(".."));
+    let root = root.and_then(|root| root.canonicalize().ok()).unwrap_or_default();
+    let explicit = std::env::var(VARIABLE)
+        .ok()
+        .filter(|explicit| !explicit.trim().is_empty());
+    let (commit, sources) = match &explicit {
+        Some(explicit) => (hash(explicit), Vec::new()),
+        None => detect(&root),
     };
-    if given.is_some() && commit.is_none() {
-        let why = format!("compile_error!(\"{VARIABLE} is no commit: give 7 to 64 hexadecimal digits\")");
-        return why.parse().expect("a macro's call");
+    if explicit.is_some() && commit.is_none() {
+        let error = format!("compile_error!(\"{VARIABLE} is no commit: give 7 to 64 hexadecimal digits\")");
+        return error.parse().expect("a macro's call");
     }
     // What is named here is compiled again when it changes; none of it gets into the program.
     let sources = sources.iter().filter_map(|source| source.to_str());
@@ -36,9 +38,9 @@ pub fn commit(_: TokenStream) -> TokenStream {
 }
 
 /// The commit that is checked out, or that an archive was made of; and the files that say so.
-fn found(top: &Path) -> (Option<String>, Vec<PathBuf>) {
-    let archived = top.join("node/commit/archived");
-    let Some(git) = repository(top) else {
+fn detect(root: &Path) -> (Option<String>, Vec<PathBuf>) {
+    let archived = root.join("node/commit/archived");
+    let Some(git) = repository(root) else {
         let commit = fs::read_to_string(&archived).ok().and_then(|text| hash(&text));
         return (commit, vec![archived]);
     };
@@ -52,13 +54,13 @@ fn found(top: &Path) -> (Option<String>, Vec<PathBuf>) {
 }
 
 /// The repository's directory, or that of a worktree.
-fn repository(top: &Path) -> Option<PathBuf> {
-    let git = top.join(".git");
+fn repository(root: &Path) -> Option<PathBuf> {
+    let git = root.join(".git");
     if git.is_dir() {
         return Some(git);
     }
     let text = fs::read_to_string(git).ok()?;
-    Some(top.join(text.strip_prefix("gitdir:")?.trim()))
+    Some(root.join(text.strip_prefix("gitdir:")?.trim()))
 }
 
 fn resolve(git: &Path, head: &str) -> Option<String> {
@@ -79,8 +81,8 @@ fn resolve(git: &Path, head: &str) -> Option<String> {
 
 fn hash(text: &str) -> Option<String> {
     let text = text.trim();
-    let fine = (7..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    fine.then(|| text.to_ascii_lowercase())
+    let is_valid = (7..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid.then(|| text.to_ascii_lowercase())
 }
 
 #[cfg(test)]
@@ -91,14 +93,14 @@ mod tests {
     const TWO: &str = "76543210fedcba9876543210fedcba9876543210";
 
     #[test]
-    fn the_commit_is_found_however_a_checkout_keeps_it() {
-        let top = std::env::temp_dir().join(format!("holdfast-commit-{}", std::process::id()));
+    fn commit_is_detected_in_every_checkout_layout() {
+        let root = std::env::temp_dir().join(format!("holdfast-commit-{}", std::process::id()));
         let put = |name: &str, text: &str| {
-            let file = top.join(name);
+            let file = root.join(name);
             fs::create_dir_all(file.parent().expect("a directory")).expect("made");
             fs::write(file, text).expect("written");
         };
-        let commit = || found(&top).0;
+        let commit = || detect(&root).0;
         put("node/commit/archived", "$Format:%H$\n");
         assert_eq!(commit(), None, "neither a repository nor an archive");
         put("node/commit/archived", &format!("{TWO}\n"));
@@ -116,9 +118,9 @@ mod tests {
         put("common/refs/heads/side", TWO);
         put("common/worktrees/side/HEAD", "ref: refs/heads/side\n");
         put("common/worktrees/side/commondir", "../..\n");
-        fs::remove_dir_all(top.join(".git")).expect("removed");
+        fs::remove_dir_all(root.join(".git")).expect("removed");
         put(".git", "gitdir: common/worktrees/side\n");
         assert_eq!(commit().as_deref(), Some(TWO), "a worktree");
-        fs::remove_dir_all(&top).expect("removed");
+        fs::remove_dir_all(&root).expect("removed");
     }
 }

@@ -2,23 +2,23 @@
 
 use actix_web::{web, HttpResponse};
 use actors::device::Command;
-use actors::expr::{Expr, Words};
+use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey};
 use actors::level::Level;
-use actors::rules::{AlarmState, RuleAsk, Severity};
-use cluster::api::{AlarmQuery, AlarmTold};
+use actors::rules::{AlarmState, RuleRequest, Severity};
+use cluster::api::{AlarmEntry, AlarmQuery};
 use node_base::clock::now;
 use node_base::jobs::amounts;
 use node_base::view::alarm::{AlarmItem, AlarmStep};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::{Body, JSON};
-use super::context::{params, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{params, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::query::bad_filter;
 use super::respond::{bad_param, limit};
-use super::series::moment;
+use super::series::parse_time;
 
 const LIMIT_DEFAULT: u32 = 100;
 /// How long somebody may want to hear nothing.
@@ -44,12 +44,12 @@ pub struct AlarmList {
 }
 
 impl AlarmView {
-    fn new(device: &DeviceId, told: &AlarmTold) -> Self {
+    fn new(device: &DeviceId, entry: &AlarmEntry) -> Self {
         Self {
-            id: format!("{}:{device}", told.rule),
+            id: format!("{}:{device}", entry.rule),
             device: device.to_string(),
-            alarm: AlarmItem::new(&told.rule, &told.alarm),
-            steps: told.alarm.steps.iter().map(AlarmStep::from).collect(),
+            alarm: AlarmItem::new(&entry.rule, &entry.alarm),
+            steps: entry.alarm.steps.iter().map(AlarmStep::from).collect(),
         }
     }
 }
@@ -79,7 +79,11 @@ pub struct AlarmParams {
     _timeout_ms: Option<String>,
 }
 
-fn named<T>(parameter: &str, text: Option<&str>, (all, name): (&[T], fn(T) -> &'static str)) -> Result<Vec<T>, Problem>
+fn parse_names<T>(
+    parameter: &str,
+    text: Option<&str>,
+    (all, name): (&[T], fn(T) -> &'static str),
+) -> Result<Vec<T>, HttpProblem>
 where
     T: Copy,
 {
@@ -97,9 +101,9 @@ where
 
 #[utoipa::path(get, path = "/api/v1/alarms", tag = "alarms", operation_id = "listAlarms", params(AlarmParams),
     responses((status = 200, description = "Alarms of the tenant's devices", body = AlarmList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: AlarmParams = params(&context.request)?;
-    let states = named("state", params.state.as_deref(), (&AlarmState::ALL, AlarmState::name))?;
+    let states = parse_names("state", params.state.as_deref(), (&AlarmState::ALL, AlarmState::name))?;
     let ended = states.contains(&AlarmState::Cleared);
     if ended && states.len() > 1 {
         let text = params.state.as_deref().unwrap_or_default();
@@ -109,29 +113,29 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
     let after =
         cursor.map(|text| DeviceId::parse(text).map_err(|_| bad_param("cursor", text, "`next` of the page before")));
     let condition = params.condition.as_deref().filter(|text| !text.trim().is_empty());
-    let condition = condition.map(|text| Expr::parse(text, Words::Device)).transpose();
+    let condition = condition.map(|text| Expr::parse(text, ExprDialect::Device)).transpose();
     let condition = condition.map_err(bad_filter)?;
     super::devices::check_level(&context, condition.as_ref().map(Expr::level))?;
-    let from = params.from.as_deref().map(|text| moment("from", text, now()));
+    let from = params.from.as_deref().map(|text| parse_time("from", text, now()));
     let query = AlarmQuery {
         tenant: context.tenant,
-        of: None,
+        device: None,
         after: after.transpose()?,
         limit: limit(params.limit.as_deref(), LIMIT_DEFAULT)?,
         ended,
         states,
-        severities: named("severity", params.severity.as_deref(), (&Severity::ALL, Severity::name))?,
+        severities: parse_names("severity", params.severity.as_deref(), (&Severity::ALL, Severity::name))?,
         rule: params.rule,
         since: from.transpose()?,
         filter: condition.map(|condition| condition.to_string()).unwrap_or_default(),
     };
-    context.page_room().await?;
-    let page = context.app.backend.alarms(query, context.left());
-    let page = context.finish(page, Ask::Read).await?;
+    context.reserve_page().await?;
+    let page = context.app.backend.alarms(query, context.remaining());
+    let page = context.finish(page, AccessKind::Read).await?;
     let items = page
         .devices
         .iter()
-        .flat_map(|of| of.alarms.iter().map(|told| AlarmView::new(&of.device, told)));
+        .flat_map(|of| of.alarms.iter().map(|entry| AlarmView::new(&of.device, entry)));
     Ok(HttpResponse::Ok().json(AlarmList {
         items: items.collect(),
         next: page.next.map(|id| id.to_string()),
@@ -139,22 +143,22 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
 }
 
 /// Rule and device of an alarm's id.
-fn of_id(context: &Context, id: &str) -> Result<(String, DeviceKey), Problem> {
+fn parse_id(context: &HttpRequestContext, id: &str) -> Result<(String, DeviceKey), HttpProblem> {
     let parts = id.split_once(':').filter(|(rule, _)| !rule.is_empty());
-    let (rule, device) = parts.ok_or_else(|| missing(id))?;
+    let (rule, device) = parts.ok_or_else(|| not_found(id))?;
     Ok((rule.to_owned(), context.device(device)?))
 }
 
-fn missing(id: &str) -> Problem {
+fn not_found(id: &str) -> HttpProblem {
     let detail = format!("there is no open alarm {id:?}; one is named by its rule and its device, as hot-pump:pump-7");
-    Problem::new(Kind::AlarmNotFound, detail)
+    HttpProblem::new(ProblemKind::AlarmNotFound, detail)
 }
 
-async fn find(context: &Context, id: &str) -> Result<AlarmView, Problem> {
-    let (rule, device) = of_id(context, id)?;
+async fn find(context: &HttpRequestContext, id: &str) -> Result<AlarmView, HttpProblem> {
+    let (rule, device) = parse_id(context, id)?;
     let query = AlarmQuery {
         tenant: context.tenant,
-        of: Some(device.device.clone()),
+        device: Some(device.device.clone()),
         after: None,
         limit: 1,
         ended: false,
@@ -164,18 +168,19 @@ async fn find(context: &Context, id: &str) -> Result<AlarmView, Problem> {
         since: None,
         filter: String::new(),
     };
-    let page = context.app.backend.alarms(query, context.left());
-    let page = context.finish(page, Ask::Read).await?;
-    let told = page.devices.first().and_then(|of| of.alarms.first());
-    told.map(|told| AlarmView::new(&device.device, told))
-        .ok_or_else(|| missing(id))
+    let page = context.app.backend.alarms(query, context.remaining());
+    let page = context.finish(page, AccessKind::Read).await?;
+    let entry = page.devices.first().and_then(|of| of.alarms.first());
+    entry
+        .map(|entry| AlarmView::new(&device.device, entry))
+        .ok_or_else(|| not_found(id))
 }
 
 #[utoipa::path(get, path = "/api/v1/alarms/{id}", tag = "alarms", operation_id = "getAlarm",
     params(("id" = String, Path, description = "Rule and device, as `hot-pump:pump-7`")),
     responses((status = 200, description = "The open alarm", body = AlarmView),
         (status = 404, description = "There is none")))]
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     Ok(HttpResponse::Ok().json(find(&context, &id).await?))
 }
 
@@ -199,15 +204,21 @@ pub struct SnoozeBody {
     params(("id" = String, Path, description = "Rule and device, as `hot-pump:pump-7`")), request_body = Option<AcknowledgeBody>,
     responses((status = 204, description = "Somebody has seen it. One whose condition is over has ended"),
         (status = 404, description = "There is none")))]
-pub async fn acknowledge(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let given: AcknowledgeBody = match body.bytes.is_empty() {
+pub async fn acknowledge(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let input: AcknowledgeBody = match body.bytes.is_empty() {
         true => AcknowledgeBody::default(),
         false => body.object(&[JSON])?,
     };
-    let (rule, device) = of_id(&context, &id)?;
-    let (by, note) = (who(&context), given.note);
-    let ask = RuleAsk::Acknowledge { rule, by, note };
-    context.call(&device, Command::Rules(ask), Ask::Write).await?;
+    let (rule, device) = parse_id(&context, &id)?;
+    let (by, note) = (caller_name(&context), input.note);
+    let request = RuleRequest::Acknowledge { rule, by, note };
+    context
+        .call(&device, Command::Rules(request), AccessKind::Write)
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -215,27 +226,36 @@ pub async fn acknowledge(context: Context, id: web::Path<String>, body: Body) ->
     params(("id" = String, Path, description = "Rule and device, as `hot-pump:pump-7`")), request_body = SnoozeBody,
     responses((status = 204, description = "Nobody hears of it until then; if it is still there, they do again"),
         (status = 404, description = "There is none")))]
-pub async fn snooze(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let given: SnoozeBody = body.object(&[JSON])?;
+pub async fn snooze(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let input: SnoozeBody = body.object(&[JSON])?;
     let now = now();
-    let until = match given.until.trim() {
+    let until = match input.until.trim() {
         "0" => now,
         text => match actors::wire::duration::parse(text) {
-            Ok(lasts) => now.plus_millis(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX)),
-            Err(_) => amounts::until(text, now).map_err(|reason| Problem::new(Kind::InvalidBody, reason))?,
+            Ok(length) => now.plus_millis(u64::try_from(length.as_millis()).unwrap_or(u64::MAX)),
+            Err(_) => amounts::until(text, now).map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, reason))?,
         },
     };
     if until > now.plus_millis(SNOOZE_MS_MAX) {
-        return Err(Problem::new(Kind::InvalidBody, "until: at most 30 days are allowed"));
+        return Err(HttpProblem::new(
+            ProblemKind::InvalidBody,
+            "until: at most 30 days are allowed",
+        ));
     }
-    let (rule, device) = of_id(&context, &id)?;
-    let ask = RuleAsk::Snooze {
+    let (rule, device) = parse_id(&context, &id)?;
+    let request = RuleRequest::Snooze {
         rule,
         until,
-        by: who(&context),
-        note: given.note,
+        by: caller_name(&context),
+        note: input.note,
     };
-    context.call(&device, Command::Rules(ask), Ask::Write).await?;
+    context
+        .call(&device, Command::Rules(request), AccessKind::Write)
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -244,26 +264,32 @@ pub async fn snooze(context: Context, id: web::Path<String>, body: Body) -> Resu
     responses((status = 204, description = "The alarm has ended: destinations are notified and `after` runs. If the condition persists, the rule raises a new alarm"),
         (status = 404, description = "There is no such open alarm"),
         (status = 409, description = "An upgrade of the cluster is not finished")))]
-pub async fn clear(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let given: AcknowledgeBody = match body.bytes.is_empty() {
+pub async fn clear(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let input: AcknowledgeBody = match body.bytes.is_empty() {
         true => AcknowledgeBody::default(),
         false => body.object(&[JSON])?,
     };
-    let (rule, device) = of_id(&context, &id)?;
+    let (rule, device) = parse_id(&context, &id)?;
     if context.app.backend.level() < Level::ALARM_EDITS {
         let detail = "clearing an alarm needs every node to be upgraded; finish the upgrade with `holdfast cluster \
                       upgrade --finish`";
-        return Err(Problem::new(Kind::ClusterConflict, detail));
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
-    let (by, note) = (who(&context), given.note);
-    let ask = RuleAsk::Clear { rule, by, note };
-    context.call(&device, Command::Rules(ask), Ask::Write).await?;
+    let (by, note) = (caller_name(&context), input.note);
+    let request = RuleRequest::Clear { rule, by, note };
+    context
+        .call(&device, Command::Rules(request), AccessKind::Write)
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
 /// What people call whoever asks.
-fn who(context: &Context) -> String {
-    let by = context.by();
+fn caller_name(context: &HttpRequestContext) -> String {
+    let by = context.actor();
     match by.name.is_empty() {
         true => by.who,
         false => by.name,

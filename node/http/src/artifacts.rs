@@ -18,25 +18,25 @@ use actix_web::{web, HttpRequest, HttpResponse, HttpResponseBuilder, ResponseErr
 use actors::id::{ImageId, TenantId};
 use actors::level::Level;
 use actors::time::Timestamp;
-use cluster::admin::{check_image_share, AdminAsk, ImageChanged};
-use cluster::catalog::images::{is_name, ImageRefusal};
+use cluster::admin::{check_image_share, AnyAdminRequest, ImageChanged};
+use cluster::catalog::images::{is_valid_name, ImageRefusal};
 use cluster::catalog::{Image, ImageChange};
-use cluster::images::{NotTaken, Upload};
+use cluster::images::{ImageUpload, ImageUploadError};
 use cluster::quota::ShareExceeded;
-use cluster::requests::images::HeldImages;
+use cluster::requests::images::ListStoredImages;
 use futures::StreamExt as _;
 use node_base::clock::now;
-use node_base::stamp;
-use node_images::{Download, Handout, Link, NotGiven};
+use node_base::rfc3339;
+use node_images::{DownloadError, ImageDownload, ImageServer, SignedImageLink};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::{Body, JSON};
-use super::context::{params, App, Context};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{params, HttpAppState, HttpRequestContext};
 use super::membership;
-use super::problem::{Ask, Kind, Problem};
-use super::room::Streamed;
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
+use super::response_budget::StreamedResponse;
 use super::worker::Encrypted;
 
 const BYTES: &str = "application/octet-stream";
@@ -91,25 +91,32 @@ pub struct AddParams {
         (status = 409, description = "There are as many images as there may be"),
         (status = 422, description = "The bytes have another digest"),
         (status = 507, description = "The disk of the node is nearly full")))]
-pub async fn add(context: Context, payload: web::Payload) -> Result<HttpResponse, Problem> {
-    let images = handout(&context.app)?;
+pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<HttpResponse, HttpProblem> {
+    let images = image_server(&context.app)?;
     if context.app.backend.level() < Level::IMAGES {
         let detail = "some nodes may be of a version that keeps no images: upgrade all of them, then run `holdfast \
                       cluster upgrade --finish`";
-        return Err(Problem::new(Kind::ClusterConflict, detail));
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     let AddParams { name, sha256, .. } = params(&context.request)?;
-    let wanted = sha256.map(|text| known_form(&text)).transpose()?;
+    let expected = sha256.map(|text| parse_digest(&text)).transpose()?;
     check_body(&context.request)?;
-    let announced = context.headers().get(CONTENT_LENGTH);
-    let announced = announced.and_then(|value| value.to_str().ok()?.parse().ok());
-    check_change(&context, images, (name.as_deref(), wanted, announced))?;
+    let content_length = context.headers().get(CONTENT_LENGTH);
+    let content_length = content_length.and_then(|value| value.to_str().ok()?.parse().ok());
+    check_change(&context, images, (name.as_deref(), expected, content_length))?;
     let _share = images.upload_permit(context.tenant).ok_or_else(|| {
         let exceeded = ShareExceeded("this node's concurrent uploads");
-        Problem::new(Kind::Overloaded, format!("{exceeded}; send it again in a moment"))
+        HttpProblem::new(
+            ProblemKind::Overloaded,
+            format!("{exceeded}; send it again in a moment"),
+        )
     })?;
-    let upload = images.store().begin(announced).await.map_err(not_taken)?;
-    let (id, size) = receive(&context, upload, payload, wanted).await?;
+    let upload = images
+        .store()
+        .start_upload(content_length)
+        .await
+        .map_err(upload_problem)?;
+    let (id, size) = receive(&context, upload, payload, expected).await?;
     let change = ImageChange::Add {
         tenant: context.tenant,
         id,
@@ -122,14 +129,20 @@ pub async fn add(context: Context, payload: web::Payload) -> Result<HttpResponse
         },
         bytes_max: images.bytes_max(),
     };
-    let ask = AdminAsk::ChangeImage(change);
-    let added = context.app.backend.admin(Some(context.by()), ask, ADD_DEADLINE);
-    let added = added.await.map_err(|error| Problem::of_call(error, Ask::Write))?;
-    let added = added.map_err(|denied| membership::problem(denied, Kind::ArtifactNotFound))?;
-    let ImageChanged { image, was_known } = added.try_into().map_err(|other| membership::odd(&other))?;
-    let patience = context.asked().unwrap_or_else(|| context.app.live.deadline());
-    let copies = spread(&context.app, id, patience).await;
-    let mut response = match was_known {
+    let request = AnyAdminRequest::ChangeImage(change);
+    let added = context.app.backend.admin(Some(context.actor()), request, ADD_DEADLINE);
+    let added = added
+        .await
+        .map_err(|error| HttpProblem::of_call(error, AccessKind::Write))?;
+    let added = added.map_err(|denied| membership::problem(denied, ProblemKind::ArtifactNotFound))?;
+    let ImageChanged { image, existed } = added
+        .try_into()
+        .map_err(|other| membership::unexpected_response(&other))?;
+    let timeout = context
+        .requested_timeout()
+        .unwrap_or_else(|| context.app.live.deadline());
+    let copies = wait_for_replication(&context.app, id, timeout).await;
+    let mut response = match existed {
         true => HttpResponse::Ok(),
         false => HttpResponse::Created(),
     };
@@ -138,13 +151,15 @@ pub async fn add(context: Context, payload: web::Payload) -> Result<HttpResponse
 
 /// Refuses, before all of it is sent, what the catalog would refuse afterwards.
 fn check_change(
-    context: &Context,
-    images: &Handout,
-    (name, wanted, announced): (Option<&str>, Option<ImageId>, Option<u64>),
-) -> Result<(), Problem> {
-    let (Some(id), Some(size)) = (wanted, announced) else {
-        let is_fine = name.is_none_or(is_name);
-        return is_fine.then_some(()).ok_or_else(|| bad_name(&ImageRefusal::Name));
+    context: &HttpRequestContext,
+    images: &ImageServer,
+    (name, expected, content_length): (Option<&str>, Option<ImageId>, Option<u64>),
+) -> Result<(), HttpProblem> {
+    let (Some(id), Some(size)) = (expected, content_length) else {
+        let is_valid = name.is_none_or(is_valid_name);
+        return is_valid
+            .then_some(())
+            .ok_or_else(|| bad_name(&ImageRefusal::InvalidName));
     };
     let change = ImageChange::Add {
         tenant: context.tenant,
@@ -157,86 +172,86 @@ fn check_change(
         },
         bytes_max: images.bytes_max(),
     };
-    images.images().judge(&change).map_err(|refusal| match refusal {
-        ImageRefusal::Name => bad_name(&refusal),
-        ImageRefusal::Size => Problem::new(Kind::TooLarge, format!("{refusal}; nothing was kept")),
-        refusal => Problem::new(Kind::ClusterConflict, format!("{refusal}; nothing was kept")),
+    images.images().validate(&change).map_err(|refusal| match refusal {
+        ImageRefusal::InvalidName => bad_name(&refusal),
+        ImageRefusal::InvalidSize => HttpProblem::new(ProblemKind::TooLarge, format!("{refusal}; nothing was kept")),
+        refusal => HttpProblem::new(ProblemKind::ClusterConflict, format!("{refusal}; nothing was kept")),
     })?;
     let tenants = context.app.backend.tenants().borrow().clone();
     check_image_share(&images.images(), &tenants, &change).map_err(|exceeded| {
-        Problem::new(
-            Kind::ClusterConflict,
+        HttpProblem::new(
+            ProblemKind::ClusterConflict,
             format!("{exceeded}; remove some; nothing was kept"),
         )
     })
 }
 
-fn bad_name(refusal: &ImageRefusal) -> Problem {
-    Problem::new(Kind::BadParameter, refusal.to_string()).with("parameter", "name")
+fn bad_name(refusal: &ImageRefusal) -> HttpProblem {
+    HttpProblem::new(ProblemKind::BadParameter, refusal.to_string()).with("parameter", "name")
 }
 
 /// Refuses what is not the image itself: it would be stored as it comes.
-fn check_body(request: &HttpRequest) -> Result<(), Problem> {
+fn check_body(request: &HttpRequest) -> Result<(), HttpProblem> {
     let header = |name| {
         let value = request.headers().get(name)?.to_str().ok()?;
         Some(value.to_ascii_lowercase())
     };
     if header(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
         let detail = "compressed bodies are not supported; send the image without Content-Encoding";
-        return Err(Problem::new(Kind::UnsupportedMediaType, detail));
+        return Err(HttpProblem::new(ProblemKind::UnsupportedMediaType, detail));
     }
     if header(CONTENT_TYPE).is_some_and(|kind| kind.starts_with("multipart/")) {
         let detail =
             "send the image itself as the body, and no form: with curl, --data-binary @FILE in the place of -F";
-        return Err(Problem::new(Kind::UnsupportedMediaType, detail));
+        return Err(HttpProblem::new(ProblemKind::UnsupportedMediaType, detail));
     }
     Ok(())
 }
 
 /// Writes the body to the disk as it comes.
 async fn receive(
-    context: &Context,
-    mut upload: Upload,
+    context: &HttpRequestContext,
+    mut upload: ImageUpload,
     mut payload: web::Payload,
-    wanted: Option<ImageId>,
-) -> Result<(ImageId, u64), Problem> {
-    let patience = context.app.config.request_timeout;
+    expected: Option<ImageId>,
+) -> Result<(ImageId, u64), HttpProblem> {
+    let timeout = context.app.config.request_timeout;
     loop {
-        let chunk = tokio::time::timeout(patience, payload.next()).await.map_err(|_| {
-            let detail = format!("nothing more of the image came for {patience:?}; nothing was kept");
-            Problem::new(Kind::RequestTimeout, detail)
+        let chunk = tokio::time::timeout(timeout, payload.next()).await.map_err(|_| {
+            let detail = format!("nothing more of the image came for {timeout:?}; nothing was kept");
+            HttpProblem::new(ProblemKind::RequestTimeout, detail)
         })?;
         let Some(chunk) = chunk else { break };
         let chunk = chunk.map_err(|error| {
-            Problem::new(
-                Kind::BadRequest,
+            HttpProblem::new(
+                ProblemKind::BadRequest,
                 format!("the image broke off: {error}; nothing was kept"),
             )
         })?;
-        upload.write(&chunk).await.map_err(not_taken)?;
+        upload.write(&chunk).await.map_err(upload_problem)?;
     }
-    upload.finish(wanted).await.map_err(not_taken)
+    upload.finish(expected).await.map_err(upload_problem)
 }
 
-fn not_taken(why: NotTaken) -> Problem {
-    let text = why.to_string();
-    let (kind, advice) = match why {
-        NotTaken::Busy => (Kind::Overloaded, "send it again in a moment"),
-        NotTaken::DiskFull => (Kind::DiskFull, "free some space, or remove images"),
-        NotTaken::TooLarge => (Kind::TooLarge, "send a smaller one"),
-        NotTaken::Empty => (Kind::InvalidBody, "send the image as the body"),
-        NotTaken::OtherDigest(_) => (Kind::OtherDigest, "send it again, or correct sha256"),
-        NotTaken::Absent => (Kind::NotReady, "ask another one"),
-        NotTaken::Disk(_) => (Kind::Internal, "see the node's log"),
+fn upload_problem(error: ImageUploadError) -> HttpProblem {
+    let text = error.to_string();
+    let (kind, advice) = match error {
+        ImageUploadError::Busy => (ProblemKind::Overloaded, "send it again in a moment"),
+        ImageUploadError::DiskFull => (ProblemKind::DiskFull, "free some space, or remove images"),
+        ImageUploadError::TooLarge => (ProblemKind::TooLarge, "send a smaller one"),
+        ImageUploadError::Empty => (ProblemKind::InvalidBody, "send the image as the body"),
+        ImageUploadError::DigestMismatch(_) => (ProblemKind::DigestMismatch, "send it again, or correct sha256"),
+        ImageUploadError::Quarantined => (ProblemKind::NotReady, "ask another one"),
+        ImageUploadError::Disk(_) => (ProblemKind::Internal, "see the node's log"),
     };
-    Problem::new(kind, format!("{text}; nothing was kept, {advice}"))
+    HttpProblem::new(kind, format!("{text}; nothing was kept, {advice}"))
 }
 
 #[utoipa::path(get, path = "/api/v1/artifacts", tag = "artifacts", operation_id = "listArtifacts",
     responses((status = 200, description = "All images of the tenant, the newest first", body = ArtifactList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
-    let images = handout(&context.app)?.images();
-    let mut own: Vec<(ImageId, &Image)> = images.of(context.tenant).collect();
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let images = image_server(&context.app)?.images();
+    let mut own: Vec<(ImageId, &Image)> = images.for_tenant(context.tenant).collect();
     own.sort_by_key(|(id, image)| (std::cmp::Reverse(image.added), *id));
     let copies = copies(&context.app, own.iter().map(|(id, _)| *id).collect()).await;
     let items = own.iter().map(|(id, image)| view(*id, image, &copies));
@@ -246,7 +261,7 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
 #[utoipa::path(get, path = "/api/v1/artifacts/{id}", tag = "artifacts", operation_id = "getArtifact",
     params(("id" = String, Path, description = "Its SHA-256, with or without `sha256:`")),
     responses((status = 200, description = "The image, and how many nodes have it", body = ArtifactView)))]
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (id, image) = known(&context, &id)?;
     let copies = copies(&context.app, vec![id]).await;
     Ok(HttpResponse::Ok().json(view(id, &image, &copies)))
@@ -256,10 +271,10 @@ pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse
     params(("id" = String, Path, description = "Its SHA-256, with or without `sha256:`")),
     responses((status = 204, description = "No device gets it any more; its room is free an hour later"),
         (status = 409, description = "A running job installs it")))]
-pub async fn remove(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn remove(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let change = ImageChange::Remove {
         tenant: context.tenant,
-        id: known_form(&id)?,
+        id: parse_digest(&id)?,
     };
     membership::admin(&context, change).await?;
     Ok(HttpResponse::NoContent().finish())
@@ -287,7 +302,11 @@ pub struct LinkView {
     params(("id" = String, Path, description = "Its SHA-256, with or without `sha256:`")),
     request_body(content = LinkBody, description = "May be empty"),
     responses((status = 200, description = "Whoever has the link gets the image until then", body = LinkView)))]
-pub async fn make_link(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn make_link(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let LinkBody { ttl_secs } = match body.bytes.is_empty() {
         true => LinkBody::default(),
         false => body.object(&[JSON])?,
@@ -295,9 +314,9 @@ pub async fn make_link(context: Context, id: web::Path<String>, body: Body) -> R
     let secs = ttl_secs.unwrap_or(LINK_SECS);
     if !LINK_SECS_RANGE.contains(&secs) {
         let detail = format!("ttl_secs is {secs} and lies outside {LINK_SECS_RANGE:?}");
-        return Err(Problem::new(Kind::InvalidBody, detail).with("field", "ttl_secs"));
+        return Err(HttpProblem::new(ProblemKind::InvalidBody, detail).with("field", "ttl_secs"));
     }
-    let link = link(&context, known_form(&id)?, now().plus_millis(secs * 1_000))?;
+    let link = link(&context, parse_digest(&id)?, now().plus_millis(secs * 1_000))?;
     Ok(HttpResponse::Ok().json(link))
 }
 
@@ -305,20 +324,20 @@ pub async fn make_link(context: Context, id: web::Path<String>, body: Body) -> R
 ///
 /// # Errors
 /// The tenant has no such image.
-pub(super) fn link(context: &Context, id: ImageId, until: Timestamp) -> Result<LinkView, Problem> {
-    let images = handout(&context.app)?;
+pub(super) fn link(context: &HttpRequestContext, id: ImageId, until: Timestamp) -> Result<LinkView, HttpProblem> {
+    let images = image_server(&context.app)?;
     let image = images.images().get(context.tenant, id).cloned();
-    let image = image.ok_or_else(|| missing(&id.to_string()))?;
+    let image = image.ok_or_else(|| not_found(&id.to_string()))?;
     Ok(LinkView {
-        url: images.link(&asked_at(&context.request), (context.tenant, id), until),
+        url: images.link(&base_url(&context.request), (context.tenant, id), until),
         sha256: id.digits(),
         size: image.size,
-        until: stamp::text(until),
+        until: rfc3339::text(until),
     })
 }
 
 /// By which address the node was asked.
-pub(super) fn asked_at(request: &HttpRequest) -> String {
+pub(super) fn base_url(request: &HttpRequest) -> String {
     let info = request.connection_info();
     let encrypted = request.conn_data::<Encrypted>().is_some_and(|connection| connection.0);
     let scheme = if encrypted { "https" } else { info.scheme() };
@@ -341,38 +360,40 @@ pub struct LinkParams {
         (status = 206, description = "The part that `Range` names", content_type = "application/octet-stream", body = Vec<u8>),
         (status = 403, description = "The link has ended, or was changed"),
         (status = 416, description = "The image has no such bytes")))]
-pub async fn download(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let (app, images) = door(&request)?;
-    let (guard, id, size) = linked(&images, &request, &id)?;
-    if has_it(&request, id) {
-        return Ok(about(HttpResponse::NotModified(), id).finish());
+pub async fn download(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (app, images) = download_context(&request)?;
+    let (guard, id, size) = verify_link(&images, &request, &id)?;
+    if matches_etag(&request, id) {
+        return Ok(with_image_headers(HttpResponse::NotModified(), id).finish());
     }
     let (response, (from, to)) = match range(&request, id, size) {
         None => (HttpResponse::Ok(), (0, size)),
-        Some(None) => return Ok(no_such_bytes(size)),
+        Some(None) => return Ok(range_not_satisfiable(size)),
         Some(Some((from, last))) => {
             let mut response = HttpResponse::PartialContent();
             response.insert_header((CONTENT_RANGE, format!("bytes {from}-{last}/{size}")));
             (response, (from, last + 1))
         }
     };
-    let download = images.begin((guard.tenant, id, size), "http").map_err(not_given)?;
+    let download = images
+        .start_download((guard.tenant, id, size), "http")
+        .map_err(download_problem)?;
     let state = (app, download, guard, from);
-    let pieces = futures::stream::try_unfold(state, move |(app, download, mut guard, at)| async move {
+    let chunks = futures::stream::try_unfold(state, move |(app, download, mut guard, at)| async move {
         if at < to {
             guard.check(&app).map_err(io::Error::other)?;
         }
-        let piece = next_piece(&app, &download, at..to).await?;
-        let next = at + piece.len() as u64;
-        Ok::<_, io::Error>((!piece.is_empty()).then_some((piece, (app, download, guard, next))))
+        let chunk = next_chunk(&app, &download, at..to).await?;
+        let next = at + chunk.len() as u64;
+        Ok::<_, io::Error>((!chunk.is_empty()).then_some((chunk, (app, download, guard, next))))
     });
-    let mut response = about(response, id).body(SizedStream::new(to - from, Box::pin(pieces)));
-    response.extensions_mut().insert(Streamed);
+    let mut response = with_image_headers(response, id).body(SizedStream::new(to - from, Box::pin(chunks)));
+    response.extensions_mut().insert(StreamedResponse);
     Ok(response)
 }
 
 /// A device whose download breaks off goes on elsewhere, where it ended.
-async fn next_piece(app: &App, download: &Download, left: std::ops::Range<u64>) -> io::Result<Bytes> {
+async fn next_chunk(app: &HttpAppState, download: &ImageDownload, left: std::ops::Range<u64>) -> io::Result<Bytes> {
     if left.is_empty() {
         return Ok(Bytes::new());
     }
@@ -380,10 +401,10 @@ async fn next_piece(app: &App, download: &Download, left: std::ops::Range<u64>) 
         return Err(io::Error::other("the node stops"));
     }
     let bytes = usize::try_from(left.end - left.start).unwrap_or(usize::MAX);
-    let piece = download.piece(left.start, bytes).await?;
-    match piece.is_empty() {
+    let chunk = download.read_chunk(left.start, bytes).await?;
+    match chunk.is_empty() {
         true => Err(io::ErrorKind::UnexpectedEof.into()),
-        false => Ok(piece),
+        false => Ok(chunk),
     }
 }
 
@@ -391,18 +412,20 @@ async fn next_piece(app: &App, download: &Download, left: std::ops::Range<u64>) 
     params(("id" = String, Path, description = "64 hexadecimal digits"), LinkParams),
     responses((status = 200, description = "Size and digest of the image, without its bytes"),
         (status = 403, description = "The link has ended, or was changed")))]
-pub async fn look(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let (_, images) = door(&request)?;
-    let (_, id, size) = linked(&images, &request, &id)?;
+pub async fn look(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (_, images) = download_context(&request)?;
+    let (_, id, size) = verify_link(&images, &request, &id)?;
     let nothing = futures::stream::empty::<Result<Bytes, io::Error>>();
-    let mut response = about(HttpResponse::Ok(), id).body(SizedStream::new(size, nothing));
-    response.extensions_mut().insert(Streamed);
+    let mut response = with_image_headers(HttpResponse::Ok(), id).body(SizedStream::new(size, nothing));
+    response.extensions_mut().insert(StreamedResponse);
     Ok(response)
 }
 
-fn door(request: &HttpRequest) -> Result<(web::Data<App>, Arc<Handout>), Problem> {
-    let app = request.app_data::<web::Data<App>>().expect("the server registers it");
-    Ok((app.clone(), handout(app)?.clone()))
+fn download_context(request: &HttpRequest) -> Result<(web::Data<HttpAppState>, Arc<ImageServer>), HttpProblem> {
+    let app = request
+        .app_data::<web::Data<HttpAppState>>()
+        .expect("the server registers it");
+    Ok((app.clone(), image_server(app)?.clone()))
 }
 
 /// Revokes the link of a job that was stopped or has ended, also during a download.
@@ -414,37 +437,45 @@ struct LinkGuard {
 }
 
 impl LinkGuard {
-    fn check(&mut self, app: &App) -> Result<(), NotGiven> {
+    fn check(&mut self, app: &HttpAppState) -> Result<(), DownloadError> {
         let jobs = app.backend.jobs();
         if self.checked.replace(jobs.version) == Some(jobs.version) {
             return Ok(());
         }
         let revoked_by = jobs.link_revoked_by(self.tenant, &self.signature);
-        revoked_by.map_or(Ok(()), |job| Err(NotGiven::Revoked(job)))
+        revoked_by.map_or(Ok(()), |job| Err(DownloadError::Revoked(job)))
     }
 }
 
 /// The image that a link is valid for, and its size in bytes.
-fn linked(images: &Handout, request: &HttpRequest, id: &str) -> Result<(LinkGuard, ImageId, u64), Problem> {
-    let id = ImageId::parse(id).ok_or_else(|| not_given(NotGiven::Missing))?;
+fn verify_link(
+    images: &ImageServer,
+    request: &HttpRequest,
+    id: &str,
+) -> Result<(LinkGuard, ImageId, u64), HttpProblem> {
+    let id = ImageId::parse(id).ok_or_else(|| download_problem(DownloadError::NotFound))?;
     let LinkParams { until, sig } = params(request)?;
-    let link = Link {
+    let link = SignedImageLink {
         id,
         until: until.and_then(|text| text.parse().ok()).unwrap_or(0),
         signature: sig.unwrap_or_default(),
     };
-    let app = request.app_data::<web::Data<App>>().expect("the server registers it");
-    let (tenant, size) = images.judge(&link, now()).map_err(|refusal| match refusal {
+    let app = request
+        .app_data::<web::Data<HttpAppState>>()
+        .expect("the server registers it");
+    let (tenant, size) = images.verify_link(&link, now()).map_err(|refusal| match refusal {
         // The image may be newer than this node's catalog.
-        NotGiven::Missing | NotGiven::Changed if !app.backend.caught_up() => super::stale_catalog::not_current(),
-        refusal => not_given(refusal),
+        DownloadError::NotFound | DownloadError::InvalidSignature if !app.backend.caught_up() => {
+            super::stale_catalog::not_current()
+        }
+        refusal => download_problem(refusal),
     })?;
     let mut guard = LinkGuard {
         tenant,
         signature: link.signature,
         checked: None,
     };
-    guard.check(app).map_err(not_given)?;
+    guard.check(app).map_err(download_problem)?;
     Ok((guard, id, size))
 }
 
@@ -452,7 +483,7 @@ fn etag(id: ImageId) -> String {
     format!("\"{}\"", id.digits())
 }
 
-fn about(mut response: HttpResponseBuilder, id: ImageId) -> HttpResponseBuilder {
+fn with_image_headers(mut response: HttpResponseBuilder, id: ImageId) -> HttpResponseBuilder {
     response
         .insert_header((ETAG, etag(id)))
         .insert_header((ACCEPT_RANGES, "bytes"))
@@ -461,7 +492,7 @@ fn about(mut response: HttpResponseBuilder, id: ImageId) -> HttpResponseBuilder 
     response
 }
 
-fn has_it(request: &HttpRequest, id: ImageId) -> bool {
+fn matches_etag(request: &HttpRequest, id: ImageId) -> bool {
     let known = request.headers().get_all(IF_NONE_MATCH);
     let mut known = known
         .filter_map(|value| value.to_str().ok())
@@ -487,78 +518,91 @@ fn range(request: &HttpRequest, id: ImageId, size: u64) -> Option<Option<(u64, u
     }
 }
 
-fn no_such_bytes(size: u64) -> HttpResponse {
+fn range_not_satisfiable(size: u64) -> HttpResponse {
     let detail = format!("the image has {size} bytes, and the range begins behind them");
-    let mut response = Problem::new(Kind::RangeNotSatisfiable, detail).error_response();
+    let mut response = HttpProblem::new(ProblemKind::RangeNotSatisfiable, detail).error_response();
     let all = HeaderValue::from_str(&format!("bytes */{size}")).expect("digits");
     response.headers_mut().insert(CONTENT_RANGE, all);
     response
 }
 
-fn not_given(why: NotGiven) -> Problem {
-    let kind = match &why {
-        NotGiven::Changed | NotGiven::Ended(_) | NotGiven::Revoked(_) | NotGiven::Withdrawn => Kind::LinkRefused,
-        NotGiven::Missing => Kind::ArtifactNotFound,
-        NotGiven::Absent | NotGiven::Unavailable | NotGiven::OrderUnknown => Kind::NotReady,
-        NotGiven::Busy => Kind::Overloaded,
-        NotGiven::Invalid(_) => Kind::BadParameter,
-        NotGiven::Unreadable => Kind::Internal,
+fn download_problem(error: DownloadError) -> HttpProblem {
+    let kind = match &error {
+        DownloadError::InvalidSignature
+        | DownloadError::Expired(_)
+        | DownloadError::Revoked(_)
+        | DownloadError::Withdrawn => ProblemKind::LinkRefused,
+        DownloadError::NotFound => ProblemKind::ArtifactNotFound,
+        DownloadError::NotFetchedYet | DownloadError::Unavailable | DownloadError::OrderUnknown => {
+            ProblemKind::NotReady
+        }
+        DownloadError::Busy => ProblemKind::Overloaded,
+        DownloadError::Invalid(_) => ProblemKind::BadParameter,
+        DownloadError::Unreadable => ProblemKind::Internal,
     };
-    Problem::new(kind, why.to_string())
+    HttpProblem::new(kind, error.to_string())
 }
 
-fn handout(app: &App) -> Result<&Arc<Handout>, Problem> {
+fn image_server(app: &HttpAppState) -> Result<&Arc<ImageServer>, HttpProblem> {
     let images = app.config.images.as_ref();
-    images.ok_or_else(|| Problem::new(Kind::NotReady, "this node takes part in nothing; ask another one"))
-}
-
-fn known_form(text: &str) -> Result<ImageId, Problem> {
-    ImageId::parse(text).ok_or_else(|| {
-        let detail =
-            format!("{text:?} is no digest of an image: it has 64 hexadecimal digits, perhaps behind `sha256:`");
-        Problem::new(Kind::BadParameter, detail)
+    images.ok_or_else(|| {
+        HttpProblem::new(
+            ProblemKind::NotReady,
+            "this node takes part in nothing; ask another one",
+        )
     })
 }
 
-fn known(context: &Context, text: &str) -> Result<(ImageId, Image), Problem> {
-    let id = known_form(text)?;
-    let images = handout(&context.app)?.images();
-    let image = images.get(context.tenant, id).ok_or_else(|| missing(text))?;
+fn parse_digest(text: &str) -> Result<ImageId, HttpProblem> {
+    ImageId::parse(text).ok_or_else(|| {
+        let detail =
+            format!("{text:?} is no digest of an image: it has 64 hexadecimal digits, perhaps behind `sha256:`");
+        HttpProblem::new(ProblemKind::BadParameter, detail)
+    })
+}
+
+fn known(context: &HttpRequestContext, text: &str) -> Result<(ImageId, Image), HttpProblem> {
+    let id = parse_digest(text)?;
+    let images = image_server(&context.app)?.images();
+    let image = images.get(context.tenant, id).ok_or_else(|| not_found(text))?;
     Ok((id, image.clone()))
 }
 
-fn missing(id: &str) -> Problem {
+fn not_found(id: &str) -> HttpProblem {
     let detail = format!("there is no image {id}; `holdfast artifact list` shows them");
-    Problem::new(Kind::ArtifactNotFound, detail)
+    HttpProblem::new(ProblemKind::ArtifactNotFound, detail)
 }
 
 /// How many nodes have which images, and how many there are.
-struct Copies {
+struct ImageReplication {
     of: BTreeMap<ImageId, usize>,
     nodes: usize,
 }
 
 /// A node that does not answer has none.
-async fn copies(app: &App, ids: Vec<ImageId>) -> Copies {
+async fn copies(app: &HttpAppState, ids: Vec<ImageId>) -> ImageReplication {
     let catalog = app.backend.catalog();
     let nodes: Vec<_> = catalog.members().map(|(id, _)| id).collect();
     // Nodes of an older version do not know the question, and there are no images then.
-    let asked = if ids.is_empty() { &[][..] } else { &nodes };
-    let asks = asked.iter().map(|node| {
-        let ask = HeldImages(ids.clone());
-        app.backend.ask(*node, ask.into(), COPIES_DEADLINE)
+    let targets = if ids.is_empty() { &[][..] } else { &nodes };
+    let requests = targets.iter().map(|node| {
+        let request = ListStoredImages(ids.clone());
+        app.backend.ask(*node, request.into(), COPIES_DEADLINE)
     });
     let mut of = BTreeMap::new();
-    for told in futures::future::join_all(asks).await {
-        let held: Vec<ImageId> = told.ok().and_then(|told| told.try_into().ok()).unwrap_or_default();
-        held.into_iter().for_each(|id| *of.entry(id).or_default() += 1);
+    for response in futures::future::join_all(requests).await {
+        let stored: Vec<ImageId> = response
+            .ok()
+            .and_then(|response| response.try_into().ok())
+            .unwrap_or_default();
+        stored.into_iter().for_each(|id| *of.entry(id).or_default() += 1);
     }
-    Copies { of, nodes: nodes.len() }
+    ImageReplication { of, nodes: nodes.len() }
 }
 
 /// Waits until the greater half of the nodes has a new image, but no longer than `patience`.
-async fn spread(app: &App, id: ImageId, patience: Duration) -> Copies {
-    let until = Instant::now() + patience;
+async fn wait_for_replication(app: &HttpAppState, id: ImageId, timeout: Duration) -> ImageReplication {
+    let until = Instant::now() + timeout;
     loop {
         let copies = copies(app, vec![id]).await;
         let is_safe = copies.of.get(&id).is_some_and(|of| *of > copies.nodes / 2);
@@ -569,12 +613,12 @@ async fn spread(app: &App, id: ImageId, patience: Duration) -> Copies {
     }
 }
 
-fn view(id: ImageId, image: &Image, copies: &Copies) -> ArtifactView {
+fn view(id: ImageId, image: &Image, copies: &ImageReplication) -> ArtifactView {
     ArtifactView {
         artifact: id.to_string(),
         name: image.name.clone(),
         size: image.size,
-        added_at: stamp::text(image.added),
+        added_at: rfc3339::text(image.added),
         added_by: image.added_by.clone(),
         copies: copies.of.get(&id).copied().unwrap_or(0),
         nodes: copies.nodes,

@@ -5,19 +5,22 @@ use actors::id::{NodeId, TenantId};
 use actors::wire::codec;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
-use cluster::audit::{AuditAsk, AuditTold, ChainId, Hash, Head, Kind as RecordKind, Place, Record, Search, CLUSTER};
+use cluster::audit::{
+    AuditChainHead, AuditCursor, AuditHash, AuditReadRequest, AuditReadResponse, AuditRecord,
+    AuditRecordKind as RecordKind, AuditSearch, ChainId, CLUSTER,
+};
 use cluster::catalog::token::hex;
 use node_base::clock::now;
-use node_base::stamp;
+use node_base::rfc3339;
 use node_base::view::audit::{ChainItem, ChainView};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
-use super::context::{params, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::context::{params, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit, number};
-use super::series::moment;
+use super::series::parse_time;
 
 const LIMIT: u32 = 100;
 /// Longest cursor we give out, with room.
@@ -77,7 +80,7 @@ pub struct ChainPage {
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct ListParams {
+pub struct AuditListParams {
     /// RFC 3339, milliseconds since 1970, or so long ago: `-24h`.
     since: Option<String>,
     /// Exclusive.
@@ -100,35 +103,37 @@ pub struct ListParams {
     _timeout_ms: Option<String>,
 }
 
-#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "listAudit", params(ListParams),
+#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "listAudit", params(AuditListParams),
     responses((status = 200, description = "Records of all chains in the order of their times", body = AuditList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
-    let params: ListParams = params(&context.request)?;
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let params: AuditListParams = params(&context.request)?;
     let search = search(&context, &params)?;
-    context.page_room().await?;
-    let call = context.app.backend.audit_search(search, context.left());
-    let found = context.finish(call, Ask::Read).await?;
+    context.reserve_page().await?;
+    let call = context.app.backend.audit_search(search, context.remaining());
+    let found = context.finish(call, AccessKind::Read).await?;
     let items = found.records.into_iter();
     Ok(HttpResponse::Ok().json(AuditList {
         items: items.map(|(chain, record, hash)| view(chain, record, &hash)).collect(),
-        next: found.next.map(|place| write_cursor(&place)),
+        next: found.next.map(|position| write_cursor(&position)),
     }))
 }
 
-fn search(context: &Context, params: &ListParams) -> Result<Search, Problem> {
-    let time = |name: &str, text: &Option<String>| text.as_deref().map(|text| moment(name, text, now())).transpose();
+fn search(context: &HttpRequestContext, params: &AuditListParams) -> Result<AuditSearch, HttpProblem> {
+    let time =
+        |name: &str, text: &Option<String>| text.as_deref().map(|text| parse_time(name, text, now())).transpose();
     let kind = params
         .kind
         .as_deref()
         .map(|text| RecordKind::parse(text).ok_or_else(|| bad_param("kind", text, "changed, read or refused")));
     let after = params.cursor.as_deref().map(|text| {
-        read_cursor(text).ok_or_else(|| Problem::new(Kind::BadCursor, "the cursor is none that was given out here"))
+        read_cursor(text)
+            .ok_or_else(|| HttpProblem::new(ProblemKind::BadCursor, "the cursor is none that was given out here"))
     });
     let object = match &params.device {
         Some(id) => format!("device {}", context.device(id)?.device),
         None => params.object.clone().unwrap_or_default(),
     };
-    Ok(Search {
+    Ok(AuditSearch {
         tenants: tenants(context),
         since: time("since", &params.since)?,
         until: time("until", &params.until)?,
@@ -143,8 +148,8 @@ fn search(context: &Context, params: &ListParams) -> Result<Search, Problem> {
 
 /// Whose chains are shown: of the tenant that is meant, and to the cluster's own tokens that name
 /// none those of all, and of the cluster.
-fn tenants(context: &Context) -> Vec<TenantId> {
-    match context.principal.chosen {
+fn tenants(context: &HttpRequestContext) -> Vec<TenantId> {
+    match context.principal.selected_tenant {
         Some(tenant) => vec![tenant],
         None => {
             let tenants = context.app.backend.tenants();
@@ -168,11 +173,14 @@ pub struct ChainsParams {
 
 #[utoipa::path(get, path = "/api/v1/audit/chains", tag = "audit", operation_id = "listAuditChains", params(ChainsParams),
     responses((status = 200, description = "Where each chain begins and ends; remember it, to know later that nothing was taken away", body = ChainList)))]
-pub async fn chains(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn chains(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: ChainsParams = params(&context.request)?;
     let node = node(params.node.as_deref())?;
-    let call = context.app.backend.audit_heads(tenants(&context), node, context.left());
-    let heads = context.finish(call, Ask::Read).await?;
+    let call = context
+        .app
+        .backend
+        .audit_heads(tenants(&context), node, context.remaining());
+    let heads = context.finish(call, AccessKind::Read).await?;
     let chains = heads.iter().map(|(chain, head)| head_view(*chain, head)).collect();
     Ok(HttpResponse::Ok().json(ChainList { chains }))
 }
@@ -196,33 +204,33 @@ pub struct ChainParams {
     params(("chain" = String, Path, description = "As the list of chains names it"), ChainParams),
     responses((status = 200, description = "Its records as they are hashed, each with the hash before it", body = ChainPage),
         (status = 404, description = "There is no such chain, or it is another tenant's")))]
-pub async fn chain(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn chain(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let params: ChainParams = params(&context.request)?;
     let missing = || {
-        Problem::new(
-            Kind::NotFound,
+        HttpProblem::new(
+            ProblemKind::NotFound,
             format!("there is no chain {name}; see /api/v1/audit/chains"),
         )
     };
     let chain: ChainId = name.parse().map_err(|_| missing())?;
     let shards = context.app.shard_count().await;
-    let there = chain.shard == actors::id::ShardId::CATALOG || usize::from(chain.shard.0) < shards;
-    if !there || !tenants(&context).contains(&chain.tenant) {
+    let exists = chain.shard == actors::id::ShardId::CATALOG || usize::from(chain.shard.0) < shards;
+    if !exists || !tenants(&context).contains(&chain.tenant) {
         return Err(missing());
     }
-    let ask = AuditAsk::Page {
+    let request = AuditReadRequest::Page {
         chain,
         after: number("after", params.after.as_deref())?.unwrap_or(0),
         limit: limit(params.limit.as_deref(), LIMIT)?,
     };
-    context.page_room().await?;
+    context.reserve_page().await?;
     let call = context
         .app
         .backend
-        .audit(ask, node(params.node.as_deref())?, context.left());
-    let AuditTold::Page(page) = context.finish(call, Ask::Read).await? else {
-        return Err(Problem::new(
-            Kind::Internal,
+        .audit(request, node(params.node.as_deref())?, context.remaining());
+    let AuditReadResponse::Page(page) = context.finish(call, AccessKind::Read).await? else {
+        return Err(HttpProblem::new(
+            ProblemKind::Internal,
             "the log gave an answer of another kind; report it",
         ));
     };
@@ -255,7 +263,7 @@ pub async fn chain(context: Context, name: web::Path<String>) -> Result<HttpResp
     }))
 }
 
-fn head_view(chain: ChainId, head: &Head) -> ChainView {
+fn head_view(chain: ChainId, head: &AuditChainHead) -> ChainView {
     ChainView {
         chain: chain.to_string(),
         first: head.first,
@@ -265,12 +273,12 @@ fn head_view(chain: ChainId, head: &Head) -> ChainView {
     }
 }
 
-fn view(chain: ChainId, record: Record, hash: &Hash) -> RecordView {
+fn view(chain: ChainId, record: AuditRecord, hash: &AuditHash) -> RecordView {
     let value = |text: String| RawValue::from_string(text).ok();
     RecordView {
         chain: chain.to_string(),
         seq: record.seq,
-        at: stamp::text(record.at),
+        at: rfc3339::text(record.at),
         kind: record.kind.name(),
         who: record.who,
         name: record.name,
@@ -281,21 +289,21 @@ fn view(chain: ChainId, record: Record, hash: &Hash) -> RecordView {
         before: value(record.before),
         after: value(record.after),
         count: record.count,
-        since: stamp::text(record.since),
-        until: stamp::text(record.until),
+        since: rfc3339::text(record.since),
+        until: rfc3339::text(record.until),
         hash: hex(hash),
     }
 }
 
-fn node(text: Option<&str>) -> Result<Option<NodeId>, Problem> {
+fn node(text: Option<&str>) -> Result<Option<NodeId>, HttpProblem> {
     number("node", text)
 }
 
-fn write_cursor(place: &Place) -> String {
-    URL_SAFE_NO_PAD.encode(codec::seal(place))
+fn write_cursor(position: &AuditCursor) -> String {
+    URL_SAFE_NO_PAD.encode(codec::seal(position))
 }
 
-fn read_cursor(text: &str) -> Option<Place> {
+fn read_cursor(text: &str) -> Option<AuditCursor> {
     if text.len() > CURSOR_BYTES_MAX {
         return None;
     }
@@ -308,15 +316,15 @@ mod tests {
     use actors::time::Timestamp;
 
     #[test]
-    fn a_cursor_is_read_back_and_nothing_else_is_one() {
-        let place = Place {
+    fn cursor_round_trips_and_invalid_cursors_fail() {
+        let position = AuditCursor {
             at: Timestamp(u64::MAX),
             chain: "4294967295-65534".parse().unwrap(),
             seq: u64::MAX,
         };
-        let text = write_cursor(&place);
+        let text = write_cursor(&position);
         assert!(text.len() <= CURSOR_BYTES_MAX);
-        assert_eq!(read_cursor(&text), Some(place));
+        assert_eq!(read_cursor(&text), Some(position));
         for bad in ["", "x", &text[1..], &"a".repeat(200)] {
             assert_eq!(read_cursor(bad), None);
         }

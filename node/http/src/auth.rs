@@ -5,8 +5,8 @@
 //!
 //! Three kinds of tokens: the one of the configuration, which is an owner's and begins it all; API
 //! tokens, of which the catalog keeps hashes; join tokens, good for one path and judged elsewhere. And
-//! beside them the signatures of shared access policies ([`signed`]), and of devices that send their own
-//! telemetry ([`own`]).
+//! beside them the signatures of shared access policies ([`sas_auth`]), and of devices that send their own
+//! telemetry ([`device_auth`]).
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -21,31 +21,31 @@ use actix_web::middleware::Next;
 use actix_web::{web, Error, HttpMessage as _, ResponseError as _};
 use actors::id::{DeviceId, TenantId};
 use actors::time::Timestamp;
-use cluster::catalog::access::{self, Access};
+use cluster::catalog::access::{self, AccessControl};
 use cluster::catalog::Tenants;
-use node_base::access::permission::{Permission, Permissions, Role};
-use node_base::access::{of_token, BadToken};
+use node_base::access::permission::{AccessRole, Permission, Permissions};
+use node_base::access::{verify_token, InvalidApiToken};
 use node_base::clock::now;
-use node_base::identity::policy::Vouched;
+use node_base::identity::policy::VerifiedPolicyKey;
 use node_base::identity::sas;
 use node_base::view::TENANT_HEADER;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::connection_share::share_exceeded;
-use super::context::{App, Arrived};
-use super::problem::{Kind, Problem};
-use super::{own, session, signed, stale_catalog};
+use super::context::{ArrivalTime, HttpAppState};
+use super::problem::{HttpProblem, ProblemKind};
+use super::{device_auth, sas_auth, session, stale_catalog};
 
 /// What a route asks of whoever comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum AuthRequirement {
     /// Nothing.
     Nothing,
     /// Of other machines any valid token, of this one nothing.
-    AnyElsewhere,
+    AnyTokenIfRemote,
     /// Of other machines a token with this permission, of this one nothing.
-    Elsewhere(Permission),
+    TokenIfRemote(Permission),
     /// A token with this permission.
     Token(Permission),
 }
@@ -56,13 +56,13 @@ pub struct Principal {
     /// Whose devices the request is about.
     pub tenant: TenantId,
     /// … if that was said: by the token, which is good for no other, or by who has one of the cluster's.
-    pub chosen: Option<TenantId>,
-    pub who: Who,
+    pub selected_tenant: Option<TenantId>,
+    pub caller: Caller,
     pub permissions: Permissions,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum Caller {
     /// Has the token of the configuration.
     Config,
     /// Has the API token of this id; `of`: the only tenant it is good for.
@@ -76,7 +76,7 @@ pub enum Who {
     /// Has a key of this shared access policy of the tenant.
     Policy {
         of: TenantId,
-        vouched: Vouched,
+        vouched: VerifiedPolicyKey,
         expires: Timestamp,
     },
     /// Is this device of the tenant, by a key of its own.
@@ -87,23 +87,23 @@ pub enum Who {
     },
 }
 
-impl Who {
+impl Caller {
     /// The only tenant that they may ask about.
     pub(super) fn of(&self) -> Option<TenantId> {
         match self {
-            Who::Token { of, .. } => *of,
-            Who::Policy { of, .. } | Who::Device { of, .. } => Some(*of),
-            Who::Config | Who::Join => None,
+            Caller::Token { of, .. } => *of,
+            Caller::Policy { of, .. } | Caller::Device { of, .. } => Some(*of),
+            Caller::Config | Caller::Join => None,
         }
     }
 
     /// Whether what they proved themselves with still counts, but for its end. Of devices only their shard
     /// knows, and they get no answer that lasts.
-    fn is_known(&self, access: &Access) -> bool {
+    fn is_valid(&self, access: &AccessControl) -> bool {
         match self {
-            Who::Token { id, .. } => access.tokens.contains_key(id),
-            Who::Policy { of, vouched, .. } => vouched.lasts(access, *of),
-            Who::Config | Who::Join | Who::Device { .. } => true,
+            Caller::Token { id, .. } => access.tokens.contains_key(id),
+            Caller::Policy { of, vouched, .. } => vouched.is_valid(access, *of),
+            Caller::Config | Caller::Join | Caller::Device { .. } => true,
         }
     }
 }
@@ -122,15 +122,15 @@ pub async fn authenticate(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    request.extensions_mut().insert(Arrived(Instant::now()));
-    match identified(&request).await {
+    request.extensions_mut().insert(ArrivalTime(Instant::now()));
+    match identify(&request).await {
         Ok(principal) => {
             let app = request
-                .app_data::<web::Data<App>>()
+                .app_data::<web::Data<HttpAppState>>()
                 .expect("the server registers it")
                 .clone();
             // The cluster's own tokens are exempt, so that its operators can always reach it.
-            let tenant = principal.who.of();
+            let tenant = principal.caller.of();
             if !app.connections.charge(&request, tenant) {
                 return Ok(request.into_response(share_exceeded()));
             }
@@ -153,66 +153,74 @@ pub async fn authenticate(
 
 /// Stands before each handler: 403 unless whoever asks has what the route needs.
 pub async fn guard(
-    needs: Needs,
+    requirement: AuthRequirement,
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    match permit(needs, &request) {
+    match permit(requirement, &request) {
         Ok(()) => Ok(next.call(request).await?.map_into_boxed_body()),
         Err(problem) => Ok(request.into_response(problem.error_response())),
     }
 }
 
-fn permit(needs: Needs, request: &ServiceRequest) -> Result<(), Problem> {
-    let permission = match needs {
-        Needs::Nothing => return Ok(()),
-        Needs::AnyElsewhere | Needs::Elsewhere(_) if is_local(request.peer_addr()) => return Ok(()),
-        Needs::AnyElsewhere => return principal(request).map(drop),
-        Needs::Elsewhere(permission) | Needs::Token(permission) => permission,
+fn permit(requirement: AuthRequirement, request: &ServiceRequest) -> Result<(), HttpProblem> {
+    let permission = match requirement {
+        AuthRequirement::Nothing => return Ok(()),
+        AuthRequirement::AnyTokenIfRemote | AuthRequirement::TokenIfRemote(_) if is_local(request.peer_addr()) => {
+            return Ok(())
+        }
+        AuthRequirement::AnyTokenIfRemote => return principal(request).map(drop),
+        AuthRequirement::TokenIfRemote(permission) | AuthRequirement::Token(permission) => permission,
     };
     match request.extensions().get::<Principal>() {
-        Some(known) => has(known, permission),
-        None => has(&principal(request)?, permission),
+        Some(known) => require_permission(known, permission),
+        None => require_permission(&principal(request)?, permission),
     }
 }
 
 /// # Errors
 /// 403 that says what is missing.
-pub(super) fn has(principal: &Principal, permission: Permission) -> Result<(), Problem> {
+pub(super) fn require_permission(principal: &Principal, permission: Permission) -> Result<(), HttpProblem> {
     if principal.permissions.has(permission) {
         return Ok(());
     }
     Err(forbidden(principal, permission))
 }
 
-fn forbidden(principal: &Principal, permission: Permission) -> Problem {
-    let roles = Role::ALL.into_iter().filter(|role| role.permissions().has(permission));
-    let roles: Vec<&str> = roles.map(Role::display_name).collect();
-    let whose = match permission.is_of_tenants() {
+fn forbidden(principal: &Principal, permission: Permission) -> HttpProblem {
+    let roles = AccessRole::ALL
+        .into_iter()
+        .filter(|role| role.permissions().has(permission));
+    let roles: Vec<&str> = roles.map(AccessRole::display_name).collect();
+    let scope_hint = match permission.is_tenant_scoped() {
         true => "",
         false => " (of the cluster's own tokens: no tenant's has it)",
     };
     let detail = format!(
-        "this needs the permission {}, which the token does not have; roles with it: {}{whose}",
+        "this needs the permission {}, which the token does not have; roles with it: {}{scope_hint}",
         permission.name(),
         roles.join(", ")
     );
-    let problem = Problem::new(Kind::Forbidden, detail).with("permission", permission.name());
-    match &principal.who {
-        Who::Token { id, .. } => problem.with("token", id.as_str()),
-        Who::Policy { vouched, .. } => problem.with("policy", vouched.policy.as_str()),
-        Who::Device { id, .. } => problem.with("device", id.as_str()),
-        Who::Config | Who::Join => problem,
+    let problem = HttpProblem::new(ProblemKind::Forbidden, detail).with("permission", permission.name());
+    match &principal.caller {
+        Caller::Token { id, .. } => problem.with("token", id.as_str()),
+        Caller::Policy { vouched, .. } => problem.with("policy", vouched.policy.as_str()),
+        Caller::Device { id, .. } => problem.with("device", id.as_str()),
+        Caller::Config | Caller::Join => problem,
     }
 }
 
 /// Whoever has a valid token, devices included.
-async fn identified(request: &ServiceRequest) -> Result<Principal, Problem> {
-    let app = request.app_data::<web::Data<App>>().expect("the server registers it");
-    let Some(claim) = own::claim(request) else {
+async fn identify(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
+    let app = request
+        .app_data::<web::Data<HttpAppState>>()
+        .expect("the server registers it");
+    let Some(claim) = device_auth::claim(request) else {
         return match principal(request) {
             // The credential may have been created a moment ago, at another node.
-            Err(problem) if problem.kind == Kind::Unauthenticated && stale_catalog::has_catalog_credential(request) => {
+            Err(problem)
+                if problem.kind == ProblemKind::Unauthenticated && stale_catalog::has_catalog_credential(request) =>
+            {
                 match app.backend.caught_up() && app.backend.sync_catalog(SYNC_TIMEOUT).await {
                     true => principal(request),
                     false => Err(stale_catalog::not_current()),
@@ -221,66 +229,77 @@ async fn identified(request: &ServiceRequest) -> Result<Principal, Problem> {
             verdict => verdict,
         };
     };
-    let (who, permissions) = own::judge(app, request, claim).await?;
+    let (who, permissions) = device_auth::authenticate_device(app, request, claim).await?;
     known(app, request, who, permissions)
 }
 
 /// Of everybody but devices.
-fn principal(request: &ServiceRequest) -> Result<Principal, Problem> {
-    let app = request.app_data::<web::Data<App>>().expect("the server registers it");
+fn principal(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
+    let app = request
+        .app_data::<web::Data<HttpAppState>>()
+        .expect("the server registers it");
     let mut values = request.headers().get_all(AUTHORIZATION);
     let Some(value) = values.next() else {
-        let token = session::signed_in(app, request);
-        let token = token.ok_or_else(|| refused("no Authorization header came with the request"))?;
-        return holder(app, request, token.as_bytes());
+        let token = session::session_token(app, request);
+        let token = token.ok_or_else(|| unauthenticated("no Authorization header came with the request"))?;
+        return authenticate_token(app, request, token.as_bytes());
     };
     if values.next().is_some() {
-        return Err(refused("more than one Authorization header came with the request"));
+        return Err(unauthenticated(
+            "more than one Authorization header came with the request",
+        ));
     }
     if let Some(text) = value.to_str().ok().filter(|text| sas::is_token(text)) {
-        let (who, permissions) = signed::judge(app, request, text, now())?;
+        let (who, permissions) = sas_auth::authenticate(app, request, text, now())?;
         return known(app, request, who, permissions);
     }
-    let given =
-        bearer(value.as_bytes()).ok_or_else(|| refused("the Authorization header is not of the Bearer kind"))?;
-    if given.starts_with(JOIN_PREFIX) && request.path() == JOIN_PATH {
-        let text = String::from_utf8_lossy(given).into_owned();
+    let presented = bearer(value.as_bytes())
+        .ok_or_else(|| unauthenticated("the Authorization header is not of the Bearer kind"))?;
+    if presented.starts_with(JOIN_PREFIX) && request.path() == JOIN_PATH {
+        let text = String::from_utf8_lossy(presented).into_owned();
         request.extensions_mut().insert(JoinBearer(text));
         return Ok(Principal {
             tenant: TenantId::DEFAULT,
-            chosen: None,
-            who: Who::Join,
+            selected_tenant: None,
+            caller: Caller::Join,
             permissions: Permissions::of(&[Permission::ClusterWrite]),
         });
     }
-    let shown = session::shown(app, request, given)?;
-    holder(app, request, shown.as_deref().unwrap_or(given))
+    let shown = session::presented_token(app, request, presented)?;
+    authenticate_token(app, request, shown.as_deref().unwrap_or(presented))
 }
 
 /// Whoever has this token, which came with the request or stands in the cookie of a session.
-fn holder(app: &App, request: &ServiceRequest, given: &[u8]) -> Result<Principal, Problem> {
-    let (who, permissions) = if app.live.is_token(given) {
-        (Who::Config, Role::Owner.permissions())
+fn authenticate_token(
+    app: &HttpAppState,
+    request: &ServiceRequest,
+    presented: &[u8],
+) -> Result<Principal, HttpProblem> {
+    let (who, permissions) = if app.live.is_token(presented) {
+        (Caller::Config, AccessRole::Owner.permissions())
     } else {
-        let text = std::str::from_utf8(given).ok();
+        let text = std::str::from_utf8(presented).ok();
         let (id, secret) = text.and_then(access::parse).ok_or_else(unknown)?;
-        let access = known_access(app, request)?;
-        let token = of_token(&access, id, secret, now()).map_err(|error| match app.backend.caught_up() {
-            true => bad(&error),
+        let access = current_access(app, request)?;
+        let token = verify_token(&access, id, secret, now()).map_err(|error| match app.backend.caught_up() {
+            true => invalid_token(&error),
             false => stale_catalog::not_current(),
         })?;
-        let who = Who::Token {
+        let who = Caller::Token {
             id: id.to_owned(),
             expires: token.expires,
             of: token.tenant,
         };
-        (who, Permissions::granted_of(token.tenant, &token.role, &token.scopes))
+        (
+            who,
+            Permissions::granted_for_tenant(token.tenant, &token.role, &token.scopes),
+        )
     };
     known(app, request, who, permissions)
 }
 
 /// Which tokens and policies count; 503 while the catalog is not current, except for diagnosis.
-pub(super) fn known_access(app: &App, request: &ServiceRequest) -> Result<Arc<Access>, Problem> {
+pub(super) fn current_access(app: &HttpAppState, request: &ServiceRequest) -> Result<Arc<AccessControl>, HttpProblem> {
     let backend = &*app.backend;
     if backend.caught_up() || backend.has_started() && stale_catalog::is_diagnostic(backend, request) {
         return Ok(backend.access().borrow().clone());
@@ -289,22 +308,27 @@ pub(super) fn known_access(app: &App, request: &ServiceRequest) -> Result<Arc<Ac
 }
 
 /// Somebody who has proved who they are, and the tenant that is meant.
-fn known(app: &App, request: &ServiceRequest, who: Who, permissions: Permissions) -> Result<Principal, Problem> {
-    let chosen = chosen(&who, named(request)?, &app.backend.tenants().borrow());
-    let chosen = chosen.map_err(|problem| match problem.kind {
-        Kind::TenantNotFound if !app.backend.caught_up() => stale_catalog::not_current(),
+fn known(
+    app: &HttpAppState,
+    request: &ServiceRequest,
+    caller: Caller,
+    permissions: Permissions,
+) -> Result<Principal, HttpProblem> {
+    let selected_tenant = chosen(&caller, named(request)?, &app.backend.tenants().borrow());
+    let selected_tenant = selected_tenant.map_err(|problem| match problem.kind {
+        ProblemKind::TenantNotFound if !app.backend.caught_up() => stale_catalog::not_current(),
         _ => problem,
     })?;
     Ok(Principal {
-        tenant: chosen.unwrap_or(TenantId::DEFAULT),
-        chosen,
-        who,
+        tenant: selected_tenant.unwrap_or(TenantId::DEFAULT),
+        selected_tenant,
+        caller,
         permissions,
     })
 }
 
 /// The tenant that the request names.
-pub(super) fn named(request: &ServiceRequest) -> Result<Option<&str>, Problem> {
+pub(super) fn named(request: &ServiceRequest) -> Result<Option<&str>, HttpProblem> {
     let mut values = request.headers().get_all(TENANT_HEADER);
     let Some(value) = values.next() else {
         return Ok(None);
@@ -313,47 +337,47 @@ pub(super) fn named(request: &ServiceRequest) -> Result<Option<&str>, Problem> {
         (Ok(name), None) => Ok(Some(name)),
         _ => {
             let detail = format!("{TENANT_HEADER} names one tenant, once");
-            Err(Problem::new(Kind::BadHeader, detail))
+            Err(HttpProblem::new(ProblemKind::BadHeader, detail))
         }
     }
 }
 
 /// A tenant's token is good for that tenant and no other, whatever the request names; and who has it
 /// does not learn which others there are.
-fn chosen(who: &Who, named: Option<&str>, tenants: &Tenants) -> Result<Option<TenantId>, Problem> {
-    let meant = named.map(|name| tenants.named(name));
+fn chosen(who: &Caller, named: Option<&str>, tenants: &Tenants) -> Result<Option<TenantId>, HttpProblem> {
+    let requested = named.map(|name| tenants.by_name(name));
     if let Some(own) = who.of() {
-        if meant.is_some_and(|meant| meant.is_none_or(|tenant| tenant.id != own)) {
+        if requested.is_some_and(|requested| requested.is_none_or(|tenant| tenant.id != own)) {
             let detail = format!("the token is good for its own tenant only; leave {TENANT_HEADER} out");
-            return Err(Problem::new(Kind::Forbidden, detail));
+            return Err(HttpProblem::new(ProblemKind::Forbidden, detail));
         }
         if !tenants.is_enabled(own) {
             let detail = "the token's tenant is disabled; the cluster's operator can enable it";
-            return Err(Problem::new(Kind::Forbidden, detail));
+            return Err(HttpProblem::new(ProblemKind::Forbidden, detail));
         }
         return Ok(Some(own));
     }
-    match (meant, named) {
+    match (requested, named) {
         (Some(None), Some(name)) => {
             let detail = format!("there is no tenant {name:?}; `holdfast tenant list` shows them");
-            Err(Problem::new(Kind::TenantNotFound, detail))
+            Err(HttpProblem::new(ProblemKind::TenantNotFound, detail))
         }
-        (meant, _) => Ok(meant.flatten().map(|tenant| tenant.id)),
+        (requested, _) => Ok(requested.flatten().map(|tenant| tenant.id)),
     }
 }
 
 /// Only who has the secret is told more than that it is not valid.
-fn bad(error: &BadToken) -> Problem {
-    refused(&error.to_string())
+fn invalid_token(error: &InvalidApiToken) -> HttpProblem {
+    unauthenticated(&error.to_string())
 }
 
-fn unknown() -> Problem {
-    bad(&BadToken::Unknown)
+fn unknown() -> HttpProblem {
+    invalid_token(&InvalidApiToken::Unknown)
 }
 
-fn refused(why: &str) -> Problem {
-    let detail = format!("{why}; send `Authorization: Bearer <token>` with a token of this cluster");
-    Problem::new(Kind::Unauthenticated, detail)
+fn unauthenticated(reason: &str) -> HttpProblem {
+    let detail = format!("{reason}; send `Authorization: Bearer <token>` with a token of this cluster");
+    HttpProblem::new(ProblemKind::Unauthenticated, detail)
 }
 
 fn bearer(value: &[u8]) -> Option<&[u8]> {
@@ -368,20 +392,24 @@ pub fn is_local(peer: Option<SocketAddr>) -> bool {
 
 /// Comes back when the token is revoked or expires, or its tenant is disabled, for answers that last
 /// longer than a moment. The token of the configuration ends with no answer that has begun.
-pub async fn ended(who: Who, mut access: watch::Receiver<Arc<Access>>, mut tenants: watch::Receiver<Arc<Tenants>>) {
+pub async fn wait_until_invalid(
+    who: Caller,
+    mut access: watch::Receiver<Arc<AccessControl>>,
+    mut tenants: watch::Receiver<Arc<Tenants>>,
+) {
     let of = who.of();
-    let (Who::Token { expires, .. } | Who::Policy { expires, .. } | Who::Device { expires, .. }) = who else {
+    let (Caller::Token { expires, .. } | Caller::Policy { expires, .. } | Caller::Device { expires, .. }) = who else {
         return pending().await;
     };
     let disabled = async {
-        let over = |tenants: &Arc<Tenants>| of.is_some_and(|own| !tenants.is_enabled(own));
-        if tenants.wait_for(over).await.is_err() {
+        let is_disabled = |tenants: &Arc<Tenants>| of.is_some_and(|own| !tenants.is_enabled(own));
+        if tenants.wait_for(is_disabled).await.is_err() {
             pending::<()>().await;
         }
     };
     let revoked = async {
         // A sender that is gone says nothing about the token; the server ends by itself then.
-        if access.wait_for(|access| !who.is_known(access)).await.is_err() {
+        if access.wait_for(|access| !who.is_valid(access)).await.is_err() {
             pending::<()>().await;
         }
     };
@@ -403,7 +431,7 @@ mod tests {
 
     const ID: &str = "0123456789ab";
 
-    fn access(secret: &str, role: &str, scopes: &[&str]) -> Access {
+    fn access(secret: &str, role: &str, scopes: &[&str]) -> AccessControl {
         let token = ApiToken {
             hash: access::hash(secret),
             name: "ci".into(),
@@ -414,90 +442,100 @@ mod tests {
             created_by: "config".into(),
             expires: Timestamp(1_000),
         };
-        Access {
+        AccessControl {
             version: 1,
             tokens: BTreeMap::from([(ID.to_owned(), token)]),
-            ..Access::default()
+            ..AccessControl::default()
         }
     }
 
     #[test]
-    fn a_token_counts_until_it_expires_and_for_its_role_only() {
+    fn token_is_valid_until_expiry() {
         let access = access("right", "auditor", &[]);
-        let known = of_token(&access, ID, "right", Timestamp(999)).unwrap();
+        let known = verify_token(&access, ID, "right", Timestamp(999)).unwrap();
         assert_eq!(known.role, "auditor");
-        let expired = of_token(&access, ID, "right", Timestamp(1_000)).unwrap_err();
+        let expired = verify_token(&access, ID, "right", Timestamp(1_000)).unwrap_err();
         assert!(expired.to_string().contains("expired at 1970-01-01T00:00:01.000Z"));
         // Who only guesses does not learn which ids there are, nor that one has expired.
-        let wrong = of_token(&access, ID, "wrong", Timestamp(2_000)).unwrap_err();
-        let nobody = of_token(&access, "ffffffffffff", "right", Timestamp(0)).unwrap_err();
-        assert_eq!(wrong, nobody);
+        let wrong = verify_token(&access, ID, "wrong", Timestamp(2_000)).unwrap_err();
+        let missing_case = verify_token(&access, "ffffffffffff", "right", Timestamp(0)).unwrap_err();
+        assert_eq!(wrong, missing_case);
     }
 
     #[tokio::test]
-    async fn what_lasts_ends_with_its_token() {
-        let who = Who::Token {
+    async fn stream_ends_when_token_is_invalid() {
+        let who = Caller::Token {
             id: ID.into(),
             expires: Timestamp(u64::MAX),
             of: None,
         };
-        let (tell, hear) = watch::channel(Arc::new(access("s", "owner", &[])));
+        let (sender, receiver) = watch::channel(Arc::new(access("s", "owner", &[])));
         let (_tenants, tenants) = watch::channel(Arc::<Tenants>::default());
-        let mut end = Box::pin(ended(who.clone(), hear.clone(), tenants.clone()));
+        let mut end = Box::pin(wait_until_invalid(who.clone(), receiver.clone(), tenants.clone()));
         assert!(futures::poll!(&mut end).is_pending());
-        tell.send_replace(Arc::default());
+        sender.send_replace(Arc::default());
         end.await;
-        let expired = Who::Token {
+        let expired = Caller::Token {
             id: ID.into(),
             expires: Timestamp(1),
             of: None,
         };
-        tell.send_replace(Arc::new(access("s", "owner", &[])));
-        ended(expired, hear.clone(), tenants.clone()).await;
-        let mut never = Box::pin(ended(Who::Config, hear, tenants));
+        sender.send_replace(Arc::new(access("s", "owner", &[])));
+        wait_until_invalid(expired, receiver.clone(), tenants.clone()).await;
+        let mut never = Box::pin(wait_until_invalid(Caller::Config, receiver, tenants));
         assert!(futures::poll!(&mut never).is_pending());
     }
 
     #[tokio::test]
-    async fn what_lasts_ends_with_its_tenant() {
-        let who = |of| Who::Token {
+    async fn stream_ends_when_tenant_is_disabled() {
+        let who = |of| Caller::Token {
             id: ID.into(),
             expires: Timestamp(u64::MAX),
             of: Some(of),
         };
         let (_access, access) = watch::channel(Arc::new(access("s", "owner", &[])));
         let (_tenants, tenants) = watch::channel(Arc::<Tenants>::default());
-        let mut own = Box::pin(ended(who(TenantId::DEFAULT), access.clone(), tenants.clone()));
+        let mut own = Box::pin(wait_until_invalid(
+            who(TenantId::DEFAULT),
+            access.clone(),
+            tenants.clone(),
+        ));
         assert!(futures::poll!(&mut own).is_pending());
         // Of a tenant that is not, or not any more, enabled.
-        ended(who(TenantId(2)), access, tenants).await;
+        wait_until_invalid(who(TenantId(2)), access, tenants).await;
     }
 
     #[test]
-    fn only_the_clusters_own_tokens_name_a_tenant() {
+    fn only_cluster_tokens_select_a_tenant() {
         let tenants = Tenants::default();
-        let of = |of: Option<u32>| Who::Token {
+        let of = |of: Option<u32>| Caller::Token {
             id: ID.into(),
             expires: Timestamp(1),
             of: of.map(TenantId),
         };
-        for own in [Who::Config, of(None)] {
+        for own in [Caller::Config, of(None)] {
             assert_eq!(chosen(&own, None, &tenants).unwrap(), None);
             assert_eq!(
                 chosen(&own, Some("default"), &tenants).unwrap(),
                 Some(TenantId::DEFAULT)
             );
             let missing = chosen(&own, Some("acme"), &tenants).unwrap_err();
-            assert_eq!(missing.kind, Kind::TenantNotFound);
+            assert_eq!(missing.kind, ProblemKind::TenantNotFound);
         }
         let own = of(Some(1));
         for fine in [None, Some("default")] {
             assert_eq!(chosen(&own, fine, &tenants).unwrap(), Some(TenantId::DEFAULT));
         }
         // The same words for a tenant that is there as for one that is not.
-        let nobody = chosen(&own, Some("acme"), &tenants).unwrap_err();
+        let missing_case = chosen(&own, Some("acme"), &tenants).unwrap_err();
         let other = chosen(&of(Some(2)), Some("default"), &tenants).unwrap_err();
-        assert_eq!((nobody.kind, &nobody.detail), (Kind::Forbidden, &other.detail));
-        assert_eq!(chosen(&of(Some(2)), None, &tenants).unwrap_err().kind, Kind::Forbidden);
+        assert_eq!(
+            (missing_case.kind, &missing_case.detail),
+            (ProblemKind::Forbidden, &other.detail)
+        );
+        assert_eq!(
+            chosen(&of(Some(2)), None, &tenants).unwrap_err().kind,
+            ProblemKind::Forbidden
+        );
     }
 }

@@ -4,17 +4,17 @@ use actix_web::HttpResponse;
 use actors::id::DeviceKey;
 use node_backup::drill_monitor::DrillStatus;
 use node_backup::drills::DrillReport;
-use node_backup::keeper::BackupProblem;
-use node_backup::service::{Bases, NotErased, Overview, Service};
-use node_backup::DepotError;
+use node_backup::service::{BackupOverview, BackupService, ErasureRecordError, FullBackupProgress};
+use node_backup::writer::BackupHealthProblem;
+use node_backup::BlobStoreError;
 use node_base::clock::now;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::Serialize;
 use serde_json::{json, Value};
 use utoipa::ToSchema;
 
-use super::context::Context;
-use super::problem::{Kind, Problem};
+use super::context::HttpRequestContext;
+use super::problem::{HttpProblem, ProblemKind};
 
 /// The backup, as the answering node finds it in the depot.
 #[derive(Debug, Serialize, ToSchema)]
@@ -66,8 +66,8 @@ pub struct BackupProblemView {
     pub advice: String,
 }
 
-impl From<BackupProblem> for BackupProblemView {
-    fn from(problem: BackupProblem) -> Self {
+impl From<BackupHealthProblem> for BackupProblemView {
+    fn from(problem: BackupHealthProblem) -> Self {
         Self {
             kind: problem.kind.as_str().to_owned(),
             message: problem.message,
@@ -94,11 +94,11 @@ pub struct DrillView {
     pub problems: Vec<String>,
 }
 
-impl From<Bases> for BasesView {
-    fn from(bases: Bases) -> Self {
-        let Bases { since, done, total } = bases;
+impl From<FullBackupProgress> for BasesView {
+    fn from(bases: FullBackupProgress) -> Self {
+        let FullBackupProgress { since, done, total } = bases;
         Self {
-            since: stamp::text(since),
+            since: rfc3339::text(since),
             done,
             total,
         }
@@ -108,7 +108,7 @@ impl From<Bases> for BasesView {
 impl From<DrillReport> for DrillView {
     fn from(report: DrillReport) -> Self {
         Self {
-            at: stamp::text(report.at),
+            at: rfc3339::text(report.at),
             passed: report.passed,
             seconds_to_answer: report.seconds_to_answer,
             problems: report.problems,
@@ -117,7 +117,7 @@ impl From<DrillReport> for DrillView {
 }
 
 impl BackupView {
-    fn nothing() -> Self {
+    fn disabled() -> Self {
         Self {
             depot: None,
             name: None,
@@ -138,47 +138,47 @@ impl BackupView {
         }
     }
 
-    fn of(overview: Overview, mut drills: DrillStatus) -> Self {
-        let Overview {
+    fn of(overview: BackupOverview, mut drills: DrillStatus) -> Self {
+        let BackupOverview {
             state,
             interval,
-            keep,
-            depot,
+            retention,
+            store,
         } = overview;
-        let trouble = state.trouble.map(|trouble| TroubleView {
-            since: stamp::text(trouble.since),
+        let trouble = state.failure.map(|trouble| TroubleView {
+            since: rfc3339::text(trouble.since),
             error: trouble.error,
         });
-        let (found, unread) = match depot {
+        let (found, read_error) = match store {
             Ok(found) => (found, None),
             Err(error) => (Default::default(), Some(error)),
         };
         for report in found.last_drill.iter().chain(&found.last_passed) {
             drills.add(report);
         }
-        let unread = unread.map(|error| TroubleView {
-            since: stamp::text(now()),
+        let read_error = read_error.map(|error| TroubleView {
+            since: rfc3339::text(now()),
             error: error.to_string(),
         });
         let age = state.restorable.map(|at| now().0.saturating_sub(at.0) as f64 / 1000.0);
         Self {
-            depot: Some(state.place),
+            depot: Some(state.location),
             name: state.history,
             // Before the first whole moment there is no oldest either.
-            oldest: found.oldest.filter(|_| state.restorable.is_some()).map(stamp::text),
-            restorable: state.restorable.map(stamp::text),
+            oldest: found.oldest.filter(|_| state.restorable.is_some()).map(rfc3339::text),
+            restorable: state.restorable.map(rfc3339::text),
             continuous_since: found
                 .continuous_since
                 .filter(|since| Some(*since) <= state.restorable)
-                .map(stamp::text),
+                .map(rfc3339::text),
             age_seconds: age,
             interval_seconds: interval.as_secs_f64(),
-            keep_seconds: keep.as_secs(),
-            trouble: trouble.or(unread),
+            keep_seconds: retention.as_secs(),
+            trouble: trouble.or(read_error),
             problems: state.problems.into_iter().map(BackupProblemView::from).collect(),
             waiting_bytes: state.spool_bytes,
-            bases: found.bases.map(BasesView::from),
-            next_drill_at: drills.next_at().map(stamp::text),
+            bases: found.full_backups.map(BasesView::from),
+            next_drill_at: drills.next_at().map(rfc3339::text),
             drill_overdue: drills.is_overdue(now()),
             last_drill: drills.last.map(DrillView::from),
             last_passed: drills.last_passed.map(DrillView::from),
@@ -188,10 +188,10 @@ impl BackupView {
 
 #[utoipa::path(get, path = "/api/v1/backups", tag = "backups", operation_id = "getBackups",
     responses((status = 200, description = "Which moments can be restored, and when a restore was last tried", body = BackupView)))]
-pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let view = match &context.app.config.backups {
         Some(backups) => BackupView::of(backups.overview().await, backups.drills.status()),
-        None => BackupView::nothing(),
+        None => BackupView::disabled(),
     };
     Ok(HttpResponse::Ok().json(view))
 }
@@ -207,16 +207,17 @@ pub struct LineageView {
 
 #[utoipa::path(get, path = "/api/v1/backups/lineage", tag = "backups", operation_id = "getBackupLineage",
     responses((status = 200, description = "Which backups belong to this cluster; checked before devices are restored", body = LineageView)))]
-pub async fn lineage(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn lineage(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let config = &context.app.config;
-    let known = config
-        .origin
-        .as_ref()
-        .and_then(|origin| Some((origin.about()?, origin)));
-    let (about, origin) =
-        known.ok_or_else(|| Problem::new(Kind::NotReady, "the node does not know the cluster yet; try again"))?;
+    let known = config.origin.as_ref().and_then(|origin| Some((origin.info()?, origin)));
+    let (about, origin) = known.ok_or_else(|| {
+        HttpProblem::new(
+            ProblemKind::NotReady,
+            "the node does not know the cluster yet; try again",
+        )
+    })?;
     // A node that joined after the restore knows the ancestors only from the manifest.
-    let recorded = config.backups.as_deref().map(Service::ancestors);
+    let recorded = config.backups.as_deref().map(BackupService::ancestors);
     let recorded = recorded.filter(|ancestors| !ancestors.is_empty());
     Ok(HttpResponse::Ok().json(LineageView {
         name: about.history,
@@ -232,15 +233,15 @@ pub struct WantedView {
 
 #[utoipa::path(post, path = "/api/v1/backups", tag = "backups", operation_id = "createBackup",
     responses((status = 202, description = "Every shard writes a new base; `bases` of the backup shows how far that is", body = WantedView)))]
-pub async fn create(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let at = now();
     let backups = service(&context)?;
     backups
-        .want(at)
+        .request_full_backups(at)
         .await
         .map_err(|error| unavailable(&error, "nothing was begun"))?;
-    let since = stamp::text(at);
-    context.note(
+    let since = rfc3339::text(at);
+    context.audit_change(
         "backup".to_owned(),
         &Value::Null,
         &json!({ "bases": "wanted", "since": since }),
@@ -252,29 +253,32 @@ pub async fn create(context: Context) -> Result<HttpResponse, Problem> {
 ///
 /// # Errors
 /// The depot does not know of it yet.
-pub async fn erase(context: &Context, device: DeviceKey) -> Result<(), Problem> {
+pub async fn erase(context: &HttpRequestContext, device: DeviceKey) -> Result<(), HttpProblem> {
     let backups = service(context)?;
     backups.erase(device, now()).await.map_err(|error| {
-        let (kind, then) = match &error {
-            NotErased::Kept(_) => (
-                Kind::DepotUnavailable,
+        let (kind, advice) = match &error {
+            ErasureRecordError::Spooled(_) => (
+                ProblemKind::BackupStoreUnavailable,
                 "this node sends the erasure as soon as the depot answers; repeat the request to be told that it is there",
             ),
-            NotErased::Lost(..) => (Kind::DepotUnavailable, "backups still have it: repeat the request"),
+            ErasureRecordError::Lost(..) => (ProblemKind::BackupStoreUnavailable, "backups still have it: repeat the request"),
         };
-        Problem::new(kind, format!("the device is deleted, and the depot took no erasure: {error}; {then}"))
+        HttpProblem::new(kind, format!("the device is deleted, and the depot took no erasure: {error}; {advice}"))
     })
 }
 
 /// # Errors
 /// 409 where no backups are made.
-pub fn service(context: &Context) -> Result<&Service, Problem> {
+pub fn service(context: &HttpRequestContext) -> Result<&BackupService, HttpProblem> {
     context.app.config.backups.as_deref().ok_or_else(|| {
         let detail = "this node makes no backups: its configuration names no backup.depot; nothing was done";
-        Problem::new(Kind::NoDepot, detail)
+        HttpProblem::new(ProblemKind::BackupNotConfigured, detail)
     })
 }
 
-fn unavailable(error: &DepotError, then: &str) -> Problem {
-    Problem::new(Kind::DepotUnavailable, format!("{error}; {then}, try again"))
+fn unavailable(error: &BlobStoreError, advice: &str) -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::BackupStoreUnavailable,
+        format!("{error}; {advice}, try again"),
+    )
 }

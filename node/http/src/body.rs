@@ -12,22 +12,22 @@ use actors::wire::text;
 use futures::StreamExt as _;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use super::context::App;
-use super::problem::{Kind, Problem};
+use super::context::HttpAppState;
+use super::problem::{HttpProblem, ProblemKind};
 
 pub const JSON: &str = "application/json";
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// A whole request body, at most `HttpConfig::body_bytes_max` bytes.
-pub struct Body {
+pub struct HttpRequestBody {
     pub bytes: Bytes,
     /// As the client wrote it.
     pub content_type: Option<String>,
 }
 
-impl FromRequest for Body {
-    type Error = Problem;
-    type Future = Pin<Box<dyn Future<Output = Result<Self, Problem>>>>;
+impl FromRequest for HttpRequestBody {
+    type Error = HttpProblem;
+    type Future = Pin<Box<dyn Future<Output = Result<Self, HttpProblem>>>>;
 
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
         let request = request.clone();
@@ -44,47 +44,54 @@ pub struct BodyLimit {
 }
 
 impl BodyLimit {
-    pub fn configured(app: &App) -> Self {
+    pub fn configured(app: &HttpAppState) -> Self {
         Self {
             bytes: app.live.body_bytes_max(),
             origin: "limits.http_body_bytes_max",
         }
     }
 
-    pub fn exceeded(self) -> Problem {
+    pub fn exceeded(self) -> HttpProblem {
         let Self { bytes, origin } = self;
         let detail = format!("the body is larger than {bytes} bytes ({origin}); nothing was done");
-        Problem::new(Kind::TooLarge, detail).with("max_bytes", bytes as u64)
+        HttpProblem::new(ProblemKind::TooLarge, detail).with("max_bytes", bytes as u64)
     }
 }
 
-fn app(request: &HttpRequest) -> &App {
-    request.app_data::<web::Data<App>>().expect("the server registers it")
+fn app(request: &HttpRequest) -> &HttpAppState {
+    request
+        .app_data::<web::Data<HttpAppState>>()
+        .expect("the server registers it")
 }
 
-pub fn announced_length(request: &HttpRequest) -> Option<u64> {
+pub fn content_length(request: &HttpRequest) -> Option<u64> {
     request.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-pub async fn read(request: &HttpRequest, mut payload: Payload, limit: BodyLimit) -> Result<Body, Problem> {
+pub async fn read(
+    request: &HttpRequest,
+    mut payload: Payload,
+    limit: BodyLimit,
+) -> Result<HttpRequestBody, HttpProblem> {
     let (app, max) = (app(request), limit.bytes);
     let header = |name| request.headers().get(name).map(|v| v.to_str().map(str::to_owned));
     let content_type = header(&CONTENT_TYPE)
         .transpose()
-        .map_err(|_| Problem::new(Kind::BadHeader, "Content-Type holds bytes that are not ASCII"))?;
+        .map_err(|_| HttpProblem::new(ProblemKind::BadHeader, "Content-Type holds bytes that are not ASCII"))?;
     if request.headers().get(CONTENT_ENCODING).is_some_and(|v| v != "identity") {
-        return Err(Problem::new(
-            Kind::UnsupportedMediaType,
+        return Err(HttpProblem::new(
+            ProblemKind::UnsupportedMediaType,
             "compressed bodies are not supported; send the body without Content-Encoding",
         ));
     }
-    if announced_length(request).is_some_and(|n| n > max as u64) {
+    if content_length(request).is_some_and(|n| n > max as u64) {
         return Err(limit.exceeded());
     }
     let collect = async {
         let mut bytes = BytesMut::new();
         while let Some(chunk) = payload.next().await {
-            let chunk = chunk.map_err(|e| Problem::new(Kind::BadRequest, format!("the body broke off: {e}")))?;
+            let chunk =
+                chunk.map_err(|e| HttpProblem::new(ProblemKind::BadRequest, format!("the body broke off: {e}")))?;
             if bytes.len() + chunk.len() > max {
                 return Err(limit.exceeded());
             }
@@ -95,36 +102,36 @@ pub async fn read(request: &HttpRequest, mut payload: Payload, limit: BodyLimit)
     let bytes = tokio::time::timeout(app.config.request_timeout, collect)
         .await
         .map_err(|_| {
-            Problem::new(
-                Kind::RequestTimeout,
+            HttpProblem::new(
+                ProblemKind::RequestTimeout,
                 format!(
                     "the body did not arrive within {:?}; nothing was done",
                     app.config.request_timeout
                 ),
             )
         })??;
-    Ok(Body { bytes, content_type })
+    Ok(HttpRequestBody { bytes, content_type })
 }
 
-impl Body {
+impl HttpRequestBody {
     /// The body as `T`, if its content type is one of `types` or absent.
     ///
     /// # Errors
     /// 415 for another content type, else 400 that says where and why.
-    pub fn json<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, Problem> {
+    pub fn json<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
         self.expect_type(types)?;
-        serde_json::from_slice(&self.plain()).map_err(|e| bad_json(&e))
+        serde_json::from_slice(&self.without_bom()).map_err(|e| bad_json(&e))
     }
 
     /// As [`Self::json`], for a type that is an object: serde would take an array for a struct.
     ///
     /// # Errors
     /// As [`Self::json`].
-    pub fn object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, Problem> {
-        if self.plain().trim_ascii_start().first() != Some(&b'{') {
+    pub fn object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
+        if self.without_bom().trim_ascii_start().first() != Some(&b'{') {
             self.json::<IgnoredAny>(types)?;
-            return Err(Problem::new(
-                Kind::InvalidBody,
+            return Err(HttpProblem::new(
+                ProblemKind::InvalidBody,
                 "the body is JSON, but no object; see /openapi.json for the expected shape",
             ));
         }
@@ -135,15 +142,15 @@ impl Body {
     ///
     /// # Errors
     /// As [`Self::json`], or 400 that names a number which would be rounded.
-    pub fn exact_object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, Problem> {
+    pub fn exact_object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
         let object = self.object(types)?;
-        let checked = node_base::json_numbers::check(&String::from_utf8_lossy(&self.plain()));
-        checked.map_err(|detail| Problem::new(Kind::InvalidBody, detail))?;
+        let checked = node_base::json_numbers::check(&String::from_utf8_lossy(&self.without_bom()));
+        checked.map_err(|detail| HttpProblem::new(ProblemKind::InvalidBody, detail))?;
         Ok(object)
     }
 
     /// The body as UTF-8 without a mark at its beginning, which programs of Windows put into the files they save.
-    pub fn plain(&self) -> Cow<'_, [u8]> {
+    pub fn without_bom(&self) -> Cow<'_, [u8]> {
         match &*self.bytes {
             [0xef, 0xbb, 0xbf, rest @ ..] => Cow::Borrowed(rest),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => match text::decode(&self.bytes) {
@@ -154,7 +161,7 @@ impl Body {
         }
     }
 
-    fn expect_type(&self, types: &[&str]) -> Result<(), Problem> {
+    fn expect_type(&self, types: &[&str]) -> Result<(), HttpProblem> {
         let Some(given) = &self.content_type else {
             return Ok(());
         };
@@ -162,27 +169,27 @@ impl Body {
         if types.iter().any(|t| t.eq_ignore_ascii_case(essence)) {
             return Ok(());
         }
-        Err(Problem::new(
-            Kind::UnsupportedMediaType,
+        Err(HttpProblem::new(
+            ProblemKind::UnsupportedMediaType,
             format!("the body came as {given}; send it as {}", types.join(" or ")),
         ))
     }
 }
 
-fn bad_json(error: &serde_json::Error) -> Problem {
+fn bad_json(error: &serde_json::Error) -> HttpProblem {
     let text = error.to_string();
     if text.starts_with("recursion limit exceeded") {
-        return Problem::new(Kind::TooDeep, format!("{text}; flatten the document"));
+        return HttpProblem::new(ProblemKind::TooDeep, format!("{text}; flatten the document"));
     }
     if error.is_data() {
         if text.starts_with("unknown field") {
             let field = text.split('`').nth(1).unwrap_or_default().to_owned();
-            return Problem::new(Kind::UnknownField, format!("{text}; leave it out")).with("field", field);
+            return HttpProblem::new(ProblemKind::UnknownField, format!("{text}; leave it out")).with("field", field);
         }
-        return Problem::new(
-            Kind::InvalidBody,
+        return HttpProblem::new(
+            ProblemKind::InvalidBody,
             format!("{text}; see /openapi.json for the expected shape"),
         );
     }
-    Problem::new(Kind::MalformedJson, format!("{text}; send one JSON document"))
+    HttpProblem::new(ProblemKind::MalformedJson, format!("{text}; send one JSON document"))
 }

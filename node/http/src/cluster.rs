@@ -3,17 +3,19 @@
 use actix_web::{web, HttpResponse};
 use actors::id::{NodeId, ShardId};
 use actors::wire::receipt::Receipt;
-use cluster::api::{ClusterStatus, NodeState, NodeStatus, ReceiptState, ReplicaDigest, ScrubReport, ShardStatus};
-use cluster::fitness::Unfit;
-use cluster::requests::node::{Flush, Scrub};
+use cluster::api::{
+    ClusterNodeStatus, ClusterStatus, NodeState, ReceiptState, ReplicaStateDigest, ScrubReport, ShardGroupStatus,
+};
+use cluster::fitness::NodeHealthIssue;
+use cluster::requests::node::{StartFlush, StartScrub};
 use node_base::clock::now;
-use node_base::health::{NodeRow, Seen, ShardRow, Worry};
-use node_base::stamp;
+use node_base::health::{HealthInput, HealthIssue, NodeRow, ShardRow};
+use node_base::rfc3339;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::context::{params, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::context::{params, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, number};
 
 /// All nodes and shards, as the answering node knows them.
@@ -23,28 +25,29 @@ pub struct ClusterView {
     pub epoch: u64,
     pub cluster_id: String,
     pub answered_by: u64,
-    pub nodes: Vec<NodeView>,
-    pub shards: Vec<ShardView>,
-    pub catalog: ShardView,
+    pub nodes: Vec<ClusterNodeView>,
+    pub shards: Vec<ClusterShardView>,
+    pub catalog: ClusterShardView,
     pub replication: u8,
     /// Replicas that are being moved, while there are any.
-    pub rebalance: Option<RebalanceView>,
+    pub rebalance: Option<RebalanceProgressView>,
     /// What is still to be done, shard by shard.
-    pub moves: Vec<MoveView>,
+    pub moves: Vec<ReplicaMoveView>,
     /// The id the next node gets.
     pub next_node: u64,
     /// What the nodes' versions have in common.
-    pub feature_level: LevelView,
+    pub feature_level: FeatureLevelView,
     /// Whether no worry is serious.
     pub healthy: bool,
     /// What a responsible person should know, the serious first.
-    pub health_issues: Vec<Worry>,
+    pub health_issues: Vec<HealthIssue>,
     /// The former name of `health_issues`, with the same content.
-    pub worries: Vec<Worry>,
+    pub worries: Vec<HealthIssue>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct LevelView {
+#[schema(as = LevelView)]
+pub struct FeatureLevelView {
     /// The level that is used. Versions that do not speak it cannot take part any more.
     pub used: u16,
     /// The highest that all nodes speak. A higher one than `used` is used a day after the last node speaks it, or as
@@ -54,7 +57,7 @@ pub struct LevelView {
     pub held_down_by: Vec<u64>,
 }
 
-impl LevelView {
+impl FeatureLevelView {
     fn of(status: &ClusterStatus) -> Self {
         // Who has never started says nothing yet.
         let known = || status.nodes.iter().filter(|node| !node.version.is_empty());
@@ -71,7 +74,8 @@ impl LevelView {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct RebalanceView {
+#[schema(as = RebalanceView)]
+pub struct RebalanceProgressView {
     pub started_at: String,
     /// Replicas to be brought to other nodes, and how many are there.
     pub replicas_total: u32,
@@ -81,7 +85,8 @@ pub struct RebalanceView {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct MoveView {
+#[schema(as = MoveView)]
+pub struct ReplicaMoveView {
     /// Null for the catalog.
     pub shard: Option<u16>,
     /// Nodes that shall become voters.
@@ -95,7 +100,7 @@ pub struct MoveView {
     pub lag: Vec<(u64, u64)>,
 }
 
-fn moves(status: &ClusterStatus) -> Vec<MoveView> {
+fn moves(status: &ClusterStatus) -> Vec<ReplicaMoveView> {
     let shards = status.shards.iter().map(|shard| (Some(shard.id.0), shard));
     shards
         .chain([(None, &status.catalog)])
@@ -103,7 +108,7 @@ fn moves(status: &ClusterStatus) -> Vec<MoveView> {
         .collect()
 }
 
-fn move_of(id: Option<u16>, shard: &ShardStatus) -> Option<MoveView> {
+fn move_of(id: Option<u16>, shard: &ShardGroupStatus) -> Option<ReplicaMoveView> {
     let missing =
         |from: &[u64], of: &[u64]| -> Vec<u64> { of.iter().copied().filter(|id| !from.contains(id)).collect() };
     let add = missing(&shard.voters, &shard.target);
@@ -112,7 +117,7 @@ fn move_of(id: Option<u16>, shard: &ShardStatus) -> Option<MoveView> {
         return None;
     }
     let copying = add.iter().any(|id| shard.learners.contains(id));
-    Some(MoveView {
+    Some(ReplicaMoveView {
         shard: id,
         lag: shard.lag.iter().copied().filter(|(id, _)| add.contains(id)).collect(),
         state: if copying { "copying" } else { "waiting" },
@@ -122,7 +127,8 @@ fn move_of(id: Option<u16>, shard: &ShardStatus) -> Option<MoveView> {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct NodeView {
+#[schema(as = NodeView)]
+pub struct ClusterNodeView {
     pub id: u64,
     pub zone: String,
     /// `up`, `draining`, `joining`, `leaving`, `rebuilding` (replicas that lost their state are given it by
@@ -151,7 +157,7 @@ pub struct NodeView {
     /// What holds it back: `reason`, `says`, `detail`, `may_lead`, and whether `devices` are `welcome`, better sent
     /// `elsewhere`, or `no`.
     #[schema(value_type = Vec<Object>)]
-    pub unfit: Vec<Unfit>,
+    pub unfit: Vec<NodeHealthIssue>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -171,7 +177,8 @@ impl From<ScrubReport> for ScrubView {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ShardView {
+#[schema(as = ShardView)]
+pub struct ClusterShardView {
     pub id: u16,
     pub leader: Option<u64>,
     pub term: u64,
@@ -190,23 +197,23 @@ pub struct ShardView {
 }
 
 /// As this node sees them.
-pub(super) fn worries(status: &ClusterStatus) -> Vec<Worry> {
+pub(super) fn health_issues(status: &ClusterStatus) -> Vec<HealthIssue> {
     let nodes: Vec<NodeRow> = status.nodes.iter().map(node_row).collect();
     let shards = status.shards.iter().map(|shard| (shard.id.0.to_string(), shard));
     let shards = shards.chain([("catalog".to_owned(), &status.catalog)]);
     let shards: Vec<ShardRow> = shards.map(|(id, shard)| shard_row(id, shard)).collect();
-    Seen {
+    HealthInput {
         nodes: &nodes,
         shards: &shards,
         shard_count: status.shards.len(),
         replication: status.replication,
-        named: "",
-        named_by_address: "",
+        cluster_args: "",
+        remote_cluster_args: "",
     }
-    .worries()
+    .issues()
 }
 
-fn node_row(node: &NodeStatus) -> NodeRow {
+fn node_row(node: &ClusterNodeStatus) -> NodeRow {
     let state = serde_json::to_value(node.state).ok();
     NodeRow {
         id: node.id,
@@ -224,7 +231,7 @@ fn node_row(node: &NodeStatus) -> NodeRow {
     }
 }
 
-fn shard_row(id: String, shard: &ShardStatus) -> ShardRow {
+fn shard_row(id: String, shard: &ShardGroupStatus) -> ShardRow {
     let fault = shard.fault.as_deref().and_then(|fault| {
         let (node, fault) = fault.strip_prefix("node ")?.split_once(": ")?;
         Some((node.parse().ok()?, fault.to_owned()))
@@ -243,10 +250,10 @@ fn shard_row(id: String, shard: &ShardStatus) -> ShardRow {
 impl From<ClusterStatus> for ClusterView {
     fn from(status: ClusterStatus) -> Self {
         let moves = moves(&status);
-        let worries = worries(&status);
-        let feature_level = LevelView::of(&status);
-        let rebalance = status.moving.map(|moving| RebalanceView {
-            started_at: stamp::text(moving.since),
+        let issues = health_issues(&status);
+        let feature_level = FeatureLevelView::of(&status);
+        let rebalance = status.moving.map(|moving| RebalanceProgressView {
+            started_at: rfc3339::text(moving.since),
             replicas_total: moving.total,
             replicas_done: moving.done,
             seconds_left: moving.left_ms.map(|ms| ms.div_ceil(1_000)),
@@ -254,24 +261,24 @@ impl From<ClusterStatus> for ClusterView {
         Self {
             rebalance,
             moves,
-            healthy: !worries.iter().any(|worry| worry.serious),
-            health_issues: worries.clone(),
-            worries,
+            healthy: !issues.iter().any(|issue| issue.serious),
+            health_issues: issues.clone(),
+            worries: issues,
             next_node: status.next_node,
             feature_level,
             epoch: status.epoch,
             cluster_id: status.cluster_id,
             answered_by: status.answered_by,
-            nodes: status.nodes.into_iter().map(NodeView::from).collect(),
-            shards: status.shards.into_iter().map(ShardView::from).collect(),
+            nodes: status.nodes.into_iter().map(ClusterNodeView::from).collect(),
+            shards: status.shards.into_iter().map(ClusterShardView::from).collect(),
             catalog: status.catalog.into(),
             replication: status.replication,
         }
     }
 }
 
-impl From<NodeStatus> for NodeView {
-    fn from(node: NodeStatus) -> Self {
+impl From<ClusterNodeStatus> for ClusterNodeView {
+    fn from(node: ClusterNodeStatus) -> Self {
         Self {
             id: node.id,
             zone: node.zone,
@@ -292,8 +299,8 @@ impl From<NodeStatus> for NodeView {
     }
 }
 
-impl From<ShardStatus> for ShardView {
-    fn from(shard: ShardStatus) -> Self {
+impl From<ShardGroupStatus> for ClusterShardView {
+    fn from(shard: ShardGroupStatus) -> Self {
         Self {
             id: shard.id.0,
             leader: shard.leader,
@@ -311,18 +318,18 @@ impl From<ShardStatus> for ShardView {
 
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "cluster", operation_id = "getCluster",
     responses((status = 200, description = "Nodes and shards", body = ClusterView)))]
-pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let status = status(&context).await?;
     let mut view = ClusterView::from(status);
-    context.app.since.date(&mut view.health_issues, now());
+    context.app.since.set_start_times(&mut view.health_issues, now());
     view.health_issues.extend(super::restore::warnings(&context.app));
     view.worries.clone_from(&view.health_issues);
     Ok(HttpResponse::Ok().json(view))
 }
 
-async fn status(context: &Context) -> Result<ClusterStatus, Problem> {
+async fn status(context: &HttpRequestContext) -> Result<ClusterStatus, HttpProblem> {
     let status = context.app.backend.status();
-    context.finish(async { Ok(status.await) }, Ask::Read).await
+    context.finish(async { Ok(status.await) }, AccessKind::Read).await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -338,7 +345,8 @@ pub struct DigestParams {
 
 /// One digest per replica, all of the same log index.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ShardDigest {
+#[schema(as = ShardDigest)]
+pub struct ShardDigestView {
     pub shard: u16,
     /// Null when no replica answered.
     pub index: Option<u64>,
@@ -356,8 +364,8 @@ pub struct DigestView {
     pub error: Option<String>,
 }
 
-impl From<ReplicaDigest> for DigestView {
-    fn from(replica: ReplicaDigest) -> Self {
+impl From<ReplicaStateDigest> for DigestView {
+    fn from(replica: ReplicaStateDigest) -> Self {
         Self {
             node: replica.node,
             applied: replica.applied,
@@ -369,26 +377,26 @@ impl From<ReplicaDigest> for DigestView {
 
 #[utoipa::path(get, path = "/api/v1/cluster/shards/{id}/digest", tag = "cluster", operation_id = "getShardDigest",
     params(("id" = u16, Path, description = "Shard id"), DigestParams),
-    responses((status = 200, description = "Equal digests mean equal replicas", body = ShardDigest)))]
-pub async fn digest(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+    responses((status = 200, description = "Equal digests mean equal replicas", body = ShardDigestView)))]
+pub async fn digest(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let params: DigestParams = params(&context.request)?;
     let index = number("index", params.index.as_deref())?;
     let shard = shard(&context, &id).await?;
-    let replicas = context.app.backend.digest(shard, index, context.left());
-    let replicas = context.finish(replicas, Ask::Read).await?;
-    Ok(HttpResponse::Ok().json(ShardDigest {
+    let replicas = context.app.backend.digest(shard, index, context.remaining());
+    let replicas = context.finish(replicas, AccessKind::Read).await?;
+    Ok(HttpResponse::Ok().json(ShardDigestView {
         shard: shard.0,
         index: index.or_else(|| replicas.iter().find_map(|r| r.applied)),
         replicas: replicas.into_iter().map(DigestView::from).collect(),
     }))
 }
 
-async fn shard(context: &Context, text: &str) -> Result<ShardId, Problem> {
+async fn shard(context: &HttpRequestContext, text: &str) -> Result<ShardId, HttpProblem> {
     let count = context.app.shard_count().await;
     let known = text.parse::<u16>().ok().filter(|id| usize::from(*id) < count);
     known.map(ShardId).ok_or_else(|| {
-        Problem::new(
-            Kind::ShardNotFound,
+        HttpProblem::new(
+            ProblemKind::ShardNotFound,
             format!("there is no shard {text}; the shards are 0 to {}", count.max(1) - 1),
         )
     })
@@ -403,7 +411,7 @@ pub struct DrainView {
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/drain", tag = "cluster", operation_id = "drainNode",
     params(("id" = u64, Path, description = "Node id")),
     responses((status = 202, description = "Marked; its leaderships and connections move away. Repeating it changes nothing", body = DrainView)))]
-pub async fn drain(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn drain(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let node = set_draining(&context, &id, true).await?;
     Ok(HttpResponse::Accepted().json(DrainView { node, draining: true }))
 }
@@ -411,7 +419,7 @@ pub async fn drain(context: Context, id: web::Path<String>) -> Result<HttpRespon
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/undrain", tag = "cluster", operation_id = "undrainNode",
     params(("id" = u64, Path, description = "Node id")),
     responses((status = 200, description = "No longer marked. Repeating it changes nothing", body = DrainView)))]
-pub async fn undrain(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn undrain(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let node = set_draining(&context, &id, false).await?;
     Ok(HttpResponse::Ok().json(DrainView { node, draining: false }))
 }
@@ -419,10 +427,10 @@ pub async fn undrain(context: Context, id: web::Path<String>) -> Result<HttpResp
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/scrub", tag = "cluster", operation_id = "scrubNode",
     params(("id" = u64, Path, description = "Node id")),
     responses((status = 202, description = "It reads everything it has stored; see `scrub` of the node", body = ScrubView)))]
-pub async fn scrub(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn scrub(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let node = known_node(&context, &id).await?;
-    let report = context.ask(node, Scrub).await?;
-    context.note(
+    let report = context.ask(node, StartScrub).await?;
+    context.audit_change(
         format!("node {node}"),
         &serde_json::Value::Null,
         &serde_json::json!({ "scrub": "begun" }),
@@ -433,10 +441,10 @@ pub async fn scrub(context: Context, id: web::Path<String>) -> Result<HttpRespon
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/flush", tag = "cluster", operation_id = "flushNode",
     params(("id" = u64, Path, description = "Node id")),
     responses((status = 202, description = "It writes applied state to its disk now, and lets the log go up to there, as it does by itself now and then")))]
-pub async fn flush(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn flush(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let node = known_node(&context, &id).await?;
-    context.ask(node, Flush).await?;
-    context.note(
+    context.ask(node, StartFlush).await?;
+    context.audit_change(
         format!("node {node}"),
         &serde_json::Value::Null,
         &serde_json::json!({ "flush": "begun" }),
@@ -445,36 +453,40 @@ pub async fn flush(context: Context, id: web::Path<String>) -> Result<HttpRespon
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct RaisedView {
+#[schema(as = RaisedView)]
+pub struct RaisedLevelView {
     /// The level that is used from now on.
     pub level: u16,
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/level", tag = "cluster", operation_id = "raiseFeatureLevel",
-    responses((status = 200, description = "The highest feature level that all nodes speak is used from now on: versions that do not speak it cannot come back. Repeating it changes nothing", body = RaisedView)))]
-pub async fn raise_level(context: Context) -> Result<HttpResponse, Problem> {
-    let call = context.app.backend.raise_level(context.by(), context.left());
-    let level = context.finish(call, Ask::Write).await?;
-    Ok(HttpResponse::Ok().json(RaisedView { level: level.0 }))
+    responses((status = 200, description = "The highest feature level that all nodes speak is used from now on: versions that do not speak it cannot come back. Repeating it changes nothing", body = RaisedLevelView)))]
+pub async fn raise_level(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let call = context.app.backend.raise_level(context.actor(), context.remaining());
+    let level = context.finish(call, AccessKind::Write).await?;
+    Ok(HttpResponse::Ok().json(RaisedLevelView { level: level.0 }))
 }
 
-async fn set_draining(context: &Context, text: &str, draining: bool) -> Result<NodeId, Problem> {
+async fn set_draining(context: &HttpRequestContext, text: &str, draining: bool) -> Result<NodeId, HttpProblem> {
     let node = known_node(context, text).await?;
-    let by = Some(context.by());
-    let call = context.app.backend.set_draining(by, (node, draining), context.left());
-    context.finish(call, Ask::Write).await?;
+    let by = Some(context.actor());
+    let call = context
+        .app
+        .backend
+        .set_draining(by, (node, draining), context.remaining());
+    context.finish(call, AccessKind::Write).await?;
     Ok(node)
 }
 
-async fn known_node(context: &Context, text: &str) -> Result<NodeId, Problem> {
+async fn known_node(context: &HttpRequestContext, text: &str) -> Result<NodeId, HttpProblem> {
     let nodes = status(context).await?.nodes;
     text.parse()
         .ok()
         .filter(|id| nodes.iter().any(|n| n.id == *id))
         .ok_or_else(|| {
             let known: Vec<_> = nodes.iter().map(|n| n.id.to_string()).collect();
-            Problem::new(
-                Kind::NodeNotFound,
+            HttpProblem::new(
+                ProblemKind::NodeNotFound,
                 format!("there is no node {text}; the nodes are {}", known.join(", ")),
             )
         })
@@ -496,13 +508,13 @@ pub struct ReceiptView {
 #[utoipa::path(get, path = "/api/v1/receipts/{receipt}", tag = "receipts", operation_id = "getReceipt",
     params(("receipt" = String, Path, description = "As it came in X-Holdfast-Receipt: shard-term-index-seq")),
     responses((status = 200, description = "What became of it", body = ReceiptView)))]
-pub async fn receipt(context: Context, text: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn receipt(context: HttpRequestContext, text: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let receipt: Receipt = text
         .parse()
-        .map_err(|e: actors::wire::receipt::BadReceipt| bad_param("receipt", &text, &e.to_string()))?;
+        .map_err(|e: actors::wire::receipt::InvalidReceipt| bad_param("receipt", &text, &e.to_string()))?;
     let state = if usize::from(receipt.shard.0) < context.app.shard_count().await {
-        let state = context.app.backend.receipt(receipt, context.left());
-        context.finish(state, Ask::Read).await?
+        let state = context.app.backend.receipt(receipt, context.remaining());
+        context.finish(state, AccessKind::Read).await?
     } else {
         // No shard ever had this id, so the receipt is not of this cluster.
         ReceiptState::Absent

@@ -6,27 +6,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::id::TenantId;
-use cluster::config::Secret;
+use cluster::config::ClusterSecret;
 use futures::future::LocalBoxFuture;
-use node_backup::origin::Origin;
-use node_backup::Service;
-use node_base::audit::Desk;
+use node_backup::export::BackupExporter;
+use node_backup::BackupService;
+use node_base::audit::AuditBuffer;
 use node_base::backend::Backend;
 use node_base::destinations::{Destination, Destinations};
-use node_base::gate::Gates;
-use node_base::identity::Hub;
+use node_base::identity::HubHosts;
+use node_base::limiter::ShardLimiters;
 use node_base::provisioning::Registrar;
 use node_base::tls::ServerTls;
-use node_base::websockets::WebSockets;
-use node_images::Handout;
+use node_base::websockets::WebSocketAcceptor;
+use node_images::ImageServer;
 
-use super::seal::Seal;
+use super::seal::SessionCookieCipher;
 
 /// What operators prove themselves with. Never printed.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Token(String);
+pub struct OperatorToken(String);
 
-impl Token {
+impl OperatorToken {
     /// `None` for a text that no `Authorization` header can carry, or an empty one.
     pub fn new(text: impl Into<String>) -> Option<Self> {
         let text = text.into();
@@ -39,7 +39,7 @@ impl Token {
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for OperatorToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Token(…)")
     }
@@ -54,7 +54,7 @@ pub struct HttpConfig {
     /// Port 0 picks a free one.
     pub listen: SocketAddr,
     /// The operator's bearer token; `None`: there are API tokens only.
-    pub token: Option<Token>,
+    pub token: Option<OperatorToken>,
     /// Threads that serve HTTP, apart from the device arbiters. Default 1; 1..=16.
     pub workers: usize,
     /// Open connections over all workers; further ones wait in the backlog. Default 1024; 1..=65536.
@@ -63,7 +63,7 @@ pub struct HttpConfig {
     pub event_subscribers_max: usize,
     /// Bytes of large answers that clients have not read. Default 128 MiB; 16 MiB..=64 GiB. Beyond:
     /// 429.
-    pub answer_bytes_max: usize,
+    pub response_bytes_max: usize,
     /// How long a client may leave unread what it was sent. Default 30 s; 1 s..=1 h.
     pub slow_reader_timeout: Duration,
     /// Bytes of a request body. Default 256 KiB; 1 KiB..=2 MiB. Beyond: 413.
@@ -81,25 +81,25 @@ pub struct HttpConfig {
     pub tls: Option<HttpTls>,
     /// What is let through to each shard, together with MQTT.
     /// Default: gates of its own, for 16 shards.
-    pub gates: Arc<Gates>,
+    pub limiters: Arc<ShardLimiters>,
     /// Where refusals are noted, and what is done to this node. Default: one of its own.
-    pub desk: Arc<Desk>,
+    pub audit: Arc<AuditBuffer>,
     /// Where devices register themselves, if they may.
     pub registrar: Option<Arc<Registrar>>,
     /// Under which names Azure's clients know it. Default: none.
-    pub hub: Hub,
+    pub hub: HubHosts,
     /// The backup, if any is made.
-    pub backups: Option<Arc<Service>>,
+    pub backups: Option<Arc<BackupService>>,
     /// Hands images of firmware out; `None`: there are none.
-    pub images: Option<Arc<Handout>>,
+    pub images: Option<Arc<ImageServer>>,
     /// What commands copy that write a backup themselves.
-    pub origin: Option<Origin>,
+    pub origin: Option<BackupExporter>,
     /// Where routes may lead. Default: nowhere.
     pub destinations: Arc<Destinations>,
     /// Default: none, and tests fail.
     pub destination_test: Option<DestinationTest>,
     /// Seals what browsers keep of tokens. Default: as a cluster without a secret.
-    pub seal: Arc<Seal>,
+    pub seal: Arc<SessionCookieCipher>,
 }
 
 /// HTTP/1.1 over TLS. Its connections count among `connections_max`.
@@ -111,7 +111,7 @@ pub struct HttpTls {
     /// From the connection to the end of the handshake.
     pub handshake_timeout: Duration,
     /// Who takes the devices over WebSocket that come to this port; `None`: nobody.
-    pub websockets: Option<Arc<dyn WebSockets>>,
+    pub websockets: Option<Arc<dyn WebSocketAcceptor>>,
 }
 
 /// A setting outside its range.
@@ -125,14 +125,14 @@ pub struct BadHttpConfig {
 
 impl HttpConfig {
     /// The defaults.
-    pub fn new(listen: SocketAddr, token: impl Into<Option<Token>>) -> Self {
+    pub fn new(listen: SocketAddr, token: impl Into<Option<OperatorToken>>) -> Self {
         Self {
             listen,
             token: token.into(),
             workers: 1,
             connections_max: 1024,
             event_subscribers_max: 128,
-            answer_bytes_max: 128 << 20,
+            response_bytes_max: 128 << 20,
             slow_reader_timeout: Duration::from_secs(30),
             body_bytes_max: 256 * 1024,
             request_timeout: Duration::from_secs(10),
@@ -140,36 +140,36 @@ impl HttpConfig {
             deadline: Duration::from_secs(10),
             stop_timeout: Duration::from_secs(10),
             tls: None,
-            gates: Gates::new(16),
-            desk: Desk::new(),
+            limiters: ShardLimiters::new(16),
+            audit: AuditBuffer::new(),
             registrar: None,
-            hub: Hub::default(),
+            hub: HubHosts::default(),
             backups: None,
             images: None,
             origin: None,
             destinations: Arc::default(),
             destination_test: None,
-            seal: Arc::new(Seal::derived_from(&Secret(Vec::new()))),
+            seal: Arc::new(SessionCookieCipher::derived_from(&ClusterSecret(Vec::new()))),
         }
     }
 
     /// # Errors
     /// Names the first setting outside its range.
     pub fn check(&self) -> Result<(), BadHttpConfig> {
-        count("workers", self.workers, 1, 16)?;
-        count("connections_max", self.connections_max, 1, 65_536)?;
-        count("event_subscribers_max", self.event_subscribers_max, 1, 10_000)?;
-        count("body_bytes_max", self.body_bytes_max, 1024, 2 * 1024 * 1024)?;
-        count("answer_bytes_max", self.answer_bytes_max, 16 << 20, 1 << 36)?;
-        millis("slow_reader_timeout", self.slow_reader_timeout, 1_000, 3_600_000)?;
-        millis("request_timeout", self.request_timeout, 1_000, 60_000)?;
-        millis("keep_alive", self.keep_alive, 1_000, 600_000)?;
-        millis("deadline", self.deadline, 100, 60_000)?;
-        millis("stop_timeout", self.stop_timeout, 1_000, 60_000)
+        check_count("workers", self.workers, 1, 16)?;
+        check_count("connections_max", self.connections_max, 1, 65_536)?;
+        check_count("event_subscribers_max", self.event_subscribers_max, 1, 10_000)?;
+        check_count("body_bytes_max", self.body_bytes_max, 1024, 2 * 1024 * 1024)?;
+        check_count("answer_bytes_max", self.response_bytes_max, 16 << 20, 1 << 36)?;
+        check_millis("slow_reader_timeout", self.slow_reader_timeout, 1_000, 3_600_000)?;
+        check_millis("request_timeout", self.request_timeout, 1_000, 60_000)?;
+        check_millis("keep_alive", self.keep_alive, 1_000, 600_000)?;
+        check_millis("deadline", self.deadline, 100, 60_000)?;
+        check_millis("stop_timeout", self.stop_timeout, 1_000, 60_000)
     }
 }
 
-fn count(key: &'static str, given: usize, min: usize, max: usize) -> Result<(), BadHttpConfig> {
+fn check_count(key: &'static str, given: usize, min: usize, max: usize) -> Result<(), BadHttpConfig> {
     if (min..=max).contains(&given) {
         return Ok(());
     }
@@ -180,7 +180,7 @@ fn count(key: &'static str, given: usize, min: usize, max: usize) -> Result<(), 
     })
 }
 
-fn millis(key: &'static str, given: Duration, min: u64, max: u64) -> Result<(), BadHttpConfig> {
+fn check_millis(key: &'static str, given: Duration, min: u64, max: u64) -> Result<(), BadHttpConfig> {
     if (Duration::from_millis(min)..=Duration::from_millis(max)).contains(&given) {
         return Ok(());
     }

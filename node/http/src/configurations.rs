@@ -3,22 +3,22 @@
 use std::convert::Infallible;
 
 use actix_web::{web, HttpResponse};
-use actors::device::jobs::{Held, Work};
-use actors::device::{Answer, Command, DeviceView, Section, SectionView};
+use actors::device::jobs::{JobAction, ManagedPath};
+use actors::device::{Command, CommandResponse, DeviceView, SectionView, TwinSection};
 use cluster::admin::{CreateJob, JobCreated, PutConfiguration};
 use cluster::catalog::jobs::ConfigurationRecord;
-use cluster::catalog::plan::{condition, Next, Plan, SettingsText, Target};
-use node_base::jobs::{condition as read_condition, waves, WaveGiven};
-use node_base::{clock, stamp};
+use cluster::catalog::plan::{condition, JobPlan, JobTarget, SettingsText, WaveAdvancePolicy};
+use node_base::jobs::{condition as read_condition, waves, WaveSpec};
+use node_base::{clock, rfc3339};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Map, Value};
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON};
-use super::context::{odd_answer, Context};
-use super::jobs::{told, JobView};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{unexpected_reply, HttpRequestContext};
+use super::jobs::{job_view, JobView};
 use super::membership::admin;
-use super::problem::{Ask, Kind, Problem};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::twin::read_twin;
 
 /// How long a change may take to reach everybody.
@@ -27,7 +27,8 @@ const ID_CHARS_MAX: usize = 64;
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ConfigurationGiven {
+#[schema(as = ConfigurationGiven)]
+pub struct ConfigurationSpecBody {
     /// A condition, as in lists of devices; `true`: all of them.
     #[serde(rename = "where")]
     #[schema(value_type = String)]
@@ -39,7 +40,7 @@ pub struct ConfigurationGiven {
     #[serde(default)]
     priority: i32,
     /// How the change reaches devices that match already; default: all at once.
-    waves: Option<Vec<WaveGiven>>,
+    waves: Option<Vec<WaveSpec>>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -104,21 +105,21 @@ impl ConfigurationView {
             condition: condition.to_owned(),
             desired: serde_json::from_str(&settings.desired).unwrap_or_default(),
             priority: record.priority,
-            updated_at: stamp::text(record.updated),
+            updated_at: rfc3339::text(record.updated),
             by: record.by.clone(),
             job: record.job.to_string(),
         })
     }
 }
 
-fn missing(id: &str) -> Problem {
+fn not_found(id: &str) -> HttpProblem {
     let detail = format!("there is no configuration {id}; `holdfast configuration list` shows all");
-    Problem::new(Kind::ConfigurationNotFound, detail)
+    HttpProblem::new(ProblemKind::ConfigurationNotFound, detail)
 }
 
 #[utoipa::path(get, path = "/api/v1/configurations", tag = "configurations", operation_id = "listConfigurations",
     responses((status = 200, description = "All of them", body = ConfigurationList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let jobs = context.app.backend.jobs();
     let all = jobs.configurations(context.tenant);
     let items = all
@@ -130,80 +131,84 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
 #[utoipa::path(get, path = "/api/v1/configurations/{id}", tag = "configurations", operation_id = "getConfiguration",
     params(("id" = String, Path, description = "Configuration")),
     responses((status = 200, description = "The configuration", body = ConfigurationView)))]
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let jobs = context.app.backend.jobs();
     let record = jobs.configuration(context.tenant, &id);
     let view = record.and_then(|record| ConfigurationView::new(&id, record));
-    Ok(HttpResponse::Ok().json(view.ok_or_else(|| missing(&id))?))
+    Ok(HttpResponse::Ok().json(view.ok_or_else(|| not_found(&id))?))
 }
 
 #[utoipa::path(put, path = "/api/v1/configurations/{id}", tag = "configurations", operation_id = "putConfiguration",
-    params(("id" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = ConfigurationGiven,
+    params(("id" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = ConfigurationSpecBody,
     responses((status = 200, description = "It is stored, and the job applies it to matching devices. An identical configuration changes nothing", body = ConfigurationPut),
         (status = 409, description = "Its last change is still on its way, or there are 100 of them")))]
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let given: ConfigurationGiven = body.exact_object(&[JSON])?;
-    let condition = match &given.condition {
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let input: ConfigurationSpecBody = body.exact_object(&[JSON])?;
+    let condition = match &input.condition {
         Value::Bool(true) => String::new(),
         Value::String(text) => read_condition(text)?,
         _ => {
-            return Err(Problem::new(
-                Kind::InvalidBody,
+            return Err(HttpProblem::new(
+                ProblemKind::InvalidBody,
                 "where is a condition, as \"tags.site = 'north'\"",
             ))
         }
     };
-    let wanted = PutConfiguration {
+    let request = PutConfiguration {
         id: id.into_inner(),
-        priority: given.priority,
+        priority: input.priority,
         settings: Some(SettingsText {
             condition,
-            desired: Value::Object(given.desired).to_string(),
+            desired: Value::Object(input.desired).to_string(),
         }),
         more: String::new(),
     };
-    Ok(HttpResponse::Ok().json(bring(&context, wanted, given.waves).await?))
+    Ok(HttpResponse::Ok().json(apply_configuration(&context, request, input.waves).await?))
 }
 
 #[utoipa::path(delete, path = "/api/v1/configurations/{id}", tag = "configurations", operation_id = "deleteConfiguration",
     params(("id" = String, Path, description = "Configuration")),
     responses((status = 200, description = "The job takes its settings back, or gives them to the next in priority",
         body = ConfigurationPut)))]
-pub async fn delete(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let jobs = context.app.backend.jobs();
     let record = jobs
         .configuration(context.tenant, &id)
         .filter(|record| record.current.is_some());
-    let priority = record.ok_or_else(|| missing(&id))?.priority;
-    let wanted = PutConfiguration {
+    let priority = record.ok_or_else(|| not_found(&id))?.priority;
+    let request = PutConfiguration {
         id: id.into_inner(),
         priority,
         settings: None,
         more: String::new(),
     };
-    Ok(HttpResponse::Ok().json(bring(&context, wanted, None).await?))
+    Ok(HttpResponse::Ok().json(apply_configuration(&context, request, None).await?))
 }
 
 /// Writes the change, and the job that brings it to whom it concerns.
-pub(super) async fn bring(
-    context: &Context,
-    wanted: PutConfiguration,
-    given: Option<Vec<WaveGiven>>,
-) -> Result<ConfigurationPut, Problem> {
-    let (id, settings) = (wanted.id.as_str(), &wanted.settings);
-    let lawful = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    if !(1..=ID_CHARS_MAX).contains(&id.len()) || !id.chars().all(lawful) {
+pub(super) async fn apply_configuration(
+    context: &HttpRequestContext,
+    request: PutConfiguration,
+    input: Option<Vec<WaveSpec>>,
+) -> Result<ConfigurationPut, HttpProblem> {
+    let (id, settings) = (request.id.as_str(), &request.settings);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    if !(1..=ID_CHARS_MAX).contains(&id.len()) || !id.chars().all(is_allowed) {
         let detail = "a configuration's name has 1 to 64 letters, digits and -._";
-        return Err(Problem::new(Kind::InvalidBody, detail));
+        return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     if let Some(Err(error)) = settings.as_ref().map(SettingsText::read) {
-        return Err(Problem::new(Kind::InvalidBody, format!("desired: {error}")));
+        return Err(HttpProblem::new(ProblemKind::InvalidBody, format!("desired: {error}")));
     }
     let jobs = context.app.backend.jobs();
-    let former = jobs
+    let previous = jobs
         .configuration(context.tenant, id)
         .and_then(|record| record.current.clone());
-    let sides = [settings, &former].into_iter().flatten();
+    let sides = [settings, &previous].into_iter().flatten();
     let conditions: Vec<&str> = sides.map(|settings| settings.condition.as_str()).collect();
     let target = match conditions.contains(&"") {
         true => String::new(),
@@ -224,28 +229,28 @@ pub(super) async fn bring(
     let job = CreateJob {
         tenant: context.tenant,
         name,
-        plan: Plan {
-            target: Target::Where(target.clone()),
-            work: Work::Configure,
+        plan: JobPlan {
+            target: JobTarget::Where(target.clone()),
+            work: JobAction::Configure,
             until: clock::now().plus_millis(UNTIL_MS),
             silence_secs: 3600,
             done_when: None,
-            waves: waves(given)?,
-            next: Next {
-                done: cluster::catalog::plan::WHOLE,
+            waves: waves(input)?,
+            next: WaveAdvancePolicy {
+                done: cluster::catalog::plan::PPM_SCALE,
                 soak_secs: 0,
             },
             stop: None,
             window: None,
             start: None,
         },
-        told: json!({ "where": target, "do": { "configuration": &wanted.id } }).to_string(),
+        spec_json: json!({ "where": target, "do": { "configuration": &request.id } }).to_string(),
         devices: Vec::new(),
-        configuration: Some(wanted),
+        configuration: Some(request),
     };
     let JobCreated(job) = admin(context, Box::new(job)).await?;
     let changed = job > jobs.last;
-    let job = told(context, job).await?;
+    let job = job_view(context, job).await?;
     let jobs = context.app.backend.jobs();
     let record = jobs.configuration(context.tenant, &id);
     Ok(ConfigurationPut {
@@ -258,32 +263,34 @@ pub(super) async fn bring(
 #[utoipa::path(get, path = "/api/v1/devices/{id}/configurations", tag = "configurations", operation_id = "explainConfigurations",
     params(("id" = String, Path, description = "Device id")),
     responses((status = 200, description = "What configurations hold in the device's `desired`", body = Explanation)))]
-pub async fn explain(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn explain(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let reply = context.call(&device, Command::ReadShares, Ask::Read).await?;
-    let Answer::Shares(shares) = reply.answer else {
-        return Err(odd_answer(&reply.answer));
+    let reply = context
+        .call(&device, Command::ReadJobExecutions, AccessKind::Read)
+        .await?;
+    let CommandResponse::JobExecutions(executions) = reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
-    let reply = context.call(&device, Command::ReadDevice, Ask::Read).await?;
-    let Answer::Device(view) = reply.answer else {
-        return Err(odd_answer(&reply.answer));
+    let reply = context.call(&device, Command::ReadDevice, AccessKind::Read).await?;
+    let CommandResponse::Device(view) = reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
     let twin = read_twin(&context, &device).await?;
     let jobs = context.app.backend.jobs();
     let all: Vec<_> = jobs.configurations(context.tenant).collect();
-    let desired = document(&twin.sections, Section::Desired);
-    let settings = shares.held.iter().map(|held| {
-        let from = all.iter().find(|(id, _)| *id == held.configuration);
+    let desired = document(&twin.sections, TwinSection::Desired);
+    let settings = executions.held.iter().map(|setting| {
+        let from = all.iter().find(|(id, _)| *id == setting.configuration);
         let others = all
             .iter()
-            .filter(|(id, record)| *id != held.configuration && says(record, held, (&view, &twin.sections)));
+            .filter(|(id, record)| *id != setting.configuration && sets_path(record, setting, (&view, &twin.sections)));
         SettingView {
-            path: held.path.join("."),
-            value: at(&desired, &held.path).cloned().unwrap_or_default(),
-            from: held.configuration.clone(),
+            path: setting.path.join("."),
+            value: at(&desired, &setting.path).cloned().unwrap_or_default(),
+            from: setting.configuration.clone(),
             priority: from.map_or(0, |(_, record)| record.priority),
             over: others.map(|(id, _)| (*id).to_owned()).collect(),
-            overridden: held.overridden,
+            overridden: setting.overridden,
         }
     });
     Ok(HttpResponse::Ok().json(Explanation {
@@ -292,7 +299,7 @@ pub async fn explain(context: Context, id: web::Path<String>) -> Result<HttpResp
     }))
 }
 
-fn document(sections: &[SectionView; 3], section: Section) -> Value {
+fn document(sections: &[SectionView; 3], section: TwinSection) -> Value {
     serde_json::from_str(&sections[section as usize].json).unwrap_or_default()
 }
 
@@ -301,13 +308,17 @@ fn at<'a>(document: &'a Value, path: &[String]) -> Option<&'a Value> {
 }
 
 /// Whether the configuration has something for this place of this device.
-fn says(record: &ConfigurationRecord, held: &Held, (view, sections): (&DeviceView, &[SectionView; 3])) -> bool {
+fn sets_path(
+    record: &ConfigurationRecord,
+    setting: &ManagedPath,
+    (view, sections): (&DeviceView, &[SectionView; 3]),
+) -> bool {
     let Some(settings) = &record.current else { return false };
     let desired: Value = serde_json::from_str(&settings.desired).unwrap_or_default();
     let Ok(condition) = condition(&settings.condition) else {
         return false;
     };
     let read = |section| -> Result<Value, Infallible> { Ok(document(sections, section)) };
-    let concerns = condition.is_none_or(|condition| condition.selects(view, read).unwrap_or(false));
-    concerns && at(&desired, &held.path).is_some()
+    let is_match = condition.is_none_or(|condition| condition.selects(view, read).unwrap_or(false));
+    is_match && at(&desired, &setting.path).is_some()
 }

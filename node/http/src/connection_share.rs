@@ -14,11 +14,11 @@ use cluster::catalog::Tenants;
 use cluster::quota::{Resource, ShareExceeded, TenantPermit, TenantPool};
 use tokio::sync::watch;
 
-use super::problem::{Kind, Problem};
+use super::problem::{HttpProblem, ProblemKind};
 
 /// Connection data: released when the connection closes.
 #[derive(Default)]
-pub struct ConnectionPermit(RefCell<Option<TenantPermit>>);
+pub struct HttpConnectionPermit(RefCell<Option<TenantPermit>>);
 
 pub struct ConnectionShares {
     pool: Arc<TenantPool>,
@@ -38,7 +38,7 @@ impl ConnectionShares {
 
     /// Counts the request's connection for `tenant`, or for none. Returns `false` if the tenant has used its share.
     pub fn charge(&self, request: &ServiceRequest, tenant: Option<TenantId>) -> bool {
-        let Some(ConnectionPermit(permit)) = request.conn_data::<ConnectionPermit>() else {
+        let Some(HttpConnectionPermit(permit)) = request.conn_data::<HttpConnectionPermit>() else {
             return true;
         };
         let mut permit = permit.borrow_mut();
@@ -62,7 +62,7 @@ impl ConnectionShares {
 pub fn share_exceeded() -> HttpResponse {
     let exceeded = ShareExceeded("this node's HTTP connections");
     let detail = format!("{exceeded}; nothing was done, try again in a moment");
-    let mut response = Problem::new(Kind::Overloaded, detail).error_response();
+    let mut response = HttpProblem::new(ProblemKind::Overloaded, detail).error_response();
     response.head_mut().set_connection_type(ConnectionType::Close);
     response
 }

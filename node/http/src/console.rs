@@ -18,8 +18,8 @@ use ring::digest::{digest, SHA256};
 /// Built from `console/`; `make console` builds it again.
 const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../console/dist/index.html"));
 
-struct Page {
-    packed: Bytes,
+struct ConsolePage {
+    compressed: Bytes,
     etag: String,
     policy: String,
 }
@@ -34,15 +34,15 @@ fn inside<'a>(page: &'a str, tag: &str, end: &str) -> &'a str {
     rest.split_once(end).expect("what begins there also ends").0
 }
 
-fn page() -> &'static Page {
-    static READY: OnceLock<Page> = OnceLock::new();
+fn page() -> &'static ConsolePage {
+    static READY: OnceLock<ConsolePage> = OnceLock::new();
     READY.get_or_init(|| {
-        let mut packed = GzEncoder::new(Vec::new(), Compression::best());
-        let packed = packed.write_all(PAGE.as_bytes()).and_then(|()| packed.finish());
+        let mut compressed = GzEncoder::new(Vec::new(), Compression::best());
+        let compressed = compressed.write_all(PAGE.as_bytes()).and_then(|()| compressed.finish());
         let script = hash(inside(PAGE, "<script type=\"module\">", "</script>"));
         let style = hash(inside(PAGE, "<style>", "</style>"));
-        Page {
-            packed: packed.expect("writing to memory cannot fail").into(),
+        ConsolePage {
+            compressed: compressed.expect("writing to memory cannot fail").into(),
             etag: format!("\"{}\"", &hash(PAGE)[..16]),
             // Nothing runs but what was built, and nothing is loaded from elsewhere.
             policy: format!(
@@ -64,27 +64,27 @@ pub async fn get(request: HttpRequest) -> HttpResponse {
             .and_then(|value| value.to_str().ok())
             .is_some_and(|value| value.contains(text))
     };
-    let mut answer = match has(IF_NONE_MATCH, &page.etag) {
+    let mut response = match has(IF_NONE_MATCH, &page.etag) {
         true => HttpResponse::NotModified(),
         false => HttpResponse::Ok(),
     };
-    answer
+    response
         .insert_header((ETAG, page.etag.as_str()))
         .insert_header((CACHE_CONTROL, "no-cache"))
         .insert_header((VARY, "Accept-Encoding"));
     if has(IF_NONE_MATCH, &page.etag) {
-        return answer.finish();
+        return response.finish();
     }
-    answer
+    response
         .insert_header((CONTENT_TYPE, "text/html; charset=utf-8"))
         .insert_header((CONTENT_SECURITY_POLICY, page.policy.as_str()))
         .insert_header((REFERRER_POLICY, "no-referrer"))
         .insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff"));
     match has(ACCEPT_ENCODING, "gzip") {
-        true => answer
+        true => response
             .insert_header((CONTENT_ENCODING, "gzip"))
-            .body(page.packed.clone()),
-        false => answer.body(PAGE),
+            .body(page.compressed.clone()),
+        false => response.body(PAGE),
     }
 }
 
@@ -99,11 +99,15 @@ mod tests {
     use super::*;
 
     /// What a browser has to load before it shows anything.
-    const PACKED_MAX: usize = 250_000;
+    const COMPRESSED_BYTES_MAX: usize = 250_000;
 
     #[test]
     fn the_page_is_small_and_loads_nothing() {
-        assert!(page().packed.len() <= PACKED_MAX, "{}", page().packed.len());
+        assert!(
+            page().compressed.len() <= COMPRESSED_BYTES_MAX,
+            "{}",
+            page().compressed.len()
+        );
         for loaded in ["<link rel=\"stylesheet\"", "<link rel=\"modulepreload\"", " src=\""] {
             let head = PAGE.split("<script").next().unwrap();
             assert!(!head.contains(loaded), "{loaded}");

@@ -8,31 +8,31 @@ use std::time::Duration;
 use actix_web::dev::Payload;
 use actix_web::http::header::HeaderMap;
 use actix_web::{web, FromRequest, HttpMessage as _, HttpRequest};
-use actors::audit::{bounded_text, By};
-use actors::device::{Answer, Command};
+use actors::audit::{bounded_text, AuditOrigin};
+use actors::device::{Command, CommandResponse};
 use actors::id::{DeviceId, DeviceKey, NodeId, TenantId};
-use actors::ports::{CallError, Reply};
+use actors::ports::{CallError, CallReply};
 use cluster::audit::CLUSTER;
-use cluster::requests::Request;
-use node_base::audit::Told;
+use cluster::requests::NodeRequest;
+use node_base::audit::AuditDetails;
 use node_base::backend::Backend;
 use node_base::clock::now;
 use node_base::control::Control;
-use node_base::gate::Pass;
-use node_base::observe::metrics::Metrics;
+use node_base::limiter::CommandPermit;
+use node_base::observe::metrics::MetricsExporter;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::auth::{JoinBearer, Principal, Who};
+use super::auth::{Caller, JoinBearer, Principal};
 use super::config::HttpConfig;
 use super::connection_share::ConnectionShares;
 use super::events::LiveEdge;
-use super::live::Live;
-use super::problem::{Ask, Kind, Problem};
-use super::room::{crowded, Answers};
-use super::session::Links;
-use super::since::Since;
+use super::health_tracker::HealthIssueTracker;
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
+use super::reloadable::ReloadableSettings;
+use super::response_budget::{budget_exhausted, ResponseBudget};
+use super::session::SignInLinks;
 
 pub const TIMEOUT_HEADER: &str = "X-Holdfast-Timeout-Ms";
 /// Bounds of a deadline a client may ask for.
@@ -42,67 +42,67 @@ pub const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
 const GRACE: Duration = Duration::from_millis(250);
 
 /// How long a telemetry message waits for its turn before it is refused.
-const PASS_PATIENCE: Duration = Duration::from_secs(1);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shared by all workers of the server.
-pub struct App {
+pub struct HttpAppState {
     pub config: HttpConfig,
     /// Of the configuration, what may change while the server runs.
-    pub live: Live,
+    pub live: ReloadableSettings,
     /// Set once the node has one; see [`super::HttpServer::set_control`].
     pub control: OnceLock<Arc<Control>>,
     pub backend: Arc<dyn Backend>,
-    pub metrics: Metrics,
+    pub metrics: MetricsExporter,
     pub events: LiveEdge,
     /// Room for large answers.
-    pub answers: Answers,
+    pub response_budget: ResponseBudget,
     pub connections: ConnectionShares,
     /// By which people sign in at the console.
-    pub links: Links,
+    pub links: SignInLinks,
     /// Worries.
-    pub since: Since,
+    pub since: HealthIssueTracker,
     /// The server is on its way out.
     pub stopping: AtomicBool,
     /// Fixed when a cluster is created, so asked once.
     pub shard_count: tokio::sync::OnceCell<usize>,
 }
 
-impl App {
+impl HttpAppState {
     pub async fn shard_count(&self) -> usize {
-        let ask = || async { self.backend.status().await.shards.len() };
-        *self.shard_count.get_or_init(ask).await
+        let fetch = || async { self.backend.status().await.shards.len() };
+        *self.shard_count.get_or_init(fetch).await
     }
 }
 
 /// When a request came. Put into it by [`super::auth::authenticate`], before it asks anybody.
-pub struct Arrived(pub Instant);
+pub struct ArrivalTime(pub Instant);
 
 /// One authenticated request.
-pub struct Context {
-    pub app: web::Data<App>,
+pub struct HttpRequestContext {
+    pub app: web::Data<HttpAppState>,
     pub tenant: TenantId,
     pub principal: Principal,
-    asked: Option<Duration>,
+    requested_timeout: Option<Duration>,
     until: Instant,
     pub request: HttpRequest,
 }
 
-impl FromRequest for Context {
-    type Error = Problem;
-    type Future = Ready<Result<Self, Problem>>;
+impl FromRequest for HttpRequestContext {
+    type Error = HttpProblem;
+    type Future = Ready<Result<Self, HttpProblem>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         let app = request
-            .app_data::<web::Data<App>>()
+            .app_data::<web::Data<HttpAppState>>()
             .expect("the server registers it")
             .clone();
         let principal = request.extensions().get::<Principal>().cloned();
         let principal = principal.expect("every route that takes a Context lies behind `auth`");
-        ready(asked(request).map(|asked| Self {
+        ready(requested_timeout(request).map(|timeout| Self {
             tenant: principal.tenant,
             principal,
-            asked,
-            until: until(&app, request, asked),
+            requested_timeout: timeout,
+            until: until(&app, request, timeout),
             app,
             request: request.clone(),
         }))
@@ -115,7 +115,7 @@ struct TimeoutParam {
 }
 
 /// The deadline the client asks for, if it does.
-pub(super) fn asked(request: &HttpRequest) -> Result<Option<Duration>, Problem> {
+pub(super) fn requested_timeout(request: &HttpRequest) -> Result<Option<Duration>, HttpProblem> {
     let param = web::Query::<TimeoutParam>::from_query(request.query_string()).map_err(|e| bad_query(&e))?;
     let header = request
         .headers()
@@ -126,47 +126,47 @@ pub(super) fn asked(request: &HttpRequest) -> Result<Option<Duration>, Problem> 
     };
     match text.parse() {
         Ok(ms) if TIMEOUT_MS.contains(&ms) => Ok(Some(Duration::from_millis(ms))),
-        _ => Err(Problem::new(
-            Kind::BadParameter,
+        _ => Err(HttpProblem::new(
+            ProblemKind::BadParameter,
             format!("the timeout {text:?} is not a number of milliseconds in {TIMEOUT_MS:?}"),
         )),
     }
 }
 
 /// When the request's deadline is: who the client is has to be found out within it, too.
-pub(super) fn until(app: &App, request: &HttpRequest, asked: Option<Duration>) -> Instant {
-    let arrived = request.extensions().get::<Arrived>().map(|arrived| arrived.0);
-    arrived.expect("`auth` has seen the request") + asked.unwrap_or_else(|| app.live.deadline())
+pub(super) fn until(app: &HttpAppState, request: &HttpRequest, requested_timeout: Option<Duration>) -> Instant {
+    let arrived = request.extensions().get::<ArrivalTime>().map(|arrived| arrived.0);
+    arrived.expect("`auth` has seen the request") + requested_timeout.unwrap_or_else(|| app.live.deadline())
 }
 
 /// The query parameters, all known ones and no others.
 ///
 /// # Errors
 /// 400 that names the parameter.
-pub fn params<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, Problem> {
+pub fn params<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, HttpProblem> {
     let query = web::Query::<T>::from_query(request.query_string());
     query.map(web::Query::into_inner).map_err(|e| bad_query(&e))
 }
 
-fn bad_query(error: &actix_web::error::QueryPayloadError) -> Problem {
-    Problem::new(
-        Kind::BadParameter,
+fn bad_query(error: &actix_web::error::QueryPayloadError) -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::BadParameter,
         format!("{error}; see /openapi.json for the parameters of this path"),
     )
 }
 
-impl Context {
+impl HttpRequestContext {
     pub fn headers(&self) -> &HeaderMap {
         self.request.headers()
     }
 
     /// The deadline the client named, if it did.
-    pub fn asked(&self) -> Option<Duration> {
-        self.asked
+    pub fn requested_timeout(&self) -> Option<Duration> {
+        self.requested_timeout
     }
 
     /// What is left of the request's deadline.
-    pub fn left(&self) -> Duration {
+    pub fn remaining(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
 
@@ -175,30 +175,30 @@ impl Context {
     ///
     /// # Errors
     /// 400 that says which rule the id breaks; 403 where a device asks, and that is another one.
-    pub fn device(&self, id: &str) -> Result<DeviceKey, Problem> {
+    pub fn device(&self, id: &str) -> Result<DeviceKey, HttpProblem> {
         let id = match id {
             "~." => ".",
             "~.." => "..",
             id => id,
         };
-        let id = DeviceId::parse(id).map_err(|e| Problem::new(Kind::BadDeviceId, e.to_string()))?;
-        match &self.principal.who {
-            Who::Device { id: own, .. } if *own != id => {
+        let id = DeviceId::parse(id).map_err(|e| HttpProblem::new(ProblemKind::BadDeviceId, e.to_string()))?;
+        match &self.principal.caller {
+            Caller::Device { id: own, .. } if *own != id => {
                 let detail = format!("the token is that of device {own}, and good for its own telemetry only");
-                Err(Problem::new(Kind::Forbidden, detail).with("device", own.as_str()))
+                Err(HttpProblem::new(ProblemKind::Forbidden, detail).with("device", own.as_str()))
             }
             _ => Ok(DeviceKey::new(self.tenant, id)),
         }
     }
 
     /// Who asks, for the audit log.
-    pub fn by(&self) -> By {
+    pub fn actor(&self) -> AuditOrigin {
         let what = format!(
             "{} {}",
             self.request.method(),
             self.request.match_pattern().unwrap_or_default()
         );
-        asker(&self.request, &self.app, Some(&self.principal), what)
+        audit_actor(&self.request, &self.app, Some(&self.principal), what)
     }
 
     /// The command, with who asks for it where the audit log shall tell of it.
@@ -216,7 +216,7 @@ impl Context {
             | Command::DropDeadLetters { .. }
             | Command::Rejections(actors::device::RejectionCommand::Clear)
             | Command::Rules(_) => Command::Audited {
-                by: Box::new(self.by()),
+                by: Box::new(self.actor()),
                 command: Box::new(command),
             },
             command => command,
@@ -224,36 +224,51 @@ impl Context {
     }
 
     /// Notes for the audit log what was done to this very node.
-    pub fn note(&self, object: String, before: &Value, after: &Value) {
-        let told = Told {
+    pub fn audit_change(&self, object: String, before: &Value, after: &Value) {
+        let details = AuditDetails {
             object,
             before: bounded_text(before),
             after: bounded_text(after),
         };
-        let desk = &self.app.config.desk;
-        desk.note((CLUSTER, cluster::audit::Kind::Changed), self.by(), told, now());
+        let audit = &self.app.config.audit;
+        audit.note(
+            (CLUSTER, cluster::audit::AuditRecordKind::Changed),
+            self.actor(),
+            details,
+            now(),
+        );
     }
 
     /// Notes for the audit log that somebody was shown many secrets at once; of one, the device's actor notes it.
-    pub fn note_read(&self, object: &str) {
-        let told = Told {
+    pub fn audit_read(&self, object: &str) {
+        let details = AuditDetails {
             object: object.to_owned(),
-            ..Told::default()
+            ..AuditDetails::default()
         };
-        let desk = &self.app.config.desk;
-        desk.note((self.tenant, cluster::audit::Kind::Read), self.by(), told, now());
+        let audit = &self.app.config.audit;
+        audit.note(
+            (self.tenant, cluster::audit::AuditRecordKind::Read),
+            self.actor(),
+            details,
+            now(),
+        );
     }
 
     /// Runs a command of a device to its end, or to the deadline.
     ///
     /// # Errors
     /// As the table in [`super::problem`] says.
-    pub async fn call(&self, device: &DeviceKey, command: Command, ask: Ask) -> Result<Reply, Problem> {
-        let call = self.app.backend.call(device, self.audited(command), self.left());
-        let reply = self.finish(call, ask).await?;
+    pub async fn call(
+        &self,
+        device: &DeviceKey,
+        command: Command,
+        access: AccessKind,
+    ) -> Result<CallReply, HttpProblem> {
+        let call = self.app.backend.call(device, self.audited(command), self.remaining());
+        let reply = self.finish(call, access).await?;
         match reply.answer {
-            Answer::Refused(refusal) => Err(Problem::of_refusal(refusal, ask)),
-            answer => Ok(Reply { answer, ..reply }),
+            CommandResponse::Refused(refusal) => Err(HttpProblem::of_refusal(refusal, access)),
+            answer => Ok(CallReply { answer, ..reply }),
         }
     }
 
@@ -261,24 +276,25 @@ impl Context {
     ///
     /// # Errors
     /// As the table in [`super::problem`] says.
-    pub async fn ask<R: Request>(&self, node: NodeId, request: R) -> Result<R::Answer, Problem> {
-        let call = self.app.backend.ask(node, request.into(), self.left());
-        let told = self.finish(call, Ask::Read).await?;
-        told.try_into()
-            .map_err(|_| Problem::of_call(CallError::Unknown, Ask::Read))
+    pub async fn ask<R: NodeRequest>(&self, node: NodeId, request: R) -> Result<R::Response, HttpProblem> {
+        let call = self.app.backend.ask(node, request.into(), self.remaining());
+        let response = self.finish(call, AccessKind::Read).await?;
+        response
+            .try_into()
+            .map_err(|_| HttpProblem::of_call(CallError::Unknown, AccessKind::Read))
     }
 
     /// Waits for the turn of a telemetry message. Keep what is returned until it is answered.
     ///
     /// # Errors
     /// 429: the shard has more to do than it can, and the wait was long enough.
-    pub async fn pass(&self, device: &DeviceKey) -> Result<Pass<'_>, Problem> {
+    pub async fn acquire_permit(&self, device: &DeviceKey) -> Result<CommandPermit<'_>, HttpProblem> {
         let shards = u16::try_from(self.app.shard_count().await).unwrap_or(1).max(1);
-        let patience = PASS_PATIENCE.min(self.left());
-        let gate = self.app.config.gates.of(device.shard(shards));
-        gate.pass(device.tenant, patience).await.ok_or_else(|| {
+        let timeout = ADMISSION_TIMEOUT.min(self.remaining());
+        let limiter = self.app.config.limiters.for_shard(device.shard(shards));
+        limiter.acquire(device.tenant, timeout).await.ok_or_else(|| {
             let what = "telemetry of this shard".to_owned();
-            Problem::of_call(CallError::Overloaded { what }, Ask::Write)
+            HttpProblem::of_call(CallError::Overloaded { what }, AccessKind::Write)
         })
     }
 
@@ -286,11 +302,11 @@ impl Context {
     ///
     /// # Errors
     /// 429: others have not read theirs, and the wait was long enough.
-    pub async fn page_room(&self) -> Result<(), Problem> {
-        let patience = PASS_PATIENCE.min(self.left());
-        let room = tokio::time::timeout(patience, self.app.answers.page(self.tenant)).await;
-        let room = room.map_err(|_| crowded())?;
-        self.request.extensions_mut().insert(room);
+    pub async fn reserve_page(&self) -> Result<(), HttpProblem> {
+        let timeout = ADMISSION_TIMEOUT.min(self.remaining());
+        let reservation = tokio::time::timeout(timeout, self.app.response_budget.page(self.tenant)).await;
+        let reservation = reservation.map_err(|_| budget_exhausted())?;
+        self.request.extensions_mut().insert(reservation);
         Ok(())
     }
 
@@ -298,27 +314,36 @@ impl Context {
     ///
     /// # Errors
     /// As the table in [`super::problem`] says.
-    pub async fn finish<T>(&self, call: impl Future<Output = Result<T, CallError>>, ask: Ask) -> Result<T, Problem> {
+    pub async fn finish<T>(
+        &self,
+        call: impl Future<Output = Result<T, CallError>>,
+        access: AccessKind,
+    ) -> Result<T, HttpProblem> {
         match tokio::time::timeout_at(self.until + GRACE, call).await {
-            Ok(result) => result.map_err(|e| Problem::of_call(e, ask)),
-            Err(_) => Err(Problem::of_call(CallError::Unknown, ask)),
+            Ok(result) => result.map_err(|e| HttpProblem::of_call(e, access)),
+            Err(_) => Err(HttpProblem::of_call(CallError::Unknown, access)),
         }
     }
 }
 
 /// Who asks, as far as that is known.
-pub(super) fn asker(request: &HttpRequest, app: &App, principal: Option<&Principal>, what: String) -> By {
-    let (who, name) = match principal.map(|principal| &principal.who) {
+pub(super) fn audit_actor(
+    request: &HttpRequest,
+    app: &HttpAppState,
+    principal: Option<&Principal>,
+    what: String,
+) -> AuditOrigin {
+    let (who, name) = match principal.map(|principal| &principal.caller) {
         None => ("nobody".to_owned(), String::new()),
-        Some(Who::Config) => ("config".to_owned(), String::new()),
-        Some(Who::Token { id, .. }) => {
+        Some(Caller::Config) => ("config".to_owned(), String::new()),
+        Some(Caller::Token { id, .. }) => {
             let access = app.backend.access();
             let name = access.borrow().tokens.get(id).map(|token| token.name.clone());
             (format!("token:{id}"), name.unwrap_or_default())
         }
-        Some(Who::Policy { vouched, .. }) => (format!("policy:{}", vouched.policy), String::new()),
-        Some(Who::Device { id, .. }) => (format!("device:{id}"), String::new()),
-        Some(Who::Join) => {
+        Some(Caller::Policy { vouched, .. }) => (format!("policy:{}", vouched.policy), String::new()),
+        Some(Caller::Device { id, .. }) => (format!("device:{id}"), String::new()),
+        Some(Caller::Join) => {
             let extensions = request.extensions();
             let text = extensions.get::<JoinBearer>().map(|bearer| bearer.0.as_str());
             let id = text.and_then(cluster::catalog::token::parse).map_or("?", |(id, _)| id);
@@ -326,7 +351,7 @@ pub(super) fn asker(request: &HttpRequest, app: &App, principal: Option<&Princip
         }
     };
     let from = request.peer_addr().map(|peer| peer.ip().to_canonical().to_string());
-    By {
+    AuditOrigin {
         who,
         name,
         from: from.unwrap_or_default(),
@@ -337,10 +362,10 @@ pub(super) fn asker(request: &HttpRequest, app: &App, principal: Option<&Princip
 }
 
 /// The backend answered a question that was not asked.
-pub fn odd_answer(answer: &Answer) -> Problem {
+pub fn unexpected_reply(answer: &CommandResponse) -> HttpProblem {
     tracing::error!(?answer, "the answer does not fit the command");
-    Problem::new(
-        Kind::Internal,
+    HttpProblem::new(
+        ProblemKind::Internal,
         "the device gave an answer of another kind; this is a fault of the node, report it",
     )
 }

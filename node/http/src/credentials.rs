@@ -2,20 +2,20 @@
 
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
-use actors::device::{Answer, Command, Credentials, Key, Precondition, Refusal, Thumbprint};
+use actors::device::{Command, CommandResponse, DeviceCredentials, Precondition, Refusal, SecretKey, Thumbprint};
 use actors::id::DeviceKey;
-use actors::ports::{CallError, Reply};
+use actors::ports::{CallError, CallReply};
 use base64::Engine as _;
 use cluster::catalog::token;
-use node_base::chance;
+use node_base::random;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON};
-use super::context::{odd_answer, Context};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{unexpected_reply, HttpRequestContext};
 use super::devices::if_match;
 use super::etag;
-use super::problem::{Ask, Kind, Problem};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::receipt;
 
 /// Bytes of a key that the node makes.
@@ -50,12 +50,13 @@ pub enum CredentialsBody {
 pub struct RotateBody {
     /// The key that is replaced; the other goes on.
     #[serde(rename = "key")]
-    pub(super) which: Which,
+    pub(super) which: RotatedKey,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Which {
+#[schema(as = Which)]
+pub enum RotatedKey {
     Primary,
     Secondary,
 }
@@ -63,10 +64,12 @@ pub enum Which {
 #[utoipa::path(get, path = "/api/v1/devices/{id}/credentials", tag = "devices", operation_id = "getCredentials",
     params(("id" = String, Path, description = "Device id")),
     responses((status = 200, description = "The credentials, secrets included; ETag names the registration", body = CredentialsBody)))]
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let reply = context.call(&device, Command::ReadCredentials, Ask::Read).await?;
-    told(&reply)
+    let reply = context
+        .call(&device, Command::ReadCredentials, AccessKind::Read)
+        .await?;
+    to_response(&reply)
 }
 
 #[utoipa::path(put, path = "/api/v1/devices/{id}/credentials", tag = "devices", operation_id = "putCredentials",
@@ -74,13 +77,17 @@ pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse
         ("If-Match" = Option<String>, Header, description = "The etag the registration must have, or *")),
     request_body(content = CredentialsBody),
     responses((status = 200, description = "Replaced. A session that was opened by what is no credential any more has ended", body = CredentialsBody)))]
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let body: CredentialsBody = body.object(&[JSON])?;
     let credentials = read(body)?.map(Box::new);
     let condition = if_match(&context)?;
     let command = Command::SetCredentials { credentials, condition };
-    told(&context.call(&device, command, Ask::Write).await?)
+    to_response(&context.call(&device, command, AccessKind::Write).await?)
 }
 
 #[utoipa::path(post, path = "/api/v1/devices/{id}/credentials/rotate", tag = "devices", operation_id = "rotateKey",
@@ -88,74 +95,82 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
     request_body(content = RotateBody),
     responses((status = 200, description = "That key is new, the other as it was", body = CredentialsBody),
         (status = 409, description = "The device has no keys")))]
-pub async fn rotate(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn rotate(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     /// Others may change the registration in between.
-    const ROUNDS: usize = 5;
+    const ATTEMPTS_MAX: usize = 5;
     let device = context.device(&id)?;
     let body: RotateBody = body.object(&[JSON])?;
-    for _ in 0..ROUNDS {
+    for _ in 0..ATTEMPTS_MAX {
         if let Some(reply) = try_rotate(&context, &device, body.which).await? {
-            return told(&reply);
+            return to_response(&reply);
         }
     }
-    Err(Problem::new(
-        Kind::Conflict,
+    Err(HttpProblem::new(
+        ProblemKind::Conflict,
         "others kept changing this device; no key was replaced, try again",
     ))
 }
 
 /// `None`: somebody was faster.
-async fn try_rotate(context: &Context, device: &DeviceKey, which: Which) -> Result<Option<Reply>, Problem> {
-    let reply = context.call(device, Command::ReadCredentials, Ask::Read).await?;
-    let Answer::Credentials { credentials, etag, .. } = reply.answer else {
-        return Err(odd_answer(&reply.answer));
+async fn try_rotate(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+    which: RotatedKey,
+) -> Result<Option<CallReply>, HttpProblem> {
+    let reply = context.call(device, Command::ReadCredentials, AccessKind::Read).await?;
+    let CommandResponse::Credentials { credentials, etag, .. } = reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
-    let Some(Credentials::Keys {
+    let Some(DeviceCredentials::Keys {
         mut primary,
         mut secondary,
     }) = credentials.map(|credentials| *credentials)
     else {
-        return Err(Problem::new(
-            Kind::Conflict,
+        return Err(HttpProblem::new(
+            ProblemKind::Conflict,
             "the device has no keys to rotate; give it some with PUT first",
         ));
     };
     match which {
-        Which::Primary => primary = new_key()?,
-        Which::Secondary => secondary = new_key()?,
+        RotatedKey::Primary => primary = new_key()?,
+        RotatedKey::Secondary => secondary = new_key()?,
     }
     let command = Command::SetCredentials {
-        credentials: Some(Box::new(Credentials::Keys { primary, secondary })),
+        credentials: Some(Box::new(DeviceCredentials::Keys { primary, secondary })),
         condition: Precondition::Etag(etag),
     };
     let call = context
         .app
         .backend
-        .call(device, context.audited(command), context.left());
+        .call(device, context.audited(command), context.remaining());
     let call = async {
         match call.await {
             Err(CallError::Refused(Refusal::StaleVersion { .. })) => Ok(None),
             other => other.map(Some),
         }
     };
-    context.finish(call, Ask::Write).await
+    context.finish(call, AccessKind::Write).await
 }
 
-fn read(body: CredentialsBody) -> Result<Option<Credentials>, Problem> {
+fn read(body: CredentialsBody) -> Result<Option<DeviceCredentials>, HttpProblem> {
     Ok(Some(match body {
         CredentialsBody::None {} => return Ok(None),
-        CredentialsBody::Authority {} => Credentials::Authority,
+        CredentialsBody::Authority {} => DeviceCredentials::Authority,
         CredentialsBody::Keys {
             primary_key,
             secondary_key,
-        } => Credentials::Keys {
+        } => DeviceCredentials::Keys {
             primary: key(primary_key, "primary_key")?,
             secondary: key(secondary_key, "secondary_key")?,
         },
         CredentialsBody::Thumbprints {
             primary_thumbprint,
             secondary_thumbprint,
-        } => Credentials::Thumbprints {
+        } => DeviceCredentials::Thumbprints {
             primary: thumbprint(primary_thumbprint, "primary_thumbprint")?,
             secondary: thumbprint(secondary_thumbprint, "secondary_thumbprint")?,
         },
@@ -163,18 +178,18 @@ fn read(body: CredentialsBody) -> Result<Option<Credentials>, Problem> {
 }
 
 /// An empty one counts as left out: clients that mean "make one" write it.
-pub(super) fn key(given: Option<String>, field: &'static str) -> Result<Key, Problem> {
-    match given.filter(|text| !text.is_empty()) {
+pub(super) fn key(input: Option<String>, field: &'static str) -> Result<SecretKey, HttpProblem> {
+    match input.filter(|text| !text.is_empty()) {
         None => new_key(),
         Some(text) => match base64::engine::general_purpose::STANDARD.decode(&text) {
-            Ok(bytes) => Ok(Key(bytes)),
-            Err(_) => Err(bad(field, "is no base64")),
+            Ok(bytes) => Ok(SecretKey(bytes)),
+            Err(_) => Err(invalid_field(field, "is no base64")),
         },
     }
 }
 
-pub(super) fn thumbprint(given: Option<String>, field: &'static str) -> Result<Option<Thumbprint>, Problem> {
-    let Some(text) = given.filter(|text| !text.is_empty()) else {
+pub(super) fn thumbprint(input: Option<String>, field: &'static str) -> Result<Option<Thumbprint>, HttpProblem> {
+    let Some(text) = input.filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
     // As people copy it out of other programs.
@@ -189,32 +204,36 @@ pub(super) fn thumbprint(given: Option<String>, field: &'static str) -> Result<O
         .collect();
     match bytes {
         Some(bytes) => Ok(Some(Thumbprint(bytes))),
-        None => Err(bad(field, "is not in hexadecimal digits")),
+        None => Err(invalid_field(field, "is not in hexadecimal digits")),
     }
 }
 
-fn bad(field: &'static str, why: &str) -> Problem {
-    Problem::new(Kind::InvalidBody, format!("{field} {why}; nothing was changed")).with("field", field)
+fn invalid_field(field: &'static str, reason: &str) -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::InvalidBody,
+        format!("{field} {reason}; nothing was changed"),
+    )
+    .with("field", field)
 }
 
-pub(super) fn new_key() -> Result<Key, Problem> {
-    Ok(Key(chance::bytes(KEY_BYTES)?))
+pub(super) fn new_key() -> Result<SecretKey, HttpProblem> {
+    Ok(SecretKey(random::bytes(KEY_BYTES)?))
 }
 
-fn told(reply: &Reply) -> Result<HttpResponse, Problem> {
-    let Answer::Credentials { credentials, etag, .. } = &reply.answer else {
-        return Err(odd_answer(&reply.answer));
+fn to_response(reply: &CallReply) -> Result<HttpResponse, HttpProblem> {
+    let CommandResponse::Credentials { credentials, etag, .. } = &reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
-    let text = |key: &Key| Some(base64::engine::general_purpose::STANDARD.encode(&key.0));
+    let text = |key: &SecretKey| Some(base64::engine::general_purpose::STANDARD.encode(&key.0));
     let hex = |thumbprint: &Option<Thumbprint>| thumbprint.as_ref().map(|t| token::hex(&t.0));
     let body = match credentials.as_deref() {
         None => CredentialsBody::None {},
-        Some(Credentials::Authority) => CredentialsBody::Authority {},
-        Some(Credentials::Keys { primary, secondary }) => CredentialsBody::Keys {
+        Some(DeviceCredentials::Authority) => CredentialsBody::Authority {},
+        Some(DeviceCredentials::Keys { primary, secondary }) => CredentialsBody::Keys {
             primary_key: text(primary),
             secondary_key: text(secondary),
         },
-        Some(Credentials::Thumbprints { primary, secondary }) => CredentialsBody::Thumbprints {
+        Some(DeviceCredentials::Thumbprints { primary, secondary }) => CredentialsBody::Thumbprints {
             primary_thumbprint: hex(primary),
             secondary_thumbprint: hex(secondary),
         },

@@ -1,6 +1,6 @@
 //! Where the next page starts, as opaque text. A cursor works only with the query it came from.
 
-use actors::expr::{Expr, Terms};
+use actors::expr::{DeviceFilters, Expr};
 use actors::id::{DeviceId, TenantId};
 use actors::wire::codec;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const CURSOR_BYTES_MAX: usize = 512;
 
 #[derive(Serialize, Deserialize)]
-struct Cursor {
+struct DevicePageCursor {
     query: u64,
     after: DeviceId,
 }
@@ -19,7 +19,7 @@ struct Cursor {
 /// Names the query, so that a cursor is not used with another one by mistake. Every version gives the simplest ones the
 /// same name, so that a list goes on at a node of another version.
 fn query_hash(tenant: TenantId, filter: Option<&Expr>) -> u64 {
-    let terms = filter.map_or_else(|| Some(Terms::default()), Expr::terms);
+    let terms = filter.map_or_else(|| Some(DeviceFilters::default()), Expr::terms);
     let bytes = match terms {
         Some(terms) => {
             let status = terms.status.map(|s| s as u8);
@@ -33,7 +33,7 @@ fn query_hash(tenant: TenantId, filter: Option<&Expr>) -> u64 {
 
 pub fn write(tenant: TenantId, filter: Option<&Expr>, after: DeviceId) -> String {
     let query = query_hash(tenant, filter);
-    URL_SAFE_NO_PAD.encode(codec::seal(&Cursor { query, after }))
+    URL_SAFE_NO_PAD.encode(codec::seal(&DevicePageCursor { query, after }))
 }
 
 /// The device after which the page starts; `None` when the text is no cursor of this query.
@@ -41,20 +41,20 @@ pub fn read(tenant: TenantId, filter: Option<&Expr>, text: &str) -> Option<Devic
     if text.len() > CURSOR_BYTES_MAX {
         return None;
     }
-    let cursor: Cursor = codec::open(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+    let cursor: DevicePageCursor = codec::open(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
     (cursor.query == query_hash(tenant, filter)).then_some(cursor.after)
 }
 
 #[cfg(test)]
 mod tests {
-    use actors::expr::Words;
+    use actors::expr::ExprDialect;
 
     use super::*;
 
     #[test]
-    fn a_cursor_serves_only_its_own_query() {
+    fn cursor_is_valid_only_for_its_query() {
         let id = DeviceId::parse("pump-1").unwrap();
-        let expr = |text| Expr::parse(text, Words::Device).unwrap();
+        let expr = |text| Expr::parse(text, ExprDialect::Device).unwrap();
         let filters = [
             None,
             Some(expr("connected")),

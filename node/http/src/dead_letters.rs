@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix_web::{web, HttpResponse};
-use actors::feed::{Record, Topic};
+use actors::feed::{DecodedFeedRecord, FeedTopic};
 use actors::id::ShardId;
 use actors::level::Level;
 use actors::ports::CallError;
-use cluster::api::{DeadLetter, DeadLetterChange, DeadLetterCount, DeadLetterId, DeadLetterQuery, RouteKey};
+use cluster::api::{DeadLetterChange, DeadLetterCount, DeadLetterId, DeadLetterQuery, DeadLetterRecord, RouteKey};
 use cluster::catalog::DefinitionKind;
 use cluster::requests::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
-use cluster::requests::Request;
+use cluster::requests::NodeRequest;
 use futures::future::try_join_all;
-use node_base::audit::Told;
+use node_base::audit::AuditDetails;
 use node_base::clock::now;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 use tokio::time::{sleep, timeout};
 use utoipa::{IntoParams, ToSchema};
 
-use super::context::{params, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::context::{params, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit};
 
 const LIMIT_DEFAULT: u32 = 100;
@@ -97,20 +97,20 @@ struct NoParams {
     params(("name" = String, Path, description = "Route"), DeadLetterParams),
     responses((status = 200, description = "Records that the destination rejected", body = RouteDeadLetterList),
         (status = 404, description = "The tenant has no such route")))]
-pub async fn list(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let params: DeadLetterParams = params(&context.request)?;
-    let most = limit(params.limit.as_deref(), LIMIT_DEFAULT)?;
+    let page_size = limit(params.limit.as_deref(), LIMIT_DEFAULT)?;
     let after = params
         .after
         .as_deref()
         .map(|text| parse_id(text).ok_or_else(|| bad_param("after", text, "the id of a dead letter")));
     let after = after.transpose()?;
     let route = route_key(&context, &name)?;
-    context.page_room().await?;
+    context.reserve_page().await?;
     let counts = counts_of(&context, &route).await?;
     let mut items = Vec::new();
     for (shard, count) in &counts {
-        if count.records == 0 || items.len() > most as usize || after.is_some_and(|(first, _)| *shard < first) {
+        if count.records == 0 || items.len() > page_size as usize || after.is_some_and(|(first, _)| *shard < first) {
             continue;
         }
         let from = after.filter(|(first, _)| first == shard);
@@ -119,13 +119,19 @@ pub async fn list(context: Context, name: web::Path<String>) -> Result<HttpRespo
             from: from.map(|(_, (topic, number))| (topic, number.saturating_add(1))),
             only_replaying: false,
             with_records: false,
-            limit: most + 1,
+            limit: page_size + 1,
         };
-        let page = at_leader(&context, *shard, ListDeadLetters { shard: *shard, query }, Ask::Read).await?;
+        let page = at_leader(
+            &context,
+            *shard,
+            ListDeadLetters { shard: *shard, query },
+            AccessKind::Read,
+        )
+        .await?;
         items.extend(page.0.into_iter().map(|letter| view(*shard, letter)));
     }
-    let has_more = items.len() > most as usize;
-    items.truncate(most as usize);
+    let has_more = items.len() > page_size as usize;
+    items.truncate(page_size as usize);
     Ok(HttpResponse::Ok().json(RouteDeadLetterList {
         next: items.last().filter(|_| has_more).map(|item| item.id.clone()),
         items,
@@ -138,11 +144,11 @@ pub async fn list(context: Context, name: web::Path<String>) -> Result<HttpRespo
     params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
     responses((status = 200, description = "The dead letter with its record", body = RouteDeadLetter),
         (status = 404, description = "There is no such route or dead letter")))]
-pub async fn get(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpProblem> {
     let (name, text) = path.into_inner();
     let route = route_key(&context, &name)?;
     let (shard, id) = existing_id(&context, &text)?;
-    context.page_room().await?;
+    context.reserve_page().await?;
     let query = DeadLetterQuery {
         route,
         from: Some(id),
@@ -150,11 +156,11 @@ pub async fn get(context: Context, path: web::Path<(String, String)>) -> Result<
         with_records: true,
         limit: 1,
     };
-    let page = at_leader(&context, shard, ListDeadLetters { shard, query }, Ask::Read).await?;
+    let page = at_leader(&context, shard, ListDeadLetters { shard, query }, AccessKind::Read).await?;
     let letter = page.0.into_iter().find(|letter| letter.id == id);
-    let letter = letter.ok_or_else(|| missing(&text))?;
-    let event = Record::read(id.0, &letter.record).ok().and_then(|record| {
-        let (_, json) = node_live::record::told(shard, context.tenant, &record);
+    let letter = letter.ok_or_else(|| not_found(&text))?;
+    let event = DecodedFeedRecord::decode(id.0, &letter.record).ok().and_then(|record| {
+        let (_, json) = node_live::record::to_json(shard, context.tenant, &record);
         serde_json::from_str(&json).ok()
     });
     Ok(HttpResponse::Ok().json(RouteDeadLetter {
@@ -167,7 +173,7 @@ pub async fn get(context: Context, path: web::Path<(String, String)>) -> Result<
     params(("name" = String, Path, description = "Route")),
     responses((status = 202, description = "All dead letters are sent again; each leaves the list when the destination accepts it", body = RouteDeadLettersChanged),
         (status = 404, description = "The tenant has no such route")))]
-pub async fn replay(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn replay(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let changed = change(&context, &name, None, DeadLetterChange::Replay).await?;
     Ok(HttpResponse::Accepted().json(changed))
 }
@@ -176,7 +182,10 @@ pub async fn replay(context: Context, name: web::Path<String>) -> Result<HttpRes
     params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
     responses((status = 202, description = "It is sent again, and leaves the list when the destination accepts it", body = RouteDeadLettersChanged),
         (status = 404, description = "There is no such route or dead letter")))]
-pub async fn replay_one(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+pub async fn replay_one(
+    context: HttpRequestContext,
+    path: web::Path<(String, String)>,
+) -> Result<HttpResponse, HttpProblem> {
     let changed = change(&context, &path.0, Some(&path.1), DeadLetterChange::Replay).await?;
     Ok(HttpResponse::Accepted().json(changed))
 }
@@ -185,7 +194,7 @@ pub async fn replay_one(context: Context, path: web::Path<(String, String)>) -> 
     params(("name" = String, Path, description = "Route")),
     responses((status = 200, description = "All dead letters are removed, and the count of dropped ones is reset", body = RouteDeadLettersChanged),
         (status = 404, description = "The tenant has no such route")))]
-pub async fn purge(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn purge(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     Ok(HttpResponse::Ok().json(change(&context, &name, None, DeadLetterChange::Purge).await?))
 }
 
@@ -193,12 +202,15 @@ pub async fn purge(context: Context, name: web::Path<String>) -> Result<HttpResp
     params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
     responses((status = 200, description = "It is removed", body = RouteDeadLettersChanged),
         (status = 404, description = "There is no such route or dead letter")))]
-pub async fn purge_one(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+pub async fn purge_one(
+    context: HttpRequestContext,
+    path: web::Path<(String, String)>,
+) -> Result<HttpResponse, HttpProblem> {
     Ok(HttpResponse::Ok().json(change(&context, &path.0, Some(&path.1), DeadLetterChange::Purge).await?))
 }
 
 /// Dead letters and dropped ones of the tenant's routes, by name. `None`: a shard did not answer in time.
-pub(super) async fn totals(context: &Context) -> Option<BTreeMap<String, (u64, u64)>> {
+pub(super) async fn totals(context: &HttpRequestContext) -> Option<BTreeMap<String, (u64, u64)>> {
     let mut totals = BTreeMap::<String, (u64, u64)>::new();
     for (_, count) in timeout(STATUS_DEADLINE, counts(context)).await.ok()?.ok()? {
         let total = totals.entry(count.route.1).or_default();
@@ -208,7 +220,7 @@ pub(super) async fn totals(context: &Context) -> Option<BTreeMap<String, (u64, u
 }
 
 /// Removes the list of a route that does not exist in this version of the definitions.
-pub(super) async fn remove_list(context: &Context, name: &str, version: u64) -> Result<(), Problem> {
+pub(super) async fn remove_list(context: &HttpRequestContext, name: &str, version: u64) -> Result<(), HttpProblem> {
     let route = (context.tenant, name.to_owned());
     for (shard, _) in counts_of(context, &route).await? {
         commit(context, shard, &route, DeadLetterChange::RouteRemoved { version }).await?;
@@ -217,11 +229,11 @@ pub(super) async fn remove_list(context: &Context, name: &str, version: u64) -> 
 }
 
 async fn change(
-    context: &Context,
+    context: &HttpRequestContext,
     name: &str,
     only: Option<&String>,
     change: fn(Option<DeadLetterId>) -> DeadLetterChange,
-) -> Result<RouteDeadLettersChanged, Problem> {
+) -> Result<RouteDeadLettersChanged, HttpProblem> {
     params::<NoParams>(&context.request)?;
     let route = route_key(context, name)?;
     let (targets, count) = match only {
@@ -240,18 +252,18 @@ async fn change(
         .map(|(shard, id)| commit(context, shard, &route, change(id)));
     let committed = try_join_all(commits).await;
     if let (Some(text), Ok([false])) = (only, committed.as_deref()) {
-        return Err(missing(text));
+        return Err(not_found(text));
     }
     // Also after a failure: some shards may have committed the change.
-    let record = Told {
+    let record = AuditDetails {
         object: format!("route {name}"),
         before: String::new(),
         after: json!({ "dead_letters": count, "id": only, "complete": committed.is_ok() }).to_string(),
     };
-    let audit = &context.app.config.desk;
+    let audit = &context.app.config.audit;
     audit.note(
-        (context.tenant, cluster::audit::Kind::Changed),
-        context.by(),
+        (context.tenant, cluster::audit::AuditRecordKind::Changed),
+        context.actor(),
         record,
         now(),
     );
@@ -260,58 +272,73 @@ async fn change(
 
 /// Returns whether the change had an effect.
 async fn commit(
-    context: &Context,
+    context: &HttpRequestContext,
     shard: ShardId,
     route: &RouteKey,
     change: DeadLetterChange,
-) -> Result<bool, Problem> {
+) -> Result<bool, HttpProblem> {
     let route = route.clone();
     let request = ChangeDeadLetters { shard, route, change };
-    Ok(at_leader(context, shard, request, Ask::Write).await?.is_ok())
+    Ok(at_leader(context, shard, request, AccessKind::Write).await?.is_ok())
 }
 
 /// The tenant's lists, ordered by shard.
-async fn counts(context: &Context) -> Result<Vec<(ShardId, DeadLetterCount)>, Problem> {
+async fn counts(context: &HttpRequestContext) -> Result<Vec<(ShardId, DeadLetterCount)>, HttpProblem> {
     let backend = &context.app.backend;
     if backend.level() < Level::DEAD_LETTERS {
         return Ok(Vec::new());
     }
     let shards = (0..backend.shard_count()).map(ShardId);
-    let reads = shards.map(|shard| at_leader(context, shard, CountDeadLetters { shard: Some(shard) }, Ask::Read));
+    let reads = shards.map(|shard| {
+        at_leader(
+            context,
+            shard,
+            CountDeadLetters { shard: Some(shard) },
+            AccessKind::Read,
+        )
+    });
     let all = try_join_all(reads).await?.into_iter().flat_map(|counts| counts.0);
     Ok(all.filter(|(_, count)| count.route.0 == context.tenant).collect())
 }
 
-async fn counts_of(context: &Context, route: &RouteKey) -> Result<Vec<(ShardId, DeadLetterCount)>, Problem> {
+async fn counts_of(
+    context: &HttpRequestContext,
+    route: &RouteKey,
+) -> Result<Vec<(ShardId, DeadLetterCount)>, HttpProblem> {
     let mut counts = counts(context).await?;
     counts.retain(|(_, count)| count.route == *route);
     Ok(counts)
 }
 
 /// Sends a request to the shard's leader, and follows a change of leader until the deadline.
-async fn at_leader<R: Request>(context: &Context, shard: ShardId, request: R, ask: Ask) -> Result<R::Answer, Problem> {
+async fn at_leader<R: NodeRequest>(
+    context: &HttpRequestContext,
+    shard: ShardId,
+    request: R,
+    access: AccessKind,
+) -> Result<R::Response, HttpProblem> {
     let backend = &context.app.backend;
     let call = async {
         let mut hint = None;
         loop {
             let node = hint.or_else(|| backend.leader(shard)).unwrap_or_else(|| backend.node());
-            match backend.ask(node, request.clone().into(), context.left()).await {
-                Err(CallError::NotLeader { leader, .. }) if context.left() > RETRY_PAUSE => hint = leader,
-                answer => return answer?.try_into().map_err(|_| CallError::Unknown),
+            match backend.ask(node, request.clone().into(), context.remaining()).await {
+                Err(CallError::NotLeader { leader, .. }) if context.remaining() > RETRY_PAUSE => hint = leader,
+                result => return result?.try_into().map_err(|_| CallError::Unknown),
             }
             sleep(RETRY_PAUSE).await;
         }
     };
-    context.finish(call, ask).await
+    context.finish(call, access).await
 }
 
-fn route_key(context: &Context, name: &str) -> Result<RouteKey, Problem> {
+fn route_key(context: &HttpRequestContext, name: &str) -> Result<RouteKey, HttpProblem> {
     let key = (context.tenant, DefinitionKind::Route, name.to_owned());
     match context.app.backend.definitions().get(&key) {
         Some(_) => Ok((key.0, key.2)),
         None => {
             let detail = format!("there is no route {name:?}; `holdfast route list` shows them");
-            Err(Problem::new(Kind::RouteNotFound, detail))
+            Err(HttpProblem::new(ProblemKind::RouteNotFound, detail))
         }
     }
 }
@@ -321,24 +348,24 @@ fn parse_id(text: &str) -> Option<(ShardId, DeadLetterId)> {
     let (shard, number) = rest.split_once('-')?;
     Some((
         ShardId(shard.parse().ok()?),
-        (Topic::named(topic)?, number.parse().ok()?),
+        (FeedTopic::from_name(topic)?, number.parse().ok()?),
     ))
 }
 
 /// An id that can exist in this cluster.
-fn existing_id(context: &Context, text: &str) -> Result<(ShardId, DeadLetterId), Problem> {
+fn existing_id(context: &HttpRequestContext, text: &str) -> Result<(ShardId, DeadLetterId), HttpProblem> {
     let backend = &context.app.backend;
     parse_id(text)
         .filter(|(shard, _)| shard.0 < backend.shard_count() && backend.level() >= Level::DEAD_LETTERS)
-        .ok_or_else(|| missing(text))
+        .ok_or_else(|| not_found(text))
 }
 
-fn missing(id: &str) -> Problem {
+fn not_found(id: &str) -> HttpProblem {
     let detail = format!("the route has no dead letter {id:?}; `holdfast route dead-letters list` shows them");
-    Problem::new(Kind::DeadLetterNotFound, detail)
+    HttpProblem::new(ProblemKind::DeadLetterNotFound, detail)
 }
 
-fn view(shard: ShardId, DeadLetter { id, header, .. }: DeadLetter) -> RouteDeadLetter {
+fn view(shard: ShardId, DeadLetterRecord { id, header, .. }: DeadLetterRecord) -> RouteDeadLetter {
     let (feed, number) = (id.0.name(), id.1);
     RouteDeadLetter {
         id: format!("{feed}-{}-{number}", shard.0),
@@ -346,8 +373,8 @@ fn view(shard: ShardId, DeadLetter { id, header, .. }: DeadLetter) -> RouteDeadL
         shard: shard.0,
         number,
         device: header.device.to_string(),
-        stored_at: stamp::text(header.stored_at),
-        rejected_at: stamp::text(header.rejected_at),
+        stored_at: rfc3339::text(header.stored_at),
+        rejected_at: rfc3339::text(header.rejected_at),
         reason: header.reason,
         bytes: header.bytes,
         replaying: header.is_replaying,

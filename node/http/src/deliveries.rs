@@ -4,16 +4,16 @@ use actix_web::{web, HttpResponse};
 use actors::device::Command;
 use actors::id::{DeviceKey, ShardId};
 use actors::level::Level;
-use actors::rules::{Owed, RuleAsk, Settled};
-use cluster::api::NoticeQuery;
-use cluster::requests::alarms::ListNotices;
+use actors::rules::{NotificationOutcome, PendingNotification, RuleRequest};
+use cluster::api::NotificationQuery;
+use cluster::requests::alarms::ListNotifications;
 use cluster::requests::delivery_errors::ListDeliveryErrors;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::context::{params, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::context::{params, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit};
 
 const LIMIT_DEFAULT: u32 = 100;
@@ -62,7 +62,7 @@ pub struct DeliveryParams {
 
 #[utoipa::path(get, path = "/api/v1/deliveries", tag = "alarms", operation_id = "listDeliveries", params(DeliveryParams),
     responses((status = 200, description = "Notices that did not arrive yet, or never will", body = DeliveryList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: DeliveryParams = params(&context.request)?;
     let (waiting, dead) = match params.state.as_deref().map(str::trim) {
         None | Some("") => (true, true),
@@ -70,26 +70,26 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
         Some("dead") => (false, true),
         Some(text) => return Err(bad_param("state", text, "waiting, dead")),
     };
-    let most = limit(params.limit.as_deref(), LIMIT_DEFAULT)? as usize;
-    context.page_room().await?;
+    let page_size = limit(params.limit.as_deref(), LIMIT_DEFAULT)? as usize;
+    context.reserve_page().await?;
     let mut items = Vec::new();
     for node in context.app.backend.leaders() {
         let mut after = None;
-        while items.len() <= most {
-            let query = NoticeQuery {
+        while items.len() <= page_size {
+            let query = NotificationQuery {
                 tenant: Some(context.tenant),
                 with_dead: dead,
                 after: after.take(),
                 limit: 1000,
             };
-            let page = context.ask(node, ListNotices(query)).await?;
+            let page = context.ask(node, ListNotifications(query)).await?;
             for of in page.devices {
-                let owed = of.owed.iter().filter(|_| waiting);
-                items.extend(owed.map(|owed| view(&of.device, owed, None)));
-                let died = of.dead.iter().filter(|_| dead);
-                items.extend(died.map(|dead| {
-                    let (at, reason) = (stamp::text(dead.died_at), dead.reason.clone());
-                    view(&of.device, &dead.owed, Some((at, reason)))
+                let pending = of.pending.iter().filter(|_| waiting);
+                items.extend(pending.map(|pending| view(&of.device, pending, None)));
+                let dead_lettered = of.dead.iter().filter(|_| dead);
+                items.extend(dead_lettered.map(|dead| {
+                    let (at, reason) = (rfc3339::text(dead.died_at), dead.reason.clone());
+                    view(&of.device, &dead.notification, Some((at, reason)))
                 }));
             }
             after = page.next;
@@ -98,8 +98,8 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
             }
         }
     }
-    let has_more = items.len() > most;
-    items.truncate(most);
+    let has_more = items.len() > page_size;
+    items.truncate(page_size);
     let backend = &context.app.backend;
     let sender = backend.leader(ShardId::CATALOG);
     if let Some(sender) = sender.filter(|_| waiting && backend.level() >= Level::DEAD_LETTERS) {
@@ -113,17 +113,17 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
     Ok(HttpResponse::Ok().json(DeliveryList { items, has_more }))
 }
 
-fn view(device: &DeviceKey, owed: &Owed, died: Option<(String, String)>) -> DeliveryView {
-    let (died_at, reason) = died.unzip();
+fn view(device: &DeviceKey, pending: &PendingNotification, dead_lettered: Option<(String, String)>) -> DeliveryView {
+    let (died_at, reason) = dead_lettered.unzip();
     DeliveryView {
-        id: format!("{}:{}", owed.number, device.device),
-        notice: owed.id(device),
+        id: format!("{}:{}", pending.number, device.device),
+        notice: pending.id(device),
         state: if died_at.is_some() { "dead" } else { "waiting" },
         device: device.device.to_string(),
-        rule: owed.rule.to_string(),
-        change: owed.change.name(),
-        to: owed.to.to_string(),
-        since: stamp::text(owed.at),
+        rule: pending.rule.to_string(),
+        change: pending.change.name(),
+        to: pending.to.to_string(),
+        since: rfc3339::text(pending.at),
         died_at,
         reason,
     }
@@ -133,28 +133,34 @@ fn view(device: &DeviceKey, owed: &Owed, died: Option<(String, String)>) -> Deli
     params(("id" = String, Path, description = "As lists have it: `3:pump-7`")),
     responses((status = 204, description = "It is tried again, for as long as a new one"),
         (status = 404, description = "There is no such device")))]
-pub async fn replay(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    settle(&context, &id, Settled::Replayed).await
+pub async fn replay(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    settle(&context, &id, NotificationOutcome::Replayed).await
 }
 
 #[utoipa::path(delete, path = "/api/v1/deliveries/{id}", tag = "alarms", operation_id = "dropDelivery",
     params(("id" = String, Path, description = "As lists have it: `3:pump-7`")),
     responses((status = 204, description = "A dead one is forgotten"),
         (status = 404, description = "There is no such device")))]
-pub async fn drop_one(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    settle(&context, &id, Settled::Dropped).await
+pub async fn drop_one(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    settle(&context, &id, NotificationOutcome::Dropped).await
 }
 
-async fn settle(context: &Context, id: &str, how: fn(Vec<u64>) -> Settled) -> Result<HttpResponse, Problem> {
+async fn settle(
+    context: &HttpRequestContext,
+    id: &str,
+    settlement: fn(Vec<u64>) -> NotificationOutcome,
+) -> Result<HttpResponse, HttpProblem> {
     let parts = id
         .split_once(':')
         .and_then(|(number, device)| Some((number.parse().ok()?, device)));
     let (number, device) = parts.ok_or_else(|| {
         let detail = format!("there is no delivery {id:?}; `holdfast delivery list` shows them");
-        Problem::new(Kind::AlarmNotFound, detail)
+        HttpProblem::new(ProblemKind::AlarmNotFound, detail)
     })?;
     let device = context.device(device)?;
-    let ask = RuleAsk::Settle(how(vec![number]));
-    context.call(&device, Command::Rules(ask), Ask::Write).await?;
+    let request = RuleRequest::Settle(settlement(vec![number]));
+    context
+        .call(&device, Command::Rules(request), AccessKind::Write)
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }

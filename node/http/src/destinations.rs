@@ -6,25 +6,25 @@ use std::sync::Arc;
 use actix_web::{web, HttpResponse};
 use actors::id::{ShardId, TenantId};
 use actors::level::Level;
-use actors::rules::{Notice, Way};
+use actors::rules::{NotificationAction, NotificationTarget};
 use cluster::catalog::DefinitionKind;
 use cluster::requests::delivery_errors::ListDeliveryErrors;
 use futures::{stream, StreamExt as _};
-use node_base::audit::Told;
+use node_base::audit::AuditDetails;
 use node_base::clock::now;
-use node_base::destinations::{Destination, Destinations, Place, WebhookFormat};
-use node_base::route::{self, Note, Route};
-use node_base::{json_template, letter};
+use node_base::destinations::{Destination, DestinationTarget, Destinations, WebhookFormat};
+use node_base::route::{self, RouteDefinition, RouteOffsetMetadata};
+use node_base::{email_template, json_template};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::context::Context;
-use super::problem::{Ask, Kind, Problem};
+use super::context::HttpRequestContext;
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 /// Tenants whose routes are read concurrently.
-const TENANTS_AT_ONCE: usize = 8;
+const CONCURRENT_TENANTS: usize = 8;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DestinationView {
@@ -46,7 +46,8 @@ pub struct DestinationList {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct DestinationFailure {
+#[schema(as = DestinationFailure)]
+pub struct DestinationFailureView {
     pub tenant: String,
     pub destination: String,
     /// The route that fails; null for notifications of alarms.
@@ -57,7 +58,7 @@ pub struct DestinationFailure {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DestinationFailureList {
-    pub items: Vec<DestinationFailure>,
+    pub items: Vec<DestinationFailureView>,
     /// False if a node did not answer.
     pub complete: bool,
 }
@@ -74,12 +75,12 @@ pub struct DestinationTestResult {
 
 #[utoipa::path(get, path = "/api/v1/destinations", tag = "alarms", operation_id = "listDestinations",
     responses((status = 200, description = "The destinations that the tenant may use", body = DestinationList)))]
-pub async fn list(context: Context) -> HttpResponse {
+pub async fn list(context: HttpRequestContext) -> HttpResponse {
     let failures = failures(&context, Some(context.tenant)).await;
     let view = |(name, destination): (String, Arc<Destination>)| {
         let failure = failures.items.iter().find(|failure| failure.destination == name);
         DestinationView {
-            kind: destination.place.kind(),
+            kind: destination.target.kind(),
             format: destination.format.map(WebhookFormat::name),
             state: match (failure, failures.complete) {
                 (Some(_), _) => "failing",
@@ -97,7 +98,7 @@ pub async fn list(context: Context) -> HttpResponse {
 #[utoipa::path(get, path = "/api/v1/cluster/destination-failures", tag = "cluster",
     operation_id = "listDestinationFailures",
     responses((status = 200, description = "Failing destinations of all tenants", body = DestinationFailureList)))]
-pub async fn list_failures(context: Context) -> HttpResponse {
+pub async fn list_failures(context: HttpRequestContext) -> HttpResponse {
     HttpResponse::Ok().json(failures(&context, None).await)
 }
 
@@ -105,23 +106,24 @@ pub async fn list_failures(context: Context) -> HttpResponse {
     params(("name" = String, Path, description = "Destination")),
     responses((status = 200, description = "The result of one attempt", body = DestinationTestResult),
         (status = 404, description = "The tenant has no such destination")))]
-pub async fn test(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn test(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
     let destination = of_tenant(&context).remove(&name).ok_or_else(|| {
         let detail = format!("the tenant has no destination {name:?}; `holdfast destination list` shows them");
-        Problem::new(Kind::DestinationNotFound, detail)
+        HttpProblem::new(ProblemKind::DestinationNotFound, detail)
     })?;
     let send = context.app.config.destination_test;
-    let send = send.ok_or_else(|| Problem::new(Kind::Internal, "this node cannot send test notifications"))?;
+    let send =
+        send.ok_or_else(|| HttpProblem::new(ProblemKind::Internal, "this node cannot send test notifications"))?;
     // Before the attempt: the client may disconnect during it.
-    let record = Told {
+    let record = AuditDetails {
         object: format!("destination {name}"),
         before: String::new(),
         after: json!({ "test_notification": true }).to_string(),
     };
-    let kind = (context.tenant, cluster::audit::Kind::Changed);
-    context.app.config.desk.note(kind, context.by(), record, now());
-    let (backend, limit) = (context.app.backend.clone(), context.left());
+    let kind = (context.tenant, cluster::audit::AuditRecordKind::Changed);
+    context.app.config.audit.note(kind, context.actor(), record, now());
+    let (backend, limit) = (context.app.backend.clone(), context.remaining());
     let error = match timeout(limit, send(backend, context.tenant, destination)).await {
         Ok(sent) => sent.err(),
         Err(_) => Some(format!("no response within {:.1} s", limit.as_secs_f64())),
@@ -134,27 +136,27 @@ pub async fn test(context: Context, name: web::Path<String>) -> Result<HttpRespo
     }))
 }
 
-fn tenant_name(context: &Context, tenant: TenantId) -> String {
+fn tenant_name(context: &HttpRequestContext, tenant: TenantId) -> String {
     let tenants = context.app.backend.tenants().borrow().clone();
     tenants.get(tenant).map_or("", |tenant| &tenant.name).to_owned()
 }
 
-fn of_tenant(context: &Context) -> Destinations {
+fn of_tenant(context: &HttpRequestContext) -> Destinations {
     let (tenant, mut all) = (
         tenant_name(context, context.tenant),
         (*context.app.live.destinations()).clone(),
     );
-    all.retain(|_, destination| destination.is_for(&tenant));
+    all.retain(|_, destination| destination.allows_tenant(&tenant));
     all
 }
 
 /// Of one tenant, or of all.
-async fn failures(context: &Context, only: Option<TenantId>) -> DestinationFailureList {
+async fn failures(context: &HttpRequestContext, only: Option<TenantId>) -> DestinationFailureList {
     let definitions = context.app.backend.definitions();
     let tenants = definitions.all(DefinitionKind::Route).map(|(key, _)| key.0);
     let tenants: BTreeSet<TenantId> = tenants.filter(|id| only.is_none_or(|only| only == *id)).collect();
     let of_routes = stream::iter(tenants).map(|tenant| route_failures(context, tenant));
-    let of_routes = of_routes.buffered(TENANTS_AT_ONCE).collect::<Vec<_>>();
+    let of_routes = of_routes.buffered(CONCURRENT_TENANTS).collect::<Vec<_>>();
     let (of_rules, mut parts) = futures::join!(notification_failures(context, only), of_routes);
     parts.insert(0, of_rules);
     DestinationFailureList {
@@ -164,33 +166,39 @@ async fn failures(context: &Context, only: Option<TenantId>) -> DestinationFailu
 }
 
 /// `None`: the node that sends notifications did not answer.
-async fn notification_failures(context: &Context, only: Option<TenantId>) -> Option<Vec<DestinationFailure>> {
+async fn notification_failures(
+    context: &HttpRequestContext,
+    only: Option<TenantId>,
+) -> Option<Vec<DestinationFailureView>> {
     let backend = &context.app.backend;
     let sender = backend.leader(ShardId::CATALOG);
     let sender = sender.filter(|_| backend.level() >= Level::DEAD_LETTERS)?;
     let errors = context.ask(sender, ListDeliveryErrors(only)).await.ok()?;
-    let failures = errors.0.into_iter().map(|((tenant, to), error)| DestinationFailure {
-        tenant: tenant_name(context, tenant),
-        destination: to.rsplit('/').next().unwrap_or_default().to_owned(),
-        route: None,
-        error,
-    });
+    let failures = errors
+        .0
+        .into_iter()
+        .map(|((tenant, to), error)| DestinationFailureView {
+            tenant: tenant_name(context, tenant),
+            destination: to.rsplit('/').next().unwrap_or_default().to_owned(),
+            route: None,
+            error,
+        });
     Some(failures.collect())
 }
 
 /// `None`: a shard did not answer.
-async fn route_failures(context: &Context, tenant: TenantId) -> Option<Vec<DestinationFailure>> {
+async fn route_failures(context: &HttpRequestContext, tenant: TenantId) -> Option<Vec<DestinationFailureView>> {
     let backend = &context.app.backend;
-    let groups = context.finish(backend.feed_groups(tenant, context.left()), Ask::Read);
+    let groups = context.finish(backend.feed_groups(tenant, context.remaining()), AccessKind::Read);
     let groups: BTreeMap<_, _> = groups.await.ok()?.into_iter().collect();
     let definitions = backend.definitions();
-    let routes = definitions.of(tenant, DefinitionKind::Route);
+    let routes = definitions.for_tenant(tenant, DefinitionKind::Route);
     let failures = routes.filter_map(|(name, definition)| {
         let mut cursors = groups.get(&route::group(tenant, name))?.cursors.values();
-        let error = cursors.find_map(|cursor| Note::read(&cursor.note).told.error)?;
-        Some(DestinationFailure {
+        let error = cursors.find_map(|cursor| RouteOffsetMetadata::read(&cursor.metadata).told.error)?;
+        Some(DestinationFailureView {
             tenant: tenant_name(context, tenant),
-            destination: serde_json::from_str::<Route>(&definition.text).ok()?.to,
+            destination: serde_json::from_str::<RouteDefinition>(&definition.text).ok()?.to,
             route: Some(name.to_owned()),
             error,
         })
@@ -199,44 +207,50 @@ async fn route_failures(context: &Context, tenant: TenantId) -> Option<Vec<Desti
 }
 
 /// Older nodes would ignore a route's `body`, and skip a whole rule that has a new key.
-pub fn require_level(context: &Context, key: &str) -> Result<(), Problem> {
+pub fn require_level(context: &HttpRequestContext, key: &str) -> Result<(), HttpProblem> {
     if context.app.backend.level() >= Level::NOTIFICATION_OPTIONS {
         return Ok(());
     }
     let detail = format!("{key} needs feature level 2; finish the upgrade first");
-    Err(Problem::new(Kind::ClusterConflict, detail))
+    Err(HttpProblem::new(ProblemKind::ClusterConflict, detail))
 }
 
-fn check_body(context: &Context, template: &str, variables: &[&str]) -> Result<(), Problem> {
+fn check_body(context: &HttpRequestContext, template: &str, variables: &[&str]) -> Result<(), HttpProblem> {
     json_template::check(template, variables)
-        .map_err(|reason| Problem::new(Kind::InvalidBody, format!("body: {reason}")))?;
+        .map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, format!("body: {reason}")))?;
     require_level(context, "body")
 }
 
 /// Checks the templates of a rule's action, if it is a webhook.
-pub fn check_webhook_action(context: &Context, action: &Notice, destination: &Destination) -> Result<(), Problem> {
-    let Way::Webhook(name) = &action.way else { return Ok(()) };
+pub fn check_webhook_action(
+    context: &HttpRequestContext,
+    action: &NotificationAction,
+    destination: &Destination,
+) -> Result<(), HttpProblem> {
+    let NotificationTarget::Webhook(name) = &action.target else {
+        return Ok(());
+    };
     if let Some(template) = &action.body {
-        return check_body(context, template, &letter::VARIABLES);
+        return check_body(context, template, &email_template::VARIABLES);
     }
     if action.subject.is_none() && action.text.is_none() {
         return Ok(());
     }
     if destination.format.is_none() {
         let detail = format!("subject and text need a destination with a format, and {name} has none; use body");
-        return Err(Problem::new(Kind::InvalidBody, detail));
+        return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     require_level(context, "subject or text of a webhook")
 }
 
 /// Checks a route's template against its destination.
-pub fn check_route(context: &Context, route: &Route) -> Result<(), Problem> {
+pub fn check_route(context: &HttpRequestContext, route: &RouteDefinition) -> Result<(), HttpProblem> {
     let destinations = context.app.live.destinations();
     let Some(destination) = destinations.get(&route.to) else {
         return Ok(());
     };
-    let detail = match (&route.body, &destination.place, destination.format) {
-        (Some(template), Place::Webhook(_), _) => {
+    let detail = match (&route.body, &destination.target, destination.format) {
+        (Some(template), DestinationTarget::Webhook(_), _) => {
             return check_body(context, template, &json_template::ROUTE_VARIABLES)
         }
         (Some(_), ..) => "body applies only to a webhook".to_owned(),
@@ -247,5 +261,5 @@ pub fn check_route(context: &Context, route: &Route) -> Result<(), Problem> {
         ),
         (None, _, None) => return Ok(()),
     };
-    Err(Problem::new(Kind::InvalidBody, detail))
+    Err(HttpProblem::new(ProblemKind::InvalidBody, detail))
 }

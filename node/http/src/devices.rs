@@ -3,20 +3,20 @@
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
 use actors::device::Refusal;
-use actors::device::{Answer, Command, DeviceView, Precondition, Status, TwinView};
+use actors::device::{Command, CommandResponse, DeviceView, Precondition, RegistrationStatus, TwinView};
 use actors::expr::Expr;
 use actors::id::{DeviceId, DeviceKey, ShardId};
 use actors::level::Level;
-use actors::ports::{CallError, Reply};
+use actors::ports::{CallError, CallReply};
 use cluster::api::{DevicePage, DeviceQuery, FoundPage};
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::{Body, JSON, MERGE_PATCH};
-use super::context::{odd_answer, params, Context};
-use super::etag::{self, IfMatch};
-use super::problem::{Ask, Kind, Problem};
+use super::body::{HttpRequestBody, JSON, MERGE_PATCH};
+use super::context::{params, unexpected_reply, HttpRequestContext};
+use super::etag::{self, IfMatchHeader};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{limit, receipt};
 use super::{backups, cursor};
 
@@ -26,11 +26,12 @@ const LIMIT_DEFAULT: u32 = 100;
 /// What an operator may set of a device.
 #[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct DeviceBody {
+#[schema(as = DeviceBody)]
+pub struct DeviceUpdateBody {
     /// `enabled` if left out of a PUT; unchanged if left out of a PATCH.
     #[serde(default)]
     #[schema(value_type = Option<DeviceStatus>)]
-    pub status: Option<Status>,
+    pub status: Option<RegistrationStatus>,
     /// The gateway device that may act for this one; null, or left out of a PUT: none.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -51,10 +52,11 @@ pub enum DeviceStatus {
 
 /// A registered device.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Device {
+#[schema(as = Device)]
+pub struct DeviceResource {
     pub id: String,
     #[schema(value_type = DeviceStatus)]
-    pub status: Status,
+    pub status: RegistrationStatus,
     /// For `If-Match`, in quotes. Names the registration, not what the device does.
     pub etag: String,
     /// Counts everything that ever happened to the device.
@@ -106,7 +108,7 @@ pub struct TelemetryState {
     pub last_at: Option<String>,
 }
 
-impl Device {
+impl DeviceResource {
     pub fn new(view: &DeviceView, shard: ShardId) -> Self {
         Self {
             id: view.id.to_string(),
@@ -114,8 +116,8 @@ impl Device {
             etag: view.etag.to_string(),
             version: view.version,
             shard: shard.0,
-            created_at: stamp::text(view.created_at),
-            updated_at: stamp::text(view.updated_at),
+            created_at: rfc3339::text(view.created_at),
+            updated_at: rfc3339::text(view.updated_at),
             automatic: view.automatic,
             gateway: view.gateway.as_ref().map(ToString::to_string),
             credentials: view.credentials.name(),
@@ -124,7 +126,7 @@ impl Device {
             telemetry: TelemetryState {
                 first_seq: view.first_seq,
                 last_seq: view.last_seq,
-                last_at: view.last_telemetry_at.map(stamp::text),
+                last_at: view.last_telemetry_at.map(rfc3339::text),
             },
             twin_version: view.twin_version,
         }
@@ -138,7 +140,7 @@ impl ConnectionState {
         Self {
             state: if connected { "connected" } else { "disconnected" },
             node: connection.map(|c| c.gateway.node),
-            since: connection.map(|c| stamp::text(c.since)),
+            since: connection.map(|c| rfc3339::text(c.since)),
             protocol: connection.map(|c| protocol_name(c.protocol)),
             generation: connection.map(|c| c.generation),
             keep_alive_secs: connection.map(|c| c.keep_alive_secs),
@@ -159,12 +161,16 @@ fn protocol_name(level: u8) -> String {
     params(("id" = String, Path, description = "Device id"),
         ("If-Match" = Option<String>, Header, description = "The etag the registration must have, or *"),
         ("If-None-Match" = Option<String>, Header, description = "* : the device must not exist yet")),
-    request_body(content = DeviceBody, description = "May be empty"),
-    responses((status = 200, description = "Replaced", body = Device), (status = 201, description = "Created", body = Device)))]
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+    request_body(content = DeviceUpdateBody, description = "May be empty"),
+    responses((status = 200, description = "Replaced", body = DeviceResource), (status = 201, description = "Created", body = DeviceResource)))]
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let body: DeviceBody = if body.bytes.is_empty() {
-        DeviceBody::default()
+    let body: DeviceUpdateBody = if body.bytes.is_empty() {
+        DeviceUpdateBody::default()
     } else {
         body.object(&[JSON])?
     };
@@ -179,7 +185,7 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
         condition => {
             let created = condition == Precondition::Absent;
             let command = put(condition);
-            (context.call(&device, command, Ask::Put).await?, created)
+            (context.call(&device, command, AccessKind::Put).await?, created)
         }
     };
     let mut response = if created {
@@ -190,85 +196,89 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
     if created {
         response.insert_header(("Location", context.request.path().to_owned()));
     }
-    answer_device(&context, &device, response, reply)
+    device_response(&context, &device, response, reply)
 }
 
 /// Says exactly whether the device was created: creation is tried first, and refused without a
 /// trace when there is one already. The device may come and go in between, hence the few rounds.
 async fn create_or_replace(
-    context: &Context,
+    context: &HttpRequestContext,
     device: &DeviceKey,
     put: impl Fn(Precondition) -> Command,
-) -> Result<(Reply, bool), Problem> {
-    const ROUNDS: usize = 3;
-    for _ in 0..ROUNDS {
+) -> Result<(CallReply, bool), HttpProblem> {
+    const ATTEMPTS_MAX: usize = 3;
+    for _ in 0..ATTEMPTS_MAX {
         for (condition, created) in [(Precondition::Absent, true), (Precondition::Exists, false)] {
             let command = context.audited(put(condition));
-            let call = context.app.backend.call(device, command, context.left());
+            let call = context.app.backend.call(device, command, context.remaining());
             let call = async {
                 match call.await {
                     Err(CallError::Refused(Refusal::AlreadyRegistered | Refusal::NotRegistered)) => Ok(None),
                     other => other.map(Some),
                 }
             };
-            if let Some(reply) = context.finish(call, Ask::Put).await? {
+            if let Some(reply) = context.finish(call, AccessKind::Put).await? {
                 return Ok((reply, created));
             }
         }
     }
-    Err(Problem::new(
-        Kind::Conflict,
+    Err(HttpProblem::new(
+        ProblemKind::Conflict,
         "others kept creating and deleting this device; nothing was written, try again",
     ))
 }
 
-fn put_condition(context: &Context) -> Result<Precondition, Problem> {
+fn put_condition(context: &HttpRequestContext) -> Result<Precondition, HttpProblem> {
     let condition = if_match(context)?;
     if !etag::must_be_absent(context.headers())? {
         return Ok(condition);
     }
     if condition != Precondition::None {
-        return Err(Problem::new(
-            Kind::BadHeader,
+        return Err(HttpProblem::new(
+            ProblemKind::BadHeader,
             "If-Match and If-None-Match contradict each other; send one",
         ));
     }
     Ok(Precondition::Absent)
 }
 
-pub(super) fn if_match(context: &Context) -> Result<Precondition, Problem> {
+pub(super) fn if_match(context: &HttpRequestContext) -> Result<Precondition, HttpProblem> {
     Ok(match etag::if_match(context.headers())? {
-        IfMatch::Unasked => Precondition::None,
-        IfMatch::Any => Precondition::Exists,
-        IfMatch::Version(etag) => Precondition::Etag(etag),
+        IfMatchHeader::Absent => Precondition::None,
+        IfMatchHeader::Any => Precondition::Exists,
+        IfMatchHeader::Version(etag) => Precondition::Etag(etag),
     })
 }
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}", tag = "devices", operation_id = "getDevice",
     params(("id" = String, Path, description = "Device id")),
-    responses((status = 200, description = "The device; ETag names its registration", body = Device)))]
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+    responses((status = 200, description = "The device; ETag names its registration", body = DeviceResource)))]
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let reply = context.call(&device, Command::ReadDevice, Ask::Read).await?;
-    answer_device(&context, &device, HttpResponse::Ok(), reply)
+    let reply = context.call(&device, Command::ReadDevice, AccessKind::Read).await?;
+    device_response(&context, &device, HttpResponse::Ok(), reply)
 }
 
 #[utoipa::path(patch, path = "/api/v1/devices/{id}", tag = "devices", operation_id = "patchDevice",
     params(("id" = String, Path, description = "Device id"),
         ("If-Match" = Option<String>, Header, description = "The etag the registration must have, or *")),
-    request_body(content((DeviceBody = "application/merge-patch+json"), (DeviceBody = "application/json"))),
-    responses((status = 200, description = "The device after the change", body = Device)))]
-pub async fn patch(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+    request_body(content((DeviceUpdateBody = "application/merge-patch+json"), (DeviceUpdateBody = "application/json"))),
+    responses((status = 200, description = "The device after the change", body = DeviceResource)))]
+pub async fn patch(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let body: DeviceBody = body.object(&[MERGE_PATCH, JSON])?;
+    let body: DeviceUpdateBody = body.object(&[MERGE_PATCH, JSON])?;
     let command = Command::PatchDevice {
         status: body.status,
         condition: if_match(&context)?,
         gateway: body.gateway,
         credentials: None,
     };
-    let reply = context.call(&device, command, Ask::Write).await?;
-    answer_device(&context, &device, HttpResponse::Ok(), reply)
+    let reply = context.call(&device, command, AccessKind::Write).await?;
+    device_response(&context, &device, HttpResponse::Ok(), reply)
 }
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}", tag = "devices", operation_id = "deleteDevice",
@@ -276,7 +286,7 @@ pub async fn patch(context: Context, id: web::Path<String>, body: Body) -> Resul
         ("If-Match" = Option<String>, Header, description = "The etag the registration must have, or *"),
         DeleteParams),
     responses((status = 204, description = "Deleted, with its twin and telemetry; with `erase` also from every backup")))]
-pub async fn delete(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let params: DeleteParams = params(&context.request)?;
     let condition = if_match(&context)?;
@@ -284,10 +294,10 @@ pub async fn delete(context: Context, id: web::Path<String>) -> Result<HttpRespo
         // Before anything is done that a person would take for half of it.
         backups::service(&context)?;
     }
-    let call = context.call(&device, Command::DeleteDevice { condition }, Ask::Write);
+    let call = context.call(&device, Command::DeleteDevice { condition }, AccessKind::Write);
     let deleted = match call.await {
         // An erasure that was broken off is repeated.
-        Err(problem) if params.erase && problem.kind == Kind::DeviceNotFound => None,
+        Err(problem) if params.erase && problem.kind == ProblemKind::DeviceNotFound => None,
         deleted => deleted?.receipt,
     };
     if params.erase {
@@ -310,74 +320,74 @@ pub struct DeleteParams {
     _timeout_ms: Option<String>,
 }
 
-fn answer_device(
-    context: &Context,
+fn device_response(
+    context: &HttpRequestContext,
     device: &DeviceKey,
     mut response: actix_web::HttpResponseBuilder,
-    reply: Reply,
-) -> Result<HttpResponse, Problem> {
-    let Answer::Device(view) = &reply.answer else {
-        return Err(odd_answer(&reply.answer));
+    reply: CallReply,
+) -> Result<HttpResponse, HttpProblem> {
+    let CommandResponse::Device(view) = &reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
     receipt(&mut response, reply.receipt);
     response.insert_header((ETAG, etag::text(view.etag)));
-    Ok(response.json(Device::new(view, context.app.backend.shard_of(device))))
+    Ok(response.json(DeviceResource::new(view, context.app.backend.shard_of(device))))
 }
 
 /// Devices that fit the filter, after the cursor.
 pub(super) async fn page(
-    context: &Context,
+    context: &HttpRequestContext,
     filter: Option<&Expr>,
-    most: Option<&str>,
+    page_size: Option<&str>,
     cursor: Option<&str>,
-) -> Result<DevicePage, Problem> {
+) -> Result<DevicePage, HttpProblem> {
     let after = after(context, filter, cursor)?;
-    let limit = limit_of(most)?;
-    context.page_room().await?;
-    found(context, filter, after, limit).await
+    let limit = limit_of(page_size)?;
+    context.reserve_page().await?;
+    find_page(context, filter, after, limit).await
 }
 
 /// Where a page begins; `None`: at the first device.
 pub(super) fn after(
-    context: &Context,
+    context: &HttpRequestContext,
     filter: Option<&Expr>,
     cursor: Option<&str>,
-) -> Result<Option<DeviceId>, Problem> {
+) -> Result<Option<DeviceId>, HttpProblem> {
     let Some(text) = cursor.filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
     let after = cursor::read(context.tenant, filter, text).ok_or_else(|| {
-        Problem::new(
-            Kind::BadCursor,
+        HttpProblem::new(
+            ProblemKind::BadCursor,
             "a cursor is the `next` of the page before, with the same filter; start again without one",
         )
     })?;
     Ok(Some(after))
 }
 
-pub(super) fn limit_of(text: Option<&str>) -> Result<u32, Problem> {
+pub(super) fn limit_of(text: Option<&str>) -> Result<u32, HttpProblem> {
     limit(text, LIMIT_DEFAULT)
 }
 
 /// One page of the devices that fit; whoever answers with it takes room for it before.
-pub(super) async fn found(
-    context: &Context,
+pub(super) async fn find_page(
+    context: &HttpRequestContext,
     filter: Option<&Expr>,
     after: Option<DeviceId>,
     limit: u32,
-) -> Result<DevicePage, Problem> {
+) -> Result<DevicePage, HttpProblem> {
     let page = search(context, filter, after, limit, false).await?;
     Ok(page.into())
 }
 
-/// As [`found`], with twins if they are wanted. Nodes of 0.1 tell none: see [`twin_of`].
+/// As [`find_page`], with twins if they are wanted. Nodes of 0.1 tell none: see [`twin_of`].
 pub(super) async fn search(
-    context: &Context,
+    context: &HttpRequestContext,
     filter: Option<&Expr>,
     after: Option<DeviceId>,
     limit: u32,
     with_twins: bool,
-) -> Result<FoundPage, Problem> {
+) -> Result<FoundPage, HttpProblem> {
     let query = DeviceQuery {
         tenant: context.tenant,
         after,
@@ -386,37 +396,40 @@ pub(super) async fn search(
     };
     check_level(context, filter.map(Expr::level))?;
     if context.app.backend.level() < Level::EXPRESSIONS && query.to_list().is_none() {
-        return Err(must_upgrade());
+        return Err(upgrade_required());
     }
-    let page = context.app.backend.find_devices(query, with_twins, context.left());
-    context.finish(page, Ask::Read).await
+    let page = context.app.backend.find_devices(query, with_twins, context.remaining());
+    context.finish(page, AccessKind::Read).await
 }
 
 /// Refuses an expression of this level while some node may be unable to parse it.
-pub(super) fn check_level(context: &Context, needed: Option<Level>) -> Result<(), Problem> {
+pub(super) fn check_level(context: &HttpRequestContext, needed: Option<Level>) -> Result<(), HttpProblem> {
     match needed.is_some_and(|needed| context.app.backend.level() < needed) {
-        true => Err(Problem::new(Kind::ClusterConflict, actors::expr::UPGRADE_NEEDED)),
+        true => Err(HttpProblem::new(
+            ProblemKind::ClusterConflict,
+            actors::expr::UPGRADE_NEEDED,
+        )),
         false => Ok(()),
     }
 }
 
-pub(super) fn must_upgrade() -> Problem {
+pub(super) fn upgrade_required() -> HttpProblem {
     let detail = "some nodes may be of a version that does not know this condition: upgrade all of them, then run \
                   `holdfast cluster upgrade --finish`. Until then lists know id=prefix*, status, connected, gateway and \
                   enrollment";
-    Problem::new(Kind::ClusterConflict, detail)
+    HttpProblem::new(ProblemKind::ClusterConflict, detail)
 }
 
 /// The twin of a device that was found without; `None`: it was deleted meanwhile.
-pub(super) async fn twin_of(context: &Context, view: &DeviceView) -> Result<Option<TwinView>, Problem> {
+pub(super) async fn twin_of(context: &HttpRequestContext, view: &DeviceView) -> Result<Option<TwinView>, HttpProblem> {
     let device = DeviceKey::new(context.tenant, view.id.clone());
-    match context.call(&device, Command::ReadTwin, Ask::Read).await {
-        Ok(Reply {
-            answer: Answer::Twin(twin),
+    match context.call(&device, Command::ReadTwin, AccessKind::Read).await {
+        Ok(CallReply {
+            answer: CommandResponse::Twin(twin),
             ..
         }) => Ok(Some(*twin)),
-        Ok(reply) => Err(odd_answer(&reply.answer)),
-        Err(problem) if problem.kind == Kind::DeviceNotFound => Ok(None),
+        Ok(reply) => Err(unexpected_reply(&reply.answer)),
+        Err(problem) if problem.kind == ProblemKind::DeviceNotFound => Ok(None),
         Err(problem) => Err(problem),
     }
 }

@@ -4,87 +4,93 @@
 use actix_web::http::header::{HeaderValue, AUTHORIZATION, RETRY_AFTER};
 use actix_web::http::StatusCode;
 use actix_web::{web, HttpRequest, HttpResponse, ResponseError as _};
-use node_base::provisioning::{Attempt, Registered, Registrant, Unregistered};
+use node_base::provisioning::{DeviceAssignment, Registrant, RegistrationError, RegistrationOperation};
 use serde_json::json;
 
-use super::around::OtherDialect;
-use super::body::Body;
-use super::context::App;
-use super::problem::Problem;
-use super::worker::Chain;
+use super::body::HttpRequestBody;
+use super::context::HttpAppState;
+use super::middleware::OtherDialect;
+use super::problem::HttpProblem;
+use super::worker::ClientCertChain;
 
 /// Longest body.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
 /// Registers, and answers as the service does: it is being done, ask again.
 pub async fn register(
-    app: web::Data<App>,
+    app: web::Data<HttpAppState>,
     path: web::Path<(String, String)>,
     request: HttpRequest,
-    body: Result<Body, Problem>,
+    body: Result<HttpRequestBody, HttpProblem>,
 ) -> HttpResponse {
-    let said = match body {
+    let payload = match body {
         Ok(body) if body.bytes.len() > BODY_BYTES_MAX => {
-            return refused(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large");
+            return error_response(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large");
         }
         Ok(body) => body.bytes,
-        Err(problem) => return refused(problem.status_code(), &problem.detail),
+        Err(problem) => return error_response(problem.status_code(), &problem.detail),
     };
     let (scope, id) = path.into_inner();
-    match attempt(&app, &request, (&scope, &id, &said), Attempt::Register).await {
+    match attempt(&app, &request, (&scope, &id, &payload), RegistrationOperation::Register).await {
         Ok(registered) => {
             let body = json!({"operationId": registered.operation(), "status": "assigning"});
-            told(202, Some(1), &body)
+            dps_response(202, Some(1), &body)
         }
-        Err(why) => told(why.status(), why.retry_after(), &why.body()),
+        Err(error) => dps_response(error.status(), error.retry_after(), &error.body()),
     }
 }
 
 /// An operation is over when it is answered: asking for it tells what the device is by now.
 pub async fn operation(
-    app: web::Data<App>,
+    app: web::Data<HttpAppState>,
     path: web::Path<(String, String, String)>,
     request: HttpRequest,
 ) -> HttpResponse {
     let (scope, id, _) = path.into_inner();
-    match attempt(&app, &request, (&scope, &id, &[]), Attempt::Look).await {
-        Ok(registered) => told(200, None, &registered.body()),
-        Err(why) => told(why.status(), why.retry_after(), &why.body()),
+    match attempt(&app, &request, (&scope, &id, &[]), RegistrationOperation::QueryStatus).await {
+        Ok(registered) => dps_response(200, None, &registered.body()),
+        Err(error) => dps_response(error.status(), error.retry_after(), &error.body()),
     }
 }
 
 async fn attempt(
-    app: &App,
+    app: &HttpAppState,
     request: &HttpRequest,
-    (scope, id, said): (&str, &str, &[u8]),
-    attempt: Attempt,
-) -> Result<Registered, Unregistered> {
-    let registrar = app.config.registrar.as_ref().ok_or(Unregistered::NotProven)?;
+    (scope, id, payload): (&str, &str, &[u8]),
+    attempt: RegistrationOperation,
+) -> Result<DeviceAssignment, RegistrationError> {
+    let registrar = app
+        .config
+        .registrar
+        .as_ref()
+        .ok_or(RegistrationError::Unauthenticated)?;
     if !registrar.is_available() {
-        return Err(Unregistered::NotNow);
+        return Err(RegistrationError::Unavailable);
     }
     let mut values = request.headers().get_all(AUTHORIZATION);
     let token = values.next().and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let scope = registrar.scope(scope).ok_or(Unregistered::NotProven)?;
+    let scope = registrar.scope(scope).ok_or(RegistrationError::Unauthenticated)?;
     if values.next().is_some() {
-        return Err(Unregistered::NotProven);
+        return Err(RegistrationError::Unauthenticated);
     }
-    let chain = request.conn_data::<Chain>().map_or(&[][..], |chain| &chain.0);
-    let registrant = Registrant::new(scope, id, token, chain).ok_or(Unregistered::NotProven)?;
-    let registrant = registrant.came(request.peer_addr(), "DPS over HTTP").says(said);
+    let chain = request.conn_data::<ClientCertChain>().map_or(&[][..], |chain| &chain.0);
+    let registrant = Registrant::new(scope, id, token, chain).ok_or(RegistrationError::Unauthenticated)?;
+    let registrant = registrant
+        .origin(request.peer_addr(), "DPS over HTTP")
+        .with_payload(payload);
     registrar.register(&registrant, attempt).await
 }
 
-fn refused(status: StatusCode, message: &str) -> HttpResponse {
+fn error_response(status: StatusCode, message: &str) -> HttpResponse {
     let code = u32::from(status.as_u16()) * 1_000;
-    told(
+    dps_response(
         status.as_u16(),
         None,
         &json!({"errorCode": code, "trackingId": "", "message": message}),
     )
 }
 
-fn told(status: u16, retry_after: Option<u32>, body: &serde_json::Value) -> HttpResponse {
+fn dps_response(status: u16, retry_after: Option<u32>, body: &serde_json::Value) -> HttpResponse {
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = HttpResponse::build(status);
     if let Some(secs) = retry_after {

@@ -2,29 +2,32 @@
 
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
-use actors::device::{check_section_write, DeviceView, Key, Policy, Section, SectionWrite, Status, WriteMode};
-use actors::expr::Terms;
+use actors::device::{
+    check_section_write, DeviceView, Policy, RegistrationStatus, SecretKey, SectionWrite, TwinSection, WriteMode,
+};
+use actors::expr::DeviceFilters;
 use base64::Engine as _;
-use cluster::admin::{DropEnrollment, Enrollments, PutEnrollment, ReadEnrollments};
+use cluster::admin::{DeleteEnrollment, Enrollments, PutEnrollment, ReadEnrollments};
 use cluster::catalog::{EnrollmentGroup, Reprovision, AUTHORITIES_MAX, AUTHORITY_BYTES_MAX};
-use node_base::stamp;
+use node_base::rfc3339;
 use node_base::tls;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::{Body, JSON};
-use super::context::{params, Context};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{params, HttpRequestContext};
 use super::credentials::key;
-use super::etag::{self, IfMatch};
-use super::membership::{admin, odd};
-use super::problem::{Kind, Problem};
+use super::etag::{self, IfMatchHeader};
+use super::membership::{admin, unexpected_response};
+use super::problem::{HttpProblem, ProblemKind};
 use super::{cursor, devices};
 
 /// What an operator sets of a group.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct GroupBody {
+#[schema(as = GroupBody)]
+pub struct EnrollmentGroupBody {
     /// Base64 of 16 to 64 bytes; left out, the node makes one.
     #[serde(default)]
     primary_key: Option<String>,
@@ -55,7 +58,8 @@ pub struct GroupBody {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Group {
+#[schema(as = Group)]
+pub struct EnrollmentGroupView {
     pub id: String,
     /// Of groups with keys.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,14 +85,16 @@ pub struct Group {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct GroupList {
+#[schema(as = GroupList)]
+pub struct EnrollmentGroupList {
     /// In the order of their ids, secrets included.
-    pub items: Vec<Group>,
+    pub items: Vec<EnrollmentGroupView>,
 }
 
-impl Group {
+impl EnrollmentGroupView {
     fn new(id: String, group: &EnrollmentGroup) -> Self {
-        let text = |key: &Key| (!key.0.is_empty()).then(|| base64::engine::general_purpose::STANDARD.encode(&key.0));
+        let text =
+            |key: &SecretKey| (!key.0.is_empty()).then(|| base64::engine::general_purpose::STANDARD.encode(&key.0));
         let json = |text: &str| RawValue::from_string(text.to_owned()).unwrap_or_else(|_| RawValue::NULL.to_owned());
         Self {
             id,
@@ -101,8 +107,8 @@ impl Group {
             desired: json(&group.desired),
             tags: json(&group.tags),
             etag: group.version.to_string(),
-            created_at: stamp::text(group.created),
-            updated_at: stamp::text(group.updated),
+            created_at: rfc3339::text(group.created),
+            updated_at: rfc3339::text(group.updated),
         }
     }
 }
@@ -111,11 +117,15 @@ impl Group {
     params(("id" = String, Path, description = "Group id"),
         ("If-Match" = Option<String>, Header, description = "The etag the group must have"),
         ("If-None-Match" = Option<String>, Header, description = "* : the group must not exist yet")),
-    request_body(content = GroupBody, description = "May be empty"),
-    responses((status = 200, description = "Created or replaced; on every node once it has heard of it", body = Group)))]
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let body: GroupBody = if body.bytes.is_empty() {
-        GroupBody::default()
+    request_body(content = EnrollmentGroupBody, description = "May be empty"),
+    responses((status = 200, description = "Created or replaced; on every node once it has heard of it", body = EnrollmentGroupView)))]
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let body: EnrollmentGroupBody = if body.bytes.is_empty() {
+        EnrollmentGroupBody::default()
     } else {
         body.object(&[JSON])?
     };
@@ -123,25 +133,25 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
         etag::if_match(context.headers())?,
         etag::must_be_absent(context.headers())?,
     ) {
-        (IfMatch::Version(version), false) => Some(version),
-        (IfMatch::Unasked, true) => Some(0),
-        (IfMatch::Unasked, false) => None,
+        (IfMatchHeader::Version(version), false) => Some(version),
+        (IfMatchHeader::Absent, true) => Some(0),
+        (IfMatchHeader::Absent, false) => None,
         _ => {
-            return Err(Problem::new(
-                Kind::BadHeader,
+            return Err(HttpProblem::new(
+                ProblemKind::BadHeader,
                 "give If-Match with one etag, or If-None-Match: *, or neither",
             ))
         }
     };
     let authorities = authorities(&body.authorities)?;
-    let no_key = |field: &'static str, given: Option<String>| match (authorities.is_empty(), given) {
-        (true, given) => key(given, field),
-        (false, None) => Ok(Key(Vec::new())),
-        (false, Some(_)) => Err(bad(field, "stands beside authorities: a group has either")),
+    let group_key = |field: &'static str, input: Option<String>| match (authorities.is_empty(), input) {
+        (true, input) => key(input, field),
+        (false, None) => Ok(SecretKey(Vec::new())),
+        (false, Some(_)) => Err(invalid_field(field, "stands beside authorities: a group has either")),
     };
     let group = EnrollmentGroup {
-        primary: no_key("primary_key", body.primary_key)?,
-        secondary: no_key("secondary_key", body.secondary_key)?,
+        primary: group_key("primary_key", body.primary_key)?,
+        secondary: group_key("secondary_key", body.secondary_key)?,
         enabled: body.enabled.unwrap_or(true),
         quarantine: body.quarantine,
         reprovision: body.reprovision,
@@ -152,31 +162,33 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
         updated: Default::default(),
         authorities,
     };
-    let ask = PutEnrollment {
+    let request = PutEnrollment {
         tenant: context.tenant,
         id: id.into_inner(),
         group: Box::new(group),
         if_version,
     };
-    one(admin(&context, ask).await?)
+    one(admin(&context, request).await?)
 }
 
 #[utoipa::path(get, path = "/api/v1/enrollments", tag = "enrollments", operation_id = "listEnrollments",
-    responses((status = 200, description = "All groups, secrets included", body = GroupList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
+    responses((status = 200, description = "All groups, secrets included", body = EnrollmentGroupList)))]
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let tenant = context.tenant;
     let groups = admin(&context, ReadEnrollments { tenant, id: None }).await?;
-    let items = groups.iter().map(|(id, group)| Group::new(id.clone(), group));
+    let items = groups
+        .iter()
+        .map(|(id, group)| EnrollmentGroupView::new(id.clone(), group));
     let items = items.collect();
     Ok(HttpResponse::Ok()
         .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
-        .json(GroupList { items }))
+        .json(EnrollmentGroupList { items }))
 }
 
 #[utoipa::path(get, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "getEnrollment",
     params(("id" = String, Path, description = "Group id")),
-    responses((status = 200, description = "The group, secrets included", body = Group)))]
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+    responses((status = 200, description = "The group, secrets included", body = EnrollmentGroupView)))]
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (tenant, id) = (context.tenant, Some(id.into_inner()));
     one(admin(&context, ReadEnrollments { tenant, id }).await?)
 }
@@ -184,9 +196,9 @@ pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse
 #[utoipa::path(delete, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "deleteEnrollment",
     params(("id" = String, Path, description = "Group id")),
     responses((status = 204, description = "Nobody registers with it any more; devices that did stay")))]
-pub async fn delete(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (tenant, id) = (context.tenant, id.into_inner());
-    admin(&context, DropEnrollment { tenant, id }).await?;
+    admin(&context, DeleteEnrollment { tenant, id }).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -196,7 +208,7 @@ pub struct RegistrationRecord {
     pub device: String,
     /// `disabled`: it is in quarantine, or somebody disabled it.
     #[schema(value_type = String)]
-    pub status: Status,
+    pub status: RegistrationStatus,
     pub first_at: String,
     /// When it last asked to be registered.
     pub last_at: String,
@@ -230,11 +242,11 @@ pub struct RegistrationParams {
 #[utoipa::path(get, path = "/api/v1/enrollments/{id}/registrations", tag = "enrollments", operation_id = "listRegistrations",
     params(("id" = String, Path, description = "Group id; it may have been deleted since"), RegistrationParams),
     responses((status = 200, description = "Devices for which this group vouched last", body = RegistrationList)))]
-pub async fn registrations(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn registrations(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let params: RegistrationParams = params(&context.request)?;
-    let terms = Terms {
+    let terms = DeviceFilters {
         enrolled: Some(id.into_inner()),
-        ..Terms::default()
+        ..DeviceFilters::default()
     };
     let filter = terms.expr();
     let page = devices::page(
@@ -249,8 +261,8 @@ pub async fn registrations(context: Context, id: web::Path<String>) -> Result<Ht
         Some(RegistrationRecord {
             device: view.id.to_string(),
             status: view.status,
-            first_at: stamp::text(enrolled.first_at),
-            last_at: stamp::text(enrolled.last_at),
+            first_at: rfc3339::text(enrolled.first_at),
+            last_at: rfc3339::text(enrolled.last_at),
             times: enrolled.times,
             credentials: view.credentials.name(),
         })
@@ -264,38 +276,46 @@ pub async fn registrations(context: Context, id: web::Path<String>) -> Result<Ht
 }
 
 /// Certificates that may issue others, in DER.
-fn authorities(given: &[String]) -> Result<Vec<Vec<u8>>, Problem> {
+fn authorities(input: &[String]) -> Result<Vec<Vec<u8>>, HttpProblem> {
     const FIELD: &str = "authorities";
-    if given.len() > AUTHORITIES_MAX {
-        return Err(bad(FIELD, &format!("has more than {AUTHORITIES_MAX} certificates")));
+    if input.len() > AUTHORITIES_MAX {
+        return Err(invalid_field(
+            FIELD,
+            &format!("has more than {AUTHORITIES_MAX} certificates"),
+        ));
     }
     let one = |pem: &String| {
-        let found = tls::certificates_in(pem).map_err(|why| bad(FIELD, &format!("has a text that {why}")))?;
+        let found =
+            tls::certificates_in(pem).map_err(|reason| invalid_field(FIELD, &format!("has a text that {reason}")))?;
         let Ok([certificate]) = <[_; 1]>::try_from(found) else {
-            return Err(bad(
+            return Err(invalid_field(
                 FIELD,
                 "has a text with several certificates; give each as a text of its own",
             ));
         };
         if certificate.len() > AUTHORITY_BYTES_MAX {
-            let why = format!("has a certificate of more than {AUTHORITY_BYTES_MAX} bytes");
-            return Err(bad(FIELD, &why));
+            let reason = format!("has a certificate of more than {AUTHORITY_BYTES_MAX} bytes");
+            return Err(invalid_field(FIELD, &reason));
         }
-        tls::check_roots(std::slice::from_ref(&certificate)).map_err(|why| bad(FIELD, &why))?;
+        tls::check_roots(std::slice::from_ref(&certificate)).map_err(|reason| invalid_field(FIELD, &reason))?;
         Ok(certificate.to_vec())
     };
-    given.iter().map(one).collect()
+    input.iter().map(one).collect()
 }
 
-fn bad(field: &'static str, why: &str) -> Problem {
-    Problem::new(Kind::InvalidBody, format!("{field} {why}; nothing was changed")).with("field", field)
+fn invalid_field(field: &'static str, reason: &str) -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::InvalidBody,
+        format!("{field} {reason}; nothing was changed"),
+    )
+    .with("field", field)
 }
 
 /// A JSON object that a twin would take.
-fn section(given: Option<Box<RawValue>>, field: &'static str) -> Result<String, Problem> {
-    let json = given.map_or("{}".to_owned(), |given| given.get().to_owned());
+fn section(input: Option<Box<RawValue>>, field: &'static str) -> Result<String, HttpProblem> {
+    let json = input.map_or("{}".to_owned(), |input| input.get().to_owned());
     let write = SectionWrite {
-        section: Section::Desired,
+        section: TwinSection::Desired,
         mode: WriteMode::Replace,
         json,
     };
@@ -303,17 +323,17 @@ fn section(given: Option<Box<RawValue>>, field: &'static str) -> Result<String, 
         Ok(_) => Ok(write.json),
         Err(refusal) => {
             let detail = format!("{field} is no beginning of a twin: {refusal}; nothing was changed");
-            Err(Problem::new(Kind::InvalidBody, detail).with("field", field))
+            Err(HttpProblem::new(ProblemKind::InvalidBody, detail).with("field", field))
         }
     }
 }
 
-fn one(groups: Enrollments) -> Result<HttpResponse, Problem> {
+fn one(groups: Enrollments) -> Result<HttpResponse, HttpProblem> {
     match &groups[..] {
         [(id, group)] => Ok(HttpResponse::Ok()
             .insert_header((ETAG, etag::text(group.version)))
             .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
-            .json(Group::new(id.clone(), group))),
-        _ => Err(odd(&groups.into())),
+            .json(EnrollmentGroupView::new(id.clone(), group))),
+        _ => Err(unexpected_response(&groups.into())),
     }
 }

@@ -16,52 +16,52 @@ use actix_web::web::Bytes;
 use actix_web::{web, HttpRequest, HttpResponse};
 use actix_ws::{CloseCode, CloseReason, Message, Session};
 use futures::StreamExt as _;
-use node_live::hub::{Hub, HubLimits, Stop};
-use node_live::session::{CannotWatch, Next, Watch, KEEP_ALIVE};
-use node_live::source::Source;
-use node_live::{BadFilter, Cursor, Filter};
+use node_live::hub::{HubLimits, LiveHub, StopLiveHub};
+use node_live::session::{LiveOutput, LiveSession, LiveSubscribeError, KEEP_ALIVE};
+use node_live::source::LiveSource;
+use node_live::{InvalidLiveFilter, LiveCursor, LiveFilter};
 use tokio::sync::Notify;
 use utoipa::IntoParams;
 
 use super::auth;
-use super::context::Context;
-use super::problem::{Kind, Problem};
+use super::context::HttpRequestContext;
+use super::problem::{HttpProblem, ProblemKind};
 use super::respond::bad_param;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// How long a browser waits before it connects again. Unit: ms.
 const RECONNECT_MS: u32 = 1_000;
 /// A WebSocket subscriber that says nothing for this long, not even a pong, is gone.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest message a WebSocket subscriber may send; none of them means anything.
 const INCOMING_BYTES_MAX: usize = 4 * 1024;
 
 /// Bytes written ahead of what a WebSocket subscriber reads, beside one message.
-const AHEAD_BYTES_MAX: usize = 64 * 1024;
+const BACKLOG_BYTES_MAX: usize = 64 * 1024;
 
 /// The hub of live events, on a thread of its own.
 pub struct LiveEdge {
-    hub: Addr<Hub>,
-    source: Arc<dyn Source>,
+    hub: Addr<LiveHub>,
+    source: Arc<dyn LiveSource>,
     arbiter: Arbiter,
 }
 
 impl LiveEdge {
-    pub fn start(source: Arc<dyn Source>, subscribers_max: usize) -> Self {
+    pub fn start(source: Arc<dyn LiveSource>, subscribers_max: usize) -> Self {
         let arbiter = Arbiter::new();
         let limits = HubLimits {
             subscribers_max,
             ..HubLimits::default()
         };
         let reads = source.clone();
-        let hub = Hub::start_in_arbiter(&arbiter.handle(), move |_| Hub::new(reads, limits));
+        let hub = LiveHub::start_in_arbiter(&arbiter.handle(), move |_| LiveHub::new(reads, limits));
         Self { hub, source, arbiter }
     }
 
     /// Ends every subscription; new ones are refused.
     pub async fn end_watches(&self, deadline: Duration) {
         // A hub that does not answer in time ends with its thread.
-        let _ = tokio::time::timeout(deadline, self.hub.send(Stop)).await;
+        let _ = tokio::time::timeout(deadline, self.hub.send(StopLiveHub)).await;
     }
 
     pub fn stop(&self) {
@@ -92,24 +92,32 @@ pub struct EventParams {
     params(EventParams, ("Last-Event-ID" = Option<String>, Header, description = "Goes on behind the event that came with this id")),
     responses((status = 200, description = "Server-sent events, one JSON object each", content_type = "text/event-stream", body = String),
         (status = 101, description = "On upgrade: a WebSocket, one JSON object in each text message")))]
-pub async fn get(context: Context, payload: web::Payload) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, payload: web::Payload) -> Result<HttpResponse, HttpProblem> {
     let request = context.request.clone();
-    let asked = asked(&context)?;
+    let watch_request = parse_watch_request(&context)?;
     let live = &context.app.events;
-    let watch = Watch::begin(&live.hub, live.source.clone(), asked.filter, asked.cursor).await;
+    let watch = LiveSession::start(
+        &live.hub,
+        live.source.clone(),
+        watch_request.filter,
+        watch_request.cursor,
+    )
+    .await;
     let watch = watch.map_err(|error| match error {
-        CannotWatch::Full(full) => Problem::new(
-            Kind::Overloaded,
+        LiveSubscribeError::Full(full) => HttpProblem::new(
+            ProblemKind::Overloaded,
             format!("{full}, and this node takes no more; ask another node, or come back later"),
         ),
-        CannotWatch::Stopping => Problem::new(Kind::NotReady, "the node is stopping; ask another one"),
+        LiveSubscribeError::Stopping => {
+            HttpProblem::new(ProblemKind::NotReady, "the node is stopping; ask another one")
+        }
     })?;
     let backend = &context.app.backend;
-    let (who, backend) = (context.principal.who.clone(), backend.clone());
+    let (caller, backend) = (context.principal.caller.clone(), backend.clone());
     let ended = async move {
         tokio::select! {
-            () = auth::ended(who.clone(), backend.access(), backend.tenants()) => {}
-            () = super::stale_catalog::lease_expired(&who, backend.clone()) => {}
+            () = auth::wait_until_invalid(caller.clone(), backend.access(), backend.tenants()) => {}
+            () = super::stale_catalog::lease_expired(&caller, backend.clone()) => {}
         }
     };
     if is_websocket(&request) {
@@ -122,16 +130,16 @@ pub async fn get(context: Context, payload: web::Payload) -> Result<HttpResponse
         .streaming(server_sent(watch).take_until(Box::pin(ended))))
 }
 
-struct Asked {
-    filter: Filter,
-    cursor: Option<Cursor>,
+struct WatchRequest {
+    filter: LiveFilter,
+    cursor: Option<LiveCursor>,
 }
 
-fn asked(context: &Context) -> Result<Asked, Problem> {
+fn parse_watch_request(context: &HttpRequestContext) -> Result<WatchRequest, HttpProblem> {
     let request = &context.request;
     let pairs = web::Query::<Vec<(String, String)>>::from_query(request.query_string());
-    let pairs = pairs.map_err(|error| Problem::new(Kind::BadParameter, error.to_string()))?;
-    let mut filter = Filter::all(context.tenant);
+    let pairs = pairs.map_err(|error| HttpProblem::new(ProblemKind::BadParameter, error.to_string()))?;
+    let mut filter = LiveFilter::all(context.tenant);
     let mut after = None;
     for (name, value) in pairs.into_inner() {
         match name.as_str() {
@@ -147,7 +155,7 @@ fn asked(context: &Context) -> Result<Asked, Problem> {
             other => {
                 let detail =
                     format!("{other:?} is no parameter here; there are devices, streams, kinds, where and after");
-                return Err(Problem::new(Kind::BadParameter, detail).with("parameter", other));
+                return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", other));
             }
         }
         .map_err(bad_filter)?;
@@ -160,17 +168,19 @@ fn asked(context: &Context) -> Result<Asked, Problem> {
         text.parse()
             .map_err(|_| bad_param("after", &text, "the id of an event, or a cursor, as it came"))
     });
-    Ok(Asked {
+    Ok(WatchRequest {
         filter,
         cursor: cursor.transpose()?,
     })
 }
 
-fn bad_filter(error: BadFilter) -> Problem {
+fn bad_filter(error: InvalidLiveFilter) -> HttpProblem {
     let text = error.to_string();
     match error {
-        BadFilter::Condition(error) => Problem::new(Kind::BadFilter, text).with("position", error.position as u64),
-        _ => Problem::new(Kind::BadParameter, text),
+        InvalidLiveFilter::Condition(error) => {
+            HttpProblem::new(ProblemKind::BadFilter, text).with("position", error.position as u64)
+        }
+        _ => HttpProblem::new(ProblemKind::BadParameter, text),
     }
 }
 
@@ -183,38 +193,38 @@ fn is_websocket(request: &HttpRequest) -> bool {
 }
 
 /// The watch as a stream of server-sent events; it begins with the cursor it begins at.
-fn server_sent(watch: Watch) -> impl futures::Stream<Item = Result<Bytes, actix_web::Error>> {
-    let hello = format!("retry: {RECONNECT_MS}\nid: {}\n\n", watch.cursor());
+fn server_sent(watch: LiveSession) -> impl futures::Stream<Item = Result<Bytes, actix_web::Error>> {
+    let preamble = format!("retry: {RECONNECT_MS}\nid: {}\n\n", watch.cursor());
     let rest = futures::stream::unfold(watch, |mut watch| async move {
         let next = watch.next().await?;
         Some((Ok(Bytes::from(sse_text(next))), watch))
     });
-    futures::stream::once(async move { Ok(Bytes::from(hello)) }).chain(rest)
+    futures::stream::once(async move { Ok(Bytes::from(preamble)) }).chain(rest)
 }
 
-fn sse_text(next: Next) -> String {
+fn sse_text(next: LiveOutput) -> String {
     match next {
         // JSON holds no line breaks.
-        Next::Object {
+        LiveOutput::Object {
             text,
             cursor: Some(cursor),
         } => format!("id: {cursor}\ndata: {text}\n\n"),
-        Next::Object { text, cursor: None } => format!("data: {text}\n\n"),
-        Next::KeepAlive { cursor } => format!(": still here\nid: {cursor}\n\n"),
+        LiveOutput::Object { text, cursor: None } => format!("data: {text}\n\n"),
+        LiveOutput::KeepAlive { cursor } => format!(": still here\nid: {cursor}\n\n"),
     }
 }
 
 fn websocket(
     request: &HttpRequest,
     payload: web::Payload,
-    watch: Watch,
+    watch: LiveSession,
     ended: impl Future<Output = ()> + 'static,
-) -> Result<HttpResponse, Problem> {
+) -> Result<HttpResponse, HttpProblem> {
     let (response, session, incoming) = actix_ws::handle(request, payload)
-        .map_err(|error| Problem::new(Kind::BadRequest, format!("the upgrade cannot be done: {error}")))?;
+        .map_err(|error| HttpProblem::new(ProblemKind::BadRequest, format!("the upgrade cannot be done: {error}")))?;
     let incoming = incoming.max_frame_size(INCOMING_BYTES_MAX);
-    let ahead = Rc::new(Ahead::default());
-    let serving = serve(session.clone(), incoming, watch, ahead.clone());
+    let backlog = Rc::new(WebSocketBacklog::default());
+    let serving = serve(session.clone(), incoming, watch, backlog.clone());
     actix_web::rt::spawn(async move {
         tokio::select! {
             () = serving => {}
@@ -225,39 +235,39 @@ fn websocket(
             }
         }
     });
-    Ok(response.map_body(|_, body| BoxBody::new(Watched { body, ahead })))
+    Ok(response.map_body(|_, body| BoxBody::new(BacklogTrackingBody { body, backlog })))
 }
 
 /// Bytes given to the library and not yet taken by the socket. The library counts messages, of
 /// which thirty-two may have megabytes.
 #[derive(Default)]
-struct Ahead {
+struct WebSocketBacklog {
     bytes: Cell<usize>,
-    taken: Notify,
+    drained: Notify,
 }
 
-impl Ahead {
+impl WebSocketBacklog {
     /// Waits until the next message may be given.
-    async fn room(&self) {
-        while self.bytes.get() > AHEAD_BYTES_MAX {
-            self.taken.notified().await;
+    async fn wait_for_capacity(&self) {
+        while self.bytes.get() > BACKLOG_BYTES_MAX {
+            self.drained.notified().await;
         }
     }
 
     /// All that was given is with the socket, or will never be.
     fn clear(&self) {
         self.bytes.set(0);
-        self.taken.notify_one();
+        self.drained.notify_one();
     }
 }
 
 /// The body of the upgraded response. It takes all that is there at once.
-struct Watched {
+struct BacklogTrackingBody {
     body: BoxBody,
-    ahead: Rc<Ahead>,
+    backlog: Rc<WebSocketBacklog>,
 }
 
-impl MessageBody for Watched {
+impl MessageBody for BacklogTrackingBody {
     type Error = Box<dyn std::error::Error>;
 
     fn size(&self) -> BodySize {
@@ -267,32 +277,37 @@ impl MessageBody for Watched {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Task<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let polled = Pin::new(&mut self.body).poll_next(cx);
         if polled.is_ready() {
-            self.ahead.clear();
+            self.backlog.clear();
         }
         polled
     }
 }
 
-impl Drop for Watched {
+impl Drop for BacklogTrackingBody {
     fn drop(&mut self) {
-        self.ahead.clear();
+        self.backlog.clear();
     }
 }
 
 /// Writes events until either side ends it.
-async fn serve(mut session: Session, mut incoming: actix_ws::MessageStream, mut watch: Watch, ahead: Rc<Ahead>) {
-    let mut heard = Instant::now();
+async fn serve(
+    mut session: Session,
+    mut incoming: actix_ws::MessageStream,
+    mut watch: LiveSession,
+    backlog: Rc<WebSocketBacklog>,
+) {
+    let mut last_received = Instant::now();
     let reason = loop {
         tokio::select! {
             next = watch.next() => {
                 let sent = match next {
                     None => break Some(CloseCode::Away),
-                    Some(Next::KeepAlive { .. }) if heard.elapsed() > SILENCE_MAX => break None,
-                    Some(Next::KeepAlive { .. }) => session.ping(b"").await,
-                    Some(Next::Object { text, cursor }) => {
+                    Some(LiveOutput::KeepAlive { .. }) if last_received.elapsed() > IDLE_TIMEOUT => break None,
+                    Some(LiveOutput::KeepAlive { .. }) => session.ping(b"").await,
+                    Some(LiveOutput::Object { text, cursor }) => {
                         let text = with_cursor(&text, cursor);
-                        ahead.room().await;
-                        ahead.bytes.set(ahead.bytes.get() + text.len());
+                        backlog.wait_for_capacity().await;
+                        backlog.bytes.set(backlog.bytes.get() + text.len());
                         session.text(text).await
                     }
                 };
@@ -301,7 +316,7 @@ async fn serve(mut session: Session, mut incoming: actix_ws::MessageStream, mut 
                 }
             }
             message = incoming.next() => {
-                heard = Instant::now();
+                last_received = Instant::now();
                 match message {
                     Some(Ok(Message::Ping(bytes))) => if session.pong(&bytes).await.is_err() {
                         return;
@@ -329,15 +344,15 @@ fn with_cursor(text: &str, cursor: Option<String>) -> String {
     }
 }
 
-const _: () = assert!(KEEP_ALIVE.as_secs() * 2 < SILENCE_MAX.as_secs());
+const _: () = assert!(KEEP_ALIVE.as_secs() * 2 < IDLE_TIMEOUT.as_secs());
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_written_as_each_protocol_has_it() {
-        let object = |cursor: Option<&str>| Next::Object {
+    fn events_are_framed_per_protocol() {
+        let object = |cursor: Option<&str>| LiveOutput::Object {
             text: r#"{"kind":"twin"}"#.into(),
             cursor: cursor.map(str::to_owned),
         };
@@ -346,7 +361,7 @@ mod tests {
             "id: 1-2-3\ndata: {\"kind\":\"twin\"}\n\n"
         );
         assert_eq!(sse_text(object(None)), "data: {\"kind\":\"twin\"}\n\n");
-        let alive = Next::KeepAlive { cursor: "1-2".into() };
+        let alive = LiveOutput::KeepAlive { cursor: "1-2".into() };
         assert_eq!(sse_text(alive), ": still here\nid: 1-2\n\n");
         let text = with_cursor(r#"{"a":1}"#, Some("1-2".into()));
         assert_eq!(text, r#"{"a":1,"cursor":"1-2"}"#);

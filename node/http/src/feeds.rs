@@ -5,26 +5,27 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix_web::{web, HttpResponse};
-use actors::feed::{FeedId, Record, Topic};
+use actors::feed::{DecodedFeedRecord, FeedId, FeedTopic};
 use actors::id::ShardId;
 use actors::level::Level;
 use actors::wire::duration;
 use cluster::api::{
-    partition_lag, FeedCursor, FeedFrom, FeedGroup, FeedGroupKey, FeedPage, FeedPart, FeedQuery, GROUP_NAME_BYTES_MAX,
+    partition_lag, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart,
+    GROUP_NAME_BYTES_MAX,
 };
 use cluster::catalog::DefinitionKind;
 use futures::future::try_join_all;
 use node_base::access::internal_group;
-use node_base::readers::Refused;
-use node_base::stamp;
+use node_base::consumer_auth::ConsumerRejection;
+use node_base::rfc3339;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
 use super::auth;
-use super::body::{Body, JSON};
-use super::context::{params, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{params, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, number};
 
 /// Longest wait for something new; the request's own deadline bounds it as well.
@@ -88,11 +89,11 @@ pub struct FeedParams {
 #[utoipa::path(get, path = "/api/v1/feeds/{topic}", tag = "feeds", operation_id = "getFeed",
     params(("topic" = String, Path, description = "`telemetry` or `changes`")),
     responses((status = 200, description = "Where each shard's part begins and ends", body = FeedView)))]
-pub async fn get(context: Context, topic: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, topic: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let topic = topic_of(&context, &topic)?;
     let shards = (0..context.app.backend.shard_count()).map(ShardId);
-    let asks = shards.map(|shard| ask(&context, (topic, shard), FeedFrom::Oldest, 0, Duration::ZERO));
-    let pages = try_join_all(asks).await?;
+    let requests = shards.map(|shard| fetch_page(&context, (topic, shard), FeedStart::Oldest, 0, Duration::ZERO));
+    let pages = try_join_all(requests).await?;
     let parts = (0..).zip(pages).map(|(shard, page)| FeedPartView {
         shard,
         oldest: page.from,
@@ -107,45 +108,48 @@ pub async fn get(context: Context, topic: web::Path<String>) -> Result<HttpRespo
 #[utoipa::path(get, path = "/api/v1/feeds/{topic}/{shard}", tag = "feeds", operation_id = "readFeed",
     params(("topic" = String, Path, description = "`telemetry` or `changes`"), ("shard" = u16, Path, description = "From 0"), FeedParams),
     responses((status = 200, description = "The next records, in order", body = FeedRecords)))]
-pub async fn read(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+pub async fn read(context: HttpRequestContext, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpProblem> {
     let (topic, shard) = path.into_inner();
     let topic = topic_of(&context, &topic)?;
     let params: FeedParams = params(&context.request)?;
     let shard = shard_of(&context, &shard)?;
     let after = number("after", params.after.as_deref())?;
     let from = match (after, &params.from) {
-        (Some(after), None) => FeedFrom::Number(after.saturating_add(1)),
+        (Some(after), None) => FeedStart::Number(after.saturating_add(1)),
         (Some(_), Some(from)) => return Err(bad_param("from", from, "either `after` or `from`")),
-        (None, from) => begin(from.as_deref().unwrap_or("oldest"))?,
+        (None, from) => parse_start(from.as_deref().unwrap_or("oldest"))?,
     };
     let wait = match &params.wait {
         None => Duration::ZERO,
         Some(text) => duration::parse(text).map_err(|_| bad_param("wait", text, "a duration such as 20s"))?,
     };
     let backend = &context.app.backend;
-    if !backend.serves_readers() {
-        return Err(Problem::new(Kind::NotReady, Refused::Unavailable.to_string()));
+    if !backend.serves_consumers() {
+        return Err(HttpProblem::new(
+            ProblemKind::NotReady,
+            ConsumerRejection::Unavailable.to_string(),
+        ));
     }
     let page = tokio::select! {
         biased;
-        () = auth::ended(context.principal.who.clone(), backend.access(), backend.tenants()) => {
+        () = auth::wait_until_invalid(context.principal.caller.clone(), backend.access(), backend.tenants()) => {
             let detail = "the token was revoked or expired, or its tenant was disabled, during the request";
-            return Err(Problem::new(Kind::Unauthenticated, detail));
+            return Err(HttpProblem::new(ProblemKind::Unauthenticated, detail));
         }
-        page = ask(&context, (topic, shard), from, PAGE_BYTES, wait.min(WAIT_MAX)) => page?,
+        page = fetch_page(&context, (topic, shard), from, PAGE_BYTES, wait.min(WAIT_MAX)) => page?,
     };
-    let missed = matches!(from, FeedFrom::Number(from) if from < page.oldest);
+    let missed = matches!(from, FeedStart::Number(from) if from < page.oldest);
     if page.from > page.upcoming {
         let detail = format!(
             "there is no such record yet: the next one gets the number {}; `from=end` waits for it",
             page.upcoming
         );
-        return Err(Problem::new(Kind::BadParameter, detail).with("parameter", "after"));
+        return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "after"));
     }
     let tenant = context.tenant;
     let item = |(number, bytes): (u64, &[u8])| {
-        let record = Record::read(topic, bytes).ok()?;
-        let (_, text) = node_live::record::told(shard, tenant, &record);
+        let record = DecodedFeedRecord::decode(topic, bytes).ok()?;
+        let (_, text) = node_live::record::to_json(shard, tenant, &record);
         let event = RawValue::from_string(text.to_string()).ok()?;
         Some(FeedRecord { number, event })
     };
@@ -158,12 +162,12 @@ pub async fn read(context: Context, path: web::Path<(String, String)>) -> Result
     }))
 }
 
-fn begin(text: &str) -> Result<FeedFrom, Problem> {
+fn parse_start(text: &str) -> Result<FeedStart, HttpProblem> {
     match text {
-        "oldest" => Ok(FeedFrom::Oldest),
-        "end" => Ok(FeedFrom::End),
-        text => match stamp::parse(text) {
-            Some(at) => Ok(FeedFrom::Time(at)),
+        "oldest" => Ok(FeedStart::Oldest),
+        "end" => Ok(FeedStart::End),
+        text => match rfc3339::parse(text) {
+            Some(at) => Ok(FeedStart::Time(at)),
             None => Err(bad_param(
                 "from",
                 text,
@@ -173,13 +177,13 @@ fn begin(text: &str) -> Result<FeedFrom, Problem> {
     }
 }
 
-pub(super) async fn ask(
-    context: &Context,
-    (topic, shard): FeedPart,
-    from: FeedFrom,
+pub(super) async fn fetch_page(
+    context: &HttpRequestContext,
+    (topic, shard): FeedPartition,
+    from: FeedStart,
     bytes_max: u64,
     wait: Duration,
-) -> Result<FeedPage, Problem> {
+) -> Result<FeedPage, HttpProblem> {
     let query = FeedQuery {
         shard,
         feed: FeedId {
@@ -188,7 +192,7 @@ pub(super) async fn ask(
         },
         from,
         bytes_max,
-        wait_ms: u64::try_from(wait.min(context.left()).as_millis()).unwrap_or(0),
+        wait_ms: u64::try_from(wait.min(context.remaining()).as_millis()).unwrap_or(0),
     };
     let mut attempt = 0;
     loop {
@@ -196,29 +200,34 @@ pub(super) async fn ask(
         attempt += 1;
         match read {
             Ok(page) => return Ok(page),
-            Err(_) if attempt < 5 && !context.left().is_zero() => {
-                tokio::time::sleep(Duration::from_millis(100).min(context.left())).await;
+            Err(_) if attempt < 5 && !context.remaining().is_zero() => {
+                tokio::time::sleep(Duration::from_millis(100).min(context.remaining())).await;
             }
-            Err(error) => return Err(Problem::of_call(error, Ask::Read)),
+            Err(error) => return Err(HttpProblem::of_call(error, AccessKind::Read)),
         }
     }
 }
 
-fn topic_of(context: &Context, name: &str) -> Result<Topic, Problem> {
+fn topic_of(context: &HttpRequestContext, name: &str) -> Result<FeedTopic, HttpProblem> {
     if !context.app.backend.has_feeds() {
         let detail = "no feeds are written: feed.keep is 0s, or a node is still to be upgraded";
-        return Err(Problem::new(Kind::ClusterConflict, detail));
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
-    let names = Topic::ALL.map(Topic::name).join(" and ");
-    Topic::named(name).ok_or_else(|| Problem::new(Kind::NotFound, format!("there is no such feed; there are {names}")))
+    let names = FeedTopic::ALL.map(FeedTopic::name).join(" and ");
+    FeedTopic::from_name(name).ok_or_else(|| {
+        HttpProblem::new(
+            ProblemKind::NotFound,
+            format!("there is no such feed; there are {names}"),
+        )
+    })
 }
 
-fn shard_of(context: &Context, text: &str) -> Result<ShardId, Problem> {
+fn shard_of(context: &HttpRequestContext, text: &str) -> Result<ShardId, HttpProblem> {
     let count = context.app.backend.shard_count();
     let shard = text.parse().ok().filter(|shard| *shard < count).map(ShardId);
     shard.ok_or_else(|| {
         let detail = format!("there are the shards 0 to {}, and no {text:?}", count - 1);
-        Problem::new(Kind::ShardNotFound, detail)
+        HttpProblem::new(ProblemKind::ShardNotFound, detail)
     })
 }
 
@@ -242,28 +251,33 @@ pub struct GroupView {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct GroupList {
+#[schema(as = GroupList)]
+pub struct ConsumerGroupListView {
     pub items: Vec<GroupView>,
 }
 
 #[utoipa::path(get, path = "/api/v1/groups", tag = "feeds", operation_id = "listConsumerGroups",
-    responses((status = 200, description = "All consumer groups of the tenant, by name", body = GroupList)))]
-pub async fn list_groups(context: Context) -> Result<HttpResponse, Problem> {
-    let groups = context.app.backend.feed_groups(context.tenant, context.left()).await;
-    let groups = groups.map_err(|error| Problem::of_call(error, Ask::Read))?;
+    responses((status = 200, description = "All consumer groups of the tenant, by name", body = ConsumerGroupListView)))]
+pub async fn list_groups(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let groups = context
+        .app
+        .backend
+        .feed_groups(context.tenant, context.remaining())
+        .await;
+    let groups = groups.map_err(|error| HttpProblem::of_call(error, AccessKind::Read))?;
     let ends = ends(&context, groups.iter().flat_map(|(_, group)| &group.cursors)).await;
     let items = groups
         .into_iter()
         .map(|(key, group)| view(key.name, &group, &ends))
         .collect();
-    Ok(HttpResponse::Ok().json(GroupList { items }))
+    Ok(HttpResponse::Ok().json(ConsumerGroupListView { items }))
 }
 
 #[utoipa::path(get, path = "/api/v1/groups/{name}", tag = "feeds", operation_id = "getConsumerGroup",
     params(("name" = String, Path, description = "As its members call it")),
     responses((status = 200, description = "How far it has come", body = GroupView),
         (status = 404, description = "Nobody has heard of it")))]
-pub async fn get_group(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get_group(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (key, group) = find(&context, name.into_inner()).await?;
     let ends = ends(&context, group.cursors.iter()).await;
     Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
@@ -272,7 +286,8 @@ pub async fn get_group(context: Context, name: web::Path<String>) -> Result<Http
 /// Where a group shall go on.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct CursorsGiven {
+#[schema(as = CursorsGiven)]
+pub struct OffsetResetBody {
     /// Everywhere: `oldest`, `end`, or a time.
     to: Option<String>,
     /// Which topics `to` is about. Default: those that the group has read.
@@ -283,88 +298,100 @@ pub struct CursorsGiven {
 }
 
 #[utoipa::path(post, path = "/api/v1/groups/{name}/cursors", tag = "feeds", operation_id = "moveConsumerGroup",
-    params(("name" = String, Path, description = "As its members call it")), request_body = CursorsGiven,
+    params(("name" = String, Path, description = "As its members call it")), request_body = OffsetResetBody,
     responses((status = 200, description = "The group's new offsets", body = GroupView),
         (status = 409, description = "The group has active Kafka members, or the tenant has too many groups")))]
-pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let given: CursorsGiven = body.object(&[JSON])?;
+pub async fn move_group(
+    context: HttpRequestContext,
+    name: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let input: OffsetResetBody = body.object(&[JSON])?;
     let key = key(&context, name.into_inner())?;
     if key.is_dot_segment() {
-        return Err(Problem::new(Kind::BadParameter, "a group cannot be named `.` or `..`"));
+        return Err(HttpProblem::new(
+            ProblemKind::BadParameter,
+            "a group cannot be named `.` or `..`",
+        ));
     }
-    let known = context.app.backend.feed_group(key.clone(), context.left());
-    let known = context.finish(known, Ask::Read).await?;
+    let stored = context.app.backend.feed_group(key.clone(), context.remaining());
+    let stored = context.finish(stored, AccessKind::Read).await?;
     // Operators may reset an internal group. Only its route, subscription or link creates it, or adds a topic to it.
     let is_internal = internal_group::is_reserved(&key.name);
-    if is_internal && known.is_none() {
+    if is_internal && stored.is_none() {
         let detail = "the name is reserved for routes, MQTT subscriptions and Event Hubs readers, and none uses it";
-        return Err(Problem::new(Kind::GroupNotFound, detail));
+        return Err(HttpProblem::new(ProblemKind::GroupNotFound, detail));
     }
-    let known = known.unwrap_or_default();
-    let reads = |topic: &Topic| known.cursors.keys().any(|(of, _)| of == topic);
-    let mut cursors: BTreeMap<FeedPart, FeedCursor> = BTreeMap::new();
+    let stored = stored.unwrap_or_default();
+    let reads = |topic: &FeedTopic| stored.cursors.keys().any(|(of, _)| of == topic);
+    let mut cursors: BTreeMap<FeedPartition, FeedCursor> = BTreeMap::new();
     let mut set = |part, next| {
         cursors.insert(
             part,
             FeedCursor {
                 next,
-                note: String::new(),
+                metadata: String::new(),
             },
         )
     };
-    if let Some(to) = &given.to {
-        let topics = match &given.topics {
+    if let Some(to) = &input.to {
+        let topics = match &input.topics {
             Some(names) => names
                 .iter()
                 .map(|name| topic_of(&context, name))
                 .collect::<Result<Vec<_>, _>>()?,
-            None if known.cursors.is_empty() => vec![Topic::Telemetry],
-            None => Topic::ALL.into_iter().filter(reads).collect(),
+            None if stored.cursors.is_empty() => vec![FeedTopic::Telemetry],
+            None => FeedTopic::ALL.into_iter().filter(reads).collect(),
         };
-        let from = begin(to)?;
+        let from = parse_start(to)?;
         let shards = (0..context.app.backend.shard_count()).map(ShardId);
-        let parts: Vec<FeedPart> = shards
+        let parts: Vec<FeedPartition> = shards
             .flat_map(|shard| topics.iter().map(move |topic| (*topic, shard)))
             .collect();
-        let pages = try_join_all(parts.iter().map(|part| ask(&context, *part, from, 0, Duration::ZERO))).await?;
+        let pages = try_join_all(
+            parts
+                .iter()
+                .map(|part| fetch_page(&context, *part, from, 0, Duration::ZERO)),
+        )
+        .await?;
         parts
             .into_iter()
             .zip(pages)
             .for_each(|(part, page)| drop(set(part, page.from)));
     }
-    for (topic, parts) in &given.cursors {
+    for (topic, parts) in &input.cursors {
         let topic = topic_of(&context, topic)?;
         for (shard, next) in parts {
             let part = (topic, shard_of(&context, shard)?);
-            let page = ask(&context, part, FeedFrom::Number(*next), 0, Duration::ZERO).await?;
+            let page = fetch_page(&context, part, FeedStart::Number(*next), 0, Duration::ZERO).await?;
             if *next > page.upcoming {
                 let (topic, end) = (topic.name(), page.upcoming);
                 let detail = format!("offset {next} is beyond the end of {topic} in shard {shard}, which is {end}");
-                return Err(Problem::new(Kind::InvalidBody, detail));
+                return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
             }
             set(part, *next);
         }
     }
     if cursors.is_empty() {
-        return Err(Problem::new(
-            Kind::InvalidBody,
+        return Err(HttpProblem::new(
+            ProblemKind::InvalidBody,
             "say where the group shall go on: `to`, or `cursors`",
         ));
     }
-    if is_internal && !known.cursors.is_empty() {
+    if is_internal && !stored.cursors.is_empty() {
         if let Some((topic, _)) = cursors.keys().find(|(topic, _)| !reads(topic)) {
             let detail = format!("the group does not read the topic {}", topic.name());
-            return Err(Problem::new(Kind::BadParameter, detail));
+            return Err(HttpProblem::new(ProblemKind::BadParameter, detail));
         }
     }
     require_inactive(&context, &key).await?;
     let moved = context
         .app
         .backend
-        .move_group(key.clone(), Some(cursors), context.left())
+        .set_group_offsets(key.clone(), Some(cursors), context.remaining())
         .await;
-    let moved = moved.map_err(|error| Problem::of_call(error, Ask::Write))?;
-    moved.map_err(|refused| Problem::new(Kind::ClusterConflict, refused.0))?;
+    let moved = moved.map_err(|error| HttpProblem::of_call(error, AccessKind::Write))?;
+    moved.map_err(|refused| HttpProblem::new(ProblemKind::ClusterConflict, refused.0))?;
     let (key, group) = find(&context, key.name).await?;
     let ends = ends(&context, group.cursors.iter()).await;
     Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
@@ -373,50 +400,54 @@ pub async fn move_group(context: Context, name: web::Path<String>, body: Body) -
 #[utoipa::path(delete, path = "/api/v1/groups/{name}", tag = "feeds", operation_id = "deleteConsumerGroup",
     params(("name" = String, Path, description = "As its members call it")),
     responses((status = 204, description = "It is forgotten how far it had come"), (status = 409, description = "A route uses it, or it has active Kafka members"), (status = 404, description = "Nobody has heard of it")))]
-pub async fn delete_group(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn delete_group(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (key, _) = find(&context, name.into_inner()).await?;
     if let Some(route) = key.name.strip_prefix(internal_group::ROUTE) {
         let definition = (key.tenant, DefinitionKind::Route, route.to_owned());
         if context.app.backend.definitions().get(&definition).is_some() {
             let detail = "the group holds the offsets of a route; reset the group, or delete the route";
-            return Err(Problem::new(Kind::ClusterConflict, detail));
+            return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
         }
     }
     require_inactive(&context, &key).await?;
-    let forgotten = context.app.backend.move_group(key, None, context.left()).await;
-    forgotten
+    let deleted = context
+        .app
+        .backend
+        .set_group_offsets(key, None, context.remaining())
+        .await;
+    deleted
         .map(drop)
-        .map_err(|error| Problem::of_call(error, Ask::Write))?;
+        .map_err(|error| HttpProblem::of_call(error, AccessKind::Write))?;
     Ok(HttpResponse::NoContent().finish())
 }
 
 /// Kafka's own requests to reset or delete a group fail in the same case.
-async fn require_inactive(context: &Context, key: &FeedGroupKey) -> Result<(), Problem> {
+async fn require_inactive(context: &HttpRequestContext, key: &FeedGroupKey) -> Result<(), HttpProblem> {
     let backend = &context.app.backend;
     if backend.level() < Level::ACTIVE_GROUP_CHECK {
         return Ok(());
     }
-    let check = backend.check_group_inactive(key.clone(), context.left());
-    let checked = context.finish(check, Ask::Read).await?;
-    checked.map_err(|refused| Problem::new(Kind::ClusterConflict, refused.0))
+    let check = backend.check_group_inactive(key.clone(), context.remaining());
+    let checked = context.finish(check, AccessKind::Read).await?;
+    checked.map_err(|refused| HttpProblem::new(ProblemKind::ClusterConflict, refused.0))
 }
 
-fn key(context: &Context, name: String) -> Result<FeedGroupKey, Problem> {
+fn key(context: &HttpRequestContext, name: String) -> Result<FeedGroupKey, HttpProblem> {
     if !(1..=GROUP_NAME_BYTES_MAX).contains(&name.len()) {
         let detail = format!("a group's name has 1 to {GROUP_NAME_BYTES_MAX} bytes");
-        return Err(Problem::new(Kind::BadParameter, detail));
+        return Err(HttpProblem::new(ProblemKind::BadParameter, detail));
     }
     let tenant = context.tenant;
     Ok(FeedGroupKey { tenant, name })
 }
 
-async fn find(context: &Context, name: String) -> Result<(FeedGroupKey, FeedGroup), Problem> {
+async fn find(context: &HttpRequestContext, name: String) -> Result<(FeedGroupKey, FeedGroup), HttpProblem> {
     let key = key(context, name)?;
-    let group = context.app.backend.feed_group(key.clone(), context.left()).await;
-    let group = group.map_err(|error| Problem::of_call(error, Ask::Read))?;
+    let group = context.app.backend.feed_group(key.clone(), context.remaining()).await;
+    let group = group.map_err(|error| HttpProblem::of_call(error, AccessKind::Read))?;
     let missing = || {
-        Problem::new(
-            Kind::GroupNotFound,
+        HttpProblem::new(
+            ProblemKind::GroupNotFound,
             "no consumer group of this name has committed offsets",
         )
     };
@@ -425,28 +456,34 @@ async fn find(context: &Context, name: String) -> Result<(FeedGroupKey, FeedGrou
 
 /// For a partition and an offset in it: the offset plus the count of records after it. That is the end of the partition,
 /// less the gaps that restores have left in its numbers.
-pub(super) type Ends = BTreeMap<(FeedPart, u64), u64>;
+pub(super) type EffectiveEndOffsets = BTreeMap<(FeedPartition, u64), u64>;
 
-pub(super) async fn ends<'a>(context: &Context, cursors: impl Iterator<Item = (&'a FeedPart, &'a FeedCursor)>) -> Ends {
-    let mut offsets: BTreeMap<FeedPart, Vec<u64>> = BTreeMap::new();
+pub(super) async fn ends<'a>(
+    context: &HttpRequestContext,
+    cursors: impl Iterator<Item = (&'a FeedPartition, &'a FeedCursor)>,
+) -> EffectiveEndOffsets {
+    let mut offsets: BTreeMap<FeedPartition, Vec<u64>> = BTreeMap::new();
     cursors.for_each(|(part, cursor)| offsets.entry(*part).or_default().push(cursor.next));
     let has_gaps = context.app.backend.definitions().restore_revision().is_some();
-    let asks = offsets.into_iter().map(|(part, offsets)| async move {
-        let end = ask(context, part, FeedFrom::End, 0, Duration::ZERO).await.ok()?.end;
+    let requests = offsets.into_iter().map(|(part, offsets)| async move {
+        let end = fetch_page(context, part, FeedStart::End, 0, Duration::ZERO)
+            .await
+            .ok()?
+            .end;
         let mut ends = Vec::new();
         for next in offsets {
-            let read = |from| ask(context, part, from, 0, Duration::ZERO);
+            let read = |from| fetch_page(context, part, from, 0, Duration::ZERO);
             let lag = partition_lag((next, end), has_gaps, read).await?;
             ends.push(((part, next), next + lag));
         }
         Some(ends)
     });
-    let ends = futures::future::join_all(asks).await;
+    let ends = futures::future::join_all(requests).await;
     ends.into_iter().flatten().flatten().collect()
 }
 
-fn view(name: String, group: &FeedGroup, ends: &Ends) -> GroupView {
-    let cursor = |(part, cursor): (&FeedPart, &FeedCursor)| CursorView {
+fn view(name: String, group: &FeedGroup, ends: &EffectiveEndOffsets) -> GroupView {
+    let cursor = |(part, cursor): (&FeedPartition, &FeedCursor)| CursorView {
         topic: part.0.name(),
         shard: part.1 .0,
         next: cursor.next,
@@ -456,7 +493,7 @@ fn view(name: String, group: &FeedGroup, ends: &Ends) -> GroupView {
     };
     GroupView {
         name,
-        at: stamp::text(group.at),
+        at: rfc3339::text(group.at),
         cursors: group.cursors.iter().map(cursor).collect(),
     }
 }

@@ -3,8 +3,8 @@
 //! Terms are joined by `and`, each at most once; device ids hold no white space, so white space separates. Whatever else
 //! is asked is an expression ([`actors::expr`]), and this becomes one.
 
-use actors::device::Status;
-use actors::expr::{BadExpr, Terms};
+use actors::device::RegistrationStatus;
+use actors::expr::{DeviceFilters, ExprParseError};
 use actors::id::DeviceId;
 
 /// Longest filter, in bytes.
@@ -12,8 +12,8 @@ pub const FILTER_BYTES_MAX: usize = 512;
 
 /// # Errors
 /// Names the first place that does not fit the grammar.
-pub fn parse(text: &str) -> Result<Terms, BadExpr> {
-    let fail = |at: usize, reason: String| BadExpr {
+pub fn parse(text: &str) -> Result<DeviceFilters, ExprParseError> {
+    let fail = |at: usize, reason: String| ExprParseError {
         position: text[..at].chars().count() + 1,
         reason,
     };
@@ -26,7 +26,7 @@ pub fn parse(text: &str) -> Result<Terms, BadExpr> {
             ),
         ));
     }
-    let mut filter = Terms::default();
+    let mut filter = DeviceFilters::default();
     let mut expect_term = true;
     for (at, word) in words(text) {
         if expect_term {
@@ -36,7 +36,7 @@ pub fn parse(text: &str) -> Result<Terms, BadExpr> {
         }
         expect_term = !expect_term;
     }
-    let ends_with_and = expect_term && filter != Terms::default();
+    let ends_with_and = expect_term && filter != DeviceFilters::default();
     if ends_with_and {
         return Err(fail(text.len(), "expected a term after `and`".into()));
     }
@@ -51,18 +51,18 @@ fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// On failure: the byte within the word, and the reason.
-fn term(filter: &mut Terms, word: &str) -> Result<(), (usize, String)> {
+fn term(filter: &mut DeviceFilters, word: &str) -> Result<(), (usize, String)> {
     let known = "expected status=enabled|disabled, connected=true|false, id=prefix*, gateway=id or enrollment=id";
     let Some((name, value)) = word.split_once('=') else {
         return Err((0, format!("`{word}` is no term; {known}")));
     };
     let value_at = name.len() + 1;
-    let bad = |what: &str| (value_at, format!("`{value}` is no value of {name}; {what}"));
-    let twice = match name {
+    let bad = |expected: &str| (value_at, format!("`{value}` is no value of {name}; {expected}"));
+    let is_duplicate = match name {
         "status" => {
             let status = match value {
-                "enabled" => Status::Enabled,
-                "disabled" => Status::Disabled,
+                "enabled" => RegistrationStatus::Enabled,
+                "disabled" => RegistrationStatus::Disabled,
                 _ => return Err(bad("enabled or disabled")),
             };
             filter.status.replace(status).is_some()
@@ -85,7 +85,7 @@ fn term(filter: &mut Terms, word: &str) -> Result<(), (usize, String)> {
         }
         _ => return Err((0, format!("`{name}` cannot be filtered by; {known}"))),
     };
-    if twice {
+    if is_duplicate {
         return Err((0, format!("`{name}` appears twice")));
     }
     Ok(())
@@ -95,10 +95,10 @@ fn term(filter: &mut Terms, word: &str) -> Result<(), (usize, String)> {
 mod tests {
     use super::*;
 
-    type Told<'a> = (Option<&'a str>, Option<Status>, Option<bool>);
+    type ExpectedTerms<'a> = (Option<&'a str>, Option<RegistrationStatus>, Option<bool>);
 
     /// The terms, or the position of the mistake.
-    fn check(text: &str, expected: Result<Told<'_>, usize>) {
+    fn check(text: &str, expected: Result<ExpectedTerms<'_>, usize>) {
         let got = parse(text)
             .map(|f| (f.id_prefix, f.status, f.connected))
             .map_err(|e| e.position);
@@ -109,11 +109,11 @@ mod tests {
     #[test]
     fn filters_parse_or_name_the_position() {
         check("", Ok((None, None, None)));
-        check("status=disabled", Ok((None, Some(Status::Disabled), None)));
+        check("status=disabled", Ok((None, Some(RegistrationStatus::Disabled), None)));
         check("connected=true and id=pump-*", Ok((Some("pump-"), None, Some(true))));
         check(
             "  id=a**  and status=enabled ",
-            Ok((Some("a*"), Some(Status::Enabled), None)),
+            Ok((Some("a*"), Some(RegistrationStatus::Enabled), None)),
         );
         check("id=a=b*", Ok((Some("a=b"), None, None)));
         check("id=*", Ok((Some(""), None, None)));

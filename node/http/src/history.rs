@@ -1,12 +1,12 @@
 //! The last hour of all nodes, including those that are down.
 
 use actix_web::HttpResponse;
-use cluster::figures::{Figures, NodeHistory, FIGURES_EVERY};
-use node_base::stamp;
+use cluster::metrics_history::{MetricsSample, NodeHistory, SAMPLE_INTERVAL};
+use node_base::rfc3339;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::context::Context;
+use super::context::HttpRequestContext;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct HistoryView {
@@ -42,32 +42,32 @@ fn rounded(value: f64) -> f64 {
 
 impl NodeHistoryView {
     fn new(history: &NodeHistory) -> Self {
-        fn each<T>(figures: &[Figures], of: impl Fn(&Figures) -> T) -> Vec<T> {
-            figures.iter().map(of).collect()
+        fn each<T>(samples: &[MetricsSample], field: impl Fn(&MetricsSample) -> T) -> Vec<T> {
+            samples.iter().map(field).collect()
         }
-        let figures = history.samples.as_slice();
+        let samples = history.samples.as_slice();
         Self {
             id: history.node,
             reachable: history.is_reachable,
-            at: each(figures, |figures| stamp::text(figures.at)),
-            connections: each(figures, |figures| figures.connections),
-            messages_per_sec: each(figures, |figures| rounded(figures.messages)),
-            refused_per_sec: each(figures, |figures| rounded(figures.refused)),
-            commit_p99_ms: each(figures, |figures| {
-                figures.slowest_secs.map(|secs| rounded(secs * 1_000.0))
+            at: each(samples, |samples| rfc3339::text(samples.at)),
+            connections: each(samples, |samples| samples.connections),
+            messages_per_sec: each(samples, |samples| rounded(samples.messages)),
+            refused_per_sec: each(samples, |samples| rounded(samples.refused)),
+            commit_p99_ms: each(samples, |samples| {
+                samples.slowest_secs.map(|secs| rounded(secs * 1_000.0))
             }),
-            cpu: each(figures, |figures| rounded(figures.cpu)),
-            memory_bytes: each(figures, |figures| figures.memory_bytes),
+            cpu: each(samples, |samples| rounded(samples.cpu)),
+            memory_bytes: each(samples, |samples| samples.memory_bytes),
         }
     }
 }
 
 #[utoipa::path(get, path = "/api/v1/cluster/history", tag = "cluster", operation_id = "getHistory",
     responses((status = 200, description = "The last hour, every ten seconds", body = HistoryView)))]
-pub async fn get(context: Context) -> HttpResponse {
+pub async fn get(context: HttpRequestContext) -> HttpResponse {
     let history = context.app.backend.history().await;
     HttpResponse::Ok().json(HistoryView {
-        step_secs: FIGURES_EVERY.as_secs(),
+        step_secs: SAMPLE_INTERVAL.as_secs(),
         nodes: history.iter().map(NodeHistoryView::new).collect(),
     })
 }

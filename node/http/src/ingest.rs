@@ -8,25 +8,25 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use actix_web::{web, HttpResponse};
-use actors::device::{check_telemetry, Answer, Command, Origin, Telemetry};
+use actors::device::{check_telemetry, Command, CommandResponse, TelemetryMessage, WriteOrigin};
 use actors::id::{DeviceKey, TenantId};
-use actors::ports::{CallError, Reply};
+use actors::ports::{CallError, CallReply};
 use actors::wire::receipt::Receipt;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::api::TelemetryQuery;
-use cluster::quota::{messages_in, Counted, Meter};
-use node_base::stamp;
+use cluster::quota::{billable_messages, Meter, QuotaKind};
+use node_base::rfc3339;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON};
-use super::context::{odd_answer, App, Context};
-use super::own;
-use super::problem::{Ask, Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{unexpected_reply, HttpAppState, HttpRequestContext};
+use super::device_auth;
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::receipt;
-use super::telemetry::{count, id_header, message, TelemetryStored};
+use super::telemetry::{id_header, message, record_ingest_metrics, TelemetryStored};
 
 /// Says that the answer is that of an earlier request with the same key.
 pub const REPLAYED_HEADER: &str = "Idempotency-Replayed";
@@ -45,20 +45,24 @@ const BATCH_MAX: usize = 1000;
         (status = 200, description = "Stored before, under this message id; Idempotency-Replayed is true", body = TelemetryStored),
         (status = 422, description = "The key was used for another message"),
         (status = 429, description = "The shard is overloaded, or the tenant sends more than its quota; Retry-After says when to try again")))]
-pub async fn post(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn post(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let telemetry = message(context.headers(), body)?;
     let command = Command::RecordTelemetry {
-        origin: Origin::Operator,
+        origin: WriteOrigin::Operator,
         telemetry: telemetry.clone(),
     };
-    let messages = messages_in(telemetry.body.len());
+    let messages = billable_messages(telemetry.body.len());
     let reply = record(&context, &device, (command, messages)).await?;
-    let Answer::Telemetry { seq, repeated } = reply.answer else {
-        return Err(odd_answer(&reply.answer));
+    let CommandResponse::Telemetry { seq, repeated } = reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
     let mut response = if repeated {
-        same_as_stored(&context, &device, seq, &telemetry).await?;
+        check_matches_stored(&context, &device, seq, &telemetry).await?;
         let mut response = HttpResponse::Ok();
         response.insert_header((REPLAYED_HEADER, "true"));
         response
@@ -74,38 +78,47 @@ pub async fn post(context: Context, id: web::Path<String>, body: Body) -> Result
 }
 
 /// Stores what counts as so many messages, if the tenant's quota lets it in.
-async fn record(context: &Context, device: &DeviceKey, (command, messages): (Command, u64)) -> Result<Reply, Problem> {
-    let meter = open_meter(&context.app, device.tenant)?;
+async fn record(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+    (command, messages): (Command, u64),
+) -> Result<CallReply, HttpProblem> {
+    let meter = check_rate_limit(&context.app, device.tenant)?;
     meter.take(messages, Instant::now());
     meter.count(messages);
-    let _pass = context.pass(device).await?;
-    let call = context.app.backend.call(device, command, context.left());
-    let outcome = context.finish(async { Ok(call.await) }, Ask::Write).await;
+    let _permit = context.acquire_permit(device).await?;
+    let call = context.app.backend.call(device, command, context.remaining());
+    let outcome = context.finish(async { Ok(call.await) }, AccessKind::Write).await;
     // A call that did not come back in time is as unknown as one that says so.
     let outcome = outcome.unwrap_or(Err(CallError::Unknown));
-    count(&outcome);
-    outcome.map_err(|e| own::not_stored(&context.principal.who, e))
+    record_ingest_metrics(&outcome);
+    outcome.map_err(|e| device_auth::write_problem(&context.principal.caller, e))
 }
 
 /// The meter of a tenant that may send another message now.
 ///
 /// # Errors
 /// 429 that says when it may.
-pub fn open_meter(app: &App, tenant: TenantId) -> Result<Arc<Meter>, Problem> {
+pub fn check_rate_limit(app: &HttpAppState, tenant: TenantId) -> Result<Arc<Meter>, HttpProblem> {
     let meter = app.backend.meter(tenant);
     let Some(wait) = meter.wait(Instant::now()) else {
         return Ok(meter);
     };
-    meter.refused(Counted::Messages);
+    meter.refused(QuotaKind::Messages);
     let tenants = app.backend.tenants();
     let quota = tenants.borrow().get(tenant).map(|tenant| tenant.quota);
     let max = quota.and_then(|quota| quota.messages_per_sec).unwrap_or_default();
-    Err(Problem::rate_exceeded(max, wait))
+    Err(HttpProblem::rate_exceeded(max, wait))
 }
 
 /// What is stored under `seq` is looked at while it is there; later nobody can tell. Nor can anybody
 /// while it cannot be read: the message was acknowledged, and an error would say that it was not stored.
-async fn same_as_stored(context: &Context, device: &DeviceKey, seq: u64, sent: &Telemetry) -> Result<(), Problem> {
+async fn check_matches_stored(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+    seq: u64,
+    sent: &TelemetryMessage,
+) -> Result<(), HttpProblem> {
     let Some(after_seq) = seq.checked_sub(1) else {
         return Ok(());
     };
@@ -114,14 +127,14 @@ async fn same_as_stored(context: &Context, device: &DeviceKey, seq: u64, sent: &
         limit: 1,
         ..TelemetryQuery::default()
     };
-    let page = context.app.backend.telemetry(device, query, context.left());
-    let Ok(page) = context.finish(page, Ask::Read).await else {
+    let page = context.app.backend.telemetry(device, query, context.remaining());
+    let Ok(page) = context.finish(page, AccessKind::Read).await else {
         return Ok(());
     };
     let stored = page.rows.into_iter().find(|row| row.seq == seq);
     match stored.map(|row| row.telemetry) {
-        Some(stored) if stored.body != sent.body || stored.stream != sent.stream => Err(Problem::new(
-            Kind::KeyReused,
+        Some(stored) if stored.body != sent.body || stored.stream != sent.stream => Err(HttpProblem::new(
+            ProblemKind::KeyReused,
             format!(
                 "this Idempotency-Key names the message with seq {seq}, and that one is another; nothing was stored. \
                  Use a new key for each message"
@@ -187,39 +200,43 @@ pub struct BatchOutcome {
     responses((status = 200, description = "All are stored", body = BatchStored),
         (status = 207, description = "Some were refused: each item says what became of it", body = BatchStored),
         (status = 422, description = "The key was used for another batch")))]
-pub async fn batch(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn batch(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let key = id_header(context.headers())?;
     let items = items(&body)?;
-    let read: Vec<Result<Telemetry, String>> = items
+    let read: Vec<Result<TelemetryMessage, String>> = items
         .iter()
         .enumerate()
         .map(|(at, text)| telemetry(text, key.as_deref(), at))
         .collect();
-    let good: Vec<Telemetry> = read.iter().flatten().cloned().collect();
-    let (answered, at) = if good.is_empty() {
+    let valid: Vec<TelemetryMessage> = read.iter().flatten().cloned().collect();
+    let (results, at) = if valid.is_empty() {
         (Vec::new(), None)
     } else {
-        let messages = good.iter().map(|message| messages_in(message.body.len())).sum();
-        let command = Command::RecordBatch { telemetry: good, key };
+        let messages = valid.iter().map(|message| billable_messages(message.body.len())).sum();
+        let command = Command::RecordBatch { telemetry: valid, key };
         let reply = record(&context, &device, (command, messages)).await;
         let reply = reply.map_err(|problem| match problem.kind {
-            Kind::MessageIdTaken => batch_key_reused(),
+            ProblemKind::MessageIdTaken => batch_key_reused(),
             _ => problem,
         })?;
-        let Answer::Batch(answered) = reply.answer else {
-            return Err(odd_answer(&reply.answer));
+        let CommandResponse::Batch(results) = reply.answer else {
+            return Err(unexpected_reply(&reply.answer));
         };
-        (answered, reply.receipt)
+        (results, reply.receipt)
     };
-    let mut answered = answered.into_iter();
+    let mut results = results.into_iter();
     let outcomes = read.into_iter().map(|item| match item {
-        Ok(_) => outcome(answered.next().unwrap_or((0, true)), at),
-        Err(why) => BatchOutcome {
-            status: Kind::TelemetryInvalid.status(),
+        Ok(_) => outcome(results.next().unwrap_or((0, true)), at),
+        Err(reason) => BatchOutcome {
+            status: ProblemKind::TelemetryInvalid.status(),
             seq: None,
             receipt: None,
-            error: Some(why),
+            error: Some(reason),
         },
     });
     let items: Vec<BatchOutcome> = outcomes.collect();
@@ -240,9 +257,9 @@ pub async fn batch(context: Context, id: web::Path<String>, body: Body) -> Resul
     }))
 }
 
-fn batch_key_reused() -> Problem {
-    Problem::new(
-        Kind::KeyReused,
+fn batch_key_reused() -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::KeyReused,
         "this Idempotency-Key names a batch that was stored before, and that one had other messages; nothing was \
          stored. Use a new key for each batch, also for what was refused of one and is mended",
     )
@@ -258,13 +275,13 @@ fn outcome((seq, repeated): (u64, bool), at: Option<Receipt>) -> BatchOutcome {
 }
 
 /// The items as they are written; what is inside is looked at one by one.
-fn items(body: &Body) -> Result<Vec<Box<RawValue>>, Problem> {
-    let lines = body.content_type.as_deref().is_some_and(|given| {
-        let essence = given.split(';').next().unwrap_or_default().trim();
+fn items(body: &HttpRequestBody) -> Result<Vec<Box<RawValue>>, HttpProblem> {
+    let lines = body.content_type.as_deref().is_some_and(|input| {
+        let essence = input.split(';').next().unwrap_or_default().trim();
         essence.eq_ignore_ascii_case(NDJSON)
     });
     let items = if lines {
-        let bytes = body.plain();
+        let bytes = body.without_bom();
         let text = std::str::from_utf8(&bytes).map_err(|_| bad_batch("the body is not UTF-8"))?;
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         // A line that is no JSON is one refused item, as one of another shape is.
@@ -277,8 +294,8 @@ fn items(body: &Body) -> Result<Vec<Box<RawValue>>, Problem> {
     match items.len() {
         0 => Err(bad_batch("the batch holds no message")),
         1..=BATCH_MAX => Ok(items),
-        count => Err(Problem::new(
-            Kind::TooLarge,
+        count => Err(HttpProblem::new(
+            ProblemKind::TooLarge,
             format!("the batch holds {count} messages, at most {BATCH_MAX} are taken; nothing was stored"),
         )
         .with("max_items", BATCH_MAX as u64)),
@@ -286,15 +303,15 @@ fn items(body: &Body) -> Result<Vec<Box<RawValue>>, Problem> {
 }
 
 /// A time as text, also where it came as a number.
-fn time_text<'de, D: serde::Deserializer<'de>>(given: D) -> Result<Option<String>, D::Error> {
+fn time_text<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "device_time is neither a text nor a whole number")]
     enum Time {
         Text(String),
         Number(u64),
     }
-    let given = Option::<Time>::deserialize(given)?;
-    Ok(given.map(|time| match time {
+    let input = Option::<Time>::deserialize(input)?;
+    Ok(input.map(|time| match time {
         Time::Text(text) => text,
         Time::Number(number) => number.to_string(),
     }))
@@ -304,14 +321,14 @@ fn null() -> Box<RawValue> {
     RawValue::from_string("null".to_owned()).expect("null is JSON")
 }
 
-fn bad_batch(what: &str) -> Problem {
-    Problem::new(
-        Kind::InvalidBody,
-        format!("{what}; send a JSON array of messages, or one message a line as {NDJSON}"),
+fn bad_batch(reason: &str) -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::InvalidBody,
+        format!("{reason}; send a JSON array of messages, or one message a line as {NDJSON}"),
     )
 }
 
-fn telemetry(text: &RawValue, key: Option<&str>, at: usize) -> Result<Telemetry, String> {
+fn telemetry(text: &RawValue, key: Option<&str>, at: usize) -> Result<TelemetryMessage, String> {
     if !text.get().trim_start().starts_with('{') {
         return Err("the message is no JSON object".to_owned());
     }
@@ -327,12 +344,12 @@ fn telemetry(text: &RawValue, key: Option<&str>, at: usize) -> Result<Telemetry,
         _ => return Err("give either body or body_base64".to_owned()),
     };
     let device_time = item.device_time.as_deref().map(|text| {
-        stamp::parse(text).ok_or_else(|| "device_time is neither RFC 3339 nor milliseconds since 1970".to_owned())
+        rfc3339::parse(text).ok_or_else(|| "device_time is neither RFC 3339 nor milliseconds since 1970".to_owned())
     });
     let properties: Vec<(String, String)> = item.properties.into_iter().collect();
     let of_properties = || actors::event_time::from_properties(&properties).ok().flatten();
     let device_time = device_time.transpose()?.or_else(of_properties);
-    let telemetry = Telemetry {
+    let telemetry = TelemetryMessage {
         stream: item.stream,
         content_type: item.content_type.or(default_type),
         properties,

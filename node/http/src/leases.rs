@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use actix_web::{web, HttpResponse};
-use cluster::faults::{Faults, InstallError, Wanted};
+use cluster::faults::{Faults, LeaseInstallError, LeaseRequest};
 use serde::Serialize;
 use serde_json::{json, Value};
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON};
-use super::context::Context;
-use super::problem::{Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::HttpRequestContext;
+use super::problem::{HttpProblem, ProblemKind};
 
 /// # Errors
 /// 403 where drills are not allowed.
-pub(super) fn allowed(context: &Context) -> Result<Arc<Faults>, Problem> {
+pub(super) fn allowed(context: &HttpRequestContext) -> Result<Arc<Faults>, HttpProblem> {
     let faults = context.app.backend.faults().filter(|faults| faults.allowed());
     faults.ok_or_else(|| {
-        Problem::new(
-            Kind::DrillsNotAllowed,
+        HttpProblem::new(
+            ProblemKind::DrillsNotAllowed,
             "this node takes no faults; set chaos.allow_drills = true in its configuration and restart it, or start a \
              local cluster with `holdfast cluster up --allow-drills`",
         )
@@ -26,7 +26,7 @@ pub(super) fn allowed(context: &Context) -> Result<Arc<Faults>, Problem> {
 }
 
 /// What a lease does, for the audit log: nothing that changes while it lasts.
-fn told(faults: &Faults, id: &str) -> Value {
+fn audit_details(faults: &Faults, id: &str) -> Value {
     let lease = faults.leases().into_iter().find(|lease| lease.id == id);
     json!(lease.map(|lease| json!({ "fault": lease.fault, "seed": lease.seed })))
 }
@@ -48,7 +48,7 @@ pub struct LeasesView {
 
 #[utoipa::path(get, path = "/api/v1/chaos/leases", tag = "chaos", operation_id = "listFaultLeases",
     responses((status = 200, description = "Fault leases of the node that answers", body = LeasesView)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let Some(faults) = context.app.backend.faults().filter(|faults| faults.allowed()) else {
         return Ok(HttpResponse::Ok().json(LeasesView {
             allowed: false,
@@ -67,7 +67,7 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
 
 /// A fault and how long it lasts.
 #[derive(ToSchema)]
-#[allow(dead_code)] // the shape of `cluster::faults::Wanted`, for the description only
+#[allow(dead_code)] // the shape of `cluster::faults::LeaseRequest`, for the description only
 pub struct LeaseBody {
     /// `kind` and its parameters; `seed` for what it decides by chance.
     #[schema(value_type = Object)]
@@ -78,7 +78,8 @@ pub struct LeaseBody {
 
 /// A lease in force.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct LeaseAnswer {
+#[schema(as = LeaseAnswer)]
+pub struct ActiveLeaseView {
     pub id: String,
     pub kind: String,
     pub node: u64,
@@ -93,23 +94,27 @@ pub struct LeaseAnswer {
 #[utoipa::path(put, path = "/api/v1/chaos/leases/{id}", tag = "chaos", operation_id = "putFaultLease",
     params(("id" = String, Path, description = "1 to 64 letters, digits, . _ -; the same again renews, another fault replaces")),
     request_body(content = LeaseBody),
-    responses((status = 200, description = "The fault acts in the node that answers, until it is healed or its time is up", body = LeaseAnswer),
+    responses((status = 200, description = "The fault acts in the node that answers, until it is healed or its time is up", body = ActiveLeaseView),
         (status = 403, description = "This node does not allow drills"),
         (status = 409, description = "64 leases are installed already")))]
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let faults = allowed(&context)?;
     let body: Value = body.json(&[JSON])?;
-    let former = told(&faults, &id);
-    let installed = Wanted::parse(&body)
-        .map_err(InstallError::Bad)
-        .and_then(|wanted| faults.install(&id, wanted));
+    let previous = audit_details(&faults, &id);
+    let installed = LeaseRequest::parse(&body)
+        .map_err(LeaseInstallError::Bad)
+        .and_then(|spec| faults.install(&id, spec));
     let lease = installed.map_err(|error| match error {
-        InstallError::NotAllowed => Problem::new(Kind::DrillsNotAllowed, error.to_string()),
-        InstallError::Full => Problem::new(Kind::LeasesFull, format!("{error}; heal some first")),
-        InstallError::Bad(bad) => Problem::new(Kind::BadFault, bad.to_string()).with("key", bad.key),
+        LeaseInstallError::NotAllowed => HttpProblem::new(ProblemKind::DrillsNotAllowed, error.to_string()),
+        LeaseInstallError::Full => HttpProblem::new(ProblemKind::LeasesFull, format!("{error}; heal some first")),
+        LeaseInstallError::Bad(bad) => HttpProblem::new(ProblemKind::BadFault, bad.to_string()).with("key", bad.key),
     })?;
-    context.note(format!("lease {id}"), &former, &told(&faults, &id));
-    Ok(HttpResponse::Ok().json(LeaseAnswer {
+    context.audit_change(format!("lease {id}"), &previous, &audit_details(&faults, &id));
+    Ok(HttpResponse::Ok().json(ActiveLeaseView {
         fault: json!(lease.fault),
         id: lease.id,
         kind: lease.kind.to_owned(),
@@ -123,12 +128,12 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
 #[utoipa::path(delete, path = "/api/v1/chaos/leases/{id}", tag = "chaos", operation_id = "healFaultLease",
     params(("id" = String, Path, description = "Of the lease")),
     responses((status = 204, description = "There is no such lease (any more)")))]
-pub async fn heal(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn heal(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     if let Some(faults) = context.app.backend.faults() {
-        let former = told(&faults, &id);
+        let previous = audit_details(&faults, &id);
         faults.heal(&id);
-        if !former.is_null() {
-            context.note(format!("lease {id}"), &former, &Value::Null);
+        if !previous.is_null() {
+            context.audit_change(format!("lease {id}"), &previous, &Value::Null);
         }
     }
     Ok(HttpResponse::NoContent().finish())
@@ -136,12 +141,12 @@ pub async fn heal(context: Context, id: web::Path<String>) -> Result<HttpRespons
 
 #[utoipa::path(delete, path = "/api/v1/chaos/leases", tag = "chaos", operation_id = "healAllFaultLeases",
     responses((status = 204, description = "There are no leases in this node any more")))]
-pub async fn heal_all(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn heal_all(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     if let Some(faults) = context.app.backend.faults() {
         let ids: Vec<String> = faults.leases().into_iter().map(|lease| lease.id).collect();
         faults.heal_all();
         if !ids.is_empty() {
-            context.note("leases".into(), &json!(ids), &Value::Null);
+            context.audit_change("leases".into(), &json!(ids), &Value::Null);
         }
     }
     Ok(HttpResponse::NoContent().finish())

@@ -5,23 +5,24 @@
 use actix_web::{web, HttpMessage as _, HttpResponse};
 use actors::id::NodeId;
 use cluster::admin::{
-    AdminAsk, AdminDone, AdminRequest, CreateToken, Denied, DeniedKind, Newcomer, Rebalance, Rebalancing, Remove,
-    Removing, RevokeToken, TokenCreated,
+    AdminRejection, AdminRejectionKind, AdminRequest, AnyAdminRequest, AnyAdminResponse, CreateToken, NodeJoinRequest,
+    NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode, RevokeToken, TokenCreated,
 };
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::auth::JoinBearer;
-use super::body::{Body, JSON};
-use super::context::Context;
-use super::problem::{Ask, Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::HttpRequestContext;
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 /// A node that asks to be let in. Nodes send it themselves; see `cluster.join` in the configuration.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct NewNode {
+#[schema(as = NewNode)]
+pub struct JoinNodeBody {
     /// Of its data directory: asked for again with the same, it gets the same id. 32 hexadecimal digits.
     uuid: String,
     /// The only id it will take.
@@ -105,18 +106,18 @@ pub struct TokenList {
 
 const TOKEN_LIFE_SECS: u64 = 3_600;
 
-#[utoipa::path(post, path = "/api/v1/cluster/nodes", tag = "cluster", operation_id = "addNode", request_body = NewNode,
+#[utoipa::path(post, path = "/api/v1/cluster/nodes", tag = "cluster", operation_id = "addNode", request_body = JoinNodeBody,
     responses((status = 201, description = "Let in under this id; the operator's token or a join token vouches for it", body = AdmittedView),
         (status = 403, description = "The join token admits nobody"), (status = 409, description = "Its id or an address is taken")))]
-pub async fn add(context: Context, body: Body) -> Result<HttpResponse, Problem> {
-    let new: NewNode = body.object(&[JSON])?;
+pub async fn add(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
+    let new: JoinNodeBody = body.object(&[JSON])?;
     let uuid = u128::from_str_radix(&new.uuid, 16).unwrap_or(0);
     let token = context
         .request
         .extensions()
         .get::<JoinBearer>()
         .map(|bearer| bearer.0.clone());
-    let ask = Newcomer {
+    let admin_request = NodeJoinRequest {
         uuid,
         wanted: new.id,
         zone: new.zone,
@@ -126,7 +127,7 @@ pub async fn add(context: Context, body: Body) -> Result<HttpResponse, Problem> 
         peer: new.peer,
         token,
     };
-    let admitted = admin(&context, ask).await?;
+    let admitted = admin(&context, admin_request).await?;
     let peers = admitted.peers.into_iter().map(|(id, peer)| PeerView { id, peer });
     Ok(HttpResponse::Created().json(AdmittedView {
         id: admitted.node,
@@ -139,28 +140,32 @@ pub async fn add(context: Context, body: Body) -> Result<HttpResponse, Problem> 
     params(("id" = u64, Path, description = "Node id")), request_body(content = RemoveBody, description = "May be empty"),
     responses((status = 202, description = "Its replicas move away. Repeating it changes nothing", body = RemovingView),
         (status = 409, description = "Too few nodes would be left, or it is up and was called dead, or down and was not")))]
-pub async fn remove(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn remove(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let RemoveBody { dead } = optional(&body)?;
     let node: NodeId = id
         .parse()
-        .map_err(|_| Problem::new(Kind::NodeNotFound, format!("there is no node {id}")))?;
-    let Removing { node } = admin(&context, Remove { node, dead }).await?;
+        .map_err(|_| HttpProblem::new(ProblemKind::NodeNotFound, format!("there is no node {id}")))?;
+    let NodeRemovalStarted { node } = admin(&context, RemoveNode { node, dead }).await?;
     Ok(HttpResponse::Accepted().json(RemovingView { node, state: "leaving" }))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "cluster", operation_id = "rebalance",
     request_body(content = RebalanceBody, description = "May be empty"),
     responses((status = 202, description = "Replicas move until they are even; see GET /api/v1/cluster", body = RebalancingView)))]
-pub async fn rebalance(context: Context, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn rebalance(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let RebalanceBody { replication } = optional(&body)?;
-    let Rebalancing { replicas, replication } = admin(&context, Rebalance { replication }).await?;
+    let RebalanceStarted { replicas, replication } = admin(&context, RebalanceReplicas { replication }).await?;
     Ok(HttpResponse::Accepted().json(RebalancingView { replicas, replication }))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/tokens", tag = "cluster", operation_id = "createJoinToken",
     request_body(content = TokenBody, description = "May be empty"),
     responses((status = 201, description = "A token that lets nodes join; it cannot be shown again", body = TokenView)))]
-pub async fn create_token(context: Context, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn create_token(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let TokenBody { ttl_secs } = optional(&body)?;
     let life_ms = ttl_secs.unwrap_or(TOKEN_LIFE_SECS).saturating_mul(1_000);
     let TokenCreated { id, token, expires } = admin(&context, CreateToken { life_ms }).await?;
@@ -168,20 +173,20 @@ pub async fn create_token(context: Context, body: Body) -> Result<HttpResponse, 
         id,
         token: Some(token),
         created_at: None,
-        expires_at: stamp::text(expires),
+        expires_at: rfc3339::text(expires),
     }))
 }
 
 #[utoipa::path(get, path = "/api/v1/cluster/tokens", tag = "cluster", operation_id = "listJoinTokens",
     responses((status = 200, description = "Without the tokens themselves", body = TokenList)))]
-pub async fn list_tokens(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn list_tokens(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let status = context.app.backend.status();
-    let status = context.finish(async { Ok(status.await) }, Ask::Read).await?;
+    let status = context.finish(async { Ok(status.await) }, AccessKind::Read).await?;
     let items = status.tokens.into_iter().map(|token| TokenView {
         id: token.id,
         token: None,
-        created_at: Some(stamp::text(token.created)),
-        expires_at: stamp::text(token.expires),
+        created_at: Some(rfc3339::text(token.created)),
+        expires_at: rfc3339::text(token.expires),
     });
     Ok(HttpResponse::Ok().json(TokenList { items: items.collect() }))
 }
@@ -189,45 +194,51 @@ pub async fn list_tokens(context: Context) -> Result<HttpResponse, Problem> {
 #[utoipa::path(delete, path = "/api/v1/cluster/tokens/{id}", tag = "cluster", operation_id = "revokeJoinToken",
     params(("id" = String, Path, description = "Token id")),
     responses((status = 204, description = "It admits nobody any more")))]
-pub async fn revoke_token(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn revoke_token(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     admin(&context, RevokeToken { id: id.into_inner() }).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
 /// Asks whoever leads the catalog.
-pub(super) async fn admin<R: AdminRequest>(context: &Context, request: R) -> Result<R::Done, Problem> {
-    let ask = request.into();
-    let missing = match ask {
-        AdminAsk::Remove(_) => Kind::NodeNotFound,
-        AdminAsk::PutEnrollment(_) | AdminAsk::DropEnrollment(_) | AdminAsk::ReadEnrollments(_) => {
-            Kind::EnrollmentNotFound
-        }
-        AdminAsk::SteerJob(_) => Kind::JobNotFound,
-        AdminAsk::CreateJob(_) => Kind::ConfigurationNotFound,
-        AdminAsk::ChangeTenant(_) => Kind::TenantNotFound,
-        AdminAsk::ChangePolicy(_) | AdminAsk::ReadPolicy(_) => Kind::PolicyNotFound,
-        AdminAsk::ChangeImage(_) => Kind::ArtifactNotFound,
-        AdminAsk::ChangeDefinition(_) => Kind::RouteNotFound,
-        _ => Kind::TokenNotFound,
+pub(super) async fn admin<R: AdminRequest>(
+    context: &HttpRequestContext,
+    request: R,
+) -> Result<R::Response, HttpProblem> {
+    let admin_request = request.into();
+    let not_found_kind = match admin_request {
+        AnyAdminRequest::Remove(_) => ProblemKind::NodeNotFound,
+        AnyAdminRequest::PutEnrollment(_)
+        | AnyAdminRequest::DropEnrollment(_)
+        | AnyAdminRequest::ReadEnrollments(_) => ProblemKind::EnrollmentNotFound,
+        AnyAdminRequest::SteerJob(_) => ProblemKind::JobNotFound,
+        AnyAdminRequest::CreateJob(_) => ProblemKind::ConfigurationNotFound,
+        AnyAdminRequest::ChangeTenant(_) => ProblemKind::TenantNotFound,
+        AnyAdminRequest::ChangePolicy(_) | AnyAdminRequest::ReadPolicy(_) => ProblemKind::PolicyNotFound,
+        AnyAdminRequest::ChangeImage(_) => ProblemKind::ArtifactNotFound,
+        AnyAdminRequest::ChangeDefinition(_) => ProblemKind::RouteNotFound,
+        _ => ProblemKind::TokenNotFound,
     };
-    let call = context.app.backend.admin(Some(context.by()), ask, context.left());
-    let done = context.finish(call, Ask::Write).await?;
-    let done = done.map_err(|denied| problem(denied, missing))?;
-    done.try_into().map_err(|other| odd(&other))
+    let call = context
+        .app
+        .backend
+        .admin(Some(context.actor()), admin_request, context.remaining());
+    let response = context.finish(call, AccessKind::Write).await?;
+    let response = response.map_err(|denied| problem(denied, not_found_kind))?;
+    response.try_into().map_err(|other| unexpected_response(&other))
 }
 
-pub(super) fn problem(denied: Denied, missing: Kind) -> Problem {
+pub(super) fn problem(denied: AdminRejection, not_found_kind: ProblemKind) -> HttpProblem {
     let kind = match denied.kind {
-        DeniedKind::NotFound => missing,
-        DeniedKind::Stale => Kind::PreconditionFailed,
-        DeniedKind::Conflict => Kind::ClusterConflict,
-        DeniedKind::Forbidden => Kind::JoinRefused,
-        DeniedKind::Invalid => Kind::InvalidBody,
+        AdminRejectionKind::NotFound => not_found_kind,
+        AdminRejectionKind::Stale => ProblemKind::PreconditionFailed,
+        AdminRejectionKind::Conflict => ProblemKind::ClusterConflict,
+        AdminRejectionKind::Forbidden => ProblemKind::JoinRefused,
+        AdminRejectionKind::Invalid => ProblemKind::InvalidBody,
     };
-    Problem::new(kind, denied.reason)
+    HttpProblem::new(kind, denied.reason)
 }
 
-fn optional<T: DeserializeOwned + Default>(body: &Body) -> Result<T, Problem> {
+fn optional<T: DeserializeOwned + Default>(body: &HttpRequestBody) -> Result<T, HttpProblem> {
     if body.bytes.is_empty() {
         return Ok(T::default());
     }
@@ -235,8 +246,11 @@ fn optional<T: DeserializeOwned + Default>(body: &Body) -> Result<T, Problem> {
 }
 
 /// The catalog answered a question that was not asked.
-pub(super) fn odd(done: &AdminDone) -> Problem {
-    let done = std::mem::discriminant(done);
-    tracing::error!(?done, "the answer does not fit the question");
-    Problem::new(Kind::Internal, "the catalog gave an answer of another kind; report it")
+pub(super) fn unexpected_response(response: &AnyAdminResponse) -> HttpProblem {
+    let response = std::mem::discriminant(response);
+    tracing::error!(done = ?response, "the answer does not fit the question");
+    HttpProblem::new(
+        ProblemKind::Internal,
+        "the catalog gave an answer of another kind; report it",
+    )
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use actix_web::{web, HttpResponse};
-use actors::device::{Answer, Command, Message};
+use actors::device::{CloudToDeviceMessage, Command, CommandResponse};
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::api::{FeedbackRow, MessageQuery, MessageRow, MessageSelection, MessageState};
-use node_base::stamp;
+use node_base::rfc3339;
 use node_base::view::telemetry::{json_body, properties_object, Property};
 use rand::Rng as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -15,9 +15,9 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::{Body, JSON};
-use super::context::{odd_answer, params, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{params, unexpected_reply, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{limit, number, receipt};
 use super::telemetry::{text, ID_HEADER};
 
@@ -36,7 +36,7 @@ pub struct MessageBody {
     /// Passed on as MQTT 5 user properties. A value is a string, or an array of strings.
     #[serde(default)]
     #[schema(value_type = Object)]
-    properties: BTreeMap<String, Values>,
+    properties: BTreeMap<String, PropertyValues>,
     /// Passed on in MQTT 5; `application/json` for a `payload` without one.
     content_type: Option<String>,
     /// Seconds until it expires undelivered; the node's default (1 hour) without it.
@@ -47,7 +47,7 @@ pub struct MessageBody {
 
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Values {
+enum PropertyValues {
     One(String),
     Many(Vec<String>),
 }
@@ -141,7 +141,7 @@ impl From<MessageRow> for MessageItem {
         let (state, reason, dead_at) = match row.state {
             MessageState::Queued => ("queued", None, None),
             MessageState::Delivering => ("delivering", None, None),
-            MessageState::Dead { reason, at } => ("dead", Some(reason.name()), Some(stamp::text(at))),
+            MessageState::Dead { reason, at } => ("dead", Some(reason.name()), Some(rfc3339::text(at))),
         };
         Self {
             message_id: message.id.clone(),
@@ -149,8 +149,8 @@ impl From<MessageRow> for MessageItem {
             state,
             reason,
             delivery_count: row.deliveries,
-            enqueued_at: stamp::text(row.enqueued_at),
-            expires_at: row.expires_at.map(stamp::text),
+            enqueued_at: rfc3339::text(row.enqueued_at),
+            expires_at: row.expires_at.map(rfc3339::text),
             dead_at,
             content_type: message.content_type,
             properties: properties_object(message.properties),
@@ -167,8 +167,8 @@ impl From<FeedbackRow> for FeedbackItem {
             seq: row.seq,
             message_id: row.message_id,
             outcome: row.outcome.name(),
-            at: stamp::text(row.at),
-            enqueued_at: stamp::text(row.enqueued_at),
+            at: rfc3339::text(row.at),
+            enqueued_at: rfc3339::text(row.enqueued_at),
             delivery_count: row.deliveries,
         }
     }
@@ -176,28 +176,30 @@ impl From<FeedbackRow> for FeedbackItem {
 
 impl MessageBody {
     /// The message, and its time to live.
-    fn read(self, key: Option<&str>) -> Result<(Message, Option<u32>), Problem> {
+    fn read(self, key: Option<&str>) -> Result<(CloudToDeviceMessage, Option<u32>), HttpProblem> {
         let (body, default_type) = match (self.payload, self.payload_base64) {
             (Some(json), None) => (json.get().as_bytes().to_vec(), Some(JSON.to_owned())),
             (None, Some(text)) => (decoded(&text)?, None),
             (Some(_), Some(_)) => {
                 let detail = "payload and payload_base64 contradict each other; send one";
-                return Err(Problem::new(Kind::InvalidBody, detail));
+                return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
             }
             (None, None) => {
                 let detail = "there is no payload; send any JSON value as payload, or bytes as payload_base64";
-                return Err(Problem::new(Kind::InvalidBody, detail));
+                return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
             }
         };
         let mut properties = Vec::new();
         for (name, values) in self.properties {
             match values {
-                Values::One(value) => properties.push((name, value)),
-                Values::Many(values) => properties.extend(values.into_iter().map(|value| (name.clone(), value))),
+                PropertyValues::One(value) => properties.push((name, value)),
+                PropertyValues::Many(values) => {
+                    properties.extend(values.into_iter().map(|value| (name.clone(), value)))
+                }
             }
         }
-        let message = Message {
-            id: self.message_id.unwrap_or_else(|| id_of(key)),
+        let message = CloudToDeviceMessage {
+            id: self.message_id.unwrap_or_else(|| message_id_for(key)),
             content_type: self.content_type.or(default_type),
             properties,
             body,
@@ -206,13 +208,18 @@ impl MessageBody {
     }
 }
 
-fn decoded(text: &str) -> Result<Vec<u8>, Problem> {
+fn decoded(text: &str) -> Result<Vec<u8>, HttpProblem> {
     let bytes = STANDARD.decode(text);
-    bytes.map_err(|error| Problem::new(Kind::InvalidBody, format!("payload_base64 is no base64: {error}")))
+    bytes.map_err(|error| {
+        HttpProblem::new(
+            ProblemKind::InvalidBody,
+            format!("payload_base64 is no base64: {error}"),
+        )
+    })
 }
 
 /// A key that can be an id is the id; a repetition must lead to the same in any case.
-fn id_of(key: Option<&str>) -> String {
+fn message_id_for(key: Option<&str>) -> String {
     match key {
         Some(key) if actors::id::DeviceId::parse(key).is_ok() => key.to_owned(),
         Some(key) => format!("key-{:032x}", xxhash_rust::xxh3::xxh3_128(key.as_bytes())),
@@ -226,7 +233,11 @@ fn id_of(key: Option<&str>) -> String {
     request_body(content = MessageBody),
     responses((status = 201, description = "Queued on a majority of the replicas", body = MessageStored),
         (status = 200, description = "Queued before, under this message id", body = MessageStored)))]
-pub async fn send(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn send(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let key = text(context.headers(), ID_HEADER)?;
     let (message, ttl_secs) = body.object::<MessageBody>(&[JSON])?.read(key.as_deref())?;
@@ -236,18 +247,18 @@ pub async fn send(context: Context, id: web::Path<String>, body: Body) -> Result
         message: Box::new(message),
         ttl_secs,
     };
-    stored(&context, &device, command, (message_id, location)).await
+    enqueue(&context, &device, command, (message_id, location)).await
 }
 
-async fn stored(
-    context: &Context,
+async fn enqueue(
+    context: &HttpRequestContext,
     device: &actors::id::DeviceKey,
     command: Command,
     (message_id, location): (String, String),
-) -> Result<HttpResponse, Problem> {
-    let reply = context.call(device, command, Ask::Write).await?;
-    let Answer::MessageQueued { queued, repeated } = reply.answer else {
-        return Err(odd_answer(&reply.answer));
+) -> Result<HttpResponse, HttpProblem> {
+    let reply = context.call(device, command, AccessKind::Write).await?;
+    let CommandResponse::MessageQueued { queued, repeated } = reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
     let mut response = if repeated {
         HttpResponse::Ok()
@@ -260,8 +271,8 @@ async fn stored(
         id: message_id.clone(),
         message_id,
         state: if queued.is_some() { "queued" } else { "ended" },
-        enqueued_at: queued.as_ref().map(|queued| stamp::text(queued.enqueued_at)),
-        expires_at: queued.as_ref().map(|queued| stamp::text(queued.expires_at)),
+        enqueued_at: queued.as_ref().map(|queued| rfc3339::text(queued.enqueued_at)),
+        expires_at: queued.as_ref().map(|queued| rfc3339::text(queued.expires_at)),
         receipt: reply.receipt.map(|receipt| receipt.to_string()),
         repeated,
     }))
@@ -284,18 +295,18 @@ pub struct MessageParams {
 #[utoipa::path(get, path = "/api/v1/devices/{id}/messages", tag = "messages", operation_id = "listMessages",
     params(("id" = String, Path, description = "Device id"), MessageParams),
     responses((status = 200, description = "The queue, in the order of delivery", body = MessageList)))]
-pub async fn list(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     page(&context, &id, MessageSelection::Queue).await
 }
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/messages/dead", tag = "messages", operation_id = "listDeadLetters",
     params(("id" = String, Path, description = "Device id"), MessageParams),
     responses((status = 200, description = "Dead letters, in the order in which they were queued", body = MessageList)))]
-pub async fn list_dead(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn list_dead(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     page(&context, &id, MessageSelection::Dead).await
 }
 
-async fn page(context: &Context, id: &str, which: MessageSelection) -> Result<HttpResponse, Problem> {
+async fn page(context: &HttpRequestContext, id: &str, which: MessageSelection) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(id)?;
     let params: MessageParams = params(&context.request)?;
     let query = MessageQuery {
@@ -303,9 +314,9 @@ async fn page(context: &Context, id: &str, which: MessageSelection) -> Result<Ht
         after_number: number("cursor", params.cursor.as_deref())?.unwrap_or(0),
         limit: limit(params.limit.as_deref(), LIMIT_DEFAULT)?,
     };
-    context.page_room().await?;
-    let page = context.app.backend.messages(&device, query, context.left());
-    let page = context.finish(page, Ask::Read).await?;
+    context.reserve_page().await?;
+    let page = context.app.backend.messages(&device, query, context.remaining());
+    let page = context.finish(page, AccessKind::Read).await?;
     Ok(HttpResponse::Ok().json(MessageList {
         items: page.rows.into_iter().map(MessageItem::from).collect(),
         next: page.next,
@@ -315,7 +326,7 @@ async fn page(context: &Context, id: &str, which: MessageSelection) -> Result<Ht
 #[utoipa::path(get, path = "/api/v1/devices/{id}/messages/{message_id}", tag = "messages", operation_id = "getMessage",
     params(("id" = String, Path, description = "Device id"), ("message_id" = String, Path, description = "Message id")),
     responses((status = 200, description = "The message, in the queue or dead", body = MessageItem)))]
-pub async fn get(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpProblem> {
     let (id, message_id) = path.into_inner();
     let device = context.device(&id)?;
     let query = MessageQuery {
@@ -323,53 +334,64 @@ pub async fn get(context: Context, path: web::Path<(String, String)>) -> Result<
         after_number: 0,
         limit: 1,
     };
-    let page = context.app.backend.messages(&device, query, context.left());
-    let found = context.finish(page, Ask::Read).await?.rows.pop();
-    let row = found.ok_or_else(|| Problem::of_refusal(actors::device::Refusal::MessageNotFound, Ask::Read))?;
+    let page = context.app.backend.messages(&device, query, context.remaining());
+    let found = context.finish(page, AccessKind::Read).await?.rows.pop();
+    let row =
+        found.ok_or_else(|| HttpProblem::of_refusal(actors::device::Refusal::MessageNotFound, AccessKind::Read))?;
     Ok(HttpResponse::Ok().json(MessageItem::from(row)))
 }
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/messages", tag = "messages", operation_id = "purgeMessages",
     params(("id" = String, Path, description = "Device id")),
     responses((status = 200, description = "How many left the queue for the dead letters: {\"purged\": 3}", body = Value)))]
-pub async fn purge(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let (count, mut response) = end(&context, &id, Command::PurgeMessages { id: None }).await?;
+pub async fn purge(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (count, mut response) = remove_messages(&context, &id, Command::PurgeMessages { id: None }).await?;
     Ok(response.json(json!({ "purged": count })))
 }
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/messages/{message_id}", tag = "messages", operation_id = "purgeMessage",
     params(("id" = String, Path, description = "Device id"), ("message_id" = String, Path, description = "Message id")),
     responses((status = 200, description = "It is a dead letter now: {\"purged\": 1}", body = Value)))]
-pub async fn purge_one(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+pub async fn purge_one(
+    context: HttpRequestContext,
+    path: web::Path<(String, String)>,
+) -> Result<HttpResponse, HttpProblem> {
     let (id, message_id) = path.into_inner();
     let command = Command::PurgeMessages { id: Some(message_id) };
-    let (count, mut response) = end(&context, &id, command).await?;
+    let (count, mut response) = remove_messages(&context, &id, command).await?;
     Ok(response.json(json!({ "purged": count })))
 }
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/messages/dead", tag = "messages", operation_id = "dropDeadLetters",
     params(("id" = String, Path, description = "Device id")),
     responses((status = 200, description = "How many are gone for good: {\"dropped\": 3}", body = Value)))]
-pub async fn drop_dead(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let (count, mut response) = end(&context, &id, Command::DropDeadLetters { id: None }).await?;
+pub async fn drop_dead(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (count, mut response) = remove_messages(&context, &id, Command::DropDeadLetters { id: None }).await?;
     Ok(response.json(json!({ "dropped": count })))
 }
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/messages/dead/{message_id}", tag = "messages", operation_id = "dropDeadLetter",
     params(("id" = String, Path, description = "Device id"), ("message_id" = String, Path, description = "Message id")),
     responses((status = 200, description = "It is gone for good: {\"dropped\": 1}", body = Value)))]
-pub async fn drop_dead_one(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+pub async fn drop_dead_one(
+    context: HttpRequestContext,
+    path: web::Path<(String, String)>,
+) -> Result<HttpResponse, HttpProblem> {
     let (id, message_id) = path.into_inner();
     let command = Command::DropDeadLetters { id: Some(message_id) };
-    let (count, mut response) = end(&context, &id, command).await?;
+    let (count, mut response) = remove_messages(&context, &id, command).await?;
     Ok(response.json(json!({ "dropped": count })))
 }
 
-async fn end(context: &Context, id: &str, command: Command) -> Result<(u32, actix_web::HttpResponseBuilder), Problem> {
+async fn remove_messages(
+    context: &HttpRequestContext,
+    id: &str,
+    command: Command,
+) -> Result<(u32, actix_web::HttpResponseBuilder), HttpProblem> {
     let device = context.device(id)?;
-    let reply = context.call(&device, command, Ask::Write).await?;
-    let Answer::MessagesEnded { count } = reply.answer else {
-        return Err(odd_answer(&reply.answer));
+    let reply = context.call(&device, command, AccessKind::Write).await?;
+    let CommandResponse::MessagesEnded { count } = reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
     let mut response = HttpResponse::Ok();
     receipt(&mut response, reply.receipt);
@@ -389,7 +411,11 @@ pub struct ReplayBody {
     request_body(content = ReplayBody, description = "May be empty"),
     responses((status = 201, description = "At the end of the queue again, under its id, as if it were new", body = MessageStored),
         (status = 200, description = "It was in the queue already", body = MessageStored)))]
-pub async fn replay(context: Context, path: web::Path<(String, String)>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn replay(
+    context: HttpRequestContext,
+    path: web::Path<(String, String)>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let (id, message_id) = path.into_inner();
     let device = context.device(&id)?;
     let body: ReplayBody = if body.bytes.is_empty() {
@@ -402,7 +428,7 @@ pub async fn replay(context: Context, path: web::Path<(String, String)>, body: B
         ttl_secs: body.ttl_secs,
     };
     let location = format!("/api/v1/devices/{id}/messages/{message_id}");
-    stored(&context, &device, command, (message_id, location)).await
+    enqueue(&context, &device, command, (message_id, location)).await
 }
 
 /// Which page of feedback.
@@ -424,7 +450,7 @@ pub struct FeedbackParams {
 #[utoipa::path(get, path = "/api/v1/devices/{id}/messages/feedback", tag = "messages", operation_id = "messageFeedback",
     params(("id" = String, Path, description = "Device id"), FeedbackParams),
     responses((status = 200, description = "What became of messages, in the order of their ends", body = FeedbackList)))]
-pub async fn feedback(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn feedback(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let params: FeedbackParams = params(&context.request)?;
     let after_seq = match (&params.after_seq, &params.cursor) {
@@ -432,8 +458,8 @@ pub async fn feedback(context: Context, id: web::Path<String>) -> Result<HttpRes
         (None, cursor) => number("cursor", cursor.as_deref())?,
     };
     let page = (after_seq.unwrap_or(0), limit(params.limit.as_deref(), LIMIT_DEFAULT)?);
-    let page = context.app.backend.feedback(&device, page, context.left());
-    let page = context.finish(page, Ask::Read).await?;
+    let page = context.app.backend.feedback(&device, page, context.remaining());
+    let page = context.finish(page, AccessKind::Read).await?;
     Ok(HttpResponse::Ok().json(FeedbackList {
         items: page.rows.into_iter().map(FeedbackItem::from).collect(),
         next: page.next,

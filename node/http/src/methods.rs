@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::{web, HttpResponse};
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::id::DeviceKey;
 use actors::wire::topic::is_method_name;
 use cluster::api::METHOD_BYTES_MAX;
@@ -12,9 +12,9 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON};
-use super::context::Context;
-use super::problem::{Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::HttpRequestContext;
+use super::problem::{HttpProblem, ProblemKind};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1..=300_000;
@@ -47,66 +47,70 @@ pub struct MethodResponse {
         (status = 404, description = "`device-not-found`, `not-connected` or `not-subscribed`: the call was not sent"),
         (status = 502, description = "`bad-answer`: the device answered with something that is no answer"),
         (status = 504, description = "`not-delivered`: certainly not sent; `unknown`: sent, and no answer came")))]
-pub async fn post(context: Context, path: web::Path<(String, String)>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn post(
+    context: HttpRequestContext,
+    path: web::Path<(String, String)>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let (id, name) = path.into_inner();
     let device = context.device(&id)?;
     let request: MethodRequest = match body.bytes.is_empty() {
         true => MethodRequest::default(),
         false => body.object(&[JSON])?,
     };
-    let timeout = timeout(request.timeout_ms, context.asked())?;
-    let answer = invoke(&context, &device, &name, request.payload, timeout).await?;
-    Ok(HttpResponse::Ok().json(answer))
+    let timeout = timeout(request.timeout_ms, context.requested_timeout())?;
+    let response = invoke(&context, &device, &name, request.payload, timeout).await?;
+    Ok(HttpResponse::Ok().json(response))
 }
 
 /// Calls the method once; without a payload it is given null.
 pub(super) async fn invoke(
-    context: &Context,
+    context: &HttpRequestContext,
     device: &DeviceKey,
     name: &str,
     payload: Option<Box<RawValue>>,
     timeout: Duration,
-) -> Result<MethodResponse, Problem> {
+) -> Result<MethodResponse, HttpProblem> {
     if !is_method_name(name) {
-        return Err(Problem::new(
-            Kind::BadMethodName,
+        return Err(HttpProblem::new(
+            ProblemKind::BadMethodName,
             "a method's name has 1 to 128 of the characters of device ids and is not `res`; nothing was sent",
         ));
     }
     let payload = payload.map_or("null".into(), Box::<str>::from);
     if payload.len() > METHOD_BYTES_MAX {
-        return Err(Problem::new(
-            Kind::TooLarge,
+        return Err(HttpProblem::new(
+            ProblemKind::TooLarge,
             format!("the payload is larger than {METHOD_BYTES_MAX} bytes; nothing was sent"),
         )
         .with("max_bytes", METHOD_BYTES_MAX));
     }
-    let by = By {
+    let by = AuditOrigin {
         detail: json!({ "method": name, "payload_bytes": payload.len() }).to_string(),
-        ..context.by()
+        ..context.actor()
     };
     let call = context
         .app
         .backend
         .invoke(Some(by), device, (name, payload.into()), timeout);
-    let answer = call.await.map_err(Problem::of_method)?;
-    let payload = RawValue::from_string(answer.payload).map_err(|error| {
+    let response = call.await.map_err(HttpProblem::of_method)?;
+    let payload = RawValue::from_string(response.payload).map_err(|error| {
         let detail = format!("the device's answer was damaged on its way: {error}; this is a fault of the node");
-        Problem::new(Kind::Internal, detail)
+        HttpProblem::new(ProblemKind::Internal, detail)
     })?;
     Ok(MethodResponse {
-        status: answer.status,
+        status: response.status,
         payload,
     })
 }
 
 /// The body's, else that of the request, else the default.
-fn timeout(given_ms: Option<u64>, asked: Option<Duration>) -> Result<Duration, Problem> {
-    match given_ms {
-        None => Ok(asked.unwrap_or(TIMEOUT_DEFAULT)),
+fn timeout(body_ms: Option<u64>, requested: Option<Duration>) -> Result<Duration, HttpProblem> {
+    match body_ms {
+        None => Ok(requested.unwrap_or(TIMEOUT_DEFAULT)),
         Some(ms) if TIMEOUT_MS.contains(&ms) => Ok(Duration::from_millis(ms)),
-        Some(ms) => Err(Problem::new(
-            Kind::InvalidBody,
+        Some(ms) => Err(HttpProblem::new(
+            ProblemKind::InvalidBody,
             format!("timeout_ms is {ms}, allowed is {TIMEOUT_MS:?}; nothing was sent"),
         )
         .with("field", "timeout_ms")),

@@ -5,34 +5,39 @@ use std::time::{Duration, SystemTime};
 
 use actix_web::{web, HttpResponse};
 use actors::wire::duration;
-use node_base::config::{settings, Change, ConfigError};
+use node_base::config::{settings, ConfigChange, ConfigError};
 use node_base::control::Control;
-use node_base::facts;
-use node_base::observe::level::{LogView, BORROW_MAX};
+use node_base::diagnostics;
+use node_base::observe::level::{LogView, OVERRIDE_DURATION_MAX};
 use node_base::observe::recent::RECENT_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::{Body, JSON};
-use super::context::{params, Context};
-use super::problem::{Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{params, HttpRequestContext};
+use super::problem::{HttpProblem, ProblemKind};
 use super::respond::{bad_param, number};
 
 /// # Errors
 /// 503 while the node starts.
-pub(super) fn control(context: &Context) -> Result<Arc<Control>, Problem> {
+pub(super) fn control(context: &HttpRequestContext) -> Result<Arc<Control>, HttpProblem> {
     let control = context.app.control.get().cloned();
-    control.ok_or_else(|| Problem::new(Kind::NotReady, "the node is still starting; ask again in a moment"))
+    control.ok_or_else(|| {
+        HttpProblem::new(
+            ProblemKind::NotReady,
+            "the node is still starting; ask again in a moment",
+        )
+    })
 }
 
 #[utoipa::path(get, path = "/api/v1/node", tag = "node", operation_id = "getNode",
     responses((status = 200, description = "Version, process, machine, disk and storage of the node that answers", body = Object)))]
-pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
-    let mut facts = blocking(move || facts::gather(&control)).await?;
+    let mut facts = blocking(move || diagnostics::gather(&control)).await?;
     facts["draining"] = context.app.backend.draining().into();
-    facts["ready"] = context.app.backend.unready().is_empty().into();
+    facts["ready"] = context.app.backend.unready_reasons().is_empty().into();
     Ok(HttpResponse::Ok().json(facts))
 }
 
@@ -48,7 +53,7 @@ pub struct ConfigView {
 
 #[utoipa::path(get, path = "/api/v1/node/config", tag = "node", operation_id = "getNodeConfig",
     responses((status = 200, description = "The configuration in force, without secrets", body = ConfigView)))]
-pub async fn config(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn config(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     Ok(HttpResponse::Ok().json(ConfigView {
         file: control.start().file.display().to_string(),
@@ -72,8 +77,8 @@ pub struct ChangeView {
     pub to: String,
 }
 
-impl From<Change> for ChangeView {
-    fn from(Change { key, from, to, .. }: Change) -> Self {
+impl From<ConfigChange> for ChangeView {
+    fn from(ConfigChange { key, from, to, .. }: ConfigChange) -> Self {
         Self { key, from, to }
     }
 }
@@ -81,19 +86,19 @@ impl From<Change> for ChangeView {
 #[utoipa::path(post, path = "/api/v1/node/reload", tag = "node", operation_id = "reloadNode",
     responses((status = 200, description = "As SIGHUP: the file was accepted and read again", body = ReloadView),
         (status = 422, description = "The file is refused as a whole, nothing has changed; `problems` has file, line and key of each mistake")))]
-pub async fn reload(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn reload(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     let reloaded = blocking(move || control.reload()).await?;
     let reloaded = reloaded.map_err(|error| {
         let problems: Vec<Value> = match &error {
-            ConfigError::Refused { problems, .. } => problems.iter().map(settings::problem_json).collect(),
+            ConfigError::Invalid { problems, .. } => problems.iter().map(settings::problem_json).collect(),
             unreadable @ ConfigError::Unreadable { .. } => vec![json!({ "reason": unreadable.to_string() })],
         };
         let detail = format!("{error}; everything stays as it was, mend the file and reload again");
-        Problem::new(Kind::ConfigRefused, detail).with("problems", problems)
+        HttpProblem::new(ProblemKind::ConfigRefused, detail).with("problems", problems)
     })?;
     let keys: Vec<&str> = reloaded.changed.iter().map(|change| change.key.as_str()).collect();
-    context.note("configuration".into(), &Value::Null, &json!({ "changed": keys }));
+    context.audit_change("configuration".into(), &Value::Null, &json!({ "changed": keys }));
     Ok(HttpResponse::Ok().json(ReloadView {
         changed: reloaded.changed.into_iter().map(ChangeView::from).collect(),
         needs_restart: reloaded.restart.into_iter().map(ChangeView::from).collect(),
@@ -115,14 +120,16 @@ impl From<LogView> for LogFilterView {
         Self {
             filter: view.filter,
             configured: view.configured,
-            until: view.until.and_then(|until: SystemTime| facts::stamp(until)),
+            until: view
+                .until
+                .and_then(|until: SystemTime| diagnostics::format_rfc3339(until)),
         }
     }
 }
 
 #[utoipa::path(get, path = "/api/v1/node/log", tag = "node", operation_id = "getLogFilter",
     responses((status = 200, description = "The log filter in force", body = LogFilterView)))]
-pub async fn log(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn log(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     Ok(HttpResponse::Ok().json(LogFilterView::from(control(&context)?.log.view())))
 }
 
@@ -140,38 +147,39 @@ pub struct LogFilterBody {
 #[utoipa::path(put, path = "/api/v1/node/log", tag = "node", operation_id = "putLogFilter",
     request_body(content = LogFilterBody),
     responses((status = 200, description = "In force from the next line on", body = LogFilterView)))]
-pub async fn put_log(context: Context, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn put_log(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     let body: LogFilterBody = body.object(&[JSON])?;
     let lasts = body.lasts.as_deref().map(lasts).transpose()?;
-    let former = control.log.view().filter;
+    let previous = control.log.view().filter;
     let view = control.log.set(&body.filter, lasts).map_err(|error| {
-        Problem::new(
-            Kind::BadFilter,
+        HttpProblem::new(
+            ProblemKind::BadFilter,
             format!("{error}; write such as \"info,cluster=debug\""),
         )
     })?;
-    context.note("log filter".into(), &json!(former), &json!(view.filter));
+    context.audit_change("log filter".into(), &json!(previous), &json!(view.filter));
     Ok(HttpResponse::Ok().json(LogFilterView::from(view)))
 }
 
-fn lasts(text: &str) -> Result<Duration, Problem> {
-    let parsed = duration::parse(text).map_err(|error| Problem::new(Kind::InvalidBody, format!("for: {error}")))?;
-    if (Duration::from_secs(1)..=BORROW_MAX).contains(&parsed) {
+fn lasts(text: &str) -> Result<Duration, HttpProblem> {
+    let parsed =
+        duration::parse(text).map_err(|error| HttpProblem::new(ProblemKind::InvalidBody, format!("for: {error}")))?;
+    if (Duration::from_secs(1)..=OVERRIDE_DURATION_MAX).contains(&parsed) {
         return Ok(parsed);
     }
-    Err(Problem::new(
-        Kind::InvalidBody,
+    Err(HttpProblem::new(
+        ProblemKind::InvalidBody,
         format!("for: {text} is out of range, 1s..=1d is allowed"),
     ))
 }
 
 #[utoipa::path(delete, path = "/api/v1/node/log", tag = "node", operation_id = "resetLogFilter",
     responses((status = 200, description = "The configured filter is in force", body = LogFilterView)))]
-pub async fn reset_log(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn reset_log(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
-    let (former, view) = (control.log.view().filter, control.log.reset());
-    context.note("log filter".into(), &json!(former), &json!(view.filter));
+    let (previous, view) = (control.log.view().filter, control.log.reset());
+    context.audit_change("log filter".into(), &json!(previous), &json!(view.filter));
     Ok(HttpResponse::Ok().json(LogFilterView::from(view)))
 }
 
@@ -189,7 +197,7 @@ pub struct LinesParams {
 #[utoipa::path(get, path = "/api/v1/node/log/lines", tag = "node", operation_id = "getLogLines", params(LinesParams),
     responses((status = 200, description = "The last whole lines of the node's log since it started, oldest first",
         content_type = "text/plain", body = String)))]
-pub async fn lines(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn lines(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     let params: LinesParams = params(&context.request)?;
     let bytes = number("bytes", params.bytes.as_deref())?.unwrap_or(RECENT_BYTES_MAX as u64);
@@ -201,8 +209,11 @@ pub async fn lines(context: Context) -> Result<HttpResponse, Problem> {
 }
 
 /// Runs what asks the disk on a thread that may wait.
-pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
-    web::block(work)
-        .await
-        .map_err(|_| Problem::new(Kind::Internal, "the node is too busy to look at itself; ask again"))
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, HttpProblem> {
+    web::block(work).await.map_err(|_| {
+        HttpProblem::new(
+            ProblemKind::Internal,
+            "the node is too busy to look at itself; ask again",
+        )
+    })
 }

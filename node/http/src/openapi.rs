@@ -13,10 +13,10 @@ use utoipa::openapi::security::{
 use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, Required, ResponseBuilder};
 use utoipa::{Modify, OpenApi, ToSchema};
 
-use super::auth::Needs;
+use super::auth::AuthRequirement;
 use super::context::TIMEOUT_HEADER;
 use super::problem::PROBLEM_JSON;
-use super::routes::{ApiPaths, OpenPaths, API, OPEN};
+use super::router::{ApiPaths, OpenPaths, API, OPEN};
 
 /// The text served at `/openapi.json`.
 pub fn text() -> &'static str {
@@ -29,17 +29,17 @@ pub fn text() -> &'static str {
 }
 
 pub fn document() -> Document {
-    let mut document = Api::openapi();
+    let mut document = OpenApiRoot::openapi();
     document.merge(ApiPaths::openapi());
     document.merge(OpenPaths::openapi());
-    Common.modify(&mut document);
+    CommonOperationParts.modify(&mut document);
     document
 }
 
 /// RFC 9457. Further members depend on `type`.
 #[derive(ToSchema)]
 #[schema(as = Problem)]
-#[allow(dead_code)] // the shape of `problem::Problem::to_json`, for the description only
+#[allow(dead_code)] // the shape of `problem::HttpProblem::to_json`, for the description only
 struct ProblemSchema {
     /// `urn:holdfast:problem:<name>`; 429 and 503: nothing was committed, `…:unknown`: it may have been.
     #[schema(rename = "type")]
@@ -58,20 +58,21 @@ struct ProblemSchema {
     ),
     components(schemas(ProblemSchema))
 )]
-struct Api;
+struct OpenApiRoot;
 
-const OWN_TOKEN: &str = "A device's own token, good for its own telemetry: `SharedAccessSignature sr=…&sig=…&se=…`, \
+const DEVICE_TOKEN_DESCRIPTION: &str =
+    "A device's own token, good for its own telemetry: `SharedAccessSignature sr=…&sig=…&se=…`, \
                          as over MQTT; `holdfast device token ID` makes one";
 
 /// What every operation has in common: the token, the deadline, and the errors anything may end in.
-struct Common;
+struct CommonOperationParts;
 
-impl Modify for Common {
+impl Modify for CommonOperationParts {
     fn modify(&self, document: &mut Document) {
         let scheme = SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).build());
         let components = document.components.get_or_insert_default();
         components.add_security_scheme("token", scheme);
-        let own = ApiKeyValue::with_description("Authorization", OWN_TOKEN);
+        let own = ApiKeyValue::with_description("Authorization", DEVICE_TOKEN_DESCRIPTION);
         components.add_security_scheme("device", SecurityScheme::ApiKey(ApiKey::Header(own)));
         for (path, item) in &mut document.paths.paths {
             let api = path.starts_with("/api/");
@@ -85,9 +86,9 @@ impl Modify for Common {
                 (&mut item.delete, "delete"),
             ] {
                 if let Some(operation) = operation {
-                    complete(
+                    add_common_parts(
                         operation,
-                        Nature {
+                        OperationTraits {
                             needs: needs(path, method),
                             api,
                             device,
@@ -102,8 +103,8 @@ impl Modify for Common {
 }
 
 #[derive(Clone, Copy)]
-struct Nature {
-    needs: Needs,
+struct OperationTraits {
+    needs: AuthRequirement,
     api: bool,
     device: bool,
     write: bool,
@@ -112,18 +113,18 @@ struct Nature {
 }
 
 /// What the route needs; every operation that is described is a route (a test says so).
-fn needs(path: &str, method: &str) -> Needs {
+fn needs(path: &str, method: &str) -> AuthRequirement {
     let mut routes = API.iter().chain(OPEN);
     let route = routes.find(|(known, at, _)| known.as_str().eq_ignore_ascii_case(method) && *at == path);
-    route.map_or(Needs::Nothing, |(_, _, needs)| *needs)
+    route.map_or(AuthRequirement::Nothing, |(_, _, needs)| *needs)
 }
 
-fn complete(operation: &mut Operation, nature: Nature) {
+fn add_common_parts(operation: &mut Operation, traits: OperationTraits) {
     let mut errors = vec![(503, "Nothing was committed; try again after Retry-After")];
-    if nature.needs != Needs::Nothing {
+    if traits.needs != AuthRequirement::Nothing {
         errors.push((401, "No valid token"));
     }
-    if let Needs::Token(permission) | Needs::Elsewhere(permission) = nature.needs {
+    if let AuthRequirement::Token(permission) | AuthRequirement::TokenIfRemote(permission) = traits.needs {
         errors.push((
             403,
             "The token lacks `permission`, is another tenant's, or this is not yours to do",
@@ -131,9 +132,9 @@ fn complete(operation: &mut Operation, nature: Nature) {
         let needed = Extensions::builder().add("x-holdfast-permission", permission.name());
         operation.extensions.get_or_insert_default().merge(needed.build());
     }
-    if nature.api {
+    if traits.api {
         let mut security = vec![SecurityRequirement::new("token", Vec::<String>::new())];
-        if nature.needs == Needs::Token(Permission::TelemetryWrite) {
+        if traits.needs == AuthRequirement::Token(Permission::TelemetryWrite) {
             security.push(SecurityRequirement::new("device", Vec::<String>::new()));
         }
         operation.security = Some(security);
@@ -169,12 +170,12 @@ fn complete(operation: &mut Operation, nature: Nature) {
             (500, "The node failed, or the device is quarantined"),
         ]);
     }
-    if nature.api && nature.write {
+    if traits.api && traits.write {
         errors.push((
             504,
             "Unknown: it may have been committed; read back before trying again",
         ));
-        if nature.body {
+        if traits.body {
             errors.extend([
                 (408, "The body came too slowly"),
                 (413, "Too large"),
@@ -182,7 +183,7 @@ fn complete(operation: &mut Operation, nature: Nature) {
             ]);
         }
     }
-    if nature.device && nature.write {
+    if traits.device && traits.write {
         errors.extend([
             (409, "The device is disabled, or its state does not allow this"),
             (412, "The condition does not hold"),
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn every_route_is_described_and_nothing_else() {
+    fn documented_operations_match_routes() {
         let registered: BTreeSet<_> = API
             .iter()
             .chain(OPEN)
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_is_openapi_3_1_and_every_reference_leads_somewhere() {
+    fn document_is_openapi_3_1_and_references_resolve() {
         let document = json();
         assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
         let mut references = Vec::new();
@@ -277,8 +278,8 @@ mod tests {
                 );
                 assert!(has("default"), "{method} {path}");
                 let (needs, named) = (needs(path, method), &operation["x-holdfast-permission"]);
-                assert_eq!(has("401"), needs != Needs::Nothing, "{method} {path}");
-                if let Needs::Token(permission) | Needs::Elsewhere(permission) = needs {
+                assert_eq!(has("401"), needs != AuthRequirement::Nothing, "{method} {path}");
+                if let AuthRequirement::Token(permission) | AuthRequirement::TokenIfRemote(permission) = needs {
                     assert!(has("403") && named == permission.name(), "{method} {path}");
                 }
                 let needed = path.matches('{').count();

@@ -6,7 +6,7 @@
 
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL};
 use actix_web::{web, HttpResponse, HttpResponseBuilder};
-use actors::device::Key;
+use actors::device::SecretKey;
 use actors::time::Timestamp;
 use base64::Engine as _;
 use cluster::admin::{AdminRequest, ReadPolicy, StoredPolicy};
@@ -14,15 +14,15 @@ use cluster::catalog::policy::WhichKey;
 use cluster::catalog::{AccessPolicy, PolicyChange};
 use node_base::access::permission::{Permission, Permissions};
 use node_base::access::right::{permitted, Right};
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON};
-use super::context::Context;
-use super::credentials::{key, new_key, RotateBody, Which};
+use super::body::{HttpRequestBody, JSON};
+use super::context::HttpRequestContext;
+use super::credentials::{key, new_key, RotateBody, RotatedKey};
 use super::membership::admin;
-use super::problem::{Kind, Problem};
+use super::problem::{HttpProblem, ProblemKind};
 
 /// What is left out is made by the node.
 #[derive(Debug, Default, Deserialize, ToSchema)]
@@ -77,14 +77,18 @@ pub struct PolicyList {
     request_body(content = NewPolicy, description = "May be empty for a well-known name"),
     responses((status = 201, description = "Made, keys included", body = PolicyView),
         (status = 409, description = "There is one of this name, or as many as there may be")))]
-pub async fn create(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn create(
+    context: HttpRequestContext,
+    name: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
     let new: NewPolicy = match body.bytes.is_empty() {
         true => NewPolicy::default(),
         false => body.object(&[JSON])?,
     };
     let rights = rights(&new.rights, &name)?;
-    may_show(&context, &rights)?;
+    require_rights(&context, &rights)?;
     let policy = AccessPolicy {
         primary: key(new.primary_key, "primary_key")?,
         secondary: key(new.secondary_key, "secondary_key")?,
@@ -99,12 +103,12 @@ pub async fn create(context: Context, name: web::Path<String>, body: Body) -> Re
         name: name.clone(),
         policy: Box::new(policy),
     };
-    one(&context, &name, HttpResponse::Created(), change).await
+    respond_with_keys(&context, &name, HttpResponse::Created(), change).await
 }
 
 #[utoipa::path(get, path = "/api/v1/policies", tag = "access", operation_id = "listPolicies",
     responses((status = 200, description = "Without keys, as this node knows them", body = PolicyList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let access = context.app.backend.access().borrow().clone();
     let policies = access.policies_of(context.tenant);
     let items = policies.map(|(name, policy)| view(name, policy)).collect();
@@ -114,52 +118,56 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
 #[utoipa::path(get, path = "/api/v1/policies/{name}", tag = "access", operation_id = "getPolicy",
     params(("name" = String, Path, description = "Policy name")),
     responses((status = 200, description = "Without keys, as this node knows it", body = PolicyView)))]
-pub async fn get(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
     let access = context.app.backend.access().borrow().clone();
-    let policy = access.policy(context.tenant, &name).ok_or_else(|| missing(&name))?;
+    let policy = access.policy(context.tenant, &name).ok_or_else(|| not_found(&name))?;
     Ok(HttpResponse::Ok().json(view(&name, policy)))
 }
 
 #[utoipa::path(get, path = "/api/v1/policies/{name}/keys", tag = "access", operation_id = "getPolicyKeys",
     params(("name" = String, Path, description = "Policy name")),
     responses((status = 200, description = "With keys; the audit log tells who saw them", body = PolicyView)))]
-pub async fn keys(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn keys(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
-    may_show_known(&context, &name)?;
-    let ask = ReadPolicy {
+    require_policy_rights(&context, &name)?;
+    let request = ReadPolicy {
         tenant: context.tenant,
         name: name.clone(),
     };
-    one(&context, &name, HttpResponse::Ok(), ask).await
+    respond_with_keys(&context, &name, HttpResponse::Ok(), request).await
 }
 
 #[utoipa::path(post, path = "/api/v1/policies/{name}/rotate", tag = "access", operation_id = "rotatePolicyKey",
     params(("name" = String, Path, description = "Policy name")),
     request_body(content = RotateBody),
     responses((status = 200, description = "That key is new, the other as it was", body = PolicyView)))]
-pub async fn rotate(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn rotate(
+    context: HttpRequestContext,
+    name: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
     let body: RotateBody = body.object(&[JSON])?;
-    may_show_known(&context, &name)?;
+    require_policy_rights(&context, &name)?;
     let change = PolicyChange::Renew {
         tenant: context.tenant,
         name: name.clone(),
         which: match body.which {
-            Which::Primary => WhichKey::Primary,
-            Which::Secondary => WhichKey::Secondary,
+            RotatedKey::Primary => WhichKey::Primary,
+            RotatedKey::Secondary => WhichKey::Secondary,
         },
         former: None,
         key: new_key()?,
         at: Timestamp(0),
     };
-    one(&context, &name, HttpResponse::Ok(), change).await
+    respond_with_keys(&context, &name, HttpResponse::Ok(), change).await
 }
 
 #[utoipa::path(delete, path = "/api/v1/policies/{name}", tag = "access", operation_id = "deletePolicy",
     params(("name" = String, Path, description = "Policy name")),
     responses((status = 204, description = "Every node refuses its signatures as soon as it has applied this")))]
-pub async fn delete(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let change = PolicyChange::Delete {
         tenant: context.tenant,
         name: name.into_inner(),
@@ -168,16 +176,16 @@ pub async fn delete(context: Context, name: web::Path<String>) -> Result<HttpRes
     Ok(HttpResponse::NoContent().finish())
 }
 
-async fn one(
-    context: &Context,
+async fn respond_with_keys(
+    context: &HttpRequestContext,
     name: &str,
     mut response: HttpResponseBuilder,
-    ask: impl AdminRequest<Done = StoredPolicy>,
-) -> Result<HttpResponse, Problem> {
+    request: impl AdminRequest<Response = StoredPolicy>,
+) -> Result<HttpResponse, HttpProblem> {
     // Where there is none, somebody deleted it meanwhile.
-    let policy = admin(context, ask).await?.ok_or_else(|| missing(name))?;
+    let policy = admin(context, request).await?.ok_or_else(|| not_found(name))?;
     // The leader may know another one than this node did.
-    may_show(context, &policy.rights)?;
+    require_rights(context, &policy.rights)?;
     Ok(response
         .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
         .json(PolicyView {
@@ -192,17 +200,17 @@ fn view(name: &str, policy: &AccessPolicy) -> PolicyView {
         name: name.to_owned(),
         rights: policy.rights.clone(),
         permissions: permissions.into_iter().map(str::to_owned).collect(),
-        created_at: stamp::text(policy.created),
+        created_at: rfc3339::text(policy.created),
         created_by: policy.created_by.clone(),
-        updated_at: stamp::text(policy.updated),
+        updated_at: rfc3339::text(policy.updated),
         secrets: None,
     }
 }
 
-fn secrets(context: &Context, name: &str, policy: &AccessPolicy) -> PolicySecrets {
-    let text = |key: &Key| base64::engine::general_purpose::STANDARD.encode(&key.0);
+fn secrets(context: &HttpRequestContext, name: &str, policy: &AccessPolicy) -> PolicySecrets {
+    let text = |key: &SecretKey| base64::engine::general_purpose::STANDARD.encode(&key.0);
     let host = host_name(context);
-    let string = |key: &Key| {
+    let string = |key: &SecretKey| {
         let host = host.as_deref()?;
         Some(format!(
             "HostName={host};SharedAccessKeyName={name};SharedAccessKey={}",
@@ -224,30 +232,30 @@ fn secrets(context: &Context, name: &str, policy: &AccessPolicy) -> PolicySecret
 }
 
 /// The name of the tenant's hub; where every name will do, that of this machine and its port for HTTPS.
-fn host_name(context: &Context) -> Option<String> {
+fn host_name(context: &HttpRequestContext) -> Option<String> {
     let config = &context.app.config;
     let tenants = context.app.backend.tenants().borrow().clone();
-    config.hub.name_of(context.tenant, &tenants).or_else(|| {
-        let is_ours = config.hub.whose("localhost", &tenants) == Some(context.tenant);
+    config.hub.host_for_tenant(context.tenant, &tenants).or_else(|| {
+        let is_ours = config.hub.tenant_for_host("localhost", &tenants) == Some(context.tenant);
         let tls = config.tls.as_ref().filter(|_| is_ours)?;
         Some(format!("localhost:{}", tls.listen.port()))
     })
 }
 
 /// The rights that are named, or those that go with the name.
-fn rights(given: &[String], policy: &str) -> Result<Vec<String>, Problem> {
-    let wrong = |why: String| Err(Problem::new(Kind::InvalidBody, why).with("field", "rights"));
+fn rights(requested: &[String], policy: &str) -> Result<Vec<String>, HttpProblem> {
+    let invalid = |reason: String| Err(HttpProblem::new(ProblemKind::InvalidBody, reason).with("field", "rights"));
     let names = || Right::ALL.map(Right::name).join(", ");
-    if given.is_empty() {
-        return match Right::of_well_known(policy) {
+    if requested.is_empty() {
+        return match Right::for_default_policy(policy) {
             Some(rights) => Ok(rights.iter().map(|right| right.name().to_owned()).collect()),
-            None => wrong(format!("name the rights of {policy}; there are {}", names())),
+            None => invalid(format!("name the rights of {policy}; there are {}", names())),
         };
     }
     let mut rights: Vec<String> = Vec::new();
-    for name in given {
+    for name in requested {
         let Some(right) = Right::parse(name) else {
-            return wrong(format!("there is no right {name:?}; there are {}", names()));
+            return invalid(format!("there is no right {name:?}; there are {}", names()));
         };
         if !rights.iter().any(|known| known == right.name()) {
             rights.push(right.name().to_owned());
@@ -257,27 +265,34 @@ fn rights(given: &[String], policy: &str) -> Result<Vec<String>, Problem> {
 }
 
 /// Nobody gets or hands out what they do not have.
-fn may_show(context: &Context, rights: &[String]) -> Result<(), Problem> {
-    let speaks = rights.iter().any(|right| right == Right::DeviceConnect.name());
+fn require_rights(context: &HttpRequestContext, rights: &[String]) -> Result<(), HttpProblem> {
+    let can_connect_devices = rights.iter().any(|right| right == Right::DeviceConnect.name());
     // Whoever speaks for every device may as well read all their keys.
-    let speaking = Permissions::of(if speaks { &[Permission::CredentialsManage] } else { &[] });
-    let needed = permitted(rights).with(speaking);
-    let more = needed.without(context.principal.permissions).names();
-    if more.is_empty() {
+    let implied = Permissions::of(if can_connect_devices {
+        &[Permission::CredentialsManage]
+    } else {
+        &[]
+    });
+    let needed = permitted(rights).with(implied);
+    let lacking = needed.without(context.principal.permissions).names();
+    if lacking.is_empty() {
         return Ok(());
     }
-    let detail = format!("the policy has permissions that your token lacks: {}", more.join(", "));
-    Err(Problem::new(Kind::Forbidden, detail).with("permission", more[0]))
+    let detail = format!(
+        "the policy has permissions that your token lacks: {}",
+        lacking.join(", ")
+    );
+    Err(HttpProblem::new(ProblemKind::Forbidden, detail).with("permission", lacking[0]))
 }
 
-/// As [`may_show`], of a policy as this node knows it; the leader says whether there is one.
-fn may_show_known(context: &Context, name: &str) -> Result<(), Problem> {
+/// As [`require_rights`], of a policy as this node knows it; the leader says whether there is one.
+fn require_policy_rights(context: &HttpRequestContext, name: &str) -> Result<(), HttpProblem> {
     let access = context.app.backend.access().borrow().clone();
     let policy = access.policy(context.tenant, name);
-    policy.map_or(Ok(()), |policy| may_show(context, &policy.rights))
+    policy.map_or(Ok(()), |policy| require_rights(context, &policy.rights))
 }
 
-fn missing(name: &str) -> Problem {
+fn not_found(name: &str) -> HttpProblem {
     let detail = format!("there is no policy {name:?}; `holdfast policy list` shows them");
-    Problem::new(Kind::PolicyNotFound, detail)
+    HttpProblem::new(ProblemKind::PolicyNotFound, detail)
 }

@@ -6,9 +6,9 @@ use actix_web::{web, HttpRequest, HttpResponse};
 use serde_json::json;
 
 use super::auth::is_local;
-use super::context::App;
+use super::context::HttpAppState;
 use super::openapi;
-use super::problem::{Kind, Problem};
+use super::problem::{HttpProblem, ProblemKind};
 
 #[utoipa::path(get, path = "/livez", tag = "probes", operation_id = "livez",
     responses((status = 200, description = "The process runs", content_type = "text/plain", body = String)))]
@@ -18,17 +18,17 @@ pub async fn livez() -> HttpResponse {
 
 #[utoipa::path(get, path = "/readyz", tag = "probes", operation_id = "readyz",
     responses((status = 200, description = "Send devices here", content_type = "text/plain", body = String)))]
-pub async fn readyz(request: HttpRequest, app: web::Data<App>) -> Result<HttpResponse, Problem> {
+pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Result<HttpResponse, HttpProblem> {
     let mut reasons = Vec::new();
     if app.stopping.load(Ordering::Relaxed) {
         reasons.push("the node is stopping".to_owned());
     }
     // Details may name files and peers: nobody else's business.
     let local = is_local(request.peer_addr());
-    for unfit in app.backend.unready() {
-        reasons.push(match local && !unfit.detail.is_empty() {
-            true => format!("{}: {}", unfit.says, unfit.detail),
-            false => unfit.says,
+    for issue in app.backend.unready_reasons() {
+        reasons.push(match local && !issue.detail.is_empty() {
+            true => format!("{}: {}", issue.says, issue.detail),
+            false => issue.says,
         });
     }
     reasons.dedup();
@@ -40,13 +40,13 @@ pub async fn readyz(request: HttpRequest, app: web::Data<App>) -> Result<HttpRes
         None => "send devices to other nodes and ask again",
     };
     let detail = format!("{}; {advice}", reasons.join("; "));
-    Err(Problem::new(Kind::NotReady, detail).with("reasons", json!(reasons)))
+    Err(HttpProblem::new(ProblemKind::NotReady, detail).with("reasons", json!(reasons)))
 }
 
 #[utoipa::path(get, path = "/metrics", tag = "probes", operation_id = "metrics",
     responses((status = 200, description = "Prometheus text format; names in docs/reference/metrics.md",
         content_type = "text/plain", body = String)))]
-pub async fn metrics(app: web::Data<App>) -> HttpResponse {
+pub async fn metrics(app: web::Data<HttpAppState>) -> HttpResponse {
     HttpResponse::Ok()
         .content_type("text/plain; version=0.0.4; charset=utf-8")
         .body(app.metrics.render())

@@ -1,6 +1,6 @@
 //! Every error of the HTTP edge as an RFC 9457 problem: the one table from domain errors to statuses.
 //!
-//! 429 and 503 say that nothing was committed, 504 that nobody knows. Handlers choose a [`Kind`];
+//! 429 and 503 say that nothing was committed, 504 that nobody knows. Handlers choose a [`AuditRecordKind`];
 //! none of them names a status.
 
 use std::fmt;
@@ -10,39 +10,39 @@ use actix_web::body::BoxBody;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
-use actors::device::{NoChance, Refusal};
+use actors::device::{RandomUnavailableError, Refusal};
 use actors::ports::CallError;
 use cluster::api::MethodError;
-use cluster::quota::Counted;
+use cluster::quota::QuotaKind;
 use serde_json::{Map, Value};
 
 /// Media type of every error body.
 pub const PROBLEM_JSON: &str = "application/problem+json";
-/// What `type` starts with; the rest is [`Kind::name`].
+/// What `type` starts with; the rest is [`AuditRecordKind::name`].
 pub const TYPE_PREFIX: &str = "urn:holdfast:problem:";
 
 macro_rules! kinds {
     ($( $(#[$doc:meta])* $kind:ident = $status:literal $name:literal $title:literal; )*) => {
         /// What went wrong, as far as a client can act on it.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Kind { $( $(#[$doc])* $kind, )* }
+        pub enum ProblemKind { $( $(#[$doc])* $kind, )* }
 
-        impl Kind {
-            pub const ALL: &'static [Kind] = &[ $( Kind::$kind, )* ];
+        impl ProblemKind {
+            pub const ALL: &'static [ProblemKind] = &[ $( ProblemKind::$kind, )* ];
 
             /// The HTTP status.
             pub fn status(self) -> u16 {
-                match self { $( Kind::$kind => $status, )* }
+                match self { $( ProblemKind::$kind => $status, )* }
             }
 
             /// The last part of the problem's `type`; stable.
             pub fn name(self) -> &'static str {
-                match self { $( Kind::$kind => $name, )* }
+                match self { $( ProblemKind::$kind => $name, )* }
             }
 
             /// The same for every occurrence.
             pub fn title(self) -> &'static str {
-                match self { $( Kind::$kind => $title, )* }
+                match self { $( ProblemKind::$kind => $title, )* }
             }
         }
     };
@@ -100,13 +100,13 @@ kinds! {
     ClusterConflict = 409 "cluster-conflict" "The cluster does not allow this as it is now";
     LeasesFull = 409 "leases-full" "The node holds as many fault leases as it may";
     DrillRunning = 409 "drill-running" "Another drill has not ended";
-    NoDepot = 409 "no-depot" "No backups are made here";
+    BackupNotConfigured = 409 "no-depot" "No backups are made here";
     PreconditionFailed = 412 "precondition-failed" "The condition does not hold";
     TooLarge = 413 "too-large" "The document is too large";
     HeadTooLarge = 431 "head-too-large" "The request's head is too large";
     ConfigRefused = 422 "config-refused" "The configuration is refused";
     KeyReused = 422 "idempotency-key-reused" "The idempotency key belongs to another message";
-    OtherDigest = 422 "other-digest" "The bytes have another digest";
+    DigestMismatch = 422 "other-digest" "The bytes have another digest";
     RangeNotSatisfiable = 416 "range-not-satisfiable" "The image has no such bytes";
     UnsupportedMediaType = 415 "unsupported-media-type" "The content type is not supported here";
     /// Nothing was committed.
@@ -122,10 +122,10 @@ kinds! {
     /// A read that did not finish.
     Unavailable = 503 "unavailable" "The read did not finish in time";
     KeyOutOfReach = 503 "key-out-of-reach" "The root key of this key is not here";
-    DepotUnavailable = 503 "depot-unavailable" "The depot of the backups does not answer as it should";
+    BackupStoreUnavailable = 503 "depot-unavailable" "The depot of the backups does not answer as it should";
     NotReady = 503 "not-ready" "The node is not ready";
     DiskFull = 507 "disk-full" "The disk of the node is nearly full";
-    BadAnswer = 502 "bad-answer" "The device's answer cannot be read";
+    BadResponse = 502 "bad-answer" "The device's answer cannot be read";
     /// Of a method call: it was certainly not sent to the device.
     NotDelivered = 504 "not-delivered" "The call did not reach the device";
     /// It may have been committed; of a method call: it may have been carried out.
@@ -134,8 +134,8 @@ kinds! {
 
 /// One error, ready to be sent. `detail` says what happened, why, and what to do.
 #[derive(Clone, Debug)]
-pub struct Problem {
-    pub kind: Kind,
+pub struct HttpProblem {
+    pub kind: ProblemKind,
     pub detail: String,
     /// Further members of the problem object.
     pub members: Map<String, Value>,
@@ -146,11 +146,11 @@ pub struct Problem {
 }
 
 /// Devices are not deleted from one second to the next.
-const FULL_RETRY: Duration = Duration::from_secs(60);
+const DEVICE_QUOTA_RETRY: Duration = Duration::from_secs(60);
 
 /// What was asked, as far as it changes what an error means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum AccessKind {
     /// Changes nothing, so its outcome is never unknown.
     Read,
     Write,
@@ -158,17 +158,17 @@ pub enum Ask {
     Put,
 }
 
-impl From<NoChance> for Problem {
-    fn from(error: NoChance) -> Self {
+impl From<RandomUnavailableError> for HttpProblem {
+    fn from(error: RandomUnavailableError) -> Self {
         Self::new(
-            Kind::Internal,
+            ProblemKind::Internal,
             format!("{error}, so no secret could be made, and nothing was changed; look at the machine of this node"),
         )
     }
 }
 
-impl Problem {
-    pub fn new(kind: Kind, detail: impl Into<String>) -> Self {
+impl HttpProblem {
+    pub fn new(kind: ProblemKind, detail: impl Into<String>) -> Self {
         Self {
             kind,
             detail: detail.into(),
@@ -187,13 +187,13 @@ impl Problem {
     /// The problem for an answer that somebody else (the HTTP library) made without a body.
     pub fn of_status(status: StatusCode) -> Self {
         let kind = match status.as_u16() {
-            404 => Kind::NotFound,
-            405 => Kind::MethodNotAllowed,
-            408 => Kind::RequestTimeout,
-            413 => Kind::TooLarge,
-            415 => Kind::UnsupportedMediaType,
-            400..=499 => Kind::BadRequest,
-            _ => Kind::Internal,
+            404 => ProblemKind::NotFound,
+            405 => ProblemKind::MethodNotAllowed,
+            408 => ProblemKind::RequestTimeout,
+            413 => ProblemKind::TooLarge,
+            415 => ProblemKind::UnsupportedMediaType,
+            400..=499 => ProblemKind::BadRequest,
+            _ => ProblemKind::Internal,
         };
         let reason = status.canonical_reason().unwrap_or("no reason given");
         Self::new(
@@ -203,13 +203,13 @@ impl Problem {
     }
 
     /// The one place where a domain error becomes a status.
-    pub fn of_call(error: CallError, ask: Ask) -> Self {
+    pub fn of_call(error: CallError, access: AccessKind) -> Self {
         match error {
-            CallError::Refused(refusal) => Self::of_refusal(refusal, ask),
+            CallError::Refused(refusal) => Self::of_refusal(refusal, access),
             CallError::NotLeader { shard, leader } => {
                 let known = leader.map_or("no leader is known".into(), |node| format!("node {node} may lead it"));
                 Self::new(
-                    Kind::NoLeader,
+                    ProblemKind::NoLeader,
                     format!(
                         "shard {shard} could not be reached at its leader ({known}); nothing was committed, try again"
                     ),
@@ -217,10 +217,10 @@ impl Problem {
                 .with("shard", shard.0)
             }
             CallError::Overloaded { what } => Self::new(
-                Kind::Overloaded,
+                ProblemKind::Overloaded,
                 format!("{what}: too much is waiting already; nothing was committed, try again more slowly"),
             ),
-            CallError::Unknown if ask == Ask::Read => Self::read_timed_out(),
+            CallError::Unknown if access == AccessKind::Read => Self::read_timed_out(),
             CallError::Unknown => Self::outcome_unknown(),
         }
     }
@@ -229,30 +229,30 @@ impl Problem {
     pub fn of_method(error: MethodError) -> Self {
         let text = error.to_string();
         match error {
-            MethodError::Refused(refusal) => Self::of_refusal(refusal, Ask::Write),
+            MethodError::Refused(refusal) => Self::of_refusal(refusal, AccessKind::Write),
             MethodError::NotConnected => Self::new(
-                Kind::NotConnected,
+                ProblemKind::NotConnected,
                 format!("{text}, so the call was not sent; try again when it is"),
             ),
             MethodError::NotSubscribed => Self::new(
-                Kind::NotSubscribed,
+                ProblemKind::NotSubscribed,
                 format!("{text}, so the call was not sent; it has to subscribe to devices/<id>/methods/# first"),
             ),
             MethodError::Overloaded { .. } => Self::new(
-                Kind::Overloaded,
+                ProblemKind::Overloaded,
                 format!("{text}; the call was not sent, try again more slowly"),
             ),
             MethodError::NotHere | MethodError::NotDelivered { .. } => Self::new(
-                Kind::NotDelivered,
+                ProblemKind::NotDelivered,
                 format!("{text}; it was certainly not sent, so calling again is safe"),
             ),
             MethodError::Unknown => Self::new(
-                Kind::Unknown,
+                ProblemKind::Unknown,
                 "the call was sent and no answer came in time, so it may or may not have been carried out; \
                  it is never sent again by itself, and a late answer is dropped",
             ),
-            MethodError::BadAnswer { .. } => Self::new(
-                Kind::BadAnswer,
+            MethodError::InvalidResponse { .. } => Self::new(
+                ProblemKind::BadResponse,
                 format!("{text}; it must be a JSON object with a whole `status` and perhaps a `payload`"),
             ),
         }
@@ -260,66 +260,71 @@ impl Problem {
 
     pub fn read_timed_out() -> Self {
         Self::new(
-            Kind::Unavailable,
+            ProblemKind::Unavailable,
             "the read did not finish before its deadline; nothing was changed, try again",
         )
     }
 
     pub fn outcome_unknown() -> Self {
         Self::new(
-            Kind::Unknown,
+            ProblemKind::Unknown,
             "no answer came before the deadline, so the write may or may not have been committed; \
              read back before trying again, or send telemetry again with the same Idempotency-Key",
         )
     }
 
-    pub fn of_refusal(refusal: Refusal, ask: Ask) -> Self {
+    pub fn of_refusal(refusal: Refusal, access: AccessKind) -> Self {
         let text = refusal.to_string();
         match refusal {
-            Refusal::NotRegistered if ask == Ask::Put => Self::new(
-                Kind::PreconditionFailed,
+            Refusal::NotRegistered if access == AccessKind::Put => Self::new(
+                ProblemKind::PreconditionFailed,
                 "If-Match names a device that is not registered; leave the header out to create it",
             ),
-            Refusal::NotRegistered => Self::new(Kind::DeviceNotFound, format!("{text}; create it with PUT")),
+            Refusal::NotRegistered => Self::new(ProblemKind::DeviceNotFound, format!("{text}; create it with PUT")),
             Refusal::AlreadyRegistered => Self::new(
-                Kind::PreconditionFailed,
+                ProblemKind::PreconditionFailed,
                 format!("{text}, and If-None-Match: * asked for it to be absent; read it, or leave the header out"),
             ),
-            Refusal::Disabled => Self::new(Kind::DeviceDisabled, format!("{text}; enable it with PATCH first")),
+            Refusal::Disabled => Self::new(
+                ProblemKind::DeviceDisabled,
+                format!("{text}; enable it with PATCH first"),
+            ),
             Refusal::StaleVersion { expected, current } => Self::new(
-                Kind::PreconditionFailed,
+                ProblemKind::PreconditionFailed,
                 format!("{text}; read it again and decide anew"),
             )
             .with("expected", expected)
             .with("current", current),
             Refusal::TelemetryInvalid { .. } => {
-                Self::new(Kind::TelemetryInvalid, format!("{text}; nothing was stored"))
+                Self::new(ProblemKind::TelemetryInvalid, format!("{text}; nothing was stored"))
             }
-            Refusal::MessageInvalid { .. } => Self::new(Kind::MessageInvalid, format!("{text}; nothing was queued")),
+            Refusal::MessageInvalid { .. } => {
+                Self::new(ProblemKind::MessageInvalid, format!("{text}; nothing was queued"))
+            }
             Refusal::MessageTooLarge { max, .. } => Self::new(
-                Kind::TooLarge,
+                ProblemKind::TooLarge,
                 format!("{text}; nothing was queued, send a reference instead"),
             )
             .with("max_bytes", max),
             Refusal::MessageQueueFull { max } => Self::new(
-                Kind::MessageQueueFull,
+                ProblemKind::MessageQueueFull,
                 format!("{text}; nothing was queued, wait until some are delivered or expire, or purge them"),
             )
             .with("max_messages", max),
             Refusal::MessageIdTaken => Self::new(
-                Kind::MessageIdTaken,
+                ProblemKind::MessageIdTaken,
                 format!("{text}; nothing was queued, choose another message_id"),
             ),
             Refusal::AlarmNotFound { .. } => Self::new(
-                Kind::AlarmNotFound,
+                ProblemKind::AlarmNotFound,
                 format!("{text}; it may have ended, `holdfast alarm list` shows those that are open"),
             ),
-            Refusal::NoticeNotFound => Self::new(
-                Kind::AlarmNotFound,
+            Refusal::NotificationNotFound => Self::new(
+                ProblemKind::AlarmNotFound,
                 format!("{text}; `holdfast delivery list` shows those that there are"),
             ),
             Refusal::MessageNotFound => Self::new(
-                Kind::MessageNotFound,
+                ProblemKind::MessageNotFound,
                 format!("{text}; it may have been delivered or have expired, see the device's feedback"),
             ),
             Refusal::StaleSession { .. }
@@ -327,48 +332,52 @@ impl Problem {
             | Refusal::TooManySubscriptions { .. }
             | Refusal::FilterInvalid { .. }
             | Refusal::NotProven
-            | Refusal::NotGateway { .. } => Self::new(Kind::Conflict, text),
-            Refusal::CredentialsInvalid { .. } => Self::new(Kind::InvalidBody, format!("{text}; nothing was changed")),
-            Refusal::GatewayInvalid { .. } => Self::new(Kind::InvalidBody, text).with("field", "gateway"),
-            Refusal::SectionTooLarge { section, max, .. } => {
-                Self::new(Kind::TooLarge, format!("{text}; move what is large out of the twin"))
-                    .with("section", section.name())
-                    .with("max_bytes", max)
+            | Refusal::NotGateway { .. } => Self::new(ProblemKind::Conflict, text),
+            Refusal::CredentialsInvalid { .. } => {
+                Self::new(ProblemKind::InvalidBody, format!("{text}; nothing was changed"))
             }
+            Refusal::GatewayInvalid { .. } => Self::new(ProblemKind::InvalidBody, text).with("field", "gateway"),
+            Refusal::SectionTooLarge { section, max, .. } => Self::new(
+                ProblemKind::TooLarge,
+                format!("{text}; move what is large out of the twin"),
+            )
+            .with("section", section.name())
+            .with("max_bytes", max),
             Refusal::SectionTooDeep { section, max } => {
-                Self::new(Kind::TooDeep, format!("{text}; flatten the document"))
+                Self::new(ProblemKind::TooDeep, format!("{text}; flatten the document"))
                     .with("section", section.name())
                     .with("max_depth", max)
             }
             Refusal::SectionInvalid { section, .. } => {
-                Self::new(Kind::SectionInvalid, format!("{text}; send a JSON object")).with("section", section.name())
+                Self::new(ProblemKind::SectionInvalid, format!("{text}; send a JSON object"))
+                    .with("section", section.name())
             }
             Refusal::SectionForbidden { section } => Self::new(
-                Kind::SectionForbidden,
+                ProblemKind::SectionForbidden,
                 format!("{text}: operators write tags and desired, the device itself writes reported"),
             )
             .with("section", section.name()),
-            Refusal::Quarantined => Self::new(Kind::Quarantined, text),
+            Refusal::Quarantined => Self::new(ProblemKind::Quarantined, text),
             Refusal::Managed { path, configuration } => Self::new(
-                Kind::Managed,
+                ProblemKind::Managed,
                 format!("{text}; change the configuration, or say override=true to keep another value on this device"),
             )
             .with("code", "managed")
             .with("path", path)
             .with("configuration", configuration),
-            Refusal::IdReserved { .. } => Self::new(Kind::BadDeviceId, format!("{text}; nothing was created")),
-            Refusal::NoChance => Self::from(NoChance),
+            Refusal::IdReserved { .. } => Self::new(ProblemKind::BadDeviceId, format!("{text}; nothing was created")),
+            Refusal::RandomUnavailable => Self::from(RandomUnavailableError),
             Refusal::TenantFull { max } => Self::new(
-                Kind::QuotaExceeded,
+                ProblemKind::QuotaExceeded,
                 format!(
                     "{text}; nothing was created: delete devices, or have whoever runs the cluster raise the quota"
                 ),
             )
-            .with("quota", Counted::Devices.name())
+            .with("quota", QuotaKind::Devices.name())
             .with("max", max)
-            .retried_after(FULL_RETRY),
-            Refusal::KeyOutOfReach { root } => Self::new(
-                Kind::KeyOutOfReach,
+            .with_retry_after(DEVICE_QUOTA_RETRY),
+            Refusal::RootKeyUnavailable { root } => Self::new(
+                ProblemKind::KeyOutOfReach,
                 format!("{text}; put that root key into security.root_key_file of every node again"),
             )
             .with("root", root),
@@ -378,17 +387,17 @@ impl Problem {
     /// The tenant has sent as much as it may; another message is let in after `wait`.
     pub fn rate_exceeded(max: u64, wait: Duration) -> Self {
         Self::new(
-            Kind::QuotaExceeded,
+            ProblemKind::QuotaExceeded,
             format!("the tenant's devices send more than {max} messages a second, its quota; nothing was stored"),
         )
-        .with("quota", Counted::Messages.name())
+        .with("quota", QuotaKind::Messages.name())
         .with("max", max)
-        .retried_after(wait)
+        .with_retry_after(wait)
     }
 
     /// Says when trying again makes sense, where that is not in a second.
     #[must_use]
-    fn retried_after(mut self, wait: Duration) -> Self {
+    fn with_retry_after(mut self, wait: Duration) -> Self {
         let secs = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
         self.retry_secs = u32::try_from(secs).ok();
         self
@@ -411,13 +420,13 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for HttpProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.kind.name(), self.detail)
     }
 }
 
-impl ResponseError for Problem {
+impl ResponseError for HttpProblem {
     fn status_code(&self) -> StatusCode {
         StatusCode::from_u16(self.kind.status()).expect("the table holds valid statuses")
     }
@@ -428,7 +437,7 @@ impl ResponseError for Problem {
         if let Some(seconds) = self.retry_after_secs() {
             response.insert_header((header::RETRY_AFTER, seconds.to_string()));
         }
-        if self.kind == Kind::Unauthenticated {
+        if self.kind == ProblemKind::Unauthenticated {
             response.insert_header((header::WWW_AUTHENTICATE, "Bearer realm=\"holdfast\""));
         }
         if let Some(allow) = self.allow.as_deref().and_then(|a| HeaderValue::from_str(a).ok()) {
@@ -443,48 +452,58 @@ impl ResponseError for Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use actors::device::Section;
+    use actors::device::TwinSection;
     use actors::id::ShardId;
 
     /// Every domain error has its status; 429 and 503 mean nothing was committed, 504 unknown.
     #[test]
     fn each_domain_error_has_one_status_and_type() {
         let refused = |refusal| CallError::Refused(refusal);
-        let section = Section::Tags;
+        let section = TwinSection::Tags;
         let rows = [
-            (refused(Refusal::NotRegistered), Ask::Read, 404, "device-not-found"),
-            (refused(Refusal::NotRegistered), Ask::Put, 412, "precondition-failed"),
             (
-                refused(Refusal::AlreadyRegistered),
-                Ask::Put,
+                refused(Refusal::NotRegistered),
+                AccessKind::Read,
+                404,
+                "device-not-found",
+            ),
+            (
+                refused(Refusal::NotRegistered),
+                AccessKind::Put,
                 412,
                 "precondition-failed",
             ),
-            (refused(Refusal::Disabled), Ask::Write, 409, "device-disabled"),
+            (
+                refused(Refusal::AlreadyRegistered),
+                AccessKind::Put,
+                412,
+                "precondition-failed",
+            ),
+            (refused(Refusal::Disabled), AccessKind::Write, 409, "device-disabled"),
             (
                 refused(Refusal::StaleVersion {
                     expected: 1,
                     current: 2,
                 }),
-                Ask::Write,
+                AccessKind::Write,
                 412,
                 "precondition-failed",
             ),
             (
                 refused(Refusal::StaleSession { given: 1, live: None }),
-                Ask::Write,
+                AccessKind::Write,
                 409,
                 "conflict",
             ),
             (
                 refused(Refusal::OrdinalGap { given: 3, expected: 2 }),
-                Ask::Write,
+                AccessKind::Write,
                 409,
                 "conflict",
             ),
             (
                 refused(Refusal::TooManySubscriptions { max: 1 }),
-                Ask::Write,
+                AccessKind::Write,
                 409,
                 "conflict",
             ),
@@ -494,13 +513,13 @@ mod tests {
                     bytes: 9,
                     max: 8,
                 }),
-                Ask::Write,
+                AccessKind::Write,
                 413,
                 "too-large",
             ),
             (
                 refused(Refusal::SectionTooDeep { section, max: 10 }),
-                Ask::Write,
+                AccessKind::Write,
                 400,
                 "too-deep",
             ),
@@ -509,55 +528,65 @@ mod tests {
                     section,
                     reason: "x".into(),
                 }),
-                Ask::Write,
+                AccessKind::Write,
                 400,
                 "section-invalid",
             ),
             (
                 refused(Refusal::SectionForbidden { section }),
-                Ask::Write,
+                AccessKind::Write,
                 403,
                 "section-forbidden",
             ),
             (
                 refused(Refusal::TelemetryInvalid { reason: "x".into() }),
-                Ask::Write,
+                AccessKind::Write,
                 400,
                 "telemetry-invalid",
             ),
             (
                 refused(Refusal::FilterInvalid { reason: "x".into() }),
-                Ask::Write,
+                AccessKind::Write,
                 409,
                 "conflict",
             ),
             (
                 refused(Refusal::MessageInvalid { reason: "x".into() }),
-                Ask::Write,
+                AccessKind::Write,
                 400,
                 "message-invalid",
             ),
             (
                 refused(Refusal::MessageTooLarge { bytes: 2, max: 1 }),
-                Ask::Write,
+                AccessKind::Write,
                 413,
                 "too-large",
             ),
             (
                 refused(Refusal::MessageQueueFull { max: 50 }),
-                Ask::Write,
+                AccessKind::Write,
                 429,
                 "message-queue-full",
             ),
-            (refused(Refusal::MessageIdTaken), Ask::Write, 409, "message-id-taken"),
-            (refused(Refusal::MessageNotFound), Ask::Read, 404, "message-not-found"),
-            (refused(Refusal::Quarantined), Ask::Read, 500, "quarantined"),
+            (
+                refused(Refusal::MessageIdTaken),
+                AccessKind::Write,
+                409,
+                "message-id-taken",
+            ),
+            (
+                refused(Refusal::MessageNotFound),
+                AccessKind::Read,
+                404,
+                "message-not-found",
+            ),
+            (refused(Refusal::Quarantined), AccessKind::Read, 500, "quarantined"),
             (
                 CallError::NotLeader {
                     shard: ShardId(3),
                     leader: None,
                 },
-                Ask::Write,
+                AccessKind::Write,
                 503,
                 "no-leader",
             ),
@@ -565,17 +594,17 @@ mod tests {
                 CallError::Overloaded {
                     what: "shard queue".into(),
                 },
-                Ask::Write,
+                AccessKind::Write,
                 429,
                 "overloaded",
             ),
-            (CallError::Unknown, Ask::Write, 504, "unknown"),
-            (CallError::Unknown, Ask::Put, 504, "unknown"),
-            (CallError::Unknown, Ask::Read, 503, "unavailable"),
+            (CallError::Unknown, AccessKind::Write, 504, "unknown"),
+            (CallError::Unknown, AccessKind::Put, 504, "unknown"),
+            (CallError::Unknown, AccessKind::Read, 503, "unavailable"),
         ];
-        for (error, ask, status, name) in rows {
-            let text = format!("{error:?} asked as {ask:?}");
-            let problem = Problem::of_call(error, ask);
+        for (error, access, status, name) in rows {
+            let text = format!("{error:?} asked as {access:?}");
+            let problem = HttpProblem::of_call(error, access);
             assert_eq!((problem.kind.status(), problem.kind.name()), (status, name), "{text}");
             let retry = problem.error_response().headers().contains_key(header::RETRY_AFTER);
             assert_eq!(retry, matches!(status, 429 | 503), "{text}");
@@ -584,9 +613,9 @@ mod tests {
 
     #[test]
     fn problem_names_are_unique() {
-        let mut names: Vec<_> = Kind::ALL.iter().map(|k| k.name()).collect();
+        let mut names: Vec<_> = ProblemKind::ALL.iter().map(|k| k.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), Kind::ALL.len());
+        assert_eq!(names.len(), ProblemKind::ALL.len());
     }
 }

@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use actix_web::HttpResponse;
 use actors::device::{DeviceView, TwinView};
-use actors::expr::{BadExpr, DeviceFacts, Expr, Name, Words};
+use actors::expr::{DeviceFacts, Expr, ExprDialect, ExprParseError, FieldPath};
 use actors::id::DeviceKey;
 use actors::level::Level;
-use actors::wire::receipt::{BadReceipt, Receipt};
-use cluster::api::{CountQuery, DeviceCount, ReceiptState, COUNTED_BY_MAX};
+use actors::wire::receipt::{InvalidReceipt, Receipt};
+use cluster::api::{CountQuery, DeviceCount, ReceiptState, GROUP_BY_MAX};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::{Body, JSON};
-use super::context::{params, Context};
-use super::devices::{self, Device};
-use super::problem::{Ask, Kind, Problem};
+use super::body::{HttpRequestBody, JSON};
+use super::context::{params, HttpRequestContext};
+use super::devices::{self, DeviceResource};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, LIMIT_MAX};
-use super::selection::{Selected, Selection};
+use super::selection::{FieldSelection, SelectedFields};
 use super::{cursor, filter};
 
 /// Between looks at a write that is on its way.
-const RECEIPT_PAUSE: Duration = Duration::from_millis(50);
+const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What to list.
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct ListParams {
+pub struct DeviceListParams {
     /// A condition, as `tags.site = 'north' AND connected`: see the reference of expressions.
     #[serde(rename = "where")]
     #[param(rename = "where")]
@@ -52,10 +52,11 @@ pub struct ListParams {
 
 /// One page of devices, in the order of their ids.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct DeviceList {
+#[schema(as = DeviceList)]
+pub struct DeviceListView {
     /// With `select`, objects of the selected fields.
-    #[schema(value_type = Vec<Device>)]
-    items: Items,
+    #[schema(value_type = Vec<DeviceResource>)]
+    items: DeviceListItems,
     /// `cursor` of the next page; null on the last.
     next: Option<String>,
     /// The moment of which the page speaks: for each shard in turn, the index of the last log entry that it knows of.
@@ -65,9 +66,9 @@ pub struct DeviceList {
 
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-enum Items {
-    Devices(Vec<Device>),
-    Selected(Vec<Selected>),
+enum DeviceListItems {
+    Devices(Vec<DeviceResource>),
+    Selected(Vec<SelectedFields>),
 }
 
 /// What to ask of all devices.
@@ -93,13 +94,14 @@ pub struct QueryBody {
 
 /// How many devices there are.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Count {
+#[schema(as = Count)]
+pub struct DeviceCountView {
     count: u64,
     /// One object for each value of what was counted by, such as `{"tags.site":"north","count":3}`, the largest first.
     /// A value that a device lacks is null.
     #[schema(value_type = Option<Vec<Object>>)]
     #[serde(skip_serializing_if = "Option::is_none")]
-    groups: Option<Vec<Group>>,
+    groups: Option<Vec<DeviceCountGroup>>,
     /// Devices beyond the 1,000 groups that are told, and those with values of more than 256 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     others: Option<u64>,
@@ -108,78 +110,78 @@ pub struct Count {
 }
 
 #[derive(Debug, Serialize)]
-struct Group {
+struct DeviceCountGroup {
     #[serde(flatten)]
     values: BTreeMap<String, Box<RawValue>>,
     count: u64,
 }
 
-#[utoipa::path(get, path = "/api/v1/devices", tag = "devices", operation_id = "listDevices", params(ListParams),
-    responses((status = 200, description = "One page, in the order of the ids", body = DeviceList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
-    let params: ListParams = params(&context.request)?;
+#[utoipa::path(get, path = "/api/v1/devices", tag = "devices", operation_id = "listDevices", params(DeviceListParams),
+    responses((status = 200, description = "One page, in the order of the ids", body = DeviceListView)))]
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let params: DeviceListParams = params(&context.request)?;
     page(&context, &params).await
 }
 
 #[utoipa::path(post, path = "/api/v1/query", tag = "devices", operation_id = "queryDevices", request_body = QueryBody,
-    responses((status = 200, description = "How many there are, or a `DeviceList`", body = Count)))]
-pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem> {
+    responses((status = 200, description = "How many there are, or a `DeviceList`", body = DeviceCountView)))]
+pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let body: QueryBody = body.object(&[JSON])?;
     if !body.count.unwrap_or(!body.by.is_empty()) {
         if !body.by.is_empty() {
             let detail = "`by` makes groups of a count: leave `count` out, or `by`";
-            return Err(Problem::new(Kind::InvalidBody, detail));
+            return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
         }
-        let params = ListParams {
+        let params = DeviceListParams {
             condition: body.condition,
             filter: body.filter,
             select: body.select,
             after: body.after,
             limit: body.limit.map(|limit| limit.to_string()),
             cursor: body.cursor,
-            ..ListParams::default()
+            ..DeviceListParams::default()
         };
         return page(&context, &params).await;
     }
-    let of_lists = [
+    let list_only = [
         ("select", body.select.is_some()),
         ("limit", body.limit.is_some()),
         ("cursor", body.cursor.is_some()),
     ];
-    if let Some((name, _)) = of_lists.iter().find(|(_, is_given)| *is_given) {
+    if let Some((name, _)) = list_only.iter().find(|(_, is_given)| *is_given) {
         let detail = format!("`{name}` is for lists, and this is a count: leave one of them out");
-        return Err(Problem::new(Kind::InvalidBody, detail));
+        return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     let filter = condition(body.filter.as_deref(), body.condition.as_deref())?;
     let by = body
         .by
         .iter()
-        .map(|name| counted_by(name))
+        .map(|name| parse_group_field(name))
         .collect::<Result<Vec<_>, _>>()?;
-    wait_for(&context, body.after.as_deref()).await?;
+    wait_for_receipt(&context, body.after.as_deref()).await?;
     let tally = count(&context, filter, by.clone()).await?;
-    Ok(HttpResponse::Ok().json(Count::new(&by, tally)))
+    Ok(HttpResponse::Ok().json(DeviceCountView::new(&by, tally)))
 }
 
-async fn page(context: &Context, params: &ListParams) -> Result<HttpResponse, Problem> {
+async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result<HttpResponse, HttpProblem> {
     let filter = condition(params.filter.as_deref(), params.condition.as_deref())?;
     let filter = filter.as_ref();
-    let selection = params.select.as_deref().map(Selection::parse).transpose();
+    let selection = params.select.as_deref().map(FieldSelection::parse).transpose();
     let selection = selection.map_err(|error| bad_name("select", &error))?;
     let after = devices::after(context, filter, params.cursor.as_deref())?;
     let limit = devices::limit_of(params.limit.as_deref())?;
-    wait_for(context, params.after.as_deref()).await?;
-    context.page_room().await?;
-    let needs_twin = selection.as_ref().is_some_and(Selection::needs_twin);
+    wait_for_receipt(context, params.after.as_deref()).await?;
+    context.reserve_page().await?;
+    let needs_twin = selection.as_ref().is_some_and(FieldSelection::needs_twin);
     let page = devices::search(context, filter, after, limit, needs_twin).await?;
     let (next, as_of) = (page.next, page.as_of);
     let items = match selection {
         None => {
             let device = |view: &DeviceView| {
                 let key = DeviceKey::new(context.tenant, view.id.clone());
-                Device::new(view, context.app.backend.shard_of(&key))
+                DeviceResource::new(view, context.app.backend.shard_of(&key))
             };
-            Items::Devices(page.devices.iter().map(|found| device(&found.view)).collect())
+            DeviceListItems::Devices(page.devices.iter().map(|found| device(&found.view)).collect())
         }
         Some(selection) => {
             let mut items = Vec::with_capacity(page.devices.len());
@@ -188,12 +190,12 @@ async fn page(context: &Context, params: &ListParams) -> Result<HttpResponse, Pr
                     None if needs_twin => devices::twin_of(context, &found.view).await?,
                     twin => twin,
                 };
-                items.push(selection.of(&found.view, twin.as_ref()));
+                items.push(selection.project(&found.view, twin.as_ref()));
             }
-            Items::Selected(items)
+            DeviceListItems::Selected(items)
         }
     };
-    Ok(HttpResponse::Ok().json(DeviceList {
+    Ok(HttpResponse::Ok().json(DeviceListView {
         items,
         next: next.map(|after| cursor::write(context.tenant, filter, after)),
         as_of,
@@ -201,47 +203,47 @@ async fn page(context: &Context, params: &ListParams) -> Result<HttpResponse, Pr
 }
 
 /// What both say must be true.
-fn condition(filter: Option<&str>, condition: Option<&str>) -> Result<Option<Expr>, Problem> {
+fn condition(filter: Option<&str>, condition: Option<&str>) -> Result<Option<Expr>, HttpProblem> {
     let terms = filter::parse(filter.unwrap_or_default()).map_err(bad_filter)?;
     let condition = condition.filter(|text| !text.trim().is_empty());
-    let condition = condition.map(|text| Expr::parse(text, Words::Device));
+    let condition = condition.map(|text| Expr::parse(text, ExprDialect::Device));
     Ok(match (terms.expr(), condition.transpose().map_err(bad_filter)?) {
         (Some(terms), Some(condition)) => Some(terms.and(condition)),
         (terms, condition) => terms.or(condition),
     })
 }
 
-pub(super) fn bad_filter(error: BadExpr) -> Problem {
-    Problem::new(Kind::BadFilter, error.to_string()).with("position", error.position as u64)
+pub(super) fn bad_filter(error: ExprParseError) -> HttpProblem {
+    HttpProblem::new(ProblemKind::BadFilter, error.to_string()).with("position", error.position as u64)
 }
 
-fn bad_name(parameter: &str, error: &BadExpr) -> Problem {
-    Problem::new(Kind::BadParameter, format!("{parameter}: {error}"))
+fn bad_name(parameter: &str, error: &ExprParseError) -> HttpProblem {
+    HttpProblem::new(ProblemKind::BadParameter, format!("{parameter}: {error}"))
         .with("parameter", parameter)
         .with("position", error.position as u64)
 }
 
-fn counted_by(text: &str) -> Result<Name, Problem> {
-    let mut names = Name::parse_list(text, Words::Device).map_err(|error| bad_name("by", &error))?;
+fn parse_group_field(text: &str) -> Result<FieldPath, HttpProblem> {
+    let mut names = FieldPath::parse_list(text, ExprDialect::Device).map_err(|error| bad_name("by", &error))?;
     match names.pop() {
         Some(name) if names.is_empty() && !name.is_document() => Ok(name),
         _ => {
             let detail = format!("by: {text:?} is no single value: name one each, as [\"tags.site\", \"status\"]");
-            Err(Problem::new(Kind::BadParameter, detail).with("parameter", "by"))
+            Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "by"))
         }
     }
 }
 
 /// Comes back once every answer knows of the write that a receipt names.
-async fn wait_for(context: &Context, receipt: Option<&str>) -> Result<(), Problem> {
+async fn wait_for_receipt(context: &HttpRequestContext, receipt: Option<&str>) -> Result<(), HttpProblem> {
     let Some(text) = receipt else { return Ok(()) };
-    let bad = |why: &str| bad_param("after", text, why);
-    let receipt: Receipt = text.parse().map_err(|error: BadReceipt| bad(&error.to_string()))?;
+    let bad = |expected: &str| bad_param("after", text, expected);
+    let receipt: Receipt = text.parse().map_err(|error: InvalidReceipt| bad(&error.to_string()))?;
     loop {
         let state = match usize::from(receipt.shard.0) < context.app.shard_count().await {
             true => {
-                let state = context.app.backend.receipt(receipt, context.left());
-                context.finish(state, Ask::Read).await?
+                let state = context.app.backend.receipt(receipt, context.remaining());
+                context.finish(state, AccessKind::Read).await?
             }
             false => ReceiptState::Absent,
         };
@@ -250,11 +252,11 @@ async fn wait_for(context: &Context, receipt: Option<&str>) -> Result<(), Proble
             ReceiptState::Absent => {
                 return Err(bad("the receipt of a write that this cluster has; it has none by this"))
             }
-            ReceiptState::Unknown if context.left() <= RECEIPT_PAUSE => {
+            ReceiptState::Unknown if context.remaining() <= RECEIPT_POLL_INTERVAL => {
                 let detail = format!("the write {text} is not applied yet; ask again, or without `after`");
-                return Err(Problem::new(Kind::Unavailable, detail));
+                return Err(HttpProblem::new(ProblemKind::Unavailable, detail));
             }
-            ReceiptState::Unknown => tokio::time::sleep(RECEIPT_PAUSE).await,
+            ReceiptState::Unknown => tokio::time::sleep(RECEIPT_POLL_INTERVAL).await,
         }
     }
 }
@@ -263,10 +265,14 @@ async fn wait_for(context: &Context, receipt: Option<&str>) -> Result<(), Proble
 ///
 /// # Errors
 /// As a list; 409 for what nodes of 0.1 cannot tell.
-pub(super) async fn count(context: &Context, filter: Option<Expr>, by: Vec<Name>) -> Result<DeviceCount, Problem> {
-    if by.len() > COUNTED_BY_MAX {
-        let detail = format!("by: devices are counted by up to {COUNTED_BY_MAX} names at once");
-        return Err(Problem::new(Kind::BadParameter, detail).with("parameter", "by"));
+pub(super) async fn count(
+    context: &HttpRequestContext,
+    filter: Option<Expr>,
+    by: Vec<FieldPath>,
+) -> Result<DeviceCount, HttpProblem> {
+    if by.len() > GROUP_BY_MAX {
+        let detail = format!("by: devices are counted by up to {GROUP_BY_MAX} names at once");
+        return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "by"));
     }
     super::devices::check_level(context, filter.as_ref().map(Expr::level))?;
     if context.app.backend.level() >= Level::EXPRESSIONS {
@@ -276,16 +282,18 @@ pub(super) async fn count(context: &Context, filter: Option<Expr>, by: Vec<Name>
             filter,
             by,
         };
-        let tally = context.app.backend.count_devices(query, context.left());
-        return context.finish(tally, Ask::Read).await;
+        let tally = context.app.backend.count_devices(query, context.remaining());
+        return context.finish(tally, AccessKind::Read).await;
     }
     let (mut tally, mut after) = (DeviceCount::default(), None);
     loop {
-        let page = devices::found(context, filter.as_ref(), after, LIMIT_MAX).await?;
+        let page = devices::find_page(context, filter.as_ref(), after, LIMIT_MAX).await?;
         for view in &page.devices {
             let mut facts = DeviceFacts::new(view);
-            let mut read = |_| Err(devices::must_upgrade());
-            let labels = by.iter().map(|name| facts.ask(&mut read, |facts| name.label(facts)));
+            let mut read = |_| Err(devices::upgrade_required());
+            let labels = by
+                .iter()
+                .map(|name| facts.evaluate_lazily(&mut read, |facts| name.label(facts)));
             tally.add(labels.collect::<Result<_, _>>()?, 1);
         }
         match page.next {
@@ -295,26 +303,26 @@ pub(super) async fn count(context: &Context, filter: Option<Expr>, by: Vec<Name>
     }
 }
 
-impl Count {
-    fn new(by: &[Name], tally: DeviceCount) -> Self {
-        let told: u64 = tally.groups.values().sum();
+impl DeviceCountView {
+    fn new(by: &[FieldPath], tally: DeviceCount) -> Self {
+        let grouped: u64 = tally.groups.values().sum();
         let group = |(labels, count): (Vec<String>, u64)| {
             let values = by.iter().zip(labels);
             let values =
                 values.filter_map(|(name, label)| Some((name.to_string(), RawValue::from_string(label).ok()?)));
-            Group {
+            DeviceCountGroup {
                 values: values.collect(),
                 count,
             }
         };
-        let mut groups: Vec<Group> = tally.groups.into_iter().map(group).collect();
+        let mut groups: Vec<DeviceCountGroup> = tally.groups.into_iter().map(group).collect();
         // Those of one size stay in the order of their values.
         groups.sort_by_key(|group| std::cmp::Reverse(group.count));
         let is_grouped = !by.is_empty();
         Self {
             count: tally.total,
             groups: is_grouped.then_some(groups),
-            others: is_grouped.then_some(tally.total - told),
+            others: is_grouped.then_some(tally.total - grouped),
             as_of: tally.as_of,
         }
     }

@@ -1,18 +1,18 @@
 //! The messages of a device that were permanently rejected over MQTT or AMQP.
 
 use actix_web::{web, HttpResponse};
-use actors::device::{Answer, Command, RejectedMessage, RejectionCommand, Rejections};
+use actors::device::{Command, CommandResponse, RejectedMessage, RejectionCommand, RejectionLog};
 use actors::level::Level;
 use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::Serialize;
 use serde_json::json;
 use utoipa::ToSchema;
 
-use super::context::{odd_answer, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::context::{unexpected_reply, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 #[derive(Serialize, ToSchema)]
 pub struct RejectedMessageList {
@@ -47,7 +47,7 @@ impl RejectedMessageItem {
     fn new(number: u64, (at, message): (Timestamp, RejectedMessage)) -> Self {
         Self {
             number,
-            at: stamp::text(at),
+            at: rfc3339::text(at),
             topic: message.topic,
             reason: message.reason,
             detail: message.detail,
@@ -62,8 +62,8 @@ impl RejectedMessageItem {
 #[utoipa::path(get, path = "/api/v1/devices/{id}/rejected", tag = "messages", operation_id = "listRejectedMessages",
     params(("id" = String, Path, description = "Device id")),
     responses((status = 200, description = "The last 32 messages of the device that were permanently rejected", body = RejectedMessageList)))]
-pub async fn list(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let Rejections { total, recent, .. } = call(&context, &id, RejectionCommand::Read, Ask::Read).await?;
+pub async fn list(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let RejectionLog { total, recent, .. } = call(&context, &id, RejectionCommand::Read, AccessKind::Read).await?;
     let numbers = total.saturating_sub(recent.len() as u64) + 1..;
     let items = numbers.zip(recent);
     let items = items.map(|(number, record)| RejectedMessageItem::new(number, record));
@@ -76,20 +76,29 @@ pub async fn list(context: Context, id: web::Path<String>) -> Result<HttpRespons
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/rejected", tag = "messages", operation_id = "clearRejectedMessages",
     params(("id" = String, Path, description = "Device id")),
     responses((status = 200, description = "The list is empty: {\"cleared\": 3}", body = Value)))]
-pub async fn clear(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let before = call(&context, &id, RejectionCommand::Clear, Ask::Write).await?;
+pub async fn clear(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let before = call(&context, &id, RejectionCommand::Clear, AccessKind::Write).await?;
     Ok(HttpResponse::Ok().json(json!({ "cleared": before.recent.len() })))
 }
 
-async fn call(context: &Context, id: &str, command: RejectionCommand, ask: Ask) -> Result<Rejections, Problem> {
+async fn call(
+    context: &HttpRequestContext,
+    id: &str,
+    command: RejectionCommand,
+    access: AccessKind,
+) -> Result<RejectionLog, HttpProblem> {
     let device = context.device(id)?;
     if context.app.backend.level() < Level::REJECTIONS {
         let detail = "rejected messages are not recorded at this feature level: upgrade all nodes, then run `holdfast \
                       cluster upgrade --finish`";
-        return Err(Problem::new(Kind::ClusterConflict, detail));
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
-    match context.call(&device, Command::Rejections(command), ask).await?.answer {
-        Answer::Rejections(list) => Ok(*list),
-        other => Err(odd_answer(&other)),
+    match context
+        .call(&device, Command::Rejections(command), access)
+        .await?
+        .answer
+    {
+        CommandResponse::Rejections(list) => Ok(*list),
+        other => Err(unexpected_reply(&other)),
     }
 }

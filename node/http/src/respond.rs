@@ -3,7 +3,7 @@
 use actix_web::HttpResponseBuilder;
 use actors::wire::receipt::Receipt;
 
-use super::problem::{Kind, Problem};
+use super::problem::{HttpProblem, ProblemKind};
 
 pub const RECEIPT_HEADER: &str = "X-Holdfast-Receipt";
 /// Most items of one page.
@@ -18,7 +18,7 @@ pub fn receipt(response: &mut HttpResponseBuilder, receipt: Option<Receipt>) {
 
 /// # Errors
 /// 400 when it is not a number of 1..=1000.
-pub fn limit(text: Option<&str>, default: u32) -> Result<u32, Problem> {
+pub fn limit(text: Option<&str>, default: u32) -> Result<u32, HttpProblem> {
     match text {
         None => Ok(default),
         Some(text) => match text.parse() {
@@ -30,14 +30,14 @@ pub fn limit(text: Option<&str>, default: u32) -> Result<u32, Problem> {
 
 /// # Errors
 /// 400 when it is not a whole number.
-pub fn number(name: &str, text: Option<&str>) -> Result<Option<u64>, Problem> {
+pub fn number(name: &str, text: Option<&str>) -> Result<Option<u64>, HttpProblem> {
     text.map(|text| text.parse().map_err(|_| bad_param(name, text, "a whole number")))
         .transpose()
 }
 
-pub fn bad_param(name: &str, given: &str, expected: &str) -> Problem {
-    Problem::new(
-        Kind::BadParameter,
+pub fn bad_param(name: &str, given: &str, expected: &str) -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::BadParameter,
         format!("{name}={given} is not allowed: give {expected}"),
     )
     .with("parameter", name)

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use actix_web::HttpResponse;
 use actors::restore::RestoreState;
-use cluster::admin::{AdminAsk, DeniedKind};
+use cluster::admin::{AdminRejectionKind, AnyAdminRequest};
 use node_base::clock::now;
-use node_base::health::Worry;
-use node_base::stamp;
+use node_base::health::HealthIssue;
+use node_base::rfc3339;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::context::{App, Context};
+use super::context::{HttpAppState, HttpRequestContext};
 use super::membership;
-use super::problem::{Ask, Kind, Problem};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 /// Between two attempts to resume while this node's catalog is behind.
 const RETRY: Duration = Duration::from_millis(50);
@@ -36,9 +36,9 @@ pub struct RestoreView {
     /// Firmware images that no connected node has. Backups contain none.
     pub missing_artifacts: Vec<MissingArtifact>,
     /// What an operator has to do, as in `GET /api/v1/cluster`.
-    pub health_issues: Vec<Worry>,
+    pub health_issues: Vec<HealthIssue>,
     /// The former name of `health_issues`, with the same content.
-    pub worries: Vec<Worry>,
+    pub worries: Vec<HealthIssue>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -57,14 +57,14 @@ pub struct ResumeView {
 
 #[utoipa::path(get, path = "/api/v1/backups/restore", tag = "backups", operation_id = "getRestore",
     responses((status = 200, description = "Whether the cluster was restored, is paused, and lacks firmware images", body = RestoreView)))]
-pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let state = context.app.backend.definitions().restore();
     let health_issues = warnings(&context.app);
     Ok(HttpResponse::Ok().json(RestoreView {
         paused: state.is_paused(),
-        restored_to: state.restored_to.map(stamp::text),
-        started_at: state.started_at.map(stamp::text),
-        resumed_at: state.resumed_at.map(stamp::text),
+        restored_to: state.restored_to.map(rfc3339::text),
+        started_at: state.started_at.map(rfc3339::text),
+        resumed_at: state.resumed_at.map(rfc3339::text),
         missing_artifacts: missing_artifacts(&context.app),
         worries: health_issues.clone(),
         health_issues,
@@ -73,50 +73,50 @@ pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
 
 #[utoipa::path(post, path = "/api/v1/backups/resume", tag = "backups", operation_id = "resumeAfterRestore",
     responses((status = 200, description = "Jobs, routes, notifications and the actions of rules run, in all tenants", body = ResumeView)))]
-pub async fn resume(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn resume(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let backend = &context.app.backend;
-    let answer = |was_paused, state: RestoreState| {
-        let resumed_at = state.resumed_at.map(stamp::text);
+    let respond = |was_paused, state: RestoreState| {
+        let resumed_at = state.resumed_at.map(rfc3339::text);
         Ok(HttpResponse::Ok().json(ResumeView { was_paused, resumed_at }))
     };
     loop {
         let definitions = backend.definitions();
         let mut state = definitions.restore();
         if !state.is_paused() {
-            return answer(false, state);
+            return respond(false, state);
         }
         // The audit record of the restore comes first.
         if state.started_at.is_some() {
             state.resumed_at = Some(now());
-            let update = AdminAsk::ChangeDefinition(Box::new(definitions.restore_update(state)));
-            let call = backend.admin(Some(context.by()), update, context.left());
-            match context.finish(call, Ask::Write).await? {
-                Ok(_) => return answer(true, state),
-                Err(denied) if denied.kind == DeniedKind::Stale => {}
-                Err(denied) => return Err(membership::problem(denied, Kind::NotFound)),
+            let update = AnyAdminRequest::ChangeDefinition(Box::new(definitions.restore_update(state)));
+            let call = backend.admin(Some(context.actor()), update, context.remaining());
+            match context.finish(call, AccessKind::Write).await? {
+                Ok(_) => return respond(true, state),
+                Err(denied) if denied.kind == AdminRejectionKind::Stale => {}
+                Err(denied) => return Err(membership::problem(denied, ProblemKind::NotFound)),
             }
         }
-        if context.left() <= RETRY {
+        if context.remaining() <= RETRY {
             let detail = "the restored cluster has not finished starting, and is still paused; try again";
-            return Err(Problem::new(Kind::NotReady, detail));
+            return Err(HttpProblem::new(ProblemKind::NotReady, detail));
         }
         tokio::time::sleep(RETRY).await;
     }
 }
 
 /// The pause, and images that must be uploaded again.
-pub(super) fn warnings(app: &App) -> Vec<Worry> {
+pub(super) fn warnings(app: &HttpAppState) -> Vec<HealthIssue> {
     let state = app.backend.definitions().restore();
     let mut warnings = Vec::new();
     if let Some(point) = state.restored_to.filter(|_| state.is_paused()) {
-        warnings.push(Worry {
+        warnings.push(HealthIssue {
             serious: false,
             what: format!(
                 "jobs, routes, notifications and the actions of rules are paused after the restore to {}",
-                stamp::text(point)
+                rfc3339::text(point)
             ),
             advice: "stop the jobs that must not run again, then run `holdfast backup resume`".to_owned(),
-            since: state.started_at.map(stamp::text),
+            since: state.started_at.map(rfc3339::text),
         });
     }
     let missing = missing_artifacts(app);
@@ -126,7 +126,7 @@ pub(super) fn warnings(app: &App) -> Vec<Worry> {
             .map(|image| format!("{:?} of {}", image.name, image.tenant))
             .collect();
         names.extend((missing.len() > NAMED_MAX).then(|| format!("{} more", missing.len() - NAMED_MAX)));
-        warnings.push(Worry {
+        warnings.push(HealthIssue {
             serious: false,
             what: format!(
                 "firmware images are missing on all connected nodes: {}",
@@ -141,15 +141,15 @@ pub(super) fn warnings(app: &App) -> Vec<Worry> {
     warnings
 }
 
-fn missing_artifacts(app: &App) -> Vec<MissingArtifact> {
-    let Some(handout) = &app.config.images else {
+fn missing_artifacts(app: &HttpAppState) -> Vec<MissingArtifact> {
+    let Some(image_server) = &app.config.images else {
         return Vec::new();
     };
-    let (images, tenants) = (handout.images(), app.backend.tenants().borrow().clone());
+    let (images, tenants) = (image_server.images(), app.backend.tenants().borrow().clone());
     let missing = images
         .by_id
         .iter()
-        .filter(|((_, id), _)| handout.store().is_unavailable(*id));
+        .filter(|((_, id), _)| image_server.store().is_unavailable(*id));
     missing
         .map(|((tenant, id), image)| MissingArtifact {
             tenant: tenants

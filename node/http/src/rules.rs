@@ -2,26 +2,26 @@
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
-use actors::rules::{Action, Notice, Rule, Table, Way};
+use actors::rules::{LookupTable, NotificationAction, NotificationTarget, Rule, RuleAction};
 use actors::time::Timestamp;
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
-use cluster::requests::alarms::{AwaitRules, WatchOf};
+use cluster::requests::alarms::{AwaitRules, GetRuleStatus};
 use node_base::access::permission::Permission;
 use node_base::clock::now;
-use node_base::jobs::{self, Mistake};
-use node_base::letter;
-use node_base::route::{is_name, NAME_CHARS_MAX};
-use node_base::stamp;
+use node_base::email_template;
+use node_base::jobs::{self, InvalidJob};
+use node_base::rfc3339;
+use node_base::route::{is_valid_name, NAME_CHARS_MAX};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON};
-use super::context::Context;
+use super::body::{HttpRequestBody, JSON};
+use super::context::HttpRequestContext;
 use super::destinations;
-use super::etag::{self, IfMatch};
+use super::etag::{self, IfMatchHeader};
 use super::membership::admin;
-use super::problem::{Kind, Problem};
+use super::problem::{HttpProblem, ProblemKind};
 use super::unevaluated::{self, UnevaluatedView};
 
 /// As it was put, and who did it.
@@ -82,7 +82,7 @@ pub struct TableList {
 fn rule_view(name: &str, definition: &Definition) -> RuleView {
     RuleView {
         name: name.to_owned(),
-        updated_at: stamp::text(definition.changed),
+        updated_at: rfc3339::text(definition.changed),
         by: definition.changed_by.clone(),
         rule: serde_json::from_str(&definition.text).unwrap_or_default(),
         watch: None,
@@ -90,20 +90,20 @@ fn rule_view(name: &str, definition: &Definition) -> RuleView {
     }
 }
 
-async fn watch(context: &Context, rule: &str) -> RuleWatchView {
+async fn watch(context: &HttpRequestContext, rule: &str) -> RuleWatchView {
     let (mut all, mut undecided) = (RuleWatchView::default(), Some(0));
-    let asks = context.app.backend.leaders().into_iter().map(|node| async move {
+    let requests = context.app.backend.leaders().into_iter().map(|node| async move {
         let (tenant, rule) = (context.tenant, rule.to_owned());
-        Some((node, context.ask(node, WatchOf { tenant, rule }).await.ok()?))
+        Some((node, context.ask(node, GetRuleStatus { tenant, rule }).await.ok()?))
     });
-    for (node, watch) in futures::future::join_all(asks).await.into_iter().flatten() {
+    for (node, watch) in futures::future::join_all(requests).await.into_iter().flatten() {
         all.open_alarms += watch.alarms;
         all.late_messages += watch.late;
         all.early_messages += watch.early;
-        all.set_aside_on.extend(watch.is_aside.then_some(node));
+        all.set_aside_on.extend(watch.is_quarantined.then_some(node));
         undecided = undecided.zip(watch.undecided).map(|(all, more)| all + more);
     }
-    all.unevaluated = unevaluated::of_rule(context, rule, all.late_messages).await;
+    all.unevaluated = unevaluated::for_rule(context, rule, all.late_messages).await;
     all.worry = undecided.filter(|count| *count > 0).map(|count| {
         format!(
             "raise was neither true nor false of all {count} messages so far: a name may be misspelt, a table \
@@ -116,26 +116,26 @@ async fn watch(context: &Context, rule: &str) -> RuleWatchView {
 fn table_view(name: &str, definition: &Definition) -> TableView {
     TableView {
         name: name.to_owned(),
-        updated_at: stamp::text(definition.changed),
+        updated_at: rfc3339::text(definition.changed),
         by: definition.changed_by.clone(),
         bytes: definition.text.len(),
     }
 }
 
 /// A rule as it was written, or as it was told.
-pub fn given(body: &Body) -> Result<String, Problem> {
-    let mut given: Map<String, Value> = body.exact_object(&[JSON])?;
-    for told in ["name", "updated_at", "by", "watch", "warnings"] {
-        given.remove(told);
+pub fn rule_json(body: &HttpRequestBody) -> Result<String, HttpProblem> {
+    let mut fields: Map<String, Value> = body.exact_object(&[JSON])?;
+    for read_only in ["name", "updated_at", "by", "watch", "warnings"] {
+        fields.remove(read_only);
     }
-    Ok(Value::Object(given).to_string())
+    Ok(Value::Object(fields).to_string())
 }
 
 #[utoipa::path(get, path = "/api/v1/rules", tag = "alarms", operation_id = "listRules",
     responses((status = 200, description = "All rules of the tenant", body = RuleList)))]
-pub async fn list(context: Context) -> HttpResponse {
+pub async fn list(context: HttpRequestContext) -> HttpResponse {
     let definitions = context.app.backend.definitions();
-    let all = definitions.of(context.tenant, DefinitionKind::Rule);
+    let all = definitions.for_tenant(context.tenant, DefinitionKind::Rule);
     let items = all.map(|(name, definition)| rule_view(name, definition)).collect();
     HttpResponse::Ok().json(RuleList { items })
 }
@@ -144,11 +144,11 @@ pub async fn list(context: Context) -> HttpResponse {
     params(("name" = String, Path, description = "Rule")),
     responses((status = 200, description = "The rule", body = RuleView),
         (status = 404, description = "The tenant has no such rule")))]
-pub async fn get(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let at = (context.tenant, DefinitionKind::Rule, name.into_inner());
     let definitions = context.app.backend.definitions();
-    let definition = definitions.get(&at).ok_or_else(|| missing(&at))?;
-    context.page_room().await?;
+    let definition = definitions.get(&at).ok_or_else(|| not_found(&at))?;
+    context.reserve_page().await?;
     let tag = (ETAG, etag::text(definition.revision));
     Ok(HttpResponse::Ok().insert_header(tag).json(RuleView {
         watch: Some(watch(&context, &at.2).await),
@@ -163,8 +163,12 @@ pub async fn get(context: Context, name: web::Path<String>) -> Result<HttpRespon
     responses((status = 200, description = "The rule applies from now on, also to open alarms. Putting an identical rule changes nothing", body = RuleView),
         (status = 409, description = "There are as many rules as there may be"),
         (status = 412, description = "The rule exists already, or has changed since it was read")))]
-pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let text = given(&body)?;
+pub async fn put(
+    context: HttpRequestContext,
+    name: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let text = rule_json(&body)?;
     let name = name.into_inner();
     check(&context, &name, &text)?;
     let warnings = read(&name, &text)?.map(|rule| missing_tables(&context, &rule));
@@ -178,7 +182,7 @@ pub async fn put(context: Context, name: web::Path<String>, body: Body) -> Resul
 }
 
 /// One warning for each table that the rule names and the tenant lacks. The table may be put later.
-fn missing_tables(context: &Context, rule: &Rule) -> Vec<String> {
+fn missing_tables(context: &HttpRequestContext, rule: &Rule) -> Vec<String> {
     let definitions = context.app.backend.definitions();
     let is_missing = |table: &String| {
         let key = (context.tenant, DefinitionKind::Table, table.clone());
@@ -191,17 +195,17 @@ fn missing_tables(context: &Context, rule: &Rule) -> Vec<String> {
 }
 
 /// The revision that a conditional request expects of a rule; 0: the rule must not exist.
-fn expected_revision(context: &Context, name: &str) -> Result<Option<u64>, Problem> {
+fn expected_revision(context: &HttpRequestContext, name: &str) -> Result<Option<u64>, HttpProblem> {
     if etag::must_be_absent(context.headers())? {
         return Ok(Some(0));
     }
     match etag::if_match(context.headers())? {
-        IfMatch::Unasked => Ok(None),
-        IfMatch::Version(revision) => Ok(Some(revision)),
-        IfMatch::Any => {
+        IfMatchHeader::Absent => Ok(None),
+        IfMatchHeader::Version(revision) => Ok(Some(revision)),
+        IfMatchHeader::Any => {
             let definitions = context.app.backend.definitions();
             let known = definitions.get(&(context.tenant, DefinitionKind::Rule, name.to_owned()));
-            let absent = || Problem::new(Kind::PreconditionFailed, format!("there is no rule {name:?}"));
+            let absent = || HttpProblem::new(ProblemKind::PreconditionFailed, format!("there is no rule {name:?}"));
             known.map(|known| Some(known.revision)).ok_or_else(absent)
         }
     }
@@ -211,15 +215,15 @@ fn expected_revision(context: &Context, name: &str) -> Result<Option<u64>, Probl
     params(("name" = String, Path, description = "Rule")),
     responses((status = 204, description = "Its alarms end, and whoever heard of them hears of that"),
         (status = 404, description = "The tenant has no such rule")))]
-pub async fn delete(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     remove(&context, (context.tenant, DefinitionKind::Rule, name.into_inner())).await
 }
 
 #[utoipa::path(get, path = "/api/v1/tables", tag = "alarms", operation_id = "listTables",
     responses((status = 200, description = "All tables of the tenant", body = TableList)))]
-pub async fn list_tables(context: Context) -> HttpResponse {
+pub async fn list_tables(context: HttpRequestContext) -> HttpResponse {
     let definitions = context.app.backend.definitions();
-    let all = definitions.of(context.tenant, DefinitionKind::Table);
+    let all = definitions.for_tenant(context.tenant, DefinitionKind::Table);
     let items = all.map(|(name, definition)| table_view(name, definition)).collect();
     HttpResponse::Ok().json(TableList { items })
 }
@@ -228,10 +232,10 @@ pub async fn list_tables(context: Context) -> HttpResponse {
     params(("name" = String, Path, description = "Table")),
     responses((status = 200, description = "Its rows as JSON", body = Value),
         (status = 404, description = "The tenant has no such table")))]
-pub async fn get_table(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get_table(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let at = (context.tenant, DefinitionKind::Table, name.into_inner());
     let definitions = context.app.backend.definitions();
-    let definition = definitions.get(&at).ok_or_else(|| missing(&at))?;
+    let definition = definitions.get(&at).ok_or_else(|| not_found(&at))?;
     Ok(HttpResponse::Ok().content_type(JSON).body(definition.text.clone()))
 }
 
@@ -240,21 +244,21 @@ pub async fn get_table(context: Context, name: web::Path<String>) -> Result<Http
     responses((status = 200, description = "Rules look values up in it from now on", body = TableView),
         (status = 409, description = "There are as many tables as there may be")))]
 pub async fn put_table(
-    context: Context,
+    context: HttpRequestContext,
     name: web::Path<String>,
     payload: web::Payload,
-) -> Result<HttpResponse, Problem> {
+) -> Result<HttpResponse, HttpProblem> {
     let body = super::large_body::table(&context, payload).await?;
     let checked = web::block(move || {
         let text = body.json::<Value>(&[JSON])?.to_string();
-        let table = Table::check_bytes(text.len()).and_then(|()| Table::read(&text).map(drop));
+        let table = LookupTable::check_bytes(text.len()).and_then(|()| LookupTable::parse(&text).map(drop));
         table
             .map(|()| text)
-            .map_err(|reason| Problem::new(Kind::InvalidBody, reason))
+            .map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, reason))
     });
     let text = checked
         .await
-        .map_err(|error| Problem::new(Kind::Internal, error.to_string()))??;
+        .map_err(|error| HttpProblem::new(ProblemKind::Internal, error.to_string()))??;
     let name = name.into_inner();
     check_name(&name)?;
     let definition = define(&context, (DefinitionKind::Table, name.clone()), text, None).await?;
@@ -265,33 +269,36 @@ pub async fn put_table(
     params(("name" = String, Path, description = "Table")),
     responses((status = 204, description = "Rules find nothing there any more"),
         (status = 404, description = "The tenant has no such table")))]
-pub async fn delete_table(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn delete_table(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     remove(&context, (context.tenant, DefinitionKind::Table, name.into_inner())).await
 }
 
-fn missing((_, kind, name): &DefinitionKey) -> Problem {
+fn not_found((_, kind, name): &DefinitionKey) -> HttpProblem {
     let (kind, known) = (kind.name(), format!("`holdfast {} list` shows them", kind.name()));
-    Problem::new(Kind::RuleNotFound, format!("there is no {kind} {name:?}; {known}"))
+    HttpProblem::new(
+        ProblemKind::RuleNotFound,
+        format!("there is no {kind} {name:?}; {known}"),
+    )
 }
 
-fn check_name(name: &str) -> Result<(), Problem> {
-    match is_name(name) {
+fn check_name(name: &str) -> Result<(), HttpProblem> {
+    match is_valid_name(name) {
         true => Ok(()),
         false => {
             let detail = format!("a name has 1 to {NAME_CHARS_MAX} letters, digits and -._");
-            Err(Problem::new(Kind::InvalidBody, detail))
+            Err(HttpProblem::new(ProblemKind::InvalidBody, detail))
         }
     }
 }
 
 /// `None`: it is off.
-pub fn read(name: &str, text: &str) -> Result<Option<Rule>, Problem> {
+pub fn read(name: &str, text: &str) -> Result<Option<Rule>, HttpProblem> {
     check_name(name)?;
-    Rule::read(name, 0, text).map_err(|reason| Problem::new(Kind::InvalidBody, reason))
+    Rule::compile(name, 0, text).map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, reason))
 }
 
 /// A mistake is found here, and whoever asks must be allowed to do by hand what the rule does.
-fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
+fn check(context: &HttpRequestContext, name: &str, text: &str) -> Result<(), HttpProblem> {
     let Some(rule) = read(name, text)? else { return Ok(()) };
     super::devices::check_level(context, Some(rule.expression_level()))?;
     // A node of an earlier version cannot read such a rule, and would ignore it.
@@ -299,7 +306,7 @@ fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
     if has_time_field && context.app.backend.level() < actors::level::Level::TIME_FIELDS {
         let detail = "time cannot name a field at this feature level: upgrade all nodes, then run `holdfast cluster \
                       upgrade --finish`";
-        return Err(Problem::new(Kind::ClusterConflict, detail));
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     let tenants = context.app.backend.tenants().borrow().clone();
     let tenant = tenants.get(context.tenant).map_or("", |tenant| &tenant.name);
@@ -309,29 +316,35 @@ fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
     }
     for action in rule.then.iter().chain(&rule.after) {
         let needed = match action {
-            Action::Do(command) => Some(match &**command {
+            RuleAction::Execute(command) => Some(match &**command {
                 actors::device::Command::EnqueueMessage { .. } => Permission::MessagesWrite,
                 actors::device::Command::PatchDevice { .. } => Permission::DevicesWrite,
                 _ => Permission::TwinsWrite,
             }),
-            Action::Notice(notice) => {
-                check_words(notice)?;
-                let opens = notice.quiet.as_ref().map_or(Ok(()), |quiet| quiet.check_opens(now()));
-                opens.map_err(|reason| Problem::new(Kind::InvalidBody, format!("then: quiet: {reason}")))?;
-                match notice.way.destination() {
-                    None => Some(match &notice.way {
-                        Way::Job(text) => check_job(context, name, text)?,
+            RuleAction::Notify(notification) => {
+                check_templates(notification)?;
+                let opens = notification
+                    .quiet
+                    .as_ref()
+                    .map_or(Ok(()), |quiet| quiet.check_opens(now()));
+                opens.map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, format!("then: quiet: {reason}")))?;
+                match notification.target.destination() {
+                    None => Some(match &notification.target {
+                        NotificationTarget::Job(text) => check_job(context, name, text)?,
                         _ => Permission::MethodsInvoke,
                     }),
-                    Some((kind, wanted)) => {
+                    Some((kind, requested)) => {
                         let own = known
                             .iter()
-                            .filter(|(_, it)| it.is_for(tenant) && it.place.kind() == kind);
+                            .filter(|(_, it)| it.allows_tenant(tenant) && it.target.kind() == kind);
                         let own: Vec<&str> = own.map(|(name, _)| name.as_str()).collect();
-                        if !own.contains(&wanted) {
-                            return Err(Problem::new(Kind::InvalidBody, no_destination(kind, wanted, &own)));
+                        if !own.contains(&requested) {
+                            return Err(HttpProblem::new(
+                                ProblemKind::InvalidBody,
+                                no_destination(kind, requested, &own),
+                            ));
                         }
-                        destinations::check_webhook_action(context, notice, &known[wanted])?;
+                        destinations::check_webhook_action(context, notification, &known[requested])?;
                         None
                     }
                 }
@@ -339,49 +352,51 @@ fn check(context: &Context, name: &str, text: &str) -> Result<(), Problem> {
         };
         if let Some(needed) = needed.filter(|needed| !context.principal.permissions.has(*needed)) {
             let detail = format!("the token lacks {}, which this rule needs", needed.name());
-            return Err(Problem::new(Kind::Forbidden, detail));
+            return Err(HttpProblem::new(ProblemKind::Forbidden, detail));
         }
     }
     Ok(())
 }
 
 /// What it takes to run this job by hand.
-fn check_job(context: &Context, rule: &str, text: &str) -> Result<Permission, Problem> {
+fn check_job(context: &HttpRequestContext, rule: &str, text: &str) -> Result<Permission, HttpProblem> {
     let link = |id, until| match &context.app.config.images {
-        Some(images) => images.unasked_link((context.tenant, id), until),
-        None => Err(Mistake::Image("this node knows no images; ask another one".to_owned())),
+        Some(images) => images.link_from_config((context.tenant, id), until),
+        None => Err(InvalidJob::Image(
+            "this node knows no images; ask another one".to_owned(),
+        )),
     };
-    let job = jobs::of_rule((context.tenant, rule), text, now(), &link).map_err(|mistake| {
-        let mut problem = Problem::from(mistake);
+    let job = jobs::job_for_rule((context.tenant, rule), text, now(), &link).map_err(|error| {
+        let mut problem = HttpProblem::from(error);
         problem.detail.insert_str(0, "job: ");
         problem
     })?;
     super::devices::check_level(context, Some(job.expression_level()))?;
-    Ok(jobs::needs(&job.plan.work))
+    Ok(jobs::required_permission(&job.plan.work))
 }
 
-fn check_words(notice: &Notice) -> Result<(), Problem> {
-    for (name, text) in [("subject", &notice.subject), ("text", &notice.text)] {
-        let checked = text.as_deref().map_or(Ok(()), letter::check);
-        checked.map_err(|reason| Problem::new(Kind::InvalidBody, format!("then: {name}: {reason}")))?;
+fn check_templates(notification: &NotificationAction) -> Result<(), HttpProblem> {
+    for (name, text) in [("subject", &notification.subject), ("text", &notification.text)] {
+        let checked = text.as_deref().map_or(Ok(()), email_template::check);
+        checked.map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, format!("then: {name}: {reason}")))?;
     }
     Ok(())
 }
 
-fn no_destination(kind: &str, wanted: &str, own: &[&str]) -> String {
-    let there = match own {
+fn no_destination(kind: &str, requested: &str, own: &[&str]) -> String {
+    let hint = match own {
         [] => "there is none; operators name them in each node's configuration, under [destinations.NAME]".to_owned(),
         own => format!("there are {}", own.join(", ")),
     };
-    format!("then: the tenant has no destination {wanted:?} for {kind}: {there}")
+    format!("then: the tenant has no destination {requested:?} for {kind}: {hint}")
 }
 
 async fn define(
-    context: &Context,
+    context: &HttpRequestContext,
     (kind, name): (DefinitionKind, String),
     text: String,
     if_revision: Option<u64>,
-) -> Result<Definition, Problem> {
+) -> Result<Definition, HttpProblem> {
     let at = (context.tenant, kind, name);
     let change = DefinitionChange::Put {
         at: at.clone(),
@@ -393,16 +408,16 @@ async fn define(
     let definition = admin(context, Box::new(change)).await?.definition;
     // A message that is sent after the answer is judged by it. A node that cannot be asked soon leads nothing.
     let backend = &context.app.backend;
-    let patience = AwaitRules::PATIENCE.min(context.left());
+    let timeout = AwaitRules::TIMEOUT.min(context.remaining());
     let nodes = backend.leaders().into_iter();
-    let known = nodes.map(|node| backend.ask(node, AwaitRules(definition.revision).into(), patience));
+    let known = nodes.map(|node| backend.ask(node, AwaitRules(definition.revision).into(), timeout));
     futures::future::join_all(known).await;
     Ok(definition)
 }
 
-async fn remove(context: &Context, at: DefinitionKey) -> Result<HttpResponse, Problem> {
+async fn remove(context: &HttpRequestContext, at: DefinitionKey) -> Result<HttpResponse, HttpProblem> {
     if context.app.backend.definitions().get(&at).is_none() {
-        return Err(missing(&at));
+        return Err(not_found(&at));
     }
     admin(context, Box::new(DefinitionChange::Remove { at })).await?;
     Ok(HttpResponse::NoContent().finish())

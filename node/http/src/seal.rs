@@ -6,36 +6,36 @@
 use std::fmt;
 use std::time::Duration;
 
-use actors::device::NoChance;
+use actors::device::RandomUnavailableError;
 use actors::time::Timestamp;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
 use cluster::catalog::token::hex;
-use cluster::config::Secret;
-use node_base::chance;
-use node_base::keys::derived;
+use cluster::config::ClusterSecret;
+use node_base::keys::derive_key;
+use node_base::random;
 use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, CHACHA20_POLY1305, NONCE_LEN};
 
 /// How long somebody stays signed in.
 pub const SESSION: Duration = Duration::from_secs(12 * 3_600);
-const MOMENT_BYTES: usize = 8;
+const EXPIRY_BYTES: usize = 8;
 
-pub struct Seal {
+pub struct SessionCookieCipher {
     key: LessSafeKey,
     cookie: String,
 }
 
-impl fmt::Debug for Seal {
+impl fmt::Debug for SessionCookieCipher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Seal(…)")
     }
 }
 
-impl Seal {
-    pub fn derived_from(secret: &Secret) -> Self {
-        let key = derived(secret, "holdfast: sessions of people, version 1");
+impl SessionCookieCipher {
+    pub fn derived_from(secret: &ClusterSecret) -> Self {
+        let key = derive_key(secret, "holdfast: sessions of people, version 1");
         // Browsers keep one cookie for all ports of a machine, where several clusters may run.
-        let name = derived(secret, "holdfast: names of cookies, version 1");
+        let name = derive_key(secret, "holdfast: names of cookies, version 1");
         let key = UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).expect("both have 32 bytes");
         Self {
             key: LessSafeKey::new(key),
@@ -50,9 +50,9 @@ impl Seal {
 
     /// # Errors
     /// The system gives no random bytes.
-    pub fn seal(&self, token: &str, until: Timestamp) -> Result<String, NoChance> {
+    pub fn seal(&self, token: &str, until: Timestamp) -> Result<String, RandomUnavailableError> {
         let mut nonce = [0; NONCE_LEN];
-        chance::fill(&mut nonce)?;
+        random::fill(&mut nonce)?;
         let mut sealed = until.0.to_be_bytes().to_vec();
         sealed.extend(token.as_bytes());
         let key = &self.key;
@@ -67,7 +67,7 @@ impl Seal {
         let (nonce, sealed) = bytes.split_at_mut_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let plain = self.key.open_in_place(nonce, Aad::empty(), sealed).ok()?;
-        let (until, token) = plain.split_at_checked(MOMENT_BYTES)?;
+        let (until, token) = plain.split_at_checked(EXPIRY_BYTES)?;
         let until = Timestamp(u64::from_be_bytes(until.try_into().ok()?));
         let token = String::from_utf8(token.to_vec()).ok()?;
         (now < until).then_some((token, until))
@@ -78,12 +78,12 @@ impl Seal {
 mod tests {
     use super::*;
 
-    fn seal(secret: &str) -> Seal {
-        Seal::derived_from(&Secret(secret.as_bytes().to_vec()))
+    fn seal(secret: &str) -> SessionCookieCipher {
+        SessionCookieCipher::derived_from(&ClusterSecret(secret.as_bytes().to_vec()))
     }
 
     #[test]
-    fn each_node_of_a_cluster_reads_it_and_nobody_else() {
+    fn sealed_token_opens_only_in_its_cluster_until_expiry() {
         let until = Timestamp(1_000);
         let text = seal("one").seal("hft-a-token", until).unwrap();
         assert!(!text.contains("hft") && text != seal("one").seal("hft-a-token", until).unwrap());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use actors::device::{DeviceView, TwinView};
-use actors::expr::{BadExpr, DeviceFacts, Name, Root, Words};
+use actors::expr::{DeviceFacts, ExprDialect, ExprParseError, FieldPath, NameRoot};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::Value;
@@ -13,30 +13,30 @@ use serde_json::Value;
 const FIELDS_MAX: usize = 64;
 
 #[derive(Debug)]
-pub struct Selection(Vec<Name>);
+pub struct FieldSelection(Vec<FieldPath>);
 
 /// What is told of a device; numbers stay as they were written.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-pub enum Selected {
+pub enum SelectedFields {
     Value(Option<Box<RawValue>>),
-    Object(BTreeMap<String, Selected>),
+    Object(BTreeMap<String, SelectedFields>),
 }
 
-impl Selection {
+impl FieldSelection {
     /// The id is selected in any case: nobody knows what to do with the rest without it.
     ///
     /// # Errors
     /// Names the first place that is not understood.
-    pub fn parse(text: &str) -> Result<Self, BadExpr> {
-        let mut names = Name::parse_list(text, Words::Device)?;
-        names.push(Name {
-            root: Root::Id,
+    pub fn parse(text: &str) -> Result<Self, ExprParseError> {
+        let mut names = FieldPath::parse_list(text, ExprDialect::Device)?;
+        names.push(FieldPath {
+            root: NameRoot::Id,
             steps: Vec::new(),
         });
         match names.len() <= FIELDS_MAX {
             true => Ok(Self(names)),
-            false => Err(BadExpr {
+            false => Err(ExprParseError {
                 position: 1,
                 reason: format!("more than {} fields cannot be selected", FIELDS_MAX - 1),
             }),
@@ -48,23 +48,23 @@ impl Selection {
     }
 
     /// A field that the device does not have is null.
-    pub fn of(&self, view: &DeviceView, twin: Option<&TwinView>) -> Selected {
+    pub fn project(&self, view: &DeviceView, twin: Option<&TwinView>) -> SelectedFields {
         let mut selected = BTreeMap::new();
         for name in &self.0 {
             let value = value(name, view, twin);
             insert(&mut selected, name.root.text(), &name.steps, value);
         }
-        Selected::Object(selected)
+        SelectedFields::Object(selected)
     }
 }
 
-fn value(name: &Name, view: &DeviceView, twin: Option<&TwinView>) -> Option<Box<RawValue>> {
+fn value(name: &FieldPath, view: &DeviceView, twin: Option<&TwinView>) -> Option<Box<RawValue>> {
     let json = match (name.root, name.section()) {
-        (Root::Model, _) => Value::from(twin?.model.clone()).to_string(),
+        (NameRoot::Model, _) => Value::from(twin?.model.clone()).to_string(),
         (_, Some(section)) => return member(&twin?.sections[section as usize].json, &name.steps),
         (_, None) => {
-            let mut nothing = |_| Ok::<_, Infallible>(Value::Null);
-            let label = DeviceFacts::new(view).ask(&mut nothing, |facts| name.label(facts));
+            let mut no_twin = |_| Ok::<_, Infallible>(Value::Null);
+            let label = DeviceFacts::new(view).evaluate_lazily(&mut no_twin, |facts| name.label(facts));
             label.unwrap_or_default()
         }
     };
@@ -80,13 +80,13 @@ fn member(json: &str, steps: &[String]) -> Option<Box<RawValue>> {
 }
 
 /// What is selected as a whole holds its parts already.
-fn insert(into: &mut BTreeMap<String, Selected>, name: &str, below: &[String], value: Option<Box<RawValue>>) {
+fn insert(into: &mut BTreeMap<String, SelectedFields>, name: &str, below: &[String], value: Option<Box<RawValue>>) {
     let Some((next, rest)) = below.split_first() else {
-        into.insert(name.to_owned(), Selected::Value(value));
+        into.insert(name.to_owned(), SelectedFields::Value(value));
         return;
     };
     let slot = into.entry(name.to_owned());
-    if let Selected::Object(members) = slot.or_insert_with(|| Selected::Object(BTreeMap::new())) {
+    if let SelectedFields::Object(members) = slot.or_insert_with(|| SelectedFields::Object(BTreeMap::new())) {
         insert(members, next, rest, value);
     }
 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use actix_web::HttpResponse;
 use actors::event_time::TimeSource;
-use actors::expr::{Name, Root, Words};
+use actors::expr::{ExprDialect, FieldPath, NameRoot};
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use actors::wire::duration;
 use cluster::api::TelemetryQuery;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
 use node_base::clock::now;
-use node_base::series::{Fill, Plan, Point, POINTS_MAX};
-use node_base::stamp;
+use node_base::rfc3339;
+use node_base::series::{BucketPlan, GapFill, Point, POINTS_MAX};
 use serde::Serialize;
 use utoipa::{IntoParams, ToSchema};
 
 use self::builder::SeriesBuilder;
-use super::context::Context;
-use super::problem::{Ask, Kind, Problem};
+use super::context::HttpRequestContext;
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::bad_param;
 
 /// Devices of one question.
@@ -30,7 +30,7 @@ const VALUES_MAX: usize = 10;
 /// Messages that are looked through for one answer.
 const MESSAGES_MAX: u64 = 2_000_000;
 /// Devices that are read at a time.
-const AT_ONCE: usize = 4;
+const CONCURRENT_DEVICES: usize = 4;
 const PAGE_ROWS: u32 = 1_000;
 /// By event time, messages that were stored so long before `from` are read too: device clocks may be ahead.
 const CLOCK_AHEAD: Duration = Duration::from_secs(5 * 60);
@@ -105,11 +105,11 @@ pub struct SeriesParams {
     timeout_ms: Option<String>,
 }
 
-struct Question {
+struct SeriesQuery {
     devices: Vec<DeviceKey>,
-    values: Vec<Name>,
-    plan: Plan,
-    fill: Fill,
+    values: Vec<FieldPath>,
+    plan: BucketPlan,
+    fill: GapFill,
     stream: Option<String>,
     /// `None`: the time of storing.
     time: Option<TimeSource>,
@@ -120,19 +120,19 @@ struct Question {
 #[utoipa::path(get, path = "/api/v1/telemetry-series", tag = "telemetry", operation_id = "getTelemetrySeries",
     params(SeriesParams),
     responses((status = 200, description = "A series for each device and value", body = SeriesList)))]
-pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
-    let question = read(&context)?;
-    context.page_room().await?;
-    let Question { devices, plan, .. } = &question;
-    let left = std::cell::Cell::new(MESSAGES_MAX);
+pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let series_query = read(&context)?;
+    context.reserve_page().await?;
+    let SeriesQuery { devices, plan, .. } = &series_query;
+    let remaining = std::cell::Cell::new(MESSAGES_MAX);
     let series = futures::stream::iter(devices)
-        .map(|device| series_of(&context, device, &question, &left))
-        .buffered(AT_ONCE)
+        .map(|device| series_of(&context, device, &series_query, &remaining))
+        .buffered(CONCURRENT_DEVICES)
         .try_collect::<Vec<_>>()
         .await?;
     Ok(HttpResponse::Ok().json(SeriesList {
-        from: stamp::text(plan.from),
-        to: stamp::text(plan.to),
+        from: rfc3339::text(plan.from),
+        to: rfc3339::text(plan.to),
         step: duration::show(Duration::from_millis(plan.step_ms)),
         series: series.into_iter().flatten().collect(),
     }))
@@ -141,7 +141,7 @@ pub async fn get(context: Context) -> Result<HttpResponse, Problem> {
 impl From<&Point> for SeriesPoint {
     fn from(point: &Point) -> Self {
         Self {
-            at: stamp::text(point.at),
+            at: rfc3339::text(point.at),
             count: point.count(),
             avg: point.of.avg,
             min: point.of.min,
@@ -152,7 +152,7 @@ impl From<&Point> for SeriesPoint {
     }
 }
 
-fn read(context: &Context) -> Result<Question, Problem> {
+fn read(context: &HttpRequestContext) -> Result<SeriesQuery, HttpProblem> {
     let pairs = super::context::params::<Vec<(String, String)>>(&context.request)?;
     let (mut devices, mut values) = (Vec::new(), Vec::new());
     let (mut from, mut to, mut step, mut points, mut fill, mut stream) = (None, None, None, None, None, None);
@@ -179,33 +179,37 @@ fn read(context: &Context) -> Result<Question, Problem> {
             _ => {
                 let known = "device, value, from, to, step, points, fill, stream, time, late";
                 let detail = format!("there is no parameter {name:?}; there are {known}");
-                return Err(Problem::new(Kind::BadParameter, detail).with("parameter", name));
+                return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", name));
             }
         };
         if slot.replace(text).is_some() {
-            return Err(Problem::new(Kind::BadParameter, format!("{name} is there twice")).with("parameter", name));
+            return Err(
+                HttpProblem::new(ProblemKind::BadParameter, format!("{name} is there twice")).with("parameter", name),
+            );
         }
     }
     if devices.is_empty() || devices.len() > DEVICES_MAX {
         let detail = format!("name 1 to {DEVICES_MAX} devices, each as device=ID");
-        return Err(Problem::new(Kind::BadParameter, detail).with("parameter", "device"));
+        return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "device"));
     }
     if values.is_empty() {
         values.extend(names("body")?);
     }
     if values.len() > VALUES_MAX {
         let detail = format!("name at most {VALUES_MAX} values");
-        return Err(Problem::new(Kind::BadParameter, detail).with("parameter", "value"));
+        return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "value"));
     }
-    let fill = fill.map_or(Ok(Fill::default()), |text: String| {
-        Fill::named(&text).ok_or_else(|| bad_param("fill", &text, "none, previous or linear"))
+    let fill = fill.map_or(Ok(GapFill::default()), |text: String| {
+        GapFill::named(&text).ok_or_else(|| bad_param("fill", &text, "none, previous or linear"))
     })?;
     let plan = plan((from, to), (step, points))?;
-    let invalid = |name: &'static str, why: String| Problem::new(Kind::BadParameter, why).with("parameter", name);
+    let invalid = |name: &'static str, reason: String| {
+        HttpProblem::new(ProblemKind::BadParameter, reason).with("parameter", name)
+    };
     let time = time.map_or(Ok(None), |text: String| TimeSource::parse(&text));
-    let time = time.map_err(|why| invalid("time", why))?;
+    let time = time.map_err(|reason| invalid("time", reason))?;
     let late = late.map(|text: String| duration::parse(&text)).transpose();
-    let late = late.map_err(|why| invalid("late", why))?;
+    let late = late.map_err(|reason| invalid("late", reason))?;
     let stored = match (&time, late) {
         (None, None) => (plan.from, Some(plan.to)),
         (None, Some(_)) => return Err(invalid("late", "late needs time=device or a time field".to_owned())),
@@ -217,7 +221,7 @@ fn read(context: &Context) -> Result<Question, Problem> {
             )
         }
     };
-    Ok(Question {
+    Ok(SeriesQuery {
         devices,
         values,
         plan,
@@ -228,24 +232,30 @@ fn read(context: &Context) -> Result<Question, Problem> {
     })
 }
 
-fn names(text: &str) -> Result<Vec<Name>, Problem> {
+fn names(text: &str) -> Result<Vec<FieldPath>, HttpProblem> {
     let expected = "names of numbers in the message, such as body.t";
-    let names = Name::parse_list(text, Words::Event).map_err(|_| bad_param("value", text, expected))?;
-    let is_body = |name: &Name| name.root == Root::Event && name.steps.first().is_some_and(|step| step == "body");
+    let names = FieldPath::parse_list(text, ExprDialect::Event).map_err(|_| bad_param("value", text, expected))?;
+    let is_body =
+        |name: &FieldPath| name.root == NameRoot::Event && name.steps.first().is_some_and(|step| step == "body");
     match names.iter().all(is_body) {
         true => Ok(names),
         false => Err(bad_param("value", text, expected)),
     }
 }
 
-type Text = Option<String>;
+type OptionalParam = Option<String>;
 
-fn plan((from, to): (Text, Text), (step, points): (Text, Text)) -> Result<Plan, Problem> {
+fn plan(
+    (from, to): (OptionalParam, OptionalParam),
+    (step, points): (OptionalParam, OptionalParam),
+) -> Result<BucketPlan, HttpProblem> {
     let now = now();
-    let to = to.map_or(Ok(now), |text| moment("to", &text, now))?;
-    let from = from.map_or(Ok(before(to, PERIOD_DEFAULT)), |text| moment("from", &text, now))?;
+    let to = to.map_or(Ok(now), |text| parse_time("to", &text, now))?;
+    let from = from.map_or(Ok(before(to, PERIOD_DEFAULT)), |text| parse_time("from", &text, now))?;
     if from >= to {
-        return Err(Problem::new(Kind::BadParameter, "from does not lie before to").with("parameter", "from"));
+        return Err(
+            HttpProblem::new(ProblemKind::BadParameter, "from does not lie before to").with("parameter", "from"),
+        );
     }
     let number = |text: &String| text.parse().ok().filter(|points| (1..=POINTS_MAX).contains(points));
     let points = match &points {
@@ -253,11 +263,12 @@ fn plan((from, to): (Text, Text), (step, points): (Text, Text)) -> Result<Plan, 
         None => POINTS_DEFAULT,
     };
     let Some(text) = step else {
-        let plan = Plan::by_points(from, to, points);
-        return plan.ok_or_else(|| Problem::new(Kind::BadParameter, "from and to lie too far apart"));
+        let plan = BucketPlan::by_points(from, to, points);
+        return plan.ok_or_else(|| HttpProblem::new(ProblemKind::BadParameter, "from and to lie too far apart"));
     };
-    let step = duration::parse(&text).map_err(|why| Problem::new(Kind::BadParameter, why).with("parameter", "step"))?;
-    let plan = Plan::by_step(from, to, u64::try_from(step.as_millis()).unwrap_or(u64::MAX));
+    let step = duration::parse(&text)
+        .map_err(|reason| HttpProblem::new(ProblemKind::BadParameter, reason).with("parameter", "step"))?;
+    let plan = BucketPlan::by_step(from, to, u64::try_from(step.as_millis()).unwrap_or(u64::MAX));
     plan.ok_or_else(|| {
         bad_param(
             "step",
@@ -268,10 +279,10 @@ fn plan((from, to): (Text, Text), (step, points): (Text, Text)) -> Result<Plan, 
 }
 
 /// A parameter that says when.
-pub fn moment(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, Problem> {
+pub fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, HttpProblem> {
     let trimmed = text.trim();
     let ago = trimmed.strip_prefix('-').and_then(|text| duration::parse(text).ok());
-    let at = ago.map(|ago| before(now, ago)).or_else(|| stamp::parse(trimmed));
+    let at = ago.map(|ago| before(now, ago)).or_else(|| rfc3339::parse(trimmed));
     let expected = "RFC 3339 (with + written as %2B), milliseconds since 1970, or so long ago, such as -24h";
     at.ok_or_else(|| bad_param(name, text, expected))
 }
@@ -281,30 +292,33 @@ fn before(at: Timestamp, ago: Duration) -> Timestamp {
 }
 
 async fn series_of(
-    context: &Context,
+    context: &HttpRequestContext,
     device: &DeviceKey,
-    question: &Question,
-    left: &std::cell::Cell<u64>,
-) -> Result<Vec<SeriesView>, Problem> {
-    let mut builder = SeriesBuilder::new(question);
-    let ask = |after_seq, from| {
+    series_query: &SeriesQuery,
+    remaining: &std::cell::Cell<u64>,
+) -> Result<Vec<SeriesView>, HttpProblem> {
+    let mut builder = SeriesBuilder::new(series_query);
+    let fetch_page = |after_seq, from| {
         let query = TelemetryQuery {
             after_seq,
             from,
-            to: question.stored.1,
+            to: series_query.stored.1,
             limit: PAGE_ROWS,
         };
-        context.finish(context.app.backend.telemetry(device, query, context.left()), Ask::Read)
+        context.finish(
+            context.app.backend.telemetry(device, query, context.remaining()),
+            AccessKind::Read,
+        )
     };
-    let mut from = Some(question.stored.0);
-    let mut page = ask(0, from).await?;
+    let mut from = Some(series_query.stored.0);
+    let mut page = fetch_page(0, from).await?;
     loop {
-        left.set(left.get().checked_sub(page.rows.len() as u64).ok_or_else(|| {
-            let detail = match question.stored.1 {
+        remaining.set(remaining.get().checked_sub(page.rows.len() as u64).ok_or_else(|| {
+            let detail = match series_query.stored.1 {
                 Some(_) => format!("there are more than {MESSAGES_MAX} messages between from and to; ask for less"),
                 None => format!("more than {MESSAGES_MAX} messages were stored since from; limit them with late"),
             };
-            Problem::new(Kind::BadParameter, detail).with("parameter", "from")
+            HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "from")
         })?);
         let Some(next) = page.next else {
             builder.add(&page.rows);
@@ -313,7 +327,7 @@ async fn series_of(
         // Once the beginning is found, the shard need not search for it again.
         from = from.filter(|_| page.rows.is_empty());
         // The shard reads the next page meanwhile.
-        let (following, ()) = futures::join!(ask(next, from), async { builder.add(&page.rows) });
+        let (following, ()) = futures::join!(fetch_page(next, from), async { builder.add(&page.rows) });
         page = following?;
     }
 }

@@ -12,18 +12,18 @@ use cluster::api::ClusterStatus;
 use node_base::backend::Backend;
 use node_base::clock::now;
 use node_base::control::Control;
-use node_base::observe::metrics::Metrics;
-use node_live::source::Source;
+use node_base::observe::metrics::MetricsExporter;
+use node_live::source::LiveSource;
 
-use super::cluster::worries;
+use super::cluster::health_issues;
 use super::config::HttpConfig;
 use super::connection_share::ConnectionShares;
-use super::context::App;
+use super::context::HttpAppState;
 use super::events::LiveEdge;
-use super::live::Live;
-use super::room::Answers;
-use super::session::Links;
-use super::since::Since;
+use super::health_tracker::HealthIssueTracker;
+use super::reloadable::ReloadableSettings;
+use super::response_budget::ResponseBudget;
+use super::session::SignInLinks;
 use super::worker;
 
 /// Connections that wait to be accepted.
@@ -31,13 +31,13 @@ const BACKLOG: i32 = 1024;
 /// What the kernel takes of an answer before the client reads it (it doubles this).
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
 /// How often histograms are folded, so that they do not grow while nobody reads `/metrics`.
-const UPKEEP: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A running server. Dropped, it goes on; it ends with [`HttpServer::stop`] or the process.
 pub struct HttpServer {
     addr: SocketAddr,
     handle: ServerHandle,
-    app: web::Data<App>,
+    app: web::Data<HttpAppState>,
     upkeep: tokio::task::AbortHandle,
 }
 
@@ -48,8 +48,8 @@ pub struct HttpServer {
 pub fn serve(
     config: HttpConfig,
     backend: Arc<dyn Backend>,
-    source: Arc<dyn Source>,
-    metrics: Metrics,
+    source: Arc<dyn LiveSource>,
+    metrics: MetricsExporter,
 ) -> io::Result<HttpServer> {
     config
         .check()
@@ -58,19 +58,19 @@ pub fn serve(
     let addr = listener.local_addr()?;
     let secure = config.tls.as_ref().map(|tls| listen(&config, tls.listen)).transpose()?;
     let tls_addr = secure.as_ref().map(std::net::TcpListener::local_addr).transpose()?;
-    let upkeep = tokio::spawn(keep_up(metrics.clone())).abort_handle();
+    let upkeep = tokio::spawn(run_metrics_upkeep(metrics.clone())).abort_handle();
     let events = LiveEdge::start(source, config.event_subscribers_max);
-    let app = web::Data::new(App {
-        live: Live::new(&config),
+    let app = web::Data::new(HttpAppState {
+        live: ReloadableSettings::new(&config),
         control: std::sync::OnceLock::new(),
         config: config.clone(),
-        answers: Answers::new(config.answer_bytes_max, backend.tenants()),
+        response_budget: ResponseBudget::new(config.response_bytes_max, backend.tenants()),
         connections: ConnectionShares::new(config.connections_max, backend.tenants()),
         backend,
         events,
         metrics,
-        links: Links::default(),
-        since: Since::default(),
+        links: SignInLinks::default(),
+        since: HealthIssueTracker::default(),
         stopping: AtomicBool::new(false),
         shard_count: tokio::sync::OnceCell::new(),
     });
@@ -105,8 +105,8 @@ fn listen(config: &HttpConfig, address: SocketAddr) -> io::Result<std::net::TcpL
     Ok(socket.into())
 }
 
-async fn keep_up(metrics: Metrics) {
-    let mut ticks = tokio::time::interval(UPKEEP);
+async fn run_metrics_upkeep(metrics: MetricsExporter) {
+    let mut ticks = tokio::time::interval(UPKEEP_INTERVAL);
     loop {
         ticks.tick().await;
         metrics.upkeep();
@@ -130,8 +130,8 @@ impl HttpServer {
     }
 
     /// Looks whether there is something to worry about, so that whoever asks later learns since when.
-    pub fn notice(&self, status: &ClusterStatus) {
-        self.app.since.date(&mut worries(status), now());
+    pub fn track_health_issues(&self, status: &ClusterStatus) {
+        self.app.since.set_start_times(&mut health_issues(status), now());
     }
 
     /// Makes `/readyz` fail from now on, while requests are still served.

@@ -14,18 +14,18 @@ use actix_web::http::Method;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use actors::id::TenantId;
 use actors::time::Timestamp;
-use cluster::audit::Kind as AuditKind;
-use node_base::access::permission::Role;
-use node_base::audit::Told;
+use cluster::audit::AuditRecordKind as AuditKind;
+use node_base::access::permission::AccessRole;
+use node_base::audit::AuditDetails;
 use node_base::clock::now;
-use node_base::{chance, stamp};
+use node_base::{random, rfc3339};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::artifacts::asked_at;
-use super::auth::Who;
-use super::context::{App, Context};
-use super::problem::{Kind, Problem};
+use super::artifacts::base_url;
+use super::auth::Caller;
+use super::context::{HttpAppState, HttpRequestContext};
+use super::problem::{HttpProblem, ProblemKind};
 use super::seal::SESSION;
 
 const HEADER: &str = "Holdfast-Console";
@@ -34,48 +34,48 @@ const LINK_PREFIX: &str = "hfl-";
 /// Random bytes of a link.
 const LINK_BYTES: usize = 18;
 /// For somebody to open it.
-const LINK_LASTS: Duration = Duration::from_secs(3_600);
+const LINK_TTL: Duration = Duration::from_secs(3_600);
 /// Links that nobody has opened yet; beyond, the oldest link of the tenant with the most links ends.
 const LINKS_MAX: usize = 64;
 
 /// The token with which somebody asks for a session, so that it can be sealed.
 #[derive(Clone)]
-pub struct Shown(String);
+pub struct PresentedToken(String);
 
 /// Tokens behind links. They are of this process: whoever opens one does so here.
 #[derive(Default)]
-pub struct Links(Mutex<BTreeMap<String, (Timestamp, String, TenantId)>>);
+pub struct SignInLinks(Mutex<BTreeMap<String, (Timestamp, String, TenantId)>>);
 
-impl Links {
-    fn add(&self, code: String, (token, tenant): (String, TenantId), until: Timestamp) {
+impl SignInLinks {
+    fn add(&self, code: String, (token, tenant): (String, TenantId), expires_at: Timestamp) {
         let mut links = self.0.lock().expect("no holder of this lock panics");
-        links.retain(|_, (until, ..)| now() < *until);
+        links.retain(|_, (expires_at, ..)| now() < *expires_at);
         if links.len() >= LINKS_MAX {
             let count = |tenant: TenantId| links.values().filter(|link| link.2 == tenant).count();
             let oldest = links
                 .iter()
-                .min_by_key(|(_, (until, _, tenant))| (std::cmp::Reverse(count(*tenant)), *until));
+                .min_by_key(|(_, (expires_at, _, tenant))| (std::cmp::Reverse(count(*tenant)), *expires_at));
             if let Some(oldest) = oldest.map(|(code, _)| code.clone()) {
                 links.remove(&oldest);
             }
         }
-        links.insert(code, (until, token, tenant));
+        links.insert(code, (expires_at, token, tenant));
     }
 
     /// Works once.
     fn take(&self, code: &str) -> Option<String> {
         let mut links = self.0.lock().expect("no holder of this lock panics");
-        let (until, token, _) = links.remove(code)?;
-        (now() < until).then_some(token)
+        let (expires_at, token, _) = links.remove(code)?;
+        (now() < expires_at).then_some(token)
     }
 }
 
 /// The token in the cookie of somebody who has signed in.
-pub fn signed_in(app: &App, request: &ServiceRequest) -> Option<String> {
-    opened(app, request.request()).map(|(token, _)| token)
+pub fn session_token(app: &HttpAppState, request: &ServiceRequest) -> Option<String> {
+    open_cookie(app, request.request()).map(|(token, _)| token)
 }
 
-fn opened(app: &App, request: &HttpRequest) -> Option<(String, Timestamp)> {
+fn open_cookie(app: &HttpAppState, request: &HttpRequest) -> Option<(String, Timestamp)> {
     if !request.headers().contains_key(HEADER) {
         return None;
     }
@@ -89,17 +89,21 @@ fn opened(app: &App, request: &HttpRequest) -> Option<(String, Timestamp)> {
 ///
 /// # Errors
 /// 401: the link has been used, or has ended.
-pub fn shown(app: &App, request: &ServiceRequest, given: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+pub fn presented_token(
+    app: &HttpAppState,
+    request: &ServiceRequest,
+    bearer: &[u8],
+) -> Result<Option<Vec<u8>>, HttpProblem> {
     if !request.path().starts_with(PATH) || request.method() != Method::POST {
         return Ok(None);
     }
-    let mut token = String::from_utf8_lossy(given).into_owned();
+    let mut token = String::from_utf8_lossy(bearer).into_owned();
     if request.path() == PATH && token.starts_with(LINK_PREFIX) {
-        let over = "the link has been used, or has ended; `holdfast console` makes another";
-        let over = || Problem::new(Kind::Unauthenticated, over);
-        token = app.links.take(&token).ok_or_else(over)?;
+        let expired = "the link has been used, or has ended; `holdfast console` makes another";
+        let expired = || HttpProblem::new(ProblemKind::Unauthenticated, expired);
+        token = app.links.take(&token).ok_or_else(expired)?;
     }
-    request.extensions_mut().insert(Shown(token.clone()));
+    request.extensions_mut().insert(PresentedToken(token.clone()));
     Ok(Some(token.into_bytes()))
 }
 
@@ -120,18 +124,18 @@ pub struct SessionView {
     pub until: Option<String>,
 }
 
-fn view(context: &Context, until: Option<Timestamp>) -> SessionView {
+fn view(context: &HttpRequestContext, until: Option<Timestamp>) -> SessionView {
     let (principal, backend) = (&context.principal, &context.app.backend);
-    let by = context.by();
+    let by = context.actor();
     let access = backend.access();
-    let role = match &principal.who {
-        Who::Config => Some(Role::Owner.name().to_owned()),
-        Who::Token { id, .. } => access.borrow().tokens.get(id).map(|token| token.role.clone()),
+    let role = match &principal.caller {
+        Caller::Config => Some(AccessRole::Owner.name().to_owned()),
+        Caller::Token { id, .. } => access.borrow().tokens.get(id).map(|token| token.role.clone()),
         _ => None,
     };
     let tenants = backend.tenants();
     let tenant = principal
-        .who
+        .caller
         .of()
         .and_then(|own| Some(tenants.borrow().get(own)?.name.clone()));
     SessionView {
@@ -141,47 +145,47 @@ fn view(context: &Context, until: Option<Timestamp>) -> SessionView {
         permissions: principal.permissions.names(),
         tenant,
         version: node_base::version::VERSION,
-        until: until.map(stamp::text),
+        until: until.map(rfc3339::text),
     }
 }
 
 /// The token that came with the request itself.
-fn token(context: &Context) -> Result<String, Problem> {
-    let shown = context.request.extensions().get::<Shown>().cloned();
+fn token(context: &HttpRequestContext) -> Result<String, HttpProblem> {
+    let presented = context.request.extensions().get::<PresentedToken>().cloned();
     let detail = "send `Authorization: Bearer <token>`: a session cannot make another one";
-    shown
-        .map(|shown| shown.0)
-        .ok_or_else(|| Problem::new(Kind::Unauthenticated, detail))
+    presented
+        .map(|presented| presented.0)
+        .ok_or_else(|| HttpProblem::new(ProblemKind::Unauthenticated, detail))
 }
 
-fn note(context: &Context) {
-    let told = Told {
+fn record_audit(context: &HttpRequestContext) {
+    let details = AuditDetails {
         object: "session".to_owned(),
-        ..Told::default()
+        ..AuditDetails::default()
     };
-    let desk = &context.app.config.desk;
-    desk.note((context.tenant, AuditKind::Changed), context.by(), told, now());
+    let audit_buffer = &context.app.config.audit;
+    audit_buffer.note((context.tenant, AuditKind::Changed), context.actor(), details, now());
 }
 
-fn cookie<'a>(context: &Context, value: String, lasts: Duration) -> Cookie<'a> {
-    let lasts = time::Duration::seconds(i64::try_from(lasts.as_secs()).unwrap_or(0));
+fn cookie<'a>(context: &HttpRequestContext, value: String, max_age: Duration) -> Cookie<'a> {
+    let max_age = time::Duration::seconds(i64::try_from(max_age.as_secs()).unwrap_or(0));
     Cookie::build(context.app.config.seal.cookie().to_owned(), value)
         .path("/")
         .http_only(true)
         .same_site(SameSite::Strict)
-        .secure(asked_at(&context.request).starts_with("https:"))
-        .max_age(lasts)
+        .secure(base_url(&context.request).starts_with("https:"))
+        .max_age(max_age)
         .finish()
 }
 
 #[utoipa::path(post, path = "/api/v1/session", tag = "access", operation_id = "signIn",
     responses((status = 200, description = "The cookie counts beside the header `Holdfast-Console`, for 12 hours or as long as the token", body = SessionView)))]
-pub async fn create(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let token = token(&context)?;
     let until = now().plus_millis(SESSION.as_millis() as u64);
     let sealed = context.app.config.seal.seal(&token, until);
-    let sealed = sealed.map_err(|_| Problem::new(Kind::Internal, "the system gives no random bytes"))?;
-    note(&context);
+    let sealed = sealed.map_err(|_| HttpProblem::new(ProblemKind::Internal, "the system gives no random bytes"))?;
+    record_audit(&context);
     Ok(HttpResponse::Ok()
         .cookie(cookie(&context, sealed, SESSION))
         .json(view(&context, Some(until))))
@@ -189,15 +193,15 @@ pub async fn create(context: Context) -> Result<HttpResponse, Problem> {
 
 #[utoipa::path(get, path = "/api/v1/session", tag = "access", operation_id = "getSession",
     responses((status = 200, description = "Who asks, and what they may", body = SessionView)))]
-pub async fn get(context: Context) -> HttpResponse {
+pub async fn get(context: HttpRequestContext) -> HttpResponse {
     let by_cookie = !context.request.headers().contains_key(AUTHORIZATION);
-    let until = opened(&context.app, &context.request).filter(|_| by_cookie);
+    let until = open_cookie(&context.app, &context.request).filter(|_| by_cookie);
     HttpResponse::Ok().json(view(&context, until.map(|(_, until)| until)))
 }
 
 #[utoipa::path(delete, path = "/api/v1/session", tag = "access", operation_id = "signOut",
     responses((status = 204, description = "The browser forgets the cookie")))]
-pub async fn end(context: Context) -> HttpResponse {
+pub async fn end(context: HttpRequestContext) -> HttpResponse {
     HttpResponse::NoContent()
         .cookie(cookie(&context, String::new(), Duration::ZERO))
         .finish()
@@ -213,17 +217,18 @@ pub struct SignInLink {
 
 #[utoipa::path(post, path = "/api/v1/session/link", tag = "access", operation_id = "makeSignInLink",
     responses((status = 201, description = "A link to the console of the node that answers", body = SignInLink)))]
-pub async fn make_link(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn make_link(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let token = token(&context)?;
-    let code = chance::hex(LINK_BYTES).map_err(|_| Problem::new(Kind::Internal, "the system gives no random bytes"))?;
+    let code = random::hex(LINK_BYTES)
+        .map_err(|_| HttpProblem::new(ProblemKind::Internal, "the system gives no random bytes"))?;
     let code = format!("{LINK_PREFIX}{code}");
-    let until = now().plus_millis(LINK_LASTS.as_millis() as u64);
-    let url = format!("{}/#/sign-in/{code}", asked_at(&context.request));
+    let until = now().plus_millis(LINK_TTL.as_millis() as u64);
+    let url = format!("{}/#/sign-in/{code}", base_url(&context.request));
     context.app.links.add(code, (token, context.tenant), until);
-    note(&context);
+    record_audit(&context);
     Ok(HttpResponse::Created().json(SignInLink {
         url,
-        until: stamp::text(until),
+        until: rfc3339::text(until),
     }))
 }
 
@@ -232,8 +237,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_works_once_and_the_oldest_makes_room() {
-        let links = Links::default();
+    fn link_is_single_use_and_oldest_is_evicted() {
+        let links = SignInLinks::default();
         let later = |secs: u64| now().plus_millis(60_000 + secs * 1_000);
         links.add("hfl-other".to_owned(), ("other".to_owned(), TenantId(7)), later(0));
         for at in 0..LINKS_MAX as u64 {

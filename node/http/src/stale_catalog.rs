@@ -12,8 +12,8 @@ use cluster::catalog::access;
 use node_base::backend::Backend;
 use node_base::identity::sas;
 
-use super::auth::Who;
-use super::problem::{Kind, Problem};
+use super::auth::Caller;
+use super::problem::{HttpProblem, ProblemKind};
 
 /// How often a long-lived response checks the lease.
 const LEASE_POLL: Duration = Duration::from_millis(500);
@@ -45,10 +45,10 @@ const CATALOG_COLLECTIONS: [&str; 10] = [
     "tokens",
 ];
 
-pub fn not_current() -> Problem {
+pub fn not_current() -> HttpProblem {
     let detail = "this node's catalog is not current: the node has just started, or reaches no leader of the catalog; \
                   retry, or use another node";
-    Problem::new(Kind::NotReady, detail)
+    HttpProblem::new(ProblemKind::NotReady, detail)
 }
 
 /// Whether the request diagnoses the node, or renews or ends an injected fault, which may be the cause.
@@ -88,8 +88,8 @@ pub fn names_catalog_item(path: &str) -> bool {
 }
 
 /// Returns when the node could miss the revocation of the credential of a long-lived response.
-pub async fn lease_expired(who: &Who, backend: Arc<dyn Backend>) {
-    if *who == Who::Config {
+pub async fn lease_expired(caller: &Caller, backend: Arc<dyn Backend>) {
+    if *caller == Caller::Config {
         return pending().await;
     }
     while backend.caught_up() {

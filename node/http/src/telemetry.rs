@@ -2,19 +2,19 @@
 
 use actix_web::http::header::HeaderMap;
 use actix_web::{web, HttpResponse};
-use actors::device::{check_telemetry, Answer, Telemetry};
+use actors::device::{check_telemetry, CommandResponse, TelemetryMessage};
 use actors::event_time::{self, AZURE_TIME_PROPERTY};
-use actors::ports::{CallError, Reply};
+use actors::ports::{CallError, CallReply};
 use cluster::api::{TelemetryPage, TelemetryQuery, TelemetryRow};
 use node_base::observe::metrics::names;
-use node_base::stamp;
+use node_base::rfc3339;
 use node_base::view::telemetry::TelemetryItem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::Body;
-use super::context::{params, Context};
-use super::problem::{Ask, Kind, Problem};
+use super::body::HttpRequestBody;
+use super::context::{params, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit, number};
 
 const LIMIT_DEFAULT: u32 = 100;
@@ -68,10 +68,10 @@ pub struct TelemetryParams {
 }
 
 impl TelemetryParams {
-    fn query(&self) -> Result<TelemetryQuery, Problem> {
+    fn query(&self) -> Result<TelemetryQuery, HttpProblem> {
         let time = |name, text: Option<&str>| {
             let expected = "RFC 3339 (with + written as %2B) or milliseconds since 1970";
-            text.map(|text| stamp::parse(text).ok_or_else(|| bad_param(name, text, expected)))
+            text.map(|text| rfc3339::parse(text).ok_or_else(|| bad_param(name, text, expected)))
                 .transpose()
         };
         let query = TelemetryQuery {
@@ -81,9 +81,11 @@ impl TelemetryParams {
             limit: limit(self.limit.as_deref(), LIMIT_DEFAULT)?,
         };
         match (query.from, query.to) {
-            (Some(from), Some(to)) if from > to => {
-                Err(Problem::new(Kind::BadParameter, "from lies after to; swap them").with("parameter", "from"))
-            }
+            (Some(from), Some(to)) if from > to => Err(HttpProblem::new(
+                ProblemKind::BadParameter,
+                "from lies after to; swap them",
+            )
+            .with("parameter", "from")),
             _ => Ok(query),
         }
     }
@@ -92,12 +94,12 @@ impl TelemetryParams {
 #[utoipa::path(get, path = "/api/v1/devices/{id}/telemetry", tag = "telemetry", operation_id = "getTelemetry",
     params(("id" = String, Path, description = "Device id"), TelemetryParams),
     responses((status = 200, description = "Rows in the order of seq", body = TelemetryList)))]
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let query = params::<TelemetryParams>(&context.request)?.query()?;
-    context.page_room().await?;
-    let page = context.app.backend.telemetry(&device, query, context.left());
-    let page = cut(context.finish(page, Ask::Read).await?, PAGE_BYTES_MAX);
+    context.reserve_page().await?;
+    let page = context.app.backend.telemetry(&device, query, context.remaining());
+    let page = truncate_page(context.finish(page, AccessKind::Read).await?, PAGE_BYTES_MAX);
     Ok(HttpResponse::Ok().json(TelemetryList {
         items: page.rows.into_iter().map(TelemetryItem::new).collect(),
         next: page.next,
@@ -105,7 +107,7 @@ pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse
 }
 
 /// Ends a page early that would be too large to send.
-fn cut(mut page: TelemetryPage, bytes_max: usize) -> TelemetryPage {
+fn truncate_page(mut page: TelemetryPage, bytes_max: usize) -> TelemetryPage {
     let mut bytes = 0;
     let fits = |row: &TelemetryRow| {
         bytes += row.telemetry.bytes();
@@ -119,10 +121,10 @@ fn cut(mut page: TelemetryPage, bytes_max: usize) -> TelemetryPage {
     page
 }
 
-pub(super) fn count(outcome: &actors::ports::CallResult) {
+pub(super) fn record_ingest_metrics(outcome: &actors::ports::CallResult) {
     let ingested = |outcome: &'static str| metrics::counter!(names::INGEST_MESSAGES, "outcome" => outcome);
-    if let Ok(Reply {
-        answer: Answer::Batch(items),
+    if let Ok(CallReply {
+        answer: CommandResponse::Batch(items),
         ..
     }) = outcome
     {
@@ -132,7 +134,7 @@ pub(super) fn count(outcome: &actors::ports::CallResult) {
         return;
     }
     let outcome = match outcome {
-        Ok(reply) if matches!(reply.answer, Answer::Telemetry { repeated: true, .. }) => "repeated",
+        Ok(reply) if matches!(reply.answer, CommandResponse::Telemetry { repeated: true, .. }) => "repeated",
         Ok(_) => "acknowledged",
         Err(CallError::Refused(_)) => "refused",
         Err(CallError::Overloaded { .. }) => "overloaded",
@@ -142,19 +144,19 @@ pub(super) fn count(outcome: &actors::ports::CallResult) {
     ingested(outcome).increment(1);
 }
 
-pub(super) fn message(headers: &HeaderMap, body: Body) -> Result<Telemetry, Problem> {
-    let device_time = text(headers, TIME_HEADER)?.map(|given| {
-        stamp::parse(&given).ok_or_else(|| bad_header(TIME_HEADER, "is neither RFC 3339 nor milliseconds since 1970"))
+pub(super) fn message(headers: &HeaderMap, body: HttpRequestBody) -> Result<TelemetryMessage, HttpProblem> {
+    let device_time = text(headers, TIME_HEADER)?.map(|value| {
+        rfc3339::parse(&value).ok_or_else(|| bad_header(TIME_HEADER, "is neither RFC 3339 nor milliseconds since 1970"))
     });
     let mut device_time = device_time.transpose()?;
     for name in AZURE_TIME_HEADERS {
-        if let Some(given) = text(headers, name)?.filter(|_| device_time.is_none()) {
-            let parsed = event_time::parse_azure(&given);
+        if let Some(value) = text(headers, name)?.filter(|_| device_time.is_none()) {
+            let parsed = event_time::parse_azure(&value);
             device_time = Some(parsed.ok_or_else(|| bad_header(name, "is not an RFC 3339 time"))?);
         }
     }
     let properties = properties(headers)?;
-    let telemetry = Telemetry {
+    let telemetry = TelemetryMessage {
         stream: text(headers, STREAM_HEADER)?.unwrap_or_default(),
         content_type: body.content_type,
         device_time: device_time.or_else(|| event_time::from_properties(&properties).ok().flatten()),
@@ -162,17 +164,17 @@ pub(super) fn message(headers: &HeaderMap, body: Body) -> Result<Telemetry, Prob
         message_id: id_header(headers)?,
         body: body.bytes.into(),
     };
-    check_telemetry(&telemetry).map_err(|refusal| Problem::of_refusal(refusal, Ask::Write))?;
+    check_telemetry(&telemetry).map_err(|refusal| HttpProblem::of_refusal(refusal, AccessKind::Write))?;
     Ok(telemetry)
 }
 
 /// The message id a client gave its request.
-pub(super) fn id_header(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+pub(super) fn id_header(headers: &HeaderMap) -> Result<Option<String>, HttpProblem> {
     text(headers, ID_HEADER)
 }
 
 /// A header that appears at most once and is UTF-8.
-pub(super) fn text(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
+pub(super) fn text(headers: &HeaderMap, name: &str) -> Result<Option<String>, HttpProblem> {
     let mut values = headers.get_all(name);
     let Some(value) = values.next() else {
         return Ok(None);
@@ -184,7 +186,7 @@ pub(super) fn text(headers: &HeaderMap, name: &str) -> Result<Option<String>, Pr
     Ok(Some(text.to_owned()))
 }
 
-fn properties(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
+fn properties(headers: &HeaderMap) -> Result<Vec<(String, String)>, HttpProblem> {
     let mut properties = Vec::new();
     for (name, value) in headers {
         let Some(property) = name.as_str().strip_prefix(PROPERTY_PREFIX) else {
@@ -201,8 +203,8 @@ fn properties(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
     Ok(properties)
 }
 
-fn bad_header(name: &str, what: &str) -> Problem {
-    Problem::new(Kind::BadHeader, format!("{name} {what}; nothing was stored")).with("header", name)
+fn bad_header(name: &str, reason: &str) -> HttpProblem {
+    HttpProblem::new(ProblemKind::BadHeader, format!("{name} {reason}; nothing was stored")).with("header", name)
 }
 
 #[cfg(test)]
@@ -217,9 +219,9 @@ mod tests {
             index: seq,
             seq,
         };
-        let telemetry = Telemetry {
+        let telemetry = TelemetryMessage {
             body: vec![0; bytes],
-            ..Telemetry::default()
+            ..TelemetryMessage::default()
         };
         TelemetryRow {
             seq,
@@ -232,19 +234,19 @@ mod tests {
 
     /// A page that is cut says where to go on, and always holds something.
     #[test]
-    fn a_page_ends_before_it_is_too_large() {
+    fn page_is_truncated_at_byte_limit() {
         let page = |next| TelemetryPage {
             rows: (1..=4).map(|seq| row(seq, 10)).collect(),
             next,
         };
         let seqs = |page: &TelemetryPage| page.rows.iter().map(|r| r.seq).collect::<Vec<_>>();
-        let whole = cut(page(Some(9)), 40);
-        assert_eq!((seqs(&whole), whole.next), (vec![1, 2, 3, 4], Some(9)));
-        let some = cut(page(None), 25);
+        let complete = truncate_page(page(Some(9)), 40);
+        assert_eq!((seqs(&complete), complete.next), (vec![1, 2, 3, 4], Some(9)));
+        let some = truncate_page(page(None), 25);
         assert_eq!((seqs(&some), some.next), (vec![1, 2], Some(2)));
-        let one = cut(page(None), 1);
+        let one = truncate_page(page(None), 1);
         assert_eq!((seqs(&one), one.next), (vec![1], Some(1)));
-        let none = cut(
+        let none = truncate_page(
             TelemetryPage {
                 rows: vec![],
                 next: None,

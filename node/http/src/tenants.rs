@@ -6,17 +6,17 @@ use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse, HttpResponseBuilder};
 use actors::id::TenantId;
 use actors::time::Timestamp;
-use cluster::catalog::{QuotaSettings, Tenant, TenantChange, TenantSettings};
-use cluster::quota::Use;
-use node_base::stamp;
+use cluster::catalog::{QuotaSettings, TenantChange, TenantRecord, TenantSettings};
+use cluster::quota::TenantUsage;
+use node_base::rfc3339;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON, MERGE_PATCH};
-use super::context::Context;
-use super::etag::{self, IfMatch};
+use super::body::{HttpRequestBody, JSON, MERGE_PATCH};
+use super::context::HttpRequestContext;
+use super::etag::{self, IfMatchHeader};
 use super::membership::admin;
-use super::problem::{Kind, Problem};
+use super::problem::{HttpProblem, ProblemKind};
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -125,9 +125,9 @@ fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Opti
 }
 
 impl TenantView {
-    fn new(tenant: &Tenant, uses: &BTreeMap<TenantId, Use>) -> Self {
+    fn new(tenant: &TenantRecord, uses: &BTreeMap<TenantId, TenantUsage>) -> Self {
         let used = uses.get(&tenant.id).copied().unwrap_or_default();
-        let at = |time: Timestamp| (time.0 > 0).then(|| stamp::text(time));
+        let at = |time: Timestamp| (time.0 > 0).then(|| rfc3339::text(time));
         Self {
             name: tenant.name.clone(),
             id: tenant.id.0,
@@ -153,9 +153,9 @@ impl TenantView {
 
 #[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", operation_id = "listTenants",
     responses((status = 200, description = "All of them, as this node knows them", body = TenantList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let tenants = context.app.backend.tenants().borrow().clone();
-    let uses = context.app.backend.uses().await;
+    let uses = context.app.backend.tenant_usage().await;
     let items = tenants.all().map(|tenant| TenantView::new(tenant, &uses)).collect();
     Ok(HttpResponse::Ok().json(TenantList { items }))
 }
@@ -163,12 +163,12 @@ pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
 #[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", operation_id = "createTenant", request_body = NewTenant,
     responses((status = 201, description = "On every node once it has heard of it", body = TenantView),
         (status = 409, description = "The name, a host name or the id scope is taken, or there are 1,000 tenants")))]
-pub async fn create(context: Context, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let new: NewTenant = body.object(&[JSON])?;
     let change = TenantChange::Create {
         name: new.name,
         settings: TenantSettings {
-            hosts: Some(lower(new.hosts)),
+            hosts: Some(to_lowercase(new.hosts)),
             id_scope: Some(new.id_scope),
             enabled: None,
             quota: new.quota.into(),
@@ -177,10 +177,10 @@ pub async fn create(context: Context, body: Body) -> Result<HttpResponse, Proble
         at: Timestamp(0),
     };
     let tenant = admin(&context, change).await?;
-    let place = format!("/api/v1/tenants/{}", tenant.name);
-    Ok(told(
+    let location = format!("/api/v1/tenants/{}", tenant.name);
+    Ok(tenant_response(
         &context,
-        HttpResponse::Created().insert_header(("Location", place)),
+        HttpResponse::Created().insert_header(("Location", location)),
         &tenant,
     )
     .await)
@@ -189,11 +189,11 @@ pub async fn create(context: Context, body: Body) -> Result<HttpResponse, Proble
 #[utoipa::path(get, path = "/api/v1/tenants/{name}", tag = "tenants", operation_id = "getTenant",
     params(("name" = String, Path, description = "Tenant name")),
     responses((status = 200, description = "The tenant, as this node knows it", body = TenantView)))]
-pub async fn get(context: Context, name: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let tenants = context.app.backend.tenants().borrow().clone();
-    let missing = || Problem::new(Kind::TenantNotFound, format!("there is no tenant {name:?}"));
-    let tenant = tenants.named(&name).ok_or_else(missing)?;
-    Ok(told(&context, &mut HttpResponse::Ok(), tenant).await)
+    let missing = || HttpProblem::new(ProblemKind::TenantNotFound, format!("there is no tenant {name:?}"));
+    let tenant = tenants.by_name(&name).ok_or_else(missing)?;
+    Ok(tenant_response(&context, &mut HttpResponse::Ok(), tenant).await)
 }
 
 #[utoipa::path(patch, path = "/api/v1/tenants/{name}", tag = "tenants", operation_id = "patchTenant",
@@ -203,33 +203,41 @@ pub async fn get(context: Context, name: web::Path<String>) -> Result<HttpRespon
     responses((status = 200, description = "The tenant after the change", body = TenantView),
         (status = 409, description = "A host name or the id scope is another tenant's"),
         (status = 412, description = "The condition does not hold")))]
-pub async fn patch(context: Context, name: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn patch(
+    context: HttpRequestContext,
+    name: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let patch: TenantPatch = body.object(&[MERGE_PATCH, JSON])?;
     let change = TenantChange::Set {
         name: name.into_inner(),
         settings: TenantSettings {
-            hosts: patch.hosts.map(lower),
+            hosts: patch.hosts.map(to_lowercase),
             id_scope: patch.id_scope,
             enabled: patch.enabled,
             quota: patch.quota.into(),
         },
         if_version: match etag::if_match(context.headers())? {
-            IfMatch::Version(version) => Some(version),
-            IfMatch::Unasked | IfMatch::Any => None,
+            IfMatchHeader::Version(version) => Some(version),
+            IfMatchHeader::Absent | IfMatchHeader::Any => None,
         },
         at: Timestamp(0),
     };
     let tenant = admin(&context, change).await?;
-    Ok(told(&context, &mut HttpResponse::Ok(), &tenant).await)
+    Ok(tenant_response(&context, &mut HttpResponse::Ok(), &tenant).await)
 }
 
-async fn told(context: &Context, response: &mut HttpResponseBuilder, tenant: &Tenant) -> HttpResponse {
-    let uses = context.app.backend.uses().await;
+async fn tenant_response(
+    context: &HttpRequestContext,
+    response: &mut HttpResponseBuilder,
+    tenant: &TenantRecord,
+) -> HttpResponse {
+    let uses = context.app.backend.tenant_usage().await;
     response
         .insert_header((ETAG, etag::text(tenant.version)))
         .json(TenantView::new(tenant, &uses))
 }
 
-fn lower(hosts: Vec<String>) -> Vec<String> {
+fn to_lowercase(hosts: Vec<String>) -> Vec<String> {
     hosts.iter().map(|host| host.to_ascii_lowercase()).collect()
 }

@@ -9,21 +9,21 @@ use actors::time::Timestamp;
 use cluster::admin::{AddApiToken, ApiTokenAdded, RevokeApiToken};
 use cluster::catalog::access::{self, ApiToken};
 use cluster::catalog::Tenants;
-use node_base::access::permission::{Permission, Permissions, Role};
-use node_base::chance;
+use node_base::access::permission::{AccessRole, Permission, Permissions};
 use node_base::clock::now;
-use node_base::stamp;
+use node_base::random;
+use node_base::rfc3339;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::auth::Who;
-use super::body::{Body, JSON};
-use super::context::Context;
+use super::auth::Caller;
+use super::body::{HttpRequestBody, JSON};
+use super::context::HttpRequestContext;
 use super::membership::admin;
-use super::problem::{Kind, Problem};
+use super::problem::{HttpProblem, ProblemKind};
 
 /// How long a token lives whose maker does not say.
-const LIFE_SECS: u64 = 90 * 24 * 3_600;
+const DEFAULT_TTL_SECS: u64 = 90 * 24 * 3_600;
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -71,32 +71,32 @@ pub struct ApiTokenList {
 #[utoipa::path(post, path = "/api/v1/tokens", tag = "access", operation_id = "createToken", request_body = NewApiToken,
     responses((status = 201, description = "The token, good for the tenant that is meant, or the cluster's own; it cannot be shown again", body = ApiTokenView),
         (status = 409, description = "As many tokens are valid as there may be")))]
-pub async fn create(context: Context, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let new: NewApiToken = body.object(&[JSON])?;
-    check(&new, context.principal.chosen)?;
-    may_hand_out(&context, &new)?;
-    let (id, secret) = (chance::hex(access::ID_BYTES)?, chance::hex(access::SECRET_BYTES)?);
-    let ask = AddApiToken {
+    check(&new, context.principal.selected_tenant)?;
+    check_no_escalation(&context, &new)?;
+    let (id, secret) = (random::hex(access::ID_BYTES)?, random::hex(access::SECRET_BYTES)?);
+    let request = AddApiToken {
         id: id.clone(),
-        life_ms: new.ttl_secs.unwrap_or(LIFE_SECS).saturating_mul(1_000),
+        life_ms: new.ttl_secs.unwrap_or(DEFAULT_TTL_SECS).saturating_mul(1_000),
         token: ApiToken {
             hash: access::hash(&secret),
             name: new.name,
-            tenant: context.principal.chosen,
+            tenant: context.principal.selected_tenant,
             role: new.role,
             scopes: new.scopes,
             // Both are the leader's to say.
             created: Timestamp(0),
             expires: Timestamp(0),
-            created_by: match &context.principal.who {
-                Who::Token { id, .. } => id.clone(),
-                Who::Policy { vouched, .. } => format!("policy:{}", vouched.policy),
-                Who::Device { id, .. } => format!("device:{id}"),
-                Who::Config | Who::Join => "config".to_owned(),
+            created_by: match &context.principal.caller {
+                Caller::Token { id, .. } => id.clone(),
+                Caller::Policy { vouched, .. } => format!("policy:{}", vouched.policy),
+                Caller::Device { id, .. } => format!("device:{id}"),
+                Caller::Config | Caller::Join => "config".to_owned(),
             },
         },
     };
-    let ApiTokenAdded { token } = admin(&context, ask).await?;
+    let ApiTokenAdded { token } = admin(&context, request).await?;
     Ok(HttpResponse::Created().json(ApiTokenView {
         token: Some(access::compose(&id, &secret)),
         ..view(&id, &token, &context)
@@ -105,47 +105,47 @@ pub async fn create(context: Context, body: Body) -> Result<HttpResponse, Proble
 
 #[utoipa::path(get, path = "/api/v1/tokens", tag = "access", operation_id = "listTokens",
     responses((status = 200, description = "Without the tokens themselves, as this node knows them: of the tenant that is meant, or of all", body = ApiTokenList)))]
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let access = context.app.backend.access().borrow().clone();
-    let chosen = context.principal.chosen;
-    let mine = |token: &ApiToken| chosen.is_none() || token.tenant == chosen;
-    let mine = access.tokens.iter().filter(|(_, token)| mine(token));
-    let items = mine.map(|(id, token)| view(id, token, &context)).collect();
+    let chosen = context.principal.selected_tenant;
+    let visible = |token: &ApiToken| chosen.is_none() || token.tenant == chosen;
+    let visible = access.tokens.iter().filter(|(_, token)| visible(token));
+    let items = visible.map(|(id, token)| view(id, token, &context)).collect();
     Ok(HttpResponse::Ok().json(ApiTokenList { items }))
 }
 
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "access", operation_id = "revokeToken",
     params(("id" = String, Path, description = "Token id")),
     responses((status = 204, description = "Every node refuses it as soon as it has applied this")))]
-pub async fn revoke(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let ask = RevokeApiToken {
+pub async fn revoke(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let request = RevokeApiToken {
         id: id.into_inner(),
-        tenant: context.principal.chosen,
+        tenant: context.principal.selected_tenant,
     };
-    admin(&context, ask).await?;
+    admin(&context, request).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-fn view(id: &str, token: &ApiToken, context: &Context) -> ApiTokenView {
-    let permissions = Permissions::granted_of(token.tenant, &token.role, &token.scopes);
+fn view(id: &str, token: &ApiToken, context: &HttpRequestContext) -> ApiTokenView {
+    let permissions = Permissions::granted_for_tenant(token.tenant, &token.role, &token.scopes);
     let tenants = context.app.backend.tenants().borrow().clone();
     ApiTokenView {
         id: id.to_owned(),
         name: token.name.clone(),
-        tenant: token.tenant.map(|tenant| name_of(tenant, &tenants)),
+        tenant: token.tenant.map(|tenant| tenant_name(tenant, &tenants)),
         role: token.role.clone(),
         scopes: token.scopes.clone(),
         permissions: permissions.names().into_iter().map(str::to_owned).collect(),
         state: if token.expires > now() { "valid" } else { "expired" },
-        created_at: stamp::text(token.created),
+        created_at: rfc3339::text(token.created),
         created_by: token.created_by.clone(),
-        expires_at: stamp::text(token.expires),
+        expires_at: rfc3339::text(token.expires),
         token: None,
     }
 }
 
 /// A node that has not heard of a tenant yet knows its number only.
-fn name_of(tenant: TenantId, tenants: &Tenants) -> String {
+fn tenant_name(tenant: TenantId, tenants: &Tenants) -> String {
     tenants
         .get(tenant)
         .map_or_else(|| tenant.0.to_string(), |tenant| tenant.name.clone())
@@ -153,27 +153,29 @@ fn name_of(tenant: TenantId, tenants: &Tenants) -> String {
 
 fn stored_role_name<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let name = String::deserialize(deserializer)?;
-    Ok(Role::stored_name(&name).to_owned())
+    Ok(AccessRole::stored_name(&name).to_owned())
 }
 
-fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), Problem> {
-    let wrong = |field: &str, why: String| Err(Problem::new(Kind::InvalidBody, why).with("field", field));
+fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), HttpProblem> {
+    let invalid =
+        |field: &str, reason: String| Err(HttpProblem::new(ProblemKind::InvalidBody, reason).with("field", field));
     let name = &new.name;
-    let named = (1..=access::WORD_BYTES_MAX).contains(&name.len()) && name.bytes().all(|b| (0x20..0x7f).contains(&b));
-    if !named || name.trim() != name {
-        return wrong("name", "a token's name is 1 to 64 printable ASCII characters".into());
+    let is_valid_name =
+        (1..=access::FIELD_BYTES_MAX).contains(&name.len()) && name.bytes().all(|b| (0x20..0x7f).contains(&b));
+    if !is_valid_name || name.trim() != name {
+        return invalid("name", "a token's name is 1 to 64 printable ASCII characters".into());
     }
-    let Some(role) = Role::parse(&new.role) else {
-        let roles = Role::ALL.map(Role::display_name).join(", ");
-        return wrong("role", format!("there is no role {:?}; there are {roles}", new.role));
+    let Some(role) = AccessRole::parse(&new.role) else {
+        let roles = AccessRole::ALL.map(AccessRole::display_name).join(", ");
+        return invalid("role", format!("there is no role {:?}; there are {roles}", new.role));
     };
     if new.scopes.len() > access::SCOPES_MAX {
-        return wrong("scopes", format!("a token has at most {} scopes", access::SCOPES_MAX));
+        return invalid("scopes", format!("a token has at most {} scopes", access::SCOPES_MAX));
     }
     for scope in &new.scopes {
         match Permission::parse(scope) {
-            Some(permission) if tenant.is_some() && !permission.is_of_tenants() => {
-                return wrong(
+            Some(permission) if tenant.is_some() && !permission.is_tenant_scoped() => {
+                return invalid(
                     "scopes",
                     format!("no tenant's token has {scope}: it is about what all tenants share"),
                 )
@@ -181,35 +183,35 @@ fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), Problem> {
             Some(permission) if role.permissions().has(permission) => {}
             // Taken silently, it would seem to permit what it does not.
             Some(_) => {
-                return wrong(
+                return invalid(
                     "scopes",
                     format!("the role {} does not have {scope}", role.display_name()),
                 )
             }
             None => {
                 let names = Permissions::of(Permission::ALL).names().join(", ");
-                return wrong("scopes", format!("there is no permission {scope:?}; there are {names}"));
+                return invalid("scopes", format!("there is no permission {scope:?}; there are {names}"));
             }
         }
     }
-    let life = new.ttl_secs.unwrap_or(LIFE_SECS);
-    if !access::LIFE_MS.contains(&life.saturating_mul(1_000)) {
-        return wrong("ttl_secs", "a token lives from a minute to 366 days".into());
+    let ttl_secs = new.ttl_secs.unwrap_or(DEFAULT_TTL_SECS);
+    if !access::LIFETIME_MS.contains(&ttl_secs.saturating_mul(1_000)) {
+        return invalid("ttl_secs", "a token lives from a minute to 366 days".into());
     }
     Ok(())
 }
 
 /// Nobody hands out what they do not have.
-fn may_hand_out(context: &Context, new: &NewApiToken) -> Result<(), Problem> {
-    let granted = Permissions::granted_of(context.principal.chosen, &new.role, &new.scopes);
-    let more = granted.without(context.principal.permissions);
-    if more.is_empty() {
+fn check_no_escalation(context: &HttpRequestContext, new: &NewApiToken) -> Result<(), HttpProblem> {
+    let granted = Permissions::granted_for_tenant(context.principal.selected_tenant, &new.role, &new.scopes);
+    let missing = granted.without(context.principal.permissions);
+    if missing.is_empty() {
         return Ok(());
     }
-    let names = more.names();
+    let names = missing.names();
     let detail = format!(
         "the new token would have permissions that yours lacks: {}",
         names.join(", ")
     );
-    Err(Problem::new(Kind::Forbidden, detail).with("permission", names[0]))
+    Err(HttpProblem::new(ProblemKind::Forbidden, detail).with("permission", names[0]))
 }

@@ -2,23 +2,26 @@
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
-use actors::device::{Answer, Command, Origin, Section, SectionView, SectionWrite, TwinMatch, TwinView, WriteMode};
+use actors::device::{
+    Command, CommandResponse, SectionView, SectionWrite, TwinMatch, TwinSection, TwinView, WriteMode, WriteOrigin,
+};
 use actors::id::DeviceKey;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use super::body::{Body, JSON, MERGE_PATCH};
-use super::context::{odd_answer, Context};
-use super::etag::{self, IfMatch};
-use super::problem::{Ask, Kind, Problem};
+use super::body::{HttpRequestBody, JSON, MERGE_PATCH};
+use super::context::{unexpected_reply, HttpRequestContext};
+use super::etag::{self, IfMatchHeader};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, receipt};
 
 /// The sections to write. Devices write `reported` themselves; naming it here is refused.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct TwinBody {
+#[schema(as = TwinBody)]
+pub struct TwinUpdateBody {
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Object, required = false)]
     tags: Option<Box<RawValue>>,
@@ -37,7 +40,8 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawVal
 
 /// The twin of a device.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Twin {
+#[schema(as = Twin)]
+pub struct TwinResponse {
     pub id: String,
     /// Counts the changes of all sections; the ETag of the whole twin.
     pub version: u64,
@@ -86,10 +90,10 @@ impl SectionVersions {
     }
 }
 
-impl Twin {
-    fn new(view: &TwinView) -> Result<Self, Problem> {
+impl TwinResponse {
+    fn new(view: &TwinView) -> Result<Self, HttpProblem> {
         let [tags, desired, reported] = &view.sections;
-        let time = |section: &SectionView| section.updated_at.map(stamp::text);
+        let time = |section: &SectionView| section.updated_at.map(rfc3339::text);
         Ok(Self {
             id: view.id.to_string(),
             version: view.twin_version,
@@ -106,72 +110,85 @@ impl Twin {
     }
 }
 
-fn document(section: &SectionView) -> Result<Box<RawValue>, Problem> {
+fn document(section: &SectionView) -> Result<Box<RawValue>, HttpProblem> {
     RawValue::from_string(section.json.clone()).map_err(|e| {
         tracing::error!(section = section.section.name(), error = %e, "a stored twin section is not JSON");
-        Problem::new(
-            Kind::Internal,
+        HttpProblem::new(
+            ProblemKind::Internal,
             "a stored twin section is not JSON; this is a fault of the node, report it",
         )
     })
 }
 
-pub(super) async fn read_twin(context: &Context, device: &DeviceKey) -> Result<TwinView, Problem> {
-    let reply = context.call(device, Command::ReadTwin, Ask::Read).await?;
+pub(super) async fn read_twin(context: &HttpRequestContext, device: &DeviceKey) -> Result<TwinView, HttpProblem> {
+    let reply = context.call(device, Command::ReadTwin, AccessKind::Read).await?;
     match reply.answer {
-        Answer::Twin(view) => Ok(*view),
-        other => Err(odd_answer(&other)),
+        CommandResponse::Twin(view) => Ok(*view),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "getTwin",
     params(("id" = String, Path, description = "Device id"),
         ("If-None-Match" = Option<String>, Header, description = "ETags the reader holds")),
-    responses((status = 200, description = "The twin; ETag is its version", body = Twin),
+    responses((status = 200, description = "The twin; ETag is its version", body = TwinResponse),
         (status = 304, description = "The reader holds this version")))]
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let view = read_twin(&context, &device).await?;
     let tag = (ETAG, etag::text(view.twin_version));
-    if etag::reader_has(context.headers(), view.twin_version) {
+    if etag::is_not_modified(context.headers(), view.twin_version) {
         return Ok(HttpResponse::NotModified().insert_header(tag).finish());
     }
-    Ok(HttpResponse::Ok().insert_header(tag).json(Twin::new(&view)?))
+    Ok(HttpResponse::Ok().insert_header(tag).json(TwinResponse::new(&view)?))
 }
 
 #[utoipa::path(patch, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "patchTwin",
     params(("id" = String, Path, description = "Device id"),
         ("If-Match" = Option<String>, Header, description = "The version the twin must have")),
-    request_body(content((TwinBody = "application/merge-patch+json"), (TwinBody = "application/json")),
+    request_body(content((TwinUpdateBody = "application/merge-patch+json"), (TwinUpdateBody = "application/json")),
         description = "A merge patch (RFC 7396) of tags and desired: null deletes"),
     responses((status = 200, description = "All named sections were changed", body = TwinWritten)))]
-pub async fn patch(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn patch(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     write_sections(context, &id, body.object(&[MERGE_PATCH, JSON])?, WriteMode::Merge).await
 }
 
 #[utoipa::path(put, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "putTwin",
     params(("id" = String, Path, description = "Device id"),
         ("If-Match" = Option<String>, Header, description = "The version the twin must have")),
-    request_body(content = TwinBody, description = "Replaces the named sections, leaves the others alone"),
+    request_body(content = TwinUpdateBody, description = "Replaces the named sections, leaves the others alone"),
     responses((status = 200, description = "All named sections were replaced", body = TwinWritten)))]
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     write_sections(context, &id, body.object(&[JSON])?, WriteMode::Replace).await
 }
 
-async fn write_sections(context: Context, id: &str, body: TwinBody, mode: WriteMode) -> Result<HttpResponse, Problem> {
+async fn write_sections(
+    context: HttpRequestContext,
+    id: &str,
+    body: TwinUpdateBody,
+    mode: WriteMode,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(id)?;
     let named = [
-        (Section::Tags, body.tags),
-        (Section::Desired, body.desired),
-        (Section::Reported, body.reported),
+        (TwinSection::Tags, body.tags),
+        (TwinSection::Desired, body.desired),
+        (TwinSection::Reported, body.reported),
     ];
     let writes: Vec<_> = named
         .into_iter()
         .filter_map(|(section, json)| json.map(|json| write(section, mode, &json)))
         .collect();
     if writes.is_empty() {
-        return Err(Problem::new(
-            Kind::InvalidBody,
+        return Err(HttpProblem::new(
+            ProblemKind::InvalidBody,
             "the body names no section; name tags, desired or both",
         ));
     }
@@ -179,7 +196,7 @@ async fn write_sections(context: Context, id: &str, body: TwinBody, mode: WriteM
     update(&context, &device, writes, condition, |written| written.version).await
 }
 
-fn write(section: Section, mode: WriteMode, json: &RawValue) -> SectionWrite {
+fn write(section: TwinSection, mode: WriteMode, json: &RawValue) -> SectionWrite {
     SectionWrite {
         section,
         mode,
@@ -187,11 +204,14 @@ fn write(section: Section, mode: WriteMode, json: &RawValue) -> SectionWrite {
     }
 }
 
-fn condition(context: &Context, of: impl Fn(u64) -> TwinMatch) -> Result<Option<TwinMatch>, Problem> {
+fn condition(
+    context: &HttpRequestContext,
+    to_match: impl Fn(u64) -> TwinMatch,
+) -> Result<Option<TwinMatch>, HttpProblem> {
     Ok(match etag::if_match(context.headers())? {
         // A registered device always has a twin, and an unregistered one is refused anyway.
-        IfMatch::Unasked | IfMatch::Any => None,
-        IfMatch::Version(version) => Some(of(version)),
+        IfMatchHeader::Absent | IfMatchHeader::Any => None,
+        IfMatchHeader::Version(version) => Some(to_match(version)),
     })
 }
 
@@ -202,30 +222,30 @@ struct OverrideParam {
 }
 
 /// Whoever says `override=true` changes also what a standing configuration holds.
-fn origin(context: &Context) -> Result<Origin, Problem> {
+fn origin(context: &HttpRequestContext) -> Result<WriteOrigin, HttpProblem> {
     let query = web::Query::<OverrideParam>::from_query(context.request.query_string());
     match query.ok().and_then(|query| query.into_inner().overrides).as_deref() {
-        None | Some("false") => Ok(Origin::Operator),
-        Some("true") => Ok(Origin::Overriding),
+        None | Some("false") => Ok(WriteOrigin::Operator),
+        Some("true") => Ok(WriteOrigin::Overriding),
         Some(other) => Err(bad_param("override", other, "true or false")),
     }
 }
 
 async fn update(
-    context: &Context,
+    context: &HttpRequestContext,
     device: &DeviceKey,
     writes: Vec<SectionWrite>,
     condition: Option<TwinMatch>,
     tag: impl Fn(&TwinWritten) -> u64,
-) -> Result<HttpResponse, Problem> {
+) -> Result<HttpResponse, HttpProblem> {
     let command = Command::UpdateTwin {
         origin: origin(context)?,
         writes,
         condition,
     };
-    let reply = context.call(device, command, Ask::Write).await?;
-    let Answer::TwinUpdated { twin_version, versions } = reply.answer else {
-        return Err(odd_answer(&reply.answer));
+    let reply = context.call(device, command, AccessKind::Write).await?;
+    let CommandResponse::TwinUpdated { twin_version, versions } = reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
     let written = TwinWritten {
         id: device.device.to_string(),
@@ -238,10 +258,10 @@ async fn update(
     Ok(response.json(written))
 }
 
-fn section(name: &str) -> Result<Section, Problem> {
-    Section::ALL.into_iter().find(|s| s.name() == name).ok_or_else(|| {
-        Problem::new(
-            Kind::NotFound,
+fn section(name: &str) -> Result<TwinSection, HttpProblem> {
+    TwinSection::ALL.into_iter().find(|s| s.name() == name).ok_or_else(|| {
+        HttpProblem::new(
+            ProblemKind::NotFound,
             format!("a twin has no section {name}; there are tags, desired and reported"),
         )
     })
@@ -252,13 +272,16 @@ fn section(name: &str) -> Result<Section, Problem> {
         ("If-None-Match" = Option<String>, Header, description = "ETags the reader holds")),
     responses((status = 200, description = "The section's document; ETag is its version", body = Object),
         (status = 304, description = "The reader holds this version")))]
-pub async fn get_section(context: Context, path: web::Path<(String, String)>) -> Result<HttpResponse, Problem> {
+pub async fn get_section(
+    context: HttpRequestContext,
+    path: web::Path<(String, String)>,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&path.0)?;
     let section = section(&path.1)?;
     let view = read_twin(&context, &device).await?;
     let view = &view.sections[section as usize];
     let tag = (ETAG, etag::text(view.version));
-    if etag::reader_has(context.headers(), view.version) {
+    if etag::is_not_modified(context.headers(), view.version) {
         return Ok(HttpResponse::NotModified().insert_header(tag).finish());
     }
     Ok(HttpResponse::Ok().insert_header(tag).json(document(view)?))
@@ -271,10 +294,10 @@ pub async fn get_section(context: Context, path: web::Path<(String, String)>) ->
         description = "A merge patch (RFC 7396) of the section: null deletes"),
     responses((status = 200, description = "Changed; ETag is the section's version", body = TwinWritten)))]
 pub async fn patch_section(
-    context: Context,
+    context: HttpRequestContext,
     path: web::Path<(String, String)>,
-    body: Body,
-) -> Result<HttpResponse, Problem> {
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let document = body.json(&[MERGE_PATCH, JSON])?;
     write_section(context, path.into_inner(), document, WriteMode::Merge).await
 }
@@ -285,28 +308,28 @@ pub async fn patch_section(
     request_body(content = Object, description = "The new document"),
     responses((status = 200, description = "Replaced; ETag is the section's version", body = TwinWritten)))]
 pub async fn put_section(
-    context: Context,
+    context: HttpRequestContext,
     path: web::Path<(String, String)>,
-    body: Body,
-) -> Result<HttpResponse, Problem> {
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let document = body.json(&[JSON])?;
     write_section(context, path.into_inner(), document, WriteMode::Replace).await
 }
 
 async fn write_section(
-    context: Context,
+    context: HttpRequestContext,
     (id, name): (String, String),
     document: Box<RawValue>,
     mode: WriteMode,
-) -> Result<HttpResponse, Problem> {
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let section = section(&name)?;
     let writes = vec![write(section, mode, &document)];
     let condition = condition(&context, |version| TwinMatch::Section(section, version))?;
     update(&context, &device, writes, condition, |written| match section {
-        Section::Tags => written.versions.tags,
-        Section::Desired => written.versions.desired,
-        Section::Reported => written.versions.reported,
+        TwinSection::Tags => written.versions.tags,
+        TwinSection::Desired => written.versions.desired,
+        TwinSection::Reported => written.versions.reported,
     })
     .await
 }

@@ -9,7 +9,7 @@ use cluster::requests::unevaluated::CountUnevaluated;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::context::Context;
+use super::context::HttpRequestContext;
 
 /// A node that does not answer in this time is left out.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,20 +44,20 @@ pub fn views(counts: impl IntoIterator<Item = SkipCount>) -> Vec<UnevaluatedView
 
 /// Asks every node, since one that leads no shard now may have led some before. `stored_late` is the number of late
 /// readings in the devices' state, which survives restarts.
-pub async fn of_rule(context: &Context, rule: &str, stored_late: u64) -> Vec<UnevaluatedView> {
+pub async fn for_rule(context: &HttpRequestContext, rule: &str, stored_late: u64) -> Vec<UnevaluatedView> {
     let backend = &context.app.backend;
     let nodes: Vec<_> = match backend.level() >= Level::UNEVALUATED {
         true => backend.catalog().nodes.keys().copied().collect(),
         false => vec![backend.node()],
     };
-    let timeout = NODE_TIMEOUT.min(context.left());
+    let timeout = NODE_TIMEOUT.min(context.remaining());
     let requests = nodes.into_iter().map(|node| {
         let (tenant, rule) = (context.tenant, rule.to_owned());
         backend.ask(node, CountUnevaluated { tenant, rule }.into(), timeout)
     });
-    let answers = futures::future::join_all(requests).await.into_iter().flatten();
-    let answers = answers.filter_map(|answer| Vec::<SkipCount>::try_from(answer).ok());
-    views(with_stored_late(answers.flatten().collect(), stored_late))
+    let responses = futures::future::join_all(requests).await.into_iter().flatten();
+    let responses = responses.filter_map(|response| Vec::<SkipCount>::try_from(response).ok());
+    views(with_stored_late(responses.flatten().collect(), stored_late))
 }
 
 fn with_stored_late(mut counts: Vec<SkipCount>, stored_late: u64) -> Vec<SkipCount> {

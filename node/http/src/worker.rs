@@ -14,19 +14,19 @@ use actix_service::{fn_service, map_config, IntoServiceFactory as _, ServiceFact
 use actix_web::dev::{AppConfig, Server};
 use actix_web::middleware::from_fn;
 use actix_web::{web, App as WebApp, Error};
-use node_base::tls::{Handshake, Listener, TlsStream};
-use node_base::websockets::is_meant;
+use node_base::tls::{TlsHandshakeLimiter, TlsListenerKind, TlsStream};
+use node_base::websockets::is_websocket_request;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::config::HttpConfig;
-use super::connection_share::ConnectionPermit;
-use super::context::App;
-use super::head::Timed;
-use super::rewound::Rewound;
-use super::{around, routes};
+use super::connection_share::HttpConnectionPermit;
+use super::context::HttpAppState;
+use super::header_timeout::HeaderTimeoutStream;
+use super::prefixed_stream::PrefixedStream;
+use super::{middleware, router};
 
 /// How long a connection that is being closed may take to say goodbye.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ const HANDSHAKES_MAX: usize = 256;
 /// A listener cannot be used.
 pub fn server(
     config: &HttpConfig,
-    app: &web::Data<App>,
+    app: &web::Data<HttpAppState>,
     plain: TcpListener,
     secure: Option<TcpListener>,
 ) -> io::Result<Server> {
@@ -51,12 +51,12 @@ pub fn server(
     let stopping = builder.graceful_shutdown_signal();
     let http = {
         let (config, app) = (config.clone(), app.clone());
-        move || Http {
+        move || HttpServiceFactory {
             config: config.clone(),
             app: app.clone(),
         }
     };
-    let patience = config.request_timeout;
+    let request_timeout = config.request_timeout;
     let (bare, signal) = (http.clone(), stopping.clone());
     let builder = builder.listen("http", plain, move || {
         let signal = signal.clone();
@@ -67,16 +67,16 @@ pub fn server(
         fn_service(move |stream: TcpStream| async move {
             let peer = stream.peer_addr().ok();
             stream.set_nodelay(true).map_err(|_| ())?;
-            Ok::<_, ()>((Timed::new(stream, patience), peer))
+            Ok::<_, ()>((HeaderTimeoutStream::new(stream, request_timeout), peer))
         })
         .and_then(bare().service(stopping))
     })?;
     let (Some(secure), Some(tls)) = (secure, &config.tls) else {
         return Ok(builder.run());
     };
-    let handshake = Handshake {
+    let handshake = TlsHandshakeLimiter {
         timeout: tls.handshake_timeout,
-        places: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+        permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
     };
     let (tls, websockets) = (tls.tls.http(), tls.websockets.clone());
     let builder = builder.listen("https", secure, move || {
@@ -92,13 +92,13 @@ pub fn server(
             async move {
                 let peer = stream.peer_addr().ok();
                 stream.set_nodelay(true).map_err(|_| ())?;
-                let mut stream = handshake.accept(&tls, stream, Listener::Https).await.ok_or(())?;
+                let mut stream = handshake.accept(&tls, stream, TlsListenerKind::Https).await.ok_or(())?;
                 let mut head = Vec::new();
                 if let (Some(websockets), Some(peer)) = (websockets, peer) {
-                    let look = tokio::time::timeout(patience, asks_for_websocket(&mut stream, &mut head));
+                    let detection = tokio::time::timeout(request_timeout, is_websocket_upgrade(&mut stream, &mut head));
                     // Whoever says nothing yet is left to the server, which knows when to close.
                     let is_device = tokio::select! {
-                        asked = look => asked.unwrap_or(false),
+                        result = detection => result.unwrap_or(false),
                         () = stop.notified() => false,
                     };
                     if is_device {
@@ -106,7 +106,10 @@ pub fn server(
                         return Err(());
                     }
                 }
-                Ok::<_, ()>((Timed::new(Rewound::new(stream, head), patience), peer))
+                Ok::<_, ()>((
+                    HeaderTimeoutStream::new(PrefixedStream::new(stream, head), request_timeout),
+                    peer,
+                ))
             }
         })
         .and_then(http().service(stopping))
@@ -115,9 +118,9 @@ pub fn server(
 }
 
 /// Reads as much as it takes to tell.
-async fn asks_for_websocket(stream: &mut TlsStream, head: &mut Vec<u8>) -> bool {
+async fn is_websocket_upgrade(stream: &mut TlsStream, head: &mut Vec<u8>) -> bool {
     loop {
-        if let Some(answer) = is_meant(head) {
+        if let Some(answer) = is_websocket_request(head) {
             return answer;
         }
         if !stream.read_buf(head).await.is_ok_and(|bytes| bytes > 0) {
@@ -127,18 +130,18 @@ async fn asks_for_websocket(stream: &mut TlsStream, head: &mut Vec<u8>) -> bool 
 }
 
 /// The client certificate of a connection, whose key the client holds, and those above it.
-pub struct Chain(pub Vec<CertificateDer<'static>>);
+pub struct ClientCertChain(pub Vec<CertificateDer<'static>>);
 
 /// Whether nobody on the way can read what a connection carries.
 pub struct Encrypted(pub bool);
 
-trait Carrier {
+trait HttpTransport {
     const ENCRYPTED: bool;
 
     fn chain(&self) -> Vec<CertificateDer<'static>>;
 }
 
-impl Carrier for TcpStream {
+impl HttpTransport for TcpStream {
     const ENCRYPTED: bool = false;
 
     fn chain(&self) -> Vec<CertificateDer<'static>> {
@@ -146,7 +149,7 @@ impl Carrier for TcpStream {
     }
 }
 
-impl Carrier for Rewound<TlsStream> {
+impl HttpTransport for PrefixedStream<TlsStream> {
     const ENCRYPTED: bool = true;
 
     fn chain(&self) -> Vec<CertificateDer<'static>> {
@@ -159,40 +162,46 @@ impl Carrier for Rewound<TlsStream> {
     }
 }
 
-struct Http {
+struct HttpServiceFactory {
     config: HttpConfig,
-    app: web::Data<App>,
+    app: web::Data<HttpAppState>,
 }
 
-impl Http {
+impl HttpServiceFactory {
     /// Serves requests of one kind of stream until `stopping` says that idle connections may go.
     fn service<T, F, Fut>(
         self,
         stopping: F,
-    ) -> impl ServiceFactory<(Timed<T>, Option<SocketAddr>), Config = (), Response = (), Error = (), InitError = ()>
+    ) -> impl ServiceFactory<
+        (HeaderTimeoutStream<T>, Option<SocketAddr>),
+        Config = (),
+        Response = (),
+        Error = (),
+        InitError = (),
+    >
     where
-        T: Carrier + AsyncRead + AsyncWrite + Unpin + 'static,
+        T: HttpTransport + AsyncRead + AsyncWrite + Unpin + 'static,
         F: Fn() -> Fut + 'static,
         Fut: std::future::Future<Output = ()> + 'static,
     {
         let Self { config, app } = self;
         let app = WebApp::new()
             .app_data(app)
-            .configure(routes::register)
-            .wrap(from_fn(around::around));
+            .configure(router::register)
+            .wrap(from_fn(middleware::request_middleware));
         let app = app.into_factory().map_err(|error: Error| error.error_response());
         HttpService::build()
             .graceful_shutdown_signal(stopping)
             .keep_alive(config.keep_alive)
             .client_request_timeout(config.request_timeout)
             .client_disconnect_timeout(DISCONNECT_TIMEOUT)
-            .on_connect_ext(|timed: &Timed<T>, connection| {
-                connection.insert(timed.heads());
-                connection.insert(ConnectionPermit::default());
+            .on_connect_ext(|timed: &HeaderTimeoutStream<T>, connection| {
+                connection.insert(timed.tracker());
+                connection.insert(HttpConnectionPermit::default());
                 connection.insert(Encrypted(T::ENCRYPTED));
                 let chain = timed.stream().chain();
                 if !chain.is_empty() {
-                    connection.insert(Chain(chain));
+                    connection.insert(ClientCertChain(chain));
                 }
             })
             .h1(map_config(app, |()| AppConfig::default()))

@@ -4,11 +4,11 @@
 //! [`cluster::images`]', the requests those of the two doors.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // what is sent is bounded in real time
 
-pub mod handout;
+mod bandwidth;
+pub mod chunk;
 pub mod link;
-mod pace;
-pub mod piece;
+pub mod server;
 
-pub use handout::{Download, Handout, NotGiven, Parts};
-pub use link::{Link, LinkKey};
-pub use piece::PieceRequest;
+pub use chunk::ImageChunkRequest;
+pub use link::{LinkKey, SignedImageLink};
+pub use server::{DownloadError, ImageDownload, ImageServer, ImageServerDeps};

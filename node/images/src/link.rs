@@ -7,8 +7,8 @@ use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
-use cluster::config::Secret;
-use node_base::keys::derived;
+use cluster::config::ClusterSecret;
+use node_base::keys::derive_key;
 use ring::hmac;
 
 /// Where images are handed out; the digits of the image's id follow.
@@ -20,7 +20,7 @@ pub struct LinkKey(hmac::Key);
 
 /// What a link says, whatever it is worth.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Link {
+pub struct SignedImageLink {
     pub id: ImageId,
     /// Seconds since 1970.
     pub until: u64,
@@ -28,26 +28,26 @@ pub struct Link {
 }
 
 impl LinkKey {
-    pub fn derived_from(secret: &Secret) -> Self {
-        Self(hmac::Key::new(hmac::HMAC_SHA256, derived(secret, PURPOSE).as_ref()))
+    pub fn derived_from(secret: &ClusterSecret) -> Self {
+        Self(hmac::Key::new(hmac::HMAC_SHA256, derive_key(secret, PURPOSE).as_ref()))
     }
 
     /// Path and query of a link to an image of this tenant. It ends with the second in which `until` lies.
     pub fn link(&self, tenant: TenantId, id: ImageId, until: Timestamp) -> String {
         let until = until.0.div_ceil(1_000);
-        let tag = hmac::sign(&self.0, &signed(tenant, id, until));
+        let tag = hmac::sign(&self.0, &signed_payload(tenant, id, until));
         let signature = URL_SAFE_NO_PAD.encode(tag.as_ref());
         format!("{PATH}{}?until={until}&sig={signature}", id.digits())
     }
 
     /// Whether this cluster has given out the link, for an image of this tenant.
-    pub fn is_of(&self, link: &Link, tenant: TenantId) -> bool {
+    pub fn verify(&self, link: &SignedImageLink, tenant: TenantId) -> bool {
         let tag = URL_SAFE_NO_PAD.decode(&link.signature).unwrap_or_default();
-        hmac::verify(&self.0, &signed(tenant, link.id, link.until), &tag).is_ok()
+        hmac::verify(&self.0, &signed_payload(tenant, link.id, link.until), &tag).is_ok()
     }
 }
 
-fn signed(tenant: TenantId, id: ImageId, until: u64) -> Vec<u8> {
+fn signed_payload(tenant: TenantId, id: ImageId, until: u64) -> Vec<u8> {
     format!("{}\n{id}\n{until}", tenant.0).into_bytes()
 }
 
@@ -55,10 +55,10 @@ fn signed(tenant: TenantId, id: ImageId, until: u64) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Link {
+    fn read(text: &str) -> SignedImageLink {
         let (digits, query) = text.strip_prefix(PATH).unwrap().split_once('?').unwrap();
         let (until, signature) = query.split_once('&').unwrap();
-        Link {
+        SignedImageLink {
             id: ImageId::parse(digits).unwrap(),
             until: until.strip_prefix("until=").unwrap().parse().unwrap(),
             signature: signature.strip_prefix("sig=").unwrap().to_owned(),
@@ -66,15 +66,18 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_good_for_what_it_says_and_nothing_else() {
-        let key = |secret: &[u8]| LinkKey::derived_from(&Secret(secret.to_vec()));
+    fn link_is_valid_only_for_its_signed_fields() {
+        let key = |secret: &[u8]| LinkKey::derived_from(&ClusterSecret(secret.to_vec()));
         let (tenant, id) = (TenantId(1), ImageId([7; 32]));
         let link = read(&key(b"secret").link(tenant, id, Timestamp(1_001)));
         assert_eq!((link.id, link.until), (id, 2));
-        assert!(key(b"secret").is_of(&link, tenant), "another node derives the same key");
-        assert!(!key(b"other").is_of(&link, tenant));
-        assert!(!key(b"secret").is_of(&link, TenantId(2)));
-        let changed: [fn(&mut Link); 4] = [
+        assert!(
+            key(b"secret").verify(&link, tenant),
+            "another node derives the same key"
+        );
+        assert!(!key(b"other").verify(&link, tenant));
+        assert!(!key(b"secret").verify(&link, TenantId(2)));
+        let changed: [fn(&mut SignedImageLink); 4] = [
             |link| link.until += 1,
             |link| link.id.0[31] ^= 1,
             |link| link.signature.clear(),
@@ -83,7 +86,7 @@ mod tests {
         for change in changed {
             let mut link = link.clone();
             change(&mut link);
-            assert!(!key(b"secret").is_of(&link, tenant), "{link:?}");
+            assert!(!key(b"secret").verify(&link, tenant), "{link:?}");
         }
     }
 }

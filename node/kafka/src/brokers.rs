@@ -6,59 +6,59 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actors::id::{NodeId, ShardId};
-use cluster::api::Doors;
+use cluster::api::ListenerAddresses;
 use node_base::backend::Backend;
 
 /// For how long what the nodes said is believed.
-const FRESH: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broker {
+pub struct BrokerEndpoint {
     pub host: String,
     pub port: u16,
 }
 
-pub struct Brokers {
+pub struct BrokerDirectory {
     backend: Arc<dyn Backend>,
     /// What they said, and when.
-    known: RefCell<Option<(Instant, BTreeMap<NodeId, Doors>)>>,
+    cached: RefCell<Option<(Instant, BTreeMap<NodeId, ListenerAddresses>)>>,
     /// The last answer of every member that has ever answered.
-    last_seen: RefCell<BTreeMap<NodeId, Doors>>,
+    last_seen: RefCell<BTreeMap<NodeId, ListenerAddresses>>,
 }
 
-impl Brokers {
+impl BrokerDirectory {
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         Self {
             backend,
-            known: RefCell::new(None),
+            cached: RefCell::new(None),
             last_seen: RefCell::default(),
         }
     }
 
     /// Those that listen as this client was listened to.
-    pub async fn all(&self, listener: &str) -> BTreeMap<NodeId, Broker> {
-        let known = self.known.borrow().clone().filter(|(at, _)| at.elapsed() < FRESH);
-        let doors = match known {
-            Some((_, doors)) => doors,
+    pub async fn all(&self, listener: &str) -> BTreeMap<NodeId, BrokerEndpoint> {
+        let cached = self.cached.borrow().clone().filter(|(at, _)| at.elapsed() < CACHE_TTL);
+        let listeners = match cached {
+            Some((_, listeners)) => listeners,
             None => {
-                let doors = self.backend.doors().await;
-                *self.known.borrow_mut() = Some((Instant::now(), doors.clone()));
+                let listeners = self.backend.listener_addresses().await;
+                *self.cached.borrow_mut() = Some((Instant::now(), listeners.clone()));
                 let catalog = self.backend.catalog();
                 let mut last_seen = self.last_seen.borrow_mut();
-                last_seen.extend(doors.clone());
+                last_seen.extend(listeners.clone());
                 last_seen.retain(|node, _| catalog.present().any(|(member, _)| member == *node));
-                doors
+                listeners
             }
         };
-        brokers(doors, listener)
+        brokers(listeners, listener)
     }
 
     /// The nodes that did not answer in [`Self::all`], if they are at least half of the cluster. This node may then be
     /// the isolated one, and clients forget every broker that metadata does not list.
-    pub fn unreachable(&self, listener: &str) -> BTreeMap<NodeId, Broker> {
+    pub fn unreachable(&self, listener: &str) -> BTreeMap<NodeId, BrokerEndpoint> {
         let mut missing = self.last_seen.borrow().clone();
         let members = missing.len();
-        if let Some((_, answered)) = &*self.known.borrow() {
+        if let Some((_, answered)) = &*self.cached.borrow() {
             missing.retain(|node, _| !answered.contains_key(node));
         }
         match 2 * missing.len() >= members {
@@ -68,22 +68,22 @@ impl Brokers {
     }
 
     /// Who leads the shard, if clients can go there.
-    pub fn leader(&self, shard: ShardId, brokers: &BTreeMap<NodeId, Broker>) -> Option<NodeId> {
+    pub fn leader(&self, shard: ShardId, brokers: &BTreeMap<NodeId, BrokerEndpoint>) -> Option<NodeId> {
         self.backend.leader(shard).filter(|leader| brokers.contains_key(leader))
     }
 }
 
-fn brokers(doors: BTreeMap<NodeId, Doors>, listener: &str) -> BTreeMap<NodeId, Broker> {
-    let broker = |(node, Doors(doors)): (NodeId, Doors)| {
-        let (host, port) = doors.get(listener)?.rsplit_once(':')?;
+fn brokers(listeners: BTreeMap<NodeId, ListenerAddresses>, listener: &str) -> BTreeMap<NodeId, BrokerEndpoint> {
+    let broker = |(node, ListenerAddresses(listeners)): (NodeId, ListenerAddresses)| {
+        let (host, port) = listeners.get(listener)?.rsplit_once(':')?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let port = port.parse().ok()?;
-        Some((node, Broker { host, port }))
+        Some((node, BrokerEndpoint { host, port }))
     };
-    doors.into_iter().filter_map(broker).collect()
+    listeners.into_iter().filter_map(broker).collect()
 }
 
 /// How Kafka names a node.
-pub fn number(node: NodeId) -> i32 {
+pub fn broker_id(node: NodeId) -> i32 {
     i32::try_from(node).unwrap_or(i32::MAX)
 }

@@ -1,30 +1,35 @@
 //! DescribeConfigs: the retention of the topics, under Kafka's names. Clients cannot change it.
 
-use actors::feed::Topic;
+use actors::feed::FeedTopic;
 use cluster::config::FeedLimits;
 
-use super::error::Code;
-use super::wire::{Malformed, Reader, Writer};
+use super::error::KafkaErrorCode;
+use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
 const RESOURCE_TOPIC: i8 = 2;
 const SOURCE_STATIC_BROKER_CONFIG: i8 = 4;
 const TYPE_LONG: i8 = 5;
 const TYPE_LIST: i8 = 7;
 
-pub fn describe(retention: FeedLimits, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
-    let resources = reader.list(|reader| Ok((reader.i8()?, reader.text()?, reader.list_or_none(Reader::text)?)))?;
+pub fn describe(
+    retention: FeedLimits,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
+    let resources =
+        reader.list(|reader| Ok((reader.i8()?, reader.text()?, reader.list_or_none(KafkaReader::text)?)))?;
     let topic_configs = [
         ("cleanup.policy", "delete".to_owned(), TYPE_LIST),
         ("retention.bytes", retention.bytes.to_string(), TYPE_LONG),
         ("retention.ms", retention.age.as_millis().to_string(), TYPE_LONG),
     ];
-    let mut out = Writer::default();
+    let mut out = KafkaWriter::default();
     out.i32(0);
     out.list(resources, |out, (kind, name, keys)| {
-        let (code, message, configs) = match (kind, Topic::named(&name)) {
-            (RESOURCE_TOPIC, Some(_)) => (Code::None, None, &topic_configs[..]),
-            (RESOURCE_TOPIC, None) => (Code::UnknownTopicOrPartition, Some("no such topic"), &[][..]),
-            _ => (Code::None, None, &[][..]),
+        let (code, message, configs) = match (kind, FeedTopic::from_name(&name)) {
+            (RESOURCE_TOPIC, Some(_)) => (KafkaErrorCode::None, None, &topic_configs[..]),
+            (RESOURCE_TOPIC, None) => (KafkaErrorCode::UnknownTopicOrPartition, Some("no such topic"), &[][..]),
+            _ => (KafkaErrorCode::None, None, &[][..]),
         };
         out.i16(code as i16);
         out.text_or_none(message);

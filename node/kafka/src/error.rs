@@ -4,7 +4,7 @@ use actors::ports::CallError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i16)]
-pub enum Code {
+pub enum KafkaErrorCode {
     None = 0,
     OffsetOutOfRange = 1,
     UnknownTopicOrPartition = 3,
@@ -33,15 +33,15 @@ pub enum Code {
     NonEmptyGroup = 68,
 }
 
-impl Code {
+impl KafkaErrorCode {
     /// Of a shard that did not answer: whoever asks looks for its leader again.
-    pub fn of_shard(error: &CallError) -> Self {
+    pub fn from_shard_error(error: &CallError) -> Self {
         tracing::debug!(%error, "a feed could not be read, the client tries again");
         Self::NotLeaderOrFollower
     }
 
     /// Of a group's shard that did not answer.
-    pub fn of_group(error: &CallError) -> Self {
+    pub fn from_group_error(error: &CallError) -> Self {
         match error {
             CallError::NotLeader { .. } => Self::NotCoordinator,
             _ => Self::CoordinatorNotAvailable,

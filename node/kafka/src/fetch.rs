@@ -2,41 +2,45 @@
 
 use std::time::Duration;
 
-use actors::feed::{FeedId, Topic};
+use actors::feed::{FeedId, FeedTopic};
 use actors::id::ShardId;
 use actors::ports::CallError;
-use cluster::api::{FeedFrom, FeedPage, FeedQuery};
+use cluster::api::{FeedPage, FeedQuery, FeedStart};
 use futures::future::{join_all, select_all};
 use tokio::time::Instant;
 
-use super::connection::Client;
-use super::error::Code;
-use super::records::{self, Source};
-use super::wire::{Malformed, Reader, Writer};
+use super::connection::KafkaClient;
+use super::error::KafkaErrorCode;
+use super::records::{self, RecordOrigin};
+use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
 /// Bytes of records in one answer.
-pub const ANSWER_BYTES_MAX: usize = 4 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Of one partition, however many there are: a client that reads all of them gets on with each.
-const PART_BYTES_MIN: usize = 4 << 10;
+const PARTITION_BYTES_MIN: usize = 4 << 10;
 /// The longest wait for something new.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Once there is something: what comes in the same moment comes along.
 const LINGER: Duration = Duration::from_millis(5);
 /// Bytes of records in a response without a slot; its last record may exceed them.
-const SMALL_ANSWER_BYTES: usize = 128 << 10;
+const SMALL_RESPONSE_BYTES: usize = 128 << 10;
 /// Between looks while there is something, and less than the client wants.
-const GROWING: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-struct Part {
+struct PartitionFetch {
     index: i32,
     /// `None`: there is no such partition.
     query: Option<FeedQuery>,
     from: u64,
 }
 
-type Read = Result<FeedPage, CallError>;
+type PartitionReadResult = Result<FeedPage, CallError>;
 
-pub async fn fetch(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
+pub async fn fetch(
+    client: &KafkaClient,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
     let (_replica, wait_ms, bytes_min, bytes_max, _isolation) =
         (reader.i32()?, reader.i32()?, reader.i32()?, reader.i32()?, reader.i8()?);
     if version >= 7 {
@@ -46,33 +50,40 @@ pub async fn fetch(client: &Client, version: i16, reader: &mut Reader<'_>) -> Re
     }
     let topics = reader.list(|reader| {
         let name = reader.text()?;
-        let topic = Topic::named(&name);
-        let parts = reader.list(|reader| part(client, version, topic, reader))?;
-        Ok((name, parts))
+        let topic = FeedTopic::from_name(&name);
+        let partitions = reader.list(|reader| partition(client, version, topic, reader))?;
+        Ok((name, partitions))
     })?;
     let wait = Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0)).min(WAIT_MAX);
-    let most = usize::try_from(bytes_max).unwrap_or(0).min(ANSWER_BYTES_MAX);
-    let parts: Vec<&Part> = topics.iter().flat_map(|(_, parts)| parts).collect();
-    client.check_parts(parts.len())?;
-    let least = usize::try_from(bytes_min).unwrap_or(0).min(most);
-    let mut pages = read(client, &parts, (wait, least, most)).await.into_iter();
+    let max_bytes = usize::try_from(bytes_max).unwrap_or(0).min(RESPONSE_BYTES_MAX);
+    let partitions: Vec<&PartitionFetch> = topics.iter().flat_map(|(_, partitions)| partitions).collect();
+    client.check_partition_count(partitions.len())?;
+    let min_bytes = usize::try_from(bytes_min).unwrap_or(0).min(max_bytes);
+    let mut pages = read(client, &partitions, (wait, min_bytes, max_bytes))
+        .await
+        .into_iter();
 
-    let mut out = Writer::default();
+    let mut out = KafkaWriter::default();
     out.i32(0);
     if version >= 7 {
         out.i16(0);
         out.i32(0);
     }
-    out.list(&topics, |out, (name, parts)| {
+    out.list(&topics, |out, (name, partitions)| {
         out.text(name);
-        out.list(parts, |out, part| {
-            answer(client, version, (name, part), pages.next().expect("one for each"), out);
+        out.list(partitions, |out, part| {
+            write_partition(client, version, (name, part), pages.next().expect("one for each"), out);
         });
     });
     Ok(out)
 }
 
-fn part(client: &Client, version: i16, topic: Option<Topic>, reader: &mut Reader<'_>) -> Result<Part, Malformed> {
+fn partition(
+    client: &KafkaClient,
+    version: i16,
+    topic: Option<FeedTopic>,
+    reader: &mut KafkaReader<'_>,
+) -> Result<PartitionFetch, MalformedKafkaRequest> {
     let index = reader.i32()?;
     if version >= 9 {
         reader.i32()?;
@@ -86,40 +97,56 @@ fn part(client: &Client, version: i16, topic: Option<Topic>, reader: &mut Reader
     let query = client.shard(index).zip(topic).map(|(shard, topic)| FeedQuery {
         shard,
         feed: client.feed(topic),
-        from: FeedFrom::Number(from),
+        from: FeedStart::Number(from),
         bytes_max: bytes_max.max(1),
         wait_ms: 0,
     });
-    Ok(Part { index, query, from })
+    Ok(PartitionFetch { index, query, from })
 }
 
 /// A page for each part: at least so many bytes together, or after so long what there is.
-async fn read(client: &Client, parts: &[&Part], (wait, least, most): (Duration, usize, usize)) -> Vec<Option<Read>> {
+async fn read(
+    client: &KafkaClient,
+    partitions: &[&PartitionFetch],
+    (wait, min_bytes, max_bytes): (Duration, usize, usize),
+) -> Vec<Option<PartitionReadResult>> {
     let until = Instant::now() + wait;
-    let share = (most / parts.len().max(1)).max(PART_BYTES_MIN) as u64;
+    let partition_bytes = (max_bytes / partitions.len().max(1)).max(PARTITION_BYTES_MIN) as u64;
     loop {
-        let room = client.shared.answers.try_acquire(client.tenant);
-        let (pages, least) = match room {
+        let slot = client.shared.fetch_slots.try_acquire(client.tenant);
+        let (pages, min_bytes) = match slot {
             Some(_) => {
-                let reads = parts.iter().map(|part| read_part(client, part, share, Duration::ZERO));
-                (join_all(reads).await, least)
+                let reads = partitions
+                    .iter()
+                    .map(|partition| read_partition(client, partition, partition_bytes, Duration::ZERO));
+                (join_all(reads).await, min_bytes)
             }
-            None => (read_small(client, parts, most.min(SMALL_ANSWER_BYTES)).await, 1),
+            None => (
+                read_small(client, partitions, max_bytes.min(SMALL_RESPONSE_BYTES)).await,
+                1,
+            ),
         };
         let bytes: usize = pages.iter().flatten().flatten().map(FeedPage::bytes).sum();
-        let is_news = |(page, part): (&Option<Read>, &&Part)| code(page, part) != Code::None;
+        let has_error = |(page, partition): (&Option<PartitionReadResult>, &&PartitionFetch)| {
+            code(page, partition) != KafkaErrorCode::None
+        };
         let left = until.saturating_duration_since(Instant::now());
-        if bytes >= least.max(1) || left.is_zero() || pages.iter().zip(parts).any(is_news) {
-            *client.room.borrow_mut() = room.filter(|_| bytes > SMALL_ANSWER_BYTES);
+        if bytes >= min_bytes.max(1) || left.is_zero() || pages.iter().zip(partitions).any(has_error) {
+            *client.fetch_slot.borrow_mut() = slot.filter(|_| bytes > SMALL_RESPONSE_BYTES);
             return pages;
         }
-        drop((pages, room));
-        if parts.is_empty() || bytes > 0 {
-            tokio::time::sleep(GROWING.min(left)).await;
+        drop((pages, slot));
+        if partitions.is_empty() || bytes > 0 {
+            tokio::time::sleep(POLL_INTERVAL.min(left)).await;
             continue;
         }
         // One byte is enough to be woken by the first record.
-        select_all(parts.iter().map(|part| Box::pin(read_part(client, part, 1, left)))).await;
+        select_all(
+            partitions
+                .iter()
+                .map(|partition| Box::pin(read_partition(client, partition, 1, left))),
+        )
+        .await;
         let left = until.saturating_duration_since(Instant::now());
         tokio::time::sleep(LINGER.min(left)).await;
     }
@@ -127,14 +154,23 @@ async fn read(client: &Client, parts: &[&Part], (wait, least, most): (Duration, 
 
 /// Reads without a slot, so that consumers that stall on large responses cannot starve this one. Starts at a random
 /// partition, so that all partitions advance.
-async fn read_small(client: &Client, parts: &[&Part], bytes_max: usize) -> Vec<Option<Read>> {
-    let mut pages = join_all(parts.iter().map(|part| read_part(client, part, 0, Duration::ZERO))).await;
-    let first = usize::from(rand::random::<u16>()) % parts.len().max(1);
+async fn read_small(
+    client: &KafkaClient,
+    partitions: &[&PartitionFetch],
+    bytes_max: usize,
+) -> Vec<Option<PartitionReadResult>> {
+    let mut pages = join_all(
+        partitions
+            .iter()
+            .map(|partition| read_partition(client, partition, 0, Duration::ZERO)),
+    )
+    .await;
+    let first = usize::from(rand::random::<u16>()) % partitions.len().max(1);
     let mut left = bytes_max.max(1);
-    for index in (first..parts.len()).chain(0..first) {
-        let part = parts[index];
-        if left > 0 && matches!(&pages[index], Some(Ok(page)) if part.from < page.end) {
-            let page = read_part(client, part, left as u64, Duration::ZERO).await;
+    for index in (first..partitions.len()).chain(0..first) {
+        let partition = partitions[index];
+        if left > 0 && matches!(&pages[index], Some(Ok(page)) if partition.from < page.end) {
+            let page = read_partition(client, partition, left as u64, Duration::ZERO).await;
             left = left.saturating_sub(page.iter().flatten().map(FeedPage::bytes).sum());
             pages[index] = page;
         }
@@ -143,8 +179,13 @@ async fn read_small(client: &Client, parts: &[&Part], bytes_max: usize) -> Vec<O
 }
 
 /// `None`: there is no such partition.
-async fn read_part(client: &Client, part: &Part, bytes_max: u64, wait: Duration) -> Option<Read> {
-    let query = part.query.clone()?;
+async fn read_partition(
+    client: &KafkaClient,
+    partition: &PartitionFetch,
+    bytes_max: u64,
+    wait: Duration,
+) -> Option<PartitionReadResult> {
+    let query = partition.query.clone()?;
     let query = FeedQuery {
         bytes_max: query.bytes_max.min(bytes_max),
         wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
@@ -153,22 +194,34 @@ async fn read_part(client: &Client, part: &Part, bytes_max: u64, wait: Duration)
     Some(client.shared.backend.feed(query, 0).await)
 }
 
-fn code(page: &Option<Read>, part: &Part) -> Code {
+fn code(page: &Option<PartitionReadResult>, partition: &PartitionFetch) -> KafkaErrorCode {
     match page {
-        None => Code::UnknownTopicOrPartition,
-        Some(Err(error)) => Code::of_shard(error),
-        Some(Ok(page)) if part.from < page.oldest || part.from > page.upcoming => Code::OffsetOutOfRange,
-        Some(Ok(_)) => Code::None,
+        None => KafkaErrorCode::UnknownTopicOrPartition,
+        Some(Err(error)) => KafkaErrorCode::from_shard_error(error),
+        Some(Ok(page)) if partition.from < page.oldest || partition.from > page.upcoming => {
+            KafkaErrorCode::OffsetOutOfRange
+        }
+        Some(Ok(_)) => KafkaErrorCode::None,
     }
 }
 
-fn answer(client: &Client, version: i16, (name, part): (&str, &Part), page: Option<Read>, out: &mut Writer) {
-    let code = code(&page, part);
+fn write_partition(
+    client: &KafkaClient,
+    version: i16,
+    (name, partition): (&str, &PartitionFetch),
+    page: Option<PartitionReadResult>,
+    out: &mut KafkaWriter,
+) {
+    let code = code(&page, partition);
     let page = page.and_then(Result::ok).unwrap_or_default();
-    out.i32(part.index);
+    out.i32(partition.index);
     out.i16(code as i16);
     let offset = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-    let end = if code == Code::None { offset(page.end) } else { -1 };
+    let end = if code == KafkaErrorCode::None {
+        offset(page.end)
+    } else {
+        -1
+    };
     out.i64(end);
     out.i64(end);
     if version >= 5 {
@@ -180,23 +233,25 @@ fn answer(client: &Client, version: i16, (name, part): (&str, &Part), page: Opti
         out.i32(-1);
     }
     let mut bytes = Vec::new();
-    if let (Code::None, Some(topic), Some(shard)) = (code, Topic::named(name), client.shard(part.index)) {
+    if let (KafkaErrorCode::None, Some(topic), Some(shard)) =
+        (code, FeedTopic::from_name(name), client.shard(partition.index))
+    {
         let tenant = client.tenant;
         for run in &page.runs {
-            records::append(&mut bytes, Source { tenant, topic, shard }, run);
+            records::append(&mut bytes, RecordOrigin { tenant, topic, shard }, run);
         }
-        client.shared.told(page.records().count(), bytes.len());
+        client.shared.record_fetch_metrics(page.records().count(), bytes.len());
     }
     out.bytes(&bytes);
 }
 
-impl Client {
+impl KafkaClient {
     /// Nobody asks for more partitions than there are, or for one of them twice.
-    pub fn check_parts(&self, count: usize) -> Result<(), Malformed> {
-        let all = Topic::ALL.len() * usize::from(self.shared.backend.shard_count());
+    pub fn check_partition_count(&self, count: usize) -> Result<(), MalformedKafkaRequest> {
+        let all = FeedTopic::ALL.len() * usize::from(self.shared.backend.shard_count());
         match count <= all {
             true => Ok(()),
-            false => Err(Malformed("partitions that are there")),
+            false => Err(MalformedKafkaRequest("partitions that are there")),
         }
     }
 
@@ -206,7 +261,7 @@ impl Client {
         (shard < self.shared.backend.shard_count()).then_some(ShardId(shard))
     }
 
-    pub fn feed(&self, topic: Topic) -> FeedId {
+    pub fn feed(&self, topic: FeedTopic) -> FeedId {
         FeedId {
             tenant: self.tenant,
             topic,

@@ -1,29 +1,29 @@
 //! Nobody writes here but devices: whoever tries is told so, and no client tries again.
 
-use super::error::Code;
-use super::wire::{Malformed, Reader, Writer};
+use super::error::KafkaErrorCode;
+use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
-const WHY: &str =
+const REJECTION_MESSAGE: &str =
     "these topics hold what devices sent; send telemetry over MQTT, or with POST /api/v1/devices/ID/telemetry";
 
 /// `None`: the client wants no answer.
-pub fn refuse(version: i16, reader: &mut Reader<'_>) -> Result<Option<Writer>, Malformed> {
+pub fn reject(version: i16, reader: &mut KafkaReader<'_>) -> Result<Option<KafkaWriter>, MalformedKafkaRequest> {
     reader.text_or_none()?;
     let (acks, _timeout) = (reader.i16()?, reader.i32()?);
     let topics = reader.list(|reader| {
-        let partition = |reader: &mut Reader<'_>| {
+        let partition = |reader: &mut KafkaReader<'_>| {
             let partition = reader.i32()?;
             reader.bytes_or_none()?;
             Ok(partition)
         };
         Ok((reader.text()?, reader.list(partition)?))
     })?;
-    let mut out = Writer::default();
+    let mut out = KafkaWriter::default();
     out.list(topics, |out, (name, partitions)| {
         out.text(&name);
         out.list(partitions, |out, partition| {
             out.i32(partition);
-            out.i16(Code::TopicAuthorizationFailed as i16);
+            out.i16(KafkaErrorCode::TopicAuthorizationFailed as i16);
             out.i64(-1);
             out.i64(-1);
             if version >= 5 {
@@ -31,7 +31,7 @@ pub fn refuse(version: i16, reader: &mut Reader<'_>) -> Result<Option<Writer>, M
             }
             if version >= 8 {
                 out.list([], |_, ()| {});
-                out.text_or_none(Some(WHY));
+                out.text_or_none(Some(REJECTION_MESSAGE));
             }
         });
     });
@@ -40,10 +40,10 @@ pub fn refuse(version: i16, reader: &mut Reader<'_>) -> Result<Option<Writer>, M
 }
 
 /// Producers ask for an id first.
-pub fn no_producer_id() -> Writer {
-    let mut out = Writer::default();
+pub fn reject_producer_id() -> KafkaWriter {
+    let mut out = KafkaWriter::default();
     out.i32(0);
-    out.i16(Code::ClusterAuthorizationFailed as i16);
+    out.i16(KafkaErrorCode::ClusterAuthorizationFailed as i16);
     out.i64(-1);
     out.i16(-1);
     out

@@ -3,10 +3,10 @@
 //! Key: the device's id. Value: the body as the device sent it, or, of the feed of changes, a JSON object as among the
 //! live events. Headers: the message's properties, and what is known of it, under names that begin with `hf-`.
 
-use actors::feed::{Record, Topic};
+use actors::feed::{DecodedFeedRecord, FeedTopic};
 use actors::id::{ShardId, TenantId};
 use cluster::api::FeedRun;
-use node_live::record::{self, Header};
+use node_live::record::{self, FeedHeader};
 
 const MAGIC: i8 = 2;
 /// From the start of a batch: length of what comes before the length counts, and where the checksum begins.
@@ -16,20 +16,20 @@ const CHECKED_FROM: usize = 21;
 
 /// Whose records they are.
 #[derive(Clone, Copy, Debug)]
-pub struct Source {
+pub struct RecordOrigin {
     pub tenant: TenantId,
-    pub topic: Topic,
+    pub topic: FeedTopic,
     pub shard: ShardId,
 }
 
 /// Appends the run as one batch. Records that cannot be read, or were erased, are left out, as Kafka leaves out what was
 /// compacted: readers go on behind the whole batch.
-pub fn append(out: &mut Vec<u8>, source: Source, run: &FeedRun) {
-    let mut batch = Batch::default();
-    let mut all = 0;
+pub fn append(out: &mut Vec<u8>, source: RecordOrigin, run: &FeedRun) {
+    let mut batch = RecordBatchBuilder::default();
+    let mut offset_count = 0;
     for (number, bytes) in (0..).zip(actors::feed::split(&run.records)) {
-        all = number + 1;
-        match Record::read(source.topic, bytes) {
+        offset_count = number + 1;
+        match DecodedFeedRecord::decode(source.topic, bytes) {
             Ok(record) => batch.add(number, source, &record),
             Err(_) if bytes.is_empty() => {}
             Err(error) => {
@@ -37,71 +37,71 @@ pub fn append(out: &mut Vec<u8>, source: Source, run: &FeedRun) {
             }
         }
     }
-    if all > 0 {
-        batch.end(out, run.first, all);
+    if offset_count > 0 {
+        batch.finish(out, run.first, offset_count);
     }
 }
 
 /// One batch as a producer writes it, whose broker gives the offsets.
-pub fn produced<'r>(source: Source, records: impl Iterator<Item = &'r Record>) -> Vec<u8> {
-    let (mut batch, mut all, mut out) = (Batch::default(), 0, Vec::new());
+pub fn encode_for_produce<'r>(source: RecordOrigin, records: impl Iterator<Item = &'r DecodedFeedRecord>) -> Vec<u8> {
+    let (mut batch, mut offset_count, mut out) = (RecordBatchBuilder::default(), 0, Vec::new());
     for record in records {
-        batch.add(all, source, record);
-        all += 1;
+        batch.add(offset_count, source, record);
+        offset_count += 1;
     }
-    batch.end(&mut out, 0, all);
+    batch.finish(&mut out, 0, offset_count);
     out
 }
 
 #[derive(Default)]
-struct Batch {
+struct RecordBatchBuilder {
     count: i32,
     base_time: i64,
     max_time: i64,
     records: Vec<u8>,
     /// One record, until its length is known.
-    one: Vec<u8>,
+    record_buffer: Vec<u8>,
 }
 
-impl Batch {
+impl RecordBatchBuilder {
     /// `place`: within the run.
-    fn add(&mut self, place: i64, source: Source, record: &Record) {
+    fn add(&mut self, offset_delta: i64, source: RecordOrigin, record: &DecodedFeedRecord) {
         let time = i64::try_from(record.at().0).unwrap_or(i64::MAX);
         if self.count == 0 {
             (self.base_time, self.max_time) = (time, time);
         }
         (self.max_time, self.count) = (self.max_time.max(time), self.count + 1);
-        let one = &mut self.one;
-        one.clear();
-        one.push(0);
-        varint(one, time - self.base_time);
-        varint(one, place);
-        sized(one, record.device().as_str().as_bytes());
+        let record_buffer = &mut self.record_buffer;
+        record_buffer.clear();
+        record_buffer.push(0);
+        varint(record_buffer, time - self.base_time);
+        varint(record_buffer, offset_delta);
+        length_prefixed(record_buffer, record.device().as_str().as_bytes());
         match record {
-            Record::Sent(sent) => {
-                sized(one, &sent.telemetry.body);
-                headers(one, &record::headers(sent));
+            DecodedFeedRecord::Telemetry(sent) => {
+                length_prefixed(record_buffer, &sent.telemetry.body);
+                headers(record_buffer, &record::headers(sent));
             }
-            Record::Changed(_) => {
-                let (kind, text) = record::told(source.shard, source.tenant, record);
-                sized(one, text.as_bytes());
-                headers(one, &record::headers_of_json(kind));
+            DecodedFeedRecord::Change(_) => {
+                let (kind, text) = record::to_json(source.shard, source.tenant, record);
+                length_prefixed(record_buffer, text.as_bytes());
+                headers(record_buffer, &record::json_headers(kind));
             }
         }
-        varint(&mut self.records, one.len() as i64);
-        self.records.append(one);
+        varint(&mut self.records, record_buffer.len() as i64);
+        self.records.append(record_buffer);
     }
 
     /// Appends it whole: it covers `all` offsets from `first`, those that were left out included.
-    fn end(mut self, out: &mut Vec<u8>, first: u64, all: i64) {
-        let begin = out.len();
+    fn finish(mut self, out: &mut Vec<u8>, first: u64, offset_count: i64) {
+        let start = out.len();
         out.extend_from_slice(&i64::try_from(first).unwrap_or(i64::MAX).to_be_bytes());
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&(-1i32).to_be_bytes());
         out.extend_from_slice(&MAGIC.to_be_bytes());
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&0i16.to_be_bytes());
-        out.extend_from_slice(&((all - 1) as i32).to_be_bytes());
+        out.extend_from_slice(&((offset_count - 1) as i32).to_be_bytes());
         out.extend_from_slice(&self.base_time.to_be_bytes());
         out.extend_from_slice(&self.max_time.to_be_bytes());
         // No producer.
@@ -110,22 +110,22 @@ impl Batch {
         out.extend_from_slice(&(-1i32).to_be_bytes());
         out.extend_from_slice(&self.count.to_be_bytes());
         out.append(&mut self.records);
-        let length = (out.len() - begin - LENGTH_AT - 4) as i32;
-        out[begin + LENGTH_AT..begin + LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());
-        let crc = crc32c::crc32c(&out[begin + CHECKED_FROM..]);
-        out[begin + CRC_AT..begin + CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
+        let length = (out.len() - start - LENGTH_AT - 4) as i32;
+        out[start + LENGTH_AT..start + LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());
+        let crc = crc32c::crc32c(&out[start + CHECKED_FROM..]);
+        out[start + CRC_AT..start + CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
     }
 }
 
-fn headers(out: &mut Vec<u8>, all: &[Header<'_>]) {
-    varint(out, all.len() as i64);
-    for (name, value) in all {
-        sized(out, name.as_bytes());
-        sized(out, value.as_bytes());
+fn headers(out: &mut Vec<u8>, entries: &[FeedHeader<'_>]) {
+    varint(out, entries.len() as i64);
+    for (name, value) in entries {
+        length_prefixed(out, name.as_bytes());
+        length_prefixed(out, value.as_bytes());
     }
 }
 
-fn sized(out: &mut Vec<u8>, bytes: &[u8]) {
+fn length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     varint(out, bytes.len() as i64);
     out.extend_from_slice(bytes);
 }
@@ -142,41 +142,41 @@ fn varint(out: &mut Vec<u8>, value: i64) {
 
 #[cfg(test)]
 mod tests {
-    use actors::device::Telemetry;
-    use actors::feed::Sent;
+    use actors::device::TelemetryMessage;
+    use actors::feed::TelemetryRecord;
     use actors::id::DeviceId;
     use actors::time::Timestamp;
     use actors::wire::codec;
 
     use super::*;
 
-    fn sent(seq: u64, properties: &[(&str, &str)]) -> Sent {
+    fn sent(seq: u64, properties: &[(&str, &str)]) -> TelemetryRecord {
         let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        Sent {
+        TelemetryRecord {
             device: DeviceId::parse("pump").unwrap(),
             seq,
             at: Timestamp(1_000 + seq),
             term: 1,
             index: seq,
             will: false,
-            telemetry: Telemetry {
+            telemetry: TelemetryMessage {
                 body: b"21".to_vec(),
                 properties: properties.iter().map(own).collect(),
-                ..Telemetry::default()
+                ..TelemetryMessage::default()
             },
         }
     }
 
     /// Byte for byte what the format says; other programs read it in `tests/`.
     #[test]
-    fn a_batch_is_what_kafka_calls_one() {
+    fn batch_matches_kafka_format() {
         let mut records = Vec::new();
         for seq in 0..2 {
             actors::feed::append(&mut records, |out| codec::encode_into(out, &sent(seq, &[])));
         }
-        let source = Source {
+        let source = RecordOrigin {
             tenant: TenantId::DEFAULT,
-            topic: Topic::Telemetry,
+            topic: FeedTopic::Telemetry,
             shard: ShardId(3),
         };
         let mut out = vec![9];
@@ -202,13 +202,13 @@ mod tests {
 
     /// Or whoever reads would ask for it for ever.
     #[test]
-    fn a_batch_covers_what_was_erased() {
+    fn batch_spans_erased_offsets() {
         let mut records = Vec::new();
         actors::feed::append(&mut records, |_| {});
         actors::feed::append(&mut records, |_| {});
-        let source = Source {
+        let source = RecordOrigin {
             tenant: TenantId::DEFAULT,
-            topic: Topic::Telemetry,
+            topic: FeedTopic::Telemetry,
             shard: ShardId(3),
         };
         let mut batch = Vec::new();

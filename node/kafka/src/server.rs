@@ -9,22 +9,22 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use cluster::config::FeedLimits;
 use cluster::quota::{Resource, SlotPool};
-use node_base::audit::Desk;
+use node_base::audit::AuditBuffer;
 use node_base::backend::Backend;
+use node_base::consumer_auth::ConsumerAuthenticator;
 use node_base::observe::metrics::names;
-use node_base::readers::Door;
-use node_base::tls::{Handshake, Listener, ServerTls};
+use node_base::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use super::brokers::Brokers;
-use super::connection::{serve, Shared};
-use super::groups::Groups;
+use super::brokers::BrokerDirectory;
+use super::connection::{serve, KafkaContext};
+use super::groups::GroupCoordinator;
 
 /// Clients of this node at a time; further ones wait until others have gone.
 const CONNECTIONS_MAX: usize = 512;
 /// Large fetch responses at a time, each of a few megabytes. Without a slot a fetch gets a small response.
-const ANSWERS_MAX: usize = 16;
+const FETCH_SLOTS_MAX: usize = 16;
 /// TLS handshakes at a time.
 const HANDSHAKES_MAX: usize = 32;
 /// Whoever reads waits for those that publish: feeds keep what is not read yet.
@@ -42,8 +42,8 @@ pub struct KafkaConfig {
     pub handshake_timeout: Duration,
     /// Reported by DescribeConfigs.
     pub retention: FeedLimits,
-    pub door: Arc<Door>,
-    pub desk: Arc<Desk>,
+    pub authenticator: Arc<ConsumerAuthenticator>,
+    pub audit: Arc<AuditBuffer>,
 }
 
 /// The running server. Ends with [`Self::stop`].
@@ -78,27 +78,27 @@ impl KafkaServer {
             if let Err(error) = rustix::process::nice(NICE) {
                 tracing::warn!(%error, "clients of Kafka's protocol are served at the priority of everything else");
             }
-            let shared = Rc::new(Shared {
-                brokers: Brokers::new(backend.clone()),
-                groups: Groups::new(backend.clone()),
-                door: config.door.clone(),
-                desk: config.desk.clone(),
-                answers: SlotPool::new(Resource::KafkaFetchSlots, ANSWERS_MAX, backend.tenants()),
+            let shared = Rc::new(KafkaContext {
+                brokers: BrokerDirectory::new(backend.clone()),
+                groups: GroupCoordinator::new(backend.clone()),
+                authenticator: config.authenticator.clone(),
+                audit: config.audit.clone(),
+                fetch_slots: SlotPool::new(Resource::KafkaFetchSlots, FETCH_SLOTS_MAX, backend.tenants()),
                 connections: SlotPool::new(Resource::ConsumerConnections, CONNECTIONS_MAX, backend.tenants()),
                 backend,
                 config,
             });
             let coordinating = shared.clone();
             actix_rt::spawn(async move { coordinating.groups.run().await });
-            let places = Rc::new(Places {
+            let limits = Rc::new(KafkaAcceptLimits {
                 connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-                handshake: Handshake {
+                handshake: TlsHandshakeLimiter {
                     timeout: shared.config.handshake_timeout,
-                    places: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+                    permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
                 },
             });
             for (name, listener, tls) in bound {
-                actix_rt::spawn(accept(shared.clone(), places.clone(), (name, listener, tls)));
+                actix_rt::spawn(accept(shared.clone(), limits.clone(), (name, listener, tls)));
             }
         });
         Ok(Some(Self { arbiter }))
@@ -110,14 +110,14 @@ impl KafkaServer {
     }
 }
 
-struct Places {
+struct KafkaAcceptLimits {
     connections: Arc<Semaphore>,
-    handshake: Handshake,
+    handshake: TlsHandshakeLimiter,
 }
 
 async fn accept(
-    shared: Rc<Shared>,
-    places: Rc<Places>,
+    shared: Rc<KafkaContext>,
+    limits: Rc<KafkaAcceptLimits>,
     (name, listener, tls): (&'static str, std::net::TcpListener, Option<Arc<ServerTls>>),
 ) {
     let listener = match TcpListener::from_std(listener) {
@@ -125,7 +125,7 @@ async fn accept(
         Err(error) => return tracing::error!(%error, "Kafka's protocol is not spoken"),
     };
     loop {
-        let place = places.connections.clone().acquire_owned().await;
+        let permit = limits.connections.clone().acquire_owned().await;
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -134,33 +134,37 @@ async fn accept(
                 continue;
             }
         };
-        let (shared, places, tls) = (shared.clone(), places.clone(), tls.clone());
+        let (shared, limits, tls) = (shared.clone(), limits.clone(), tls.clone());
         actix_rt::spawn(async move {
             let gauge = metrics::gauge!(names::KAFKA_CONNECTIONS);
             gauge.increment(1.0);
-            connected(shared, &places, (stream, peer), (name, tls)).await;
+            serve_connection(shared, &limits, (stream, peer), (name, tls)).await;
             gauge.decrement(1.0);
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-async fn connected(
-    shared: Rc<Shared>,
-    places: &Places,
+async fn serve_connection(
+    shared: Rc<KafkaContext>,
+    limits: &KafkaAcceptLimits,
     (stream, peer): (TcpStream, SocketAddr),
     (name, tls): (&'static str, Option<Arc<ServerTls>>),
 ) {
     // Answers are written whole.
     let _ = stream.set_nodelay(true);
-    let ended = match tls {
+    let result = match tls {
         None => serve(shared, stream, (peer, name)).await,
-        Some(tls) => match places.handshake.accept(&tls.kafka(), stream, Listener::Kafkas).await {
+        Some(tls) => match limits
+            .handshake
+            .accept(&tls.kafka(), stream, TlsListenerKind::Kafkas)
+            .await
+        {
             Some(stream) => serve(shared, stream, (peer, name)).await,
             None => return,
         },
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::info!(%peer, %error, "a client of Kafka's protocol was let go");
     }
 }

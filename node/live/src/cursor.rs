@@ -15,13 +15,13 @@ pub const CURSOR_BYTES_MAX: usize = 48 * 1024;
 
 /// Where one event stands in its shard's log: entry, item and event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct EventPosition {
     pub index: u64,
     /// Of the event within the entry; `u32::MAX` is the end of the entry.
     pub position: u32,
 }
 
-impl Place {
+impl EventPosition {
     pub fn end_of(index: u64) -> Self {
         Self {
             index,
@@ -31,27 +31,27 @@ impl Place {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cursor(BTreeMap<ShardId, Place>);
+pub struct LiveCursor(BTreeMap<ShardId, EventPosition>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a cursor is a list of shard-index or shard-index-position, as it came with an event")]
-pub struct BadCursor;
+pub struct InvalidLiveCursor;
 
-impl Cursor {
-    pub fn at(&self, shard: ShardId) -> Option<Place> {
+impl LiveCursor {
+    pub fn at(&self, shard: ShardId) -> Option<EventPosition> {
         self.0.get(&shard).copied()
     }
 
-    pub fn shards(&self) -> impl Iterator<Item = (ShardId, Place)> + '_ {
+    pub fn shards(&self) -> impl Iterator<Item = (ShardId, EventPosition)> + '_ {
         self.0.iter().map(|(shard, place)| (*shard, *place))
     }
 
     /// Goes on to `place`, never back. Says whether that is new.
-    pub fn advance(&mut self, shard: ShardId, place: Place) -> bool {
+    pub fn advance(&mut self, shard: ShardId, place: EventPosition) -> bool {
         match self.0.get_mut(&shard) {
-            Some(known) if *known >= place => false,
-            Some(known) => {
-                *known = place;
+            Some(current) if *current >= place => false,
+            Some(current) => {
+                *current = place;
                 true
             }
             None => {
@@ -61,7 +61,7 @@ impl Cursor {
         }
     }
 
-    pub fn set(&mut self, shard: ShardId, place: Place) {
+    pub fn set(&mut self, shard: ShardId, place: EventPosition) {
         self.0.insert(shard, place);
     }
 
@@ -83,34 +83,34 @@ impl Cursor {
     }
 }
 
-impl FromStr for Cursor {
-    type Err = BadCursor;
+impl FromStr for LiveCursor {
+    type Err = InvalidLiveCursor;
 
-    fn from_str(text: &str) -> Result<Self, BadCursor> {
+    fn from_str(text: &str) -> Result<Self, InvalidLiveCursor> {
         if text.len() > CURSOR_BYTES_MAX {
-            return Err(BadCursor);
+            return Err(InvalidLiveCursor);
         }
         let mut cursor = Self::default();
         for part in text.split(',') {
             let mut numbers = part.trim().split('-');
-            let shard = number(numbers.next())?.ok_or(BadCursor)?;
-            let index = number(numbers.next())?.ok_or(BadCursor)?;
+            let shard = number(numbers.next())?.ok_or(InvalidLiveCursor)?;
+            let index = number(numbers.next())?.ok_or(InvalidLiveCursor)?;
             let position = number(numbers.next())?.unwrap_or(u64::from(u32::MAX));
             if numbers.next().is_some() || index == u64::MAX {
-                return Err(BadCursor);
+                return Err(InvalidLiveCursor);
             }
-            let shard = ShardId(u16::try_from(shard).map_err(|_| BadCursor)?);
-            let position = u32::try_from(position).map_err(|_| BadCursor)?;
-            if cursor.0.insert(shard, Place { index, position }).is_some() {
-                return Err(BadCursor);
+            let shard = ShardId(u16::try_from(shard).map_err(|_| InvalidLiveCursor)?);
+            let position = u32::try_from(position).map_err(|_| InvalidLiveCursor)?;
+            if cursor.0.insert(shard, EventPosition { index, position }).is_some() {
+                return Err(InvalidLiveCursor);
             }
         }
         Ok(cursor)
     }
 }
 
-fn number(text: Option<&str>) -> Result<Option<u64>, BadCursor> {
-    text.map(|text| text.parse().map_err(|_| BadCursor)).transpose()
+fn number(text: Option<&str>) -> Result<Option<u64>, InvalidLiveCursor> {
+    text.map(|text| text.parse().map_err(|_| InvalidLiveCursor)).transpose()
 }
 
 #[cfg(test)]
@@ -119,9 +119,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursors_are_read_back() {
+    fn cursor_text_round_trips() {
         for text in ["3-17-2", "3-17", "3-17-2,0-5,12-99-0"] {
-            let cursor: Cursor = text.parse().unwrap();
+            let cursor: LiveCursor = text.parse().unwrap();
             assert_eq!(cursor.text(Some(ShardId(3))), text);
         }
         for bad in [
@@ -136,18 +136,18 @@ mod tests {
             "-1-1",
             "3-18446744073709551615",
         ] {
-            assert_eq!(bad.parse::<Cursor>(), Err(BadCursor), "{bad:?}");
+            assert_eq!(bad.parse::<LiveCursor>(), Err(InvalidLiveCursor), "{bad:?}");
         }
     }
 
     #[test]
-    fn cursors_only_go_on() {
-        let mut cursor: Cursor = "1-5-2".parse().unwrap();
-        let at = |index, position| Place { index, position };
+    fn cursor_only_moves_forward() {
+        let mut cursor: LiveCursor = "1-5-2".parse().unwrap();
+        let at = |index, position| EventPosition { index, position };
         assert!(!cursor.advance(ShardId(1), at(5, 2)));
-        assert!(!cursor.advance(ShardId(1), Place::end_of(4)));
+        assert!(!cursor.advance(ShardId(1), EventPosition::end_of(4)));
         assert!(cursor.advance(ShardId(1), at(5, 3)));
-        assert!(cursor.advance(ShardId(1), Place::end_of(5)));
+        assert!(cursor.advance(ShardId(1), EventPosition::end_of(5)));
         assert!(!cursor.advance(ShardId(1), at(5, 7)));
         assert!(cursor.advance(ShardId(1), at(6, 0)));
         assert!(cursor.advance(ShardId(2), at(1, 0)));

@@ -2,34 +2,34 @@
 
 use std::sync::Arc;
 
-use actors::device::{told_section, CloseCause, Event, Status, TelemetryRecorded};
+use actors::device::{split_model, CloseCause, Event, RegistrationStatus, TelemetryRecorded};
 use actors::id::{DeviceKey, NodeId, ShardId};
 use actors::rules::AlarmChanged;
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::api::{LiveEntry, LiveItem, TelemetryRow};
-use node_base::stamp;
+use node_base::rfc3339;
 use node_base::view::alarm::AlarmItem;
 use node_base::view::telemetry::TelemetryItem;
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::cursor::Place;
+use super::cursor::EventPosition;
 
 macro_rules! kinds {
     ($( $kind:ident $name:literal; )*) => {
         /// What an event is about.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Kind { $( $kind, )* }
+        pub enum LiveEventKind { $( $kind, )* }
 
-        impl Kind {
+        impl LiveEventKind {
             pub fn name(self) -> &'static str {
-                match self { $( Kind::$kind => $name, )* }
+                match self { $( LiveEventKind::$kind => $name, )* }
             }
 
             pub fn named(name: &str) -> Option<Self> {
-                match name { $( $name => Some(Kind::$kind), )* _ => None }
+                match name { $( $name => Some(LiveEventKind::$kind), )* _ => None }
             }
 
             /// All of them, for people.
@@ -51,10 +51,10 @@ kinds! {
 
 /// An event and where it stands.
 #[derive(Clone, Copy)]
-pub struct Happened<'e> {
+pub struct CommittedEvent<'e> {
     pub shard: ShardId,
     pub term: u64,
-    pub place: Place,
+    pub position: EventPosition,
     pub key: &'e DeviceKey,
     /// The device's, after it.
     pub version: u64,
@@ -63,15 +63,15 @@ pub struct Happened<'e> {
 }
 
 /// The events of an item, in order.
-pub fn of_item<'e>(
+pub fn item_events<'e>(
     shard: ShardId,
     entry: &'e LiveEntry,
     item: &'e LiveItem,
-) -> impl Iterator<Item = Happened<'e>> + 'e {
-    (0u32..).zip(&item.events).map(move |(number, event)| Happened {
+) -> impl Iterator<Item = CommittedEvent<'e>> + 'e {
+    (0u32..).zip(&item.events).map(move |(number, event)| CommittedEvent {
         shard,
         term: entry.term,
-        place: Place {
+        position: EventPosition {
             index: entry.index,
             // An entry holds at most 4,096 items, and no item nearly as many events as fit here.
             position: (item.position << 16) | number.min(0xffff),
@@ -83,28 +83,28 @@ pub fn of_item<'e>(
     })
 }
 
-impl Happened<'_> {
+impl CommittedEvent<'_> {
     /// `None` for what only concerns the node: turns taken, wills dropped, rows trimmed.
-    pub fn kind(&self) -> Option<Kind> {
+    pub fn kind(&self) -> Option<LiveEventKind> {
         Some(match self.event {
-            Event::TelemetryRecorded(_) => Kind::Telemetry,
-            Event::TwinSectionChanged(_) => Kind::Twin,
+            Event::TelemetryRecorded(_) => LiveEventKind::Telemetry,
+            Event::TwinSectionChanged(_) => LiveEventKind::Twin,
             Event::DeviceRegistered { .. }
             | Event::StatusChanged { .. }
             | Event::DeviceDeleted
-            | Event::CredentialsChanged { .. } => Kind::Registration,
+            | Event::CredentialsChanged { .. } => LiveEventKind::Registration,
             Event::SessionOpened(_)
             | Event::SessionClosed { .. }
             | Event::SessionResumed { .. }
             | Event::SessionExpired { .. }
             | Event::Subscribed { .. }
-            | Event::Unsubscribed { .. } => Kind::Session,
+            | Event::Unsubscribed { .. } => LiveEventKind::Session,
             Event::MessageQueued(_)
             | Event::MessageSent { .. }
             | Event::MessageEnded { .. }
             | Event::DeadLetterDropped { .. }
-            | Event::DeadLetterReplayed { .. } => Kind::Message,
-            Event::AlarmChanged(_) => Kind::Alarm,
+            | Event::DeadLetterReplayed { .. } => LiveEventKind::Message,
+            Event::AlarmChanged(_) => LiveEventKind::Alarm,
             _ => return None,
         })
     }
@@ -118,9 +118,9 @@ impl Happened<'_> {
     }
 
     /// The JSON object.
-    pub fn text(&self, kind: Kind) -> Arc<str> {
-        let Place { index, position } = self.place;
-        let told = Told {
+    pub fn text(&self, kind: LiveEventKind) -> Arc<str> {
+        let EventPosition { index, position } = self.position;
+        let json = LiveEventJson {
             id: format!("{}-{index}-{position}", self.shard.0),
             kind: kind.name(),
             device: self.key.device.as_str(),
@@ -128,114 +128,117 @@ impl Happened<'_> {
             index,
             term: self.term,
             version: self.version,
-            time: stamp::text(self.at),
+            time: rfc3339::text(self.at),
             what: self.what(),
         };
-        serde_json::to_string(&told)
+        serde_json::to_string(&json)
             .expect("made of strings and numbers")
             .into()
     }
 
-    fn what(&self) -> What<'_> {
+    fn what(&self) -> LiveEventBody<'_> {
         match self.event {
-            Event::TelemetryRecorded(recorded) => What::Telemetry(Box::new(self.telemetry(recorded))),
-            Event::TwinSectionChanged(change) => What::Twin {
+            Event::TelemetryRecorded(recorded) => LiveEventBody::Telemetry(Box::new(self.telemetry(recorded))),
+            Event::TwinSectionChanged(change) => LiveEventBody::Twin {
                 section: change.section.name(),
                 section_version: change.section_version,
-                body: serde_json::from_str(&told_section(&change.json).0).unwrap_or_default(),
+                body: serde_json::from_str(&split_model(&change.json).0).unwrap_or_default(),
             },
-            Event::DeviceRegistered { status, automatic } => What::Registration {
+            Event::DeviceRegistered { status, automatic } => LiveEventBody::Registration {
                 change: "registered",
                 status: Some(status_name(*status)),
                 automatic: Some(*automatic),
             },
-            Event::StatusChanged { status } => What::Registration {
+            Event::StatusChanged { status } => LiveEventBody::Registration {
                 change: "status",
                 status: Some(status_name(*status)),
                 automatic: None,
             },
-            Event::CredentialsChanged { .. } => What::Registration {
+            Event::CredentialsChanged { .. } => LiveEventBody::Registration {
                 change: "credentials",
                 status: None,
                 automatic: None,
             },
-            Event::DeviceDeleted => What::Registration {
+            Event::DeviceDeleted => LiveEventBody::Registration {
                 change: "deleted",
                 status: None,
                 automatic: None,
             },
-            Event::SessionOpened(opened) => What::Session(Session {
+            Event::SessionOpened(opened) => LiveEventBody::Session(SessionEventJson {
                 generation: Some(opened.generation),
                 node: Some(opened.gateway.node),
                 protocol: Some(match opened.protocol {
                     5 => "mqtt-5.0",
                     _ => "mqtt-3.1.1",
                 }),
-                ..Session::new("connected")
+                ..SessionEventJson::new("connected")
             }),
-            Event::SessionClosed { generation, cause } => What::Session(Session {
+            Event::SessionClosed { generation, cause } => LiveEventBody::Session(SessionEventJson {
                 generation: Some(*generation),
                 cause: Some(match cause {
                     CloseCause::Graceful { .. } | CloseCause::Goodbye { with_will: false, .. } => "graceful",
                     CloseCause::Goodbye { .. } | CloseCause::Abrupt => "abrupt",
                     CloseCause::GatewayLost => "gateway-lost",
                 }),
-                ..Session::new("disconnected")
+                ..SessionEventJson::new("disconnected")
             }),
-            Event::SessionResumed { generation, gateway } => What::Session(Session {
+            Event::SessionResumed { generation, gateway } => LiveEventBody::Session(SessionEventJson {
                 generation: Some(*generation),
                 node: Some(gateway.node),
-                ..Session::new("resumed")
+                ..SessionEventJson::new("resumed")
             }),
-            Event::SessionExpired { generation } => What::Session(Session {
+            Event::SessionExpired { generation } => LiveEventBody::Session(SessionEventJson {
                 generation: Some(*generation),
-                ..Session::new("expired")
+                ..SessionEventJson::new("expired")
             }),
-            Event::Subscribed { subscriptions, .. } => What::Session(Session {
+            Event::Subscribed { subscriptions, .. } => LiveEventBody::Session(SessionEventJson {
                 filters: Some(subscriptions.iter().map(|s| s.filter.as_str()).collect()),
-                ..Session::new("subscribed")
+                ..SessionEventJson::new("subscribed")
             }),
-            Event::Unsubscribed { filters, .. } => What::Session(Session {
+            Event::Unsubscribed { filters, .. } => LiveEventBody::Session(SessionEventJson {
                 filters: Some(filters.iter().map(String::as_str).collect()),
-                ..Session::new("unsubscribed")
+                ..SessionEventJson::new("unsubscribed")
             }),
-            Event::MessageQueued(queued) => What::Message(Message {
+            Event::MessageQueued(queued) => LiveEventBody::Message(MessageEventJson {
                 message_id: Some(&queued.message.id),
-                expires_at: Some(stamp::text(queued.expires_at)),
-                ..Message::new("queued", queued.number)
+                expires_at: Some(rfc3339::text(queued.expires_at)),
+                ..MessageEventJson::new("queued", queued.number)
             }),
-            Event::MessageSent { number, generation, .. } => What::Message(Message {
+            Event::MessageSent { number, generation, .. } => LiveEventBody::Message(MessageEventJson {
                 generation: Some(*generation),
-                ..Message::new("sent", *number)
+                ..MessageEventJson::new("sent", *number)
             }),
             Event::MessageEnded {
-                number, outcome, kept, ..
-            } => What::Message(Message {
-                dead_letter: Some(*kept),
-                ..Message::new(outcome.name(), *number)
+                number,
+                outcome,
+                is_dead_lettered,
+                ..
+            } => LiveEventBody::Message(MessageEventJson {
+                dead_letter: Some(*is_dead_lettered),
+                ..MessageEventJson::new(outcome.name(), *number)
             }),
-            Event::DeadLetterDropped { number } => What::Message(Message::new("dropped", *number)),
+            Event::DeadLetterDropped { number } => LiveEventBody::Message(MessageEventJson::new("dropped", *number)),
             Event::DeadLetterReplayed {
                 number,
                 new_number,
                 expires_at,
-            } => What::Message(Message {
+            } => LiveEventBody::Message(MessageEventJson {
                 new_number: Some(*new_number),
-                expires_at: Some(stamp::text(*expires_at)),
-                ..Message::new("replayed", *number)
+                expires_at: Some(rfc3339::text(*expires_at)),
+                ..MessageEventJson::new("replayed", *number)
             }),
-            Event::AlarmChanged(changed) => What::Alarm(Box::new(self.alarm(changed))),
-            _ => What::Nothing {},
+            Event::AlarmChanged(changed) => LiveEventBody::Alarm(Box::new(self.alarm(changed))),
+            _ => LiveEventBody::Nothing {},
         }
     }
 
-    fn alarm(&self, changed: &AlarmChanged) -> AlarmTold {
+    fn alarm(&self, changed: &AlarmChanged) -> AlarmEventJson {
         let step = changed.alarm.steps.last().filter(|step| step.change == changed.change);
-        AlarmTold {
+        AlarmEventJson {
             change: changed.change.name(),
             by: step.map(|step| step.by.clone()).filter(|by| !by.is_empty()),
             note: step.map(|step| step.note.clone()).filter(|note| !note.is_empty()),
-            notice: changed.owed.first().map(|owed| owed.id(self.key)),
+            notice: changed.notifications.first().map(|owed| owed.id(self.key)),
             item: AlarmItem::new(&changed.rule, &changed.alarm),
         }
     }
@@ -247,7 +250,7 @@ impl Happened<'_> {
             receipt: Receipt {
                 shard: self.shard,
                 term: self.term,
-                index: self.place.index,
+                index: self.position.index,
                 seq: recorded.seq,
             },
             will: recorded.will,
@@ -256,15 +259,15 @@ impl Happened<'_> {
     }
 }
 
-fn status_name(status: Status) -> &'static str {
+fn status_name(status: RegistrationStatus) -> &'static str {
     match status {
-        Status::Enabled => "enabled",
-        Status::Disabled => "disabled",
+        RegistrationStatus::Enabled => "enabled",
+        RegistrationStatus::Disabled => "disabled",
     }
 }
 
 #[derive(Serialize)]
-struct Told<'e> {
+struct LiveEventJson<'e> {
     id: String,
     kind: &'static str,
     device: &'e str,
@@ -274,12 +277,12 @@ struct Told<'e> {
     version: u64,
     time: String,
     #[serde(flatten)]
-    what: What<'e>,
+    what: LiveEventBody<'e>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum What<'e> {
+enum LiveEventBody<'e> {
     Telemetry(Box<TelemetryItem>),
     Twin {
         section: &'static str,
@@ -294,14 +297,14 @@ enum What<'e> {
         #[serde(skip_serializing_if = "Option::is_none")]
         automatic: Option<bool>,
     },
-    Session(Session<'e>),
-    Message(Message<'e>),
-    Alarm(Box<AlarmTold>),
+    Session(SessionEventJson<'e>),
+    Message(MessageEventJson<'e>),
+    Alarm(Box<AlarmEventJson>),
     Nothing {},
 }
 
 #[derive(Serialize)]
-struct AlarmTold {
+struct AlarmEventJson {
     change: &'static str,
     /// Who did it, if not the rule.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -316,7 +319,7 @@ struct AlarmTold {
 }
 
 #[derive(Serialize)]
-struct Message<'e> {
+struct MessageEventJson<'e> {
     change: &'static str,
     /// Names the message among those of its device.
     number: u64,
@@ -332,7 +335,7 @@ struct Message<'e> {
     dead_letter: Option<bool>,
 }
 
-impl Message<'_> {
+impl MessageEventJson<'_> {
     fn new(change: &'static str, number: u64) -> Self {
         Self {
             change,
@@ -347,7 +350,7 @@ impl Message<'_> {
 }
 
 #[derive(Serialize)]
-struct Session<'e> {
+struct SessionEventJson<'e> {
     change: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     generation: Option<u64>,
@@ -361,7 +364,7 @@ struct Session<'e> {
     filters: Option<Vec<&'e str>>,
 }
 
-impl Session<'_> {
+impl SessionEventJson<'_> {
     fn new(change: &'static str) -> Self {
         Self {
             change,

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use actors::expr::{BadExpr, Expr, Words};
+use actors::expr::{Expr, ExprDialect, ExprParseError};
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
-use cluster::api::Interest;
+use cluster::api::WatchFilter;
 
-use super::event::Kind;
+use super::event::LiveEventKind;
 
 /// Devices, prefixes and streams one subscriber may name, together.
 pub const NAMES_MAX: usize = 256;
@@ -16,35 +16,35 @@ pub const WEIGHT_MAX: usize = 128;
 const DEFAULT_STREAM: &str = "default";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadFilter {
+pub enum InvalidLiveFilter {
     #[error("devices={given} is no device id and no beginning of one with * at its end: {reason}")]
     Device { given: String, reason: String },
-    #[error("kinds={given} is unknown; there are {}", Kind::names())]
+    #[error("kinds={given} is unknown; there are {}", LiveEventKind::names())]
     Kind { given: String },
     #[error("streams={given} is no stream's name")]
     Stream { given: String },
     #[error("more than {NAMES_MAX} devices and streams are named")]
     TooMany,
     #[error("where: {0}")]
-    Condition(#[from] BadExpr),
+    Condition(#[from] ExprParseError),
     #[error(
         "where: the condition is too long for live events; name devices, kinds and streams by their own parameters"
     )]
-    TooHeavy,
+    TooExpensive,
 }
 
 /// An empty part lets everything through. Markers (failover, gap, missed) are always told.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Filter {
+pub struct LiveFilter {
     tenant: TenantId,
     devices: BTreeSet<DeviceId>,
     prefixes: BTreeSet<String>,
     streams: BTreeSet<String>,
-    kinds: BTreeSet<Kind>,
+    kinds: BTreeSet<LiveEventKind>,
     condition: Option<Expr>,
 }
 
-impl Filter {
+impl LiveFilter {
     /// Everything of a tenant.
     pub fn all(tenant: TenantId) -> Self {
         Self {
@@ -66,9 +66,9 @@ impl Filter {
     ///
     /// # Errors
     /// Says which part is wrong.
-    pub fn add_devices(&mut self, list: &str) -> Result<(), BadFilter> {
+    pub fn add_devices(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-            let bad = |reason: String| BadFilter::Device {
+            let bad = |reason: String| InvalidLiveFilter::Device {
                 given: part.to_owned(),
                 reason,
             };
@@ -87,31 +87,31 @@ impl Filter {
         if list.contains(',') {
             self.devices.extend(DeviceId::parse(list));
         }
-        self.bounded()
+        self.check_name_limit()
     }
 
     /// Adds the names of a comma-separated list.
     ///
     /// # Errors
     /// Says which part is wrong.
-    pub fn add_streams(&mut self, list: &str) -> Result<(), BadFilter> {
+    pub fn add_streams(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             if !actors::wire::topic::is_stream_name(part) {
-                return Err(BadFilter::Stream { given: part.to_owned() });
+                return Err(InvalidLiveFilter::Stream { given: part.to_owned() });
             }
             self.streams.insert(part.to_owned());
             if part == DEFAULT_STREAM {
                 self.streams.insert(String::new());
             }
         }
-        self.bounded()
+        self.check_name_limit()
     }
 
     /// # Errors
     /// Says which part is wrong.
-    pub fn add_kinds(&mut self, list: &str) -> Result<(), BadFilter> {
+    pub fn add_kinds(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-            let kind = Kind::named(part).ok_or_else(|| BadFilter::Kind { given: part.to_owned() })?;
+            let kind = LiveEventKind::named(part).ok_or_else(|| InvalidLiveFilter::Kind { given: part.to_owned() })?;
             self.kinds.insert(kind);
         }
         Ok(())
@@ -121,15 +121,15 @@ impl Filter {
     ///
     /// # Errors
     /// Says where it is wrong.
-    pub fn add_condition(&mut self, text: &str) -> Result<(), BadFilter> {
-        let condition = Expr::parse(text, Words::Event)?;
-        let whole = match self.condition.take() {
+    pub fn add_condition(&mut self, text: &str) -> Result<(), InvalidLiveFilter> {
+        let condition = Expr::parse(text, ExprDialect::Event)?;
+        let combined = match self.condition.take() {
             Some(before) => before.and(condition),
             None => condition,
         };
-        let fits = whole.weight() <= WEIGHT_MAX;
-        self.condition = Some(whole);
-        fits.then_some(()).ok_or(BadFilter::TooHeavy)
+        let fits = combined.weight() <= WEIGHT_MAX;
+        self.condition = Some(combined);
+        fits.then_some(()).ok_or(InvalidLiveFilter::TooExpensive)
     }
 
     /// What an event that is wanted otherwise must be like.
@@ -137,12 +137,12 @@ impl Filter {
         self.condition.as_ref()
     }
 
-    fn bounded(&self) -> Result<(), BadFilter> {
+    fn check_name_limit(&self) -> Result<(), InvalidLiveFilter> {
         let names = self.devices.len() + self.prefixes.len() + self.streams.len();
-        (names <= NAMES_MAX).then_some(()).ok_or(BadFilter::TooMany)
+        (names <= NAMES_MAX).then_some(()).ok_or(InvalidLiveFilter::TooMany)
     }
 
-    pub fn wants_device(&self, key: &DeviceKey) -> bool {
+    pub fn matches_device(&self, key: &DeviceKey) -> bool {
         let id = key.device.as_str();
         key.tenant == self.tenant
             && (self.devices.is_empty() && self.prefixes.is_empty()
@@ -151,7 +151,7 @@ impl Filter {
     }
 
     /// `stream` is there for telemetry. Who names streams wants nothing else.
-    pub fn wants(&self, kind: Kind, stream: Option<&str>) -> bool {
+    pub fn matches(&self, kind: LiveEventKind, stream: Option<&str>) -> bool {
         (self.kinds.is_empty() || self.kinds.contains(&kind))
             && (self.streams.is_empty() || stream.is_some_and(|stream| self.streams.contains(stream)))
     }
@@ -165,7 +165,7 @@ impl Filter {
         Some(self.devices.iter().map(|device| shard_of(&key(device))).collect())
     }
 
-    pub fn add_to(&self, interest: &mut Interest) {
+    pub fn add_to(&self, interest: &mut WatchFilter) {
         if self.devices.is_empty() && self.prefixes.is_empty() {
             interest.add_prefix(self.tenant, String::new());
         }
@@ -183,8 +183,8 @@ impl Filter {
 mod tests {
     use super::*;
 
-    fn filter(devices: &str, streams: &str, kinds: &str) -> Result<Filter, BadFilter> {
-        let mut filter = Filter::all(TenantId::DEFAULT);
+    fn filter(devices: &str, streams: &str, kinds: &str) -> Result<LiveFilter, InvalidLiveFilter> {
+        let mut filter = LiveFilter::all(TenantId::DEFAULT);
         filter.add_devices(devices)?;
         filter.add_streams(streams)?;
         filter.add_kinds(kinds)?;
@@ -196,51 +196,70 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_meant_by_id_or_beginning() {
-        let wants = |list: &str, id: &str| filter(list, "", "").unwrap().wants_device(&key(id));
-        assert!(wants("", "lamp-1") && wants("*", "lamp-1") && wants("lamp-1", "lamp-1"));
-        assert!(wants("pump*, lamp-1", "lamp-1") && wants("pump*,lamp-1", "pump") && wants("lamp-1,pump*", "pump-7"));
-        assert!(!wants("lamp-1", "lamp-12") && !wants("lamp-1", "lamp-") && !wants("pump*", "lamp-1"));
-        assert!(wants("a,b", "a,b") && wants("a,b", "b") && wants("a*", "a*"));
+    fn devices_match_by_id_or_prefix() {
+        let matches = |list: &str, id: &str| filter(list, "", "").unwrap().matches_device(&key(id));
+        assert!(matches("", "lamp-1") && matches("*", "lamp-1") && matches("lamp-1", "lamp-1"));
+        assert!(
+            matches("pump*, lamp-1", "lamp-1") && matches("pump*,lamp-1", "pump") && matches("lamp-1,pump*", "pump-7")
+        );
+        assert!(!matches("lamp-1", "lamp-12") && !matches("lamp-1", "lamp-") && !matches("pump*", "lamp-1"));
+        assert!(matches("a,b", "a,b") && matches("a,b", "b") && matches("a*", "a*"));
         let foreign = DeviceKey::new(TenantId(2), DeviceId::parse("lamp-1").unwrap());
-        assert!(!filter("", "", "").unwrap().wants_device(&foreign));
+        assert!(!filter("", "", "").unwrap().matches_device(&foreign));
         for bad in ["la mp", "a/b", "a b*", "a,b/c"] {
-            assert!(matches!(filter(bad, "", ""), Err(BadFilter::Device { .. })), "{bad}");
+            assert!(
+                matches!(filter(bad, "", ""), Err(InvalidLiveFilter::Device { .. })),
+                "{bad}"
+            );
         }
     }
 
     #[test]
-    fn kinds_and_streams_narrow() {
-        let wants = |streams: &str, kinds: &str, kind, stream| filter("", streams, kinds).unwrap().wants(kind, stream);
-        assert!(wants("", "", Kind::Twin, None) && wants("", "", Kind::Telemetry, Some("door")));
-        assert!(wants("", "twin,telemetry", Kind::Twin, None) && !wants("", "telemetry", Kind::Twin, None));
-        assert!(wants("door", "", Kind::Telemetry, Some("door")) && !wants("door", "", Kind::Telemetry, Some("")));
-        assert!(!wants("door", "", Kind::Twin, None));
+    fn kinds_and_streams_narrow_the_filter() {
+        let matches =
+            |streams: &str, kinds: &str, kind, stream| filter("", streams, kinds).unwrap().matches(kind, stream);
+        assert!(matches("", "", LiveEventKind::Twin, None) && matches("", "", LiveEventKind::Telemetry, Some("door")));
         assert!(
-            wants("default", "", Kind::Telemetry, Some("")) && wants("default", "", Kind::Telemetry, Some("default"))
+            matches("", "twin,telemetry", LiveEventKind::Twin, None)
+                && !matches("", "telemetry", LiveEventKind::Twin, None)
         );
-        assert!(matches!(filter("", "", "telemetri"), Err(BadFilter::Kind { .. })));
-        assert!(matches!(filter("", "a/b", ""), Err(BadFilter::Stream { .. })));
+        assert!(
+            matches("door", "", LiveEventKind::Telemetry, Some("door"))
+                && !matches("door", "", LiveEventKind::Telemetry, Some(""))
+        );
+        assert!(!matches("door", "", LiveEventKind::Twin, None));
+        assert!(
+            matches("default", "", LiveEventKind::Telemetry, Some(""))
+                && matches("default", "", LiveEventKind::Telemetry, Some("default"))
+        );
+        assert!(matches!(
+            filter("", "", "telemetri"),
+            Err(InvalidLiveFilter::Kind { .. })
+        ));
+        assert!(matches!(filter("", "a/b", ""), Err(InvalidLiveFilter::Stream { .. })));
     }
 
     #[test]
-    fn conditions_are_read_and_bounded() {
-        let mut filter = Filter::all(TenantId::DEFAULT);
+    fn conditions_are_parsed_and_limited() {
+        let mut filter = LiveFilter::all(TenantId::DEFAULT);
         assert_eq!(filter.add_condition("body.t > 3"), Ok(()));
         assert_eq!(filter.add_condition("kind = 'telemetry'"), Ok(()));
         let joined = filter.condition().map(ToString::to_string);
         assert_eq!(joined.as_deref(), Some("body.t > 3 AND kind = 'telemetry'"));
-        assert!(matches!(filter.add_condition("body.t >"), Err(BadFilter::Condition(_))));
+        assert!(matches!(
+            filter.add_condition("body.t >"),
+            Err(InvalidLiveFilter::Condition(_))
+        ));
         let long = format!("body.name like '{}'", "_".repeat(WEIGHT_MAX));
-        assert_eq!(filter.add_condition(&long), Err(BadFilter::TooHeavy));
+        assert_eq!(filter.add_condition(&long), Err(InvalidLiveFilter::TooExpensive));
     }
 
     #[test]
-    fn names_are_bounded() {
+    fn name_count_is_limited() {
         let list = |count: usize| (0..count).map(|n| format!("d{n}")).collect::<Vec<_>>().join(",");
         // The list itself is too long for an id.
         assert!(filter(&list(NAMES_MAX), "", "").is_ok());
-        assert_eq!(filter(&list(NAMES_MAX + 1), "", ""), Err(BadFilter::TooMany));
+        assert_eq!(filter(&list(NAMES_MAX + 1), "", ""), Err(InvalidLiveFilter::TooMany));
     }
 
     #[test]

@@ -9,37 +9,37 @@ use std::time::Duration;
 
 use actix::{Actor, AsyncContext as _, Context, Handler, Message, MessageResult, SpawnHandle, WrapFuture as _};
 use actors::id::ShardId;
-use cluster::api::Interest;
+use cluster::api::WatchFilter;
 use cluster::quota::{Resource, SharedLimit};
 use metrics::{counter, gauge};
 use node_base::observe::metrics::names::{LIVE_EVENTS, LIVE_MISSED, LIVE_SUBSCRIBERS};
 use tokio::sync::{oneshot, watch};
 
-use super::cursor::Cursor;
-use super::feed::{self, Asked, Fed};
-use super::filter::Filter;
-use super::outbox::{Bounds, Frame, Outbox};
-use super::source::Source;
+use super::cursor::LiveCursor;
+use super::feed::{self, PageFetched, VersionedInterest};
+use super::filter::LiveFilter;
+use super::outbox::{LiveFrame, OutboxLimits, SubscriberOutbox};
+use super::source::LiveSource;
 
 /// Messages that may wait for the hub; feeds and subscribers wait then.
-const MAILBOX: usize = 64;
+const MAILBOX_CAPACITY: usize = 64;
 /// How often subscribers that have gone are forgotten.
 const TICK: Duration = Duration::from_secs(1);
 /// Ticks between telling subscribers how far everything has been seen.
-const SEEN_TICKS: u64 = 10;
+const PROGRESS_TICKS: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]
 pub struct HubLimits {
     /// Subscribers of this node. Default 128.
     pub subscribers_max: usize,
-    pub outbox: Bounds,
+    pub outbox: OutboxLimits,
 }
 
 impl Default for HubLimits {
     fn default() -> Self {
         Self {
             subscribers_max: 128,
-            outbox: Bounds {
+            outbox: OutboxLimits {
                 frames: 1_024,
                 bytes: 2 << 20,
             },
@@ -47,120 +47,120 @@ impl Default for HubLimits {
     }
 }
 
-pub struct Hub {
-    source: Arc<dyn Source>,
+pub struct LiveHub {
+    source: Arc<dyn LiveSource>,
     limits: HubLimits,
     shard_count: u16,
-    subscribers: Vec<Subscriber>,
-    feeds: BTreeMap<ShardId, Feed>,
-    asked: watch::Sender<Asked>,
+    subscribers: Vec<LiveSubscriber>,
+    feeds: BTreeMap<ShardId, ShardFollower>,
+    interest_tx: watch::Sender<VersionedInterest>,
     ticks: u64,
     stopped: bool,
 }
 
-struct Subscriber {
-    filter: Arc<Filter>,
+struct LiveSubscriber {
+    filter: Arc<LiveFilter>,
     /// `None`: all of them.
     shards: Option<BTreeSet<ShardId>>,
-    outbox: Arc<Outbox>,
+    outbox: Arc<SubscriberOutbox>,
     /// Shards whose feed has not begun yet, and where the others stood.
-    waits_for: BTreeSet<ShardId>,
-    begin: Cursor,
-    begun: Option<oneshot::Sender<Cursor>>,
+    pending_shards: BTreeSet<ShardId>,
+    start_cursor: LiveCursor,
+    started: Option<oneshot::Sender<LiveCursor>>,
 }
 
-impl Subscriber {
+impl LiveSubscriber {
     fn watches(&self, shard: ShardId) -> bool {
         self.shards.as_ref().is_none_or(|shards| shards.contains(&shard))
     }
 
-    fn tell_when_begun(&mut self) {
-        if self.waits_for.is_empty() {
-            if let Some(begun) = self.begun.take() {
+    fn notify_if_started(&mut self) {
+        if self.pending_shards.is_empty() {
+            if let Some(started) = self.started.take() {
                 // Whoever asked may have gone away.
-                let _ = begun.send(self.begin.clone());
+                let _ = started.send(self.start_cursor.clone());
             }
         }
     }
 }
 
-struct Feed {
+struct ShardFollower {
     /// Tells its pages from those of an earlier feed of the shard, which may still be on their way.
     number: u64,
     task: SpawnHandle,
     /// Up to where it has been followed; `None` before its first page.
-    at: Option<super::cursor::Place>,
+    at: Option<super::cursor::EventPosition>,
     term: Option<u64>,
 }
 
 /// Too many watch already.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{0} subscribers watch already")]
-pub struct Full(pub usize);
+pub struct SubscriberLimitReached(pub usize);
 
 /// Asks for events.
 #[derive(Message)]
 #[rtype(result = "Result<Subscription, Full>")]
-pub struct Subscribe(pub Arc<Filter>);
+pub struct SubscribeLive(pub Arc<LiveFilter>);
 
 /// What a subscriber gets.
 #[derive(Debug)]
-pub struct Subscription {
-    pub outbox: Arc<Outbox>,
+pub struct LiveSubscription {
+    pub outbox: Arc<SubscriberOutbox>,
     /// Once every shard is followed: from where on.
-    pub begun: oneshot::Receiver<Cursor>,
+    pub started: oneshot::Receiver<LiveCursor>,
 }
 
 /// Ends every subscription; there will be no others.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct Stop;
+pub struct StopLiveHub;
 
-impl Hub {
-    pub fn new(source: Arc<dyn Source>, limits: HubLimits) -> Self {
+impl LiveHub {
+    pub fn new(source: Arc<dyn LiveSource>, limits: HubLimits) -> Self {
         Self {
             shard_count: source.shards(),
             source,
             limits,
             subscribers: Vec::new(),
             feeds: BTreeMap::new(),
-            asked: watch::channel(Asked::default()).0,
+            interest_tx: watch::channel(VersionedInterest::default()).0,
             ticks: 0,
             stopped: false,
         }
     }
 
-    fn forget_the_gone(&mut self, context: &mut Context<Self>) {
+    fn remove_closed(&mut self, context: &mut Context<Self>) {
         let before = self.subscribers.len();
         self.subscribers.retain(|subscriber| !subscriber.outbox.is_closed());
         if self.subscribers.len() != before {
-            self.ask(context);
+            self.update_feeds(context);
         }
     }
 
     /// Follows the shards somebody watches, and asks for what they want.
-    fn ask(&mut self, context: &mut Context<Self>) {
+    fn update_feeds(&mut self, context: &mut Context<Self>) {
         gauge!(LIVE_SUBSCRIBERS).set(self.subscribers.len() as f64);
-        let mut interest = Interest::default();
+        let mut interest = WatchFilter::default();
         for subscriber in &self.subscribers {
             subscriber.filter.add_to(&mut interest);
         }
-        self.asked.send_modify(|asked| {
+        self.interest_tx.send_modify(|asked| {
             asked.version += 1;
             asked.interest = Arc::new(interest);
         });
         // Other than that of every feed before.
-        let number = self.asked.borrow().version;
+        let number = self.interest_tx.borrow().version;
         for shard in (0..self.shard_count).map(ShardId) {
             let watched = self.subscribers.iter().any(|subscriber| subscriber.watches(shard));
             match (watched, self.feeds.contains_key(&shard)) {
                 (true, false) => {
-                    let asked = self.asked.subscribe();
+                    let asked = self.interest_tx.subscribe();
                     let task = feed::follow(self.source.clone(), (shard, number), asked, context.address());
                     let task = context.spawn(task.into_actor(self));
                     self.feeds.insert(
                         shard,
-                        Feed {
+                        ShardFollower {
                             number,
                             task,
                             at: None,
@@ -178,8 +178,8 @@ impl Hub {
         }
     }
 
-    fn tell_how_far(&self) {
-        let mut seen = Cursor::default();
+    fn send_progress(&self) {
+        let mut seen = LiveCursor::default();
         for (shard, feed) in &self.feeds {
             if let Some(at) = feed.at {
                 seen.set(*shard, at);
@@ -187,33 +187,33 @@ impl Hub {
         }
         let seen = Arc::new(seen);
         for subscriber in &self.subscribers {
-            subscriber.outbox.push(Frame::Seen(seen.clone()));
+            subscriber.outbox.push(LiveFrame::Progress(seen.clone()));
         }
     }
 }
 
-impl Actor for Hub {
+impl Actor for LiveHub {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Self::Context) {
-        context.set_mailbox_capacity(MAILBOX);
+        context.set_mailbox_capacity(MAILBOX_CAPACITY);
         context.run_interval(TICK, |hub, context| {
-            hub.forget_the_gone(context);
+            hub.remove_closed(context);
             hub.ticks += 1;
-            if hub.ticks.is_multiple_of(SEEN_TICKS) {
-                hub.tell_how_far();
+            if hub.ticks.is_multiple_of(PROGRESS_TICKS) {
+                hub.send_progress();
             }
         });
     }
 }
 
-impl Handler<Subscribe> for Hub {
-    type Result = MessageResult<Subscribe>;
+impl Handler<SubscribeLive> for LiveHub {
+    type Result = MessageResult<SubscribeLive>;
 
-    fn handle(&mut self, Subscribe(filter): Subscribe, context: &mut Self::Context) -> Self::Result {
-        self.forget_the_gone(context);
+    fn handle(&mut self, SubscribeLive(filter): SubscribeLive, context: &mut Self::Context) -> Self::Result {
+        self.remove_closed(context);
         if self.stopped || self.subscribers.len() >= self.limits.subscribers_max {
-            return MessageResult(Err(Full(self.subscribers.len())));
+            return MessageResult(Err(SubscriberLimitReached(self.subscribers.len())));
         }
         let (tenant, limit) = (filter.tenant(), SharedLimit::new(self.limits.subscribers_max as u64));
         let owners = || self.subscribers.iter().map(|subscriber| subscriber.filter.tenant());
@@ -223,89 +223,95 @@ impl Handler<Subscribe> for Hub {
             (tenant, 1),
             owners().map(|owner| (owner, 1)),
         ) {
-            return MessageResult(Err(Full(owners().filter(|owner| *owner == tenant).count())));
+            return MessageResult(Err(SubscriberLimitReached(
+                owners().filter(|owner| *owner == tenant).count(),
+            )));
         }
-        let (begun, when_begun) = oneshot::channel();
+        let (started, started_rx) = oneshot::channel();
         let shards = filter.shards(|key| self.source.shard_for(key));
-        let mut subscriber = Subscriber {
+        let mut subscriber = LiveSubscriber {
             filter,
             shards,
-            outbox: Arc::new(Outbox::new(self.limits.outbox)),
-            waits_for: BTreeSet::new(),
-            begin: Cursor::default(),
-            begun: Some(begun),
+            outbox: Arc::new(SubscriberOutbox::new(self.limits.outbox)),
+            pending_shards: BTreeSet::new(),
+            start_cursor: LiveCursor::default(),
+            started: Some(started),
         };
         for shard in (0..self.shard_count).map(ShardId) {
             if !subscriber.watches(shard) {
                 continue;
             }
             match self.feeds.get(&shard).and_then(|feed| feed.at) {
-                Some(at) => subscriber.begin.set(shard, at),
-                None => drop(subscriber.waits_for.insert(shard)),
+                Some(at) => subscriber.start_cursor.set(shard, at),
+                None => drop(subscriber.pending_shards.insert(shard)),
             }
         }
-        subscriber.tell_when_begun();
+        subscriber.notify_if_started();
         let outbox = subscriber.outbox.clone();
         self.subscribers.push(subscriber);
-        self.ask(context);
-        MessageResult(Ok(Subscription {
+        self.update_feeds(context);
+        MessageResult(Ok(LiveSubscription {
             outbox,
-            begun: when_begun,
+            started: started_rx,
         }))
     }
 }
 
-impl Handler<Fed> for Hub {
+impl Handler<PageFetched> for LiveHub {
     type Result = bool;
 
-    fn handle(&mut self, fed: Fed, _: &mut Self::Context) -> bool {
-        let Fed {
+    fn handle(&mut self, message: PageFetched, _: &mut Self::Context) -> bool {
+        let PageFetched {
             shard,
             feed: number,
             version,
             page,
-        } = fed;
+        } = message;
         let Some(feed) = self.feeds.get_mut(&shard).filter(|feed| feed.number == number) else {
             return false;
         };
         // The first page holds no events: it says where the feed begins.
-        if feed.at.is_some() && version != self.asked.borrow().version {
+        if feed.at.is_some() && version != self.interest_tx.borrow().version {
             return false;
         }
-        let meant: Vec<usize> = (0..self.subscribers.len())
+        let recipients: Vec<usize> = (0..self.subscribers.len())
             .filter(|at| self.subscribers[*at].watches(shard))
             .collect();
-        let filters: Vec<&Filter> = meant.iter().map(|at| &*self.subscribers[*at].filter).collect();
-        let (mut given, mut missed) = (0, 0);
-        feed::sort(
+        let filters: Vec<&LiveFilter> = recipients.iter().map(|at| &*self.subscribers[*at].filter).collect();
+        let (mut delivered, mut missed) = (0, 0);
+        feed::distribute(
             shard,
             &page,
             &mut feed.term,
             &filters,
-            &mut |at, frame| match self.subscribers[meant[at]].outbox.push(frame) {
-                true => given += 1,
+            &mut |at, frame| match self.subscribers[recipients[at]].outbox.push(frame) {
+                true => delivered += 1,
                 false => missed += 1,
             },
         );
-        counter!(LIVE_EVENTS).increment(given);
+        counter!(LIVE_EVENTS).increment(delivered);
         counter!(LIVE_MISSED).increment(missed);
         let at = feed::end_of(&page);
         feed.at = Some(at);
-        for subscriber in self.subscribers.iter_mut().filter(|s| s.waits_for.contains(&shard)) {
-            subscriber.waits_for.remove(&shard);
-            subscriber.begin.set(shard, at);
-            subscriber.tell_when_begun();
+        for subscriber in self
+            .subscribers
+            .iter_mut()
+            .filter(|s| s.pending_shards.contains(&shard))
+        {
+            subscriber.pending_shards.remove(&shard);
+            subscriber.start_cursor.set(shard, at);
+            subscriber.notify_if_started();
         }
         true
     }
 }
 
-impl Handler<Stop> for Hub {
+impl Handler<StopLiveHub> for LiveHub {
     type Result = ();
 
-    fn handle(&mut self, _: Stop, context: &mut Self::Context) {
+    fn handle(&mut self, _: StopLiveHub, context: &mut Self::Context) {
         self.stopped = true;
         self.subscribers.iter().for_each(|subscriber| subscriber.outbox.close());
-        self.forget_the_gone(context);
+        self.remove_closed(context);
     }
 }

@@ -9,81 +9,81 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use actors::id::ShardId;
 use tokio::sync::Notify;
 
-use super::cursor::{Cursor, Place};
+use super::cursor::{EventPosition, LiveCursor};
 use super::event;
 
 /// Frames and bytes that wait for one subscriber.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct OutboxLimits {
     pub frames: usize,
     pub bytes: usize,
 }
 
 /// Something to tell.
 #[derive(Clone, Debug)]
-pub enum Frame {
+pub enum LiveFrame {
     Event {
         shard: ShardId,
-        place: Place,
+        position: EventPosition,
         text: Arc<str>,
     },
     Marker(Arc<str>),
     /// Up to here there was nothing (more) for this subscriber.
-    Seen(Arc<Cursor>),
+    Progress(Arc<LiveCursor>),
 }
 
-impl Frame {
+impl LiveFrame {
     fn bytes(&self) -> usize {
         match self {
-            Frame::Event { text, .. } | Frame::Marker(text) => text.len(),
-            Frame::Seen(_) => 0,
+            LiveFrame::Event { text, .. } | LiveFrame::Marker(text) => text.len(),
+            LiveFrame::Progress(_) => 0,
         }
     }
 }
 
 #[derive(Debug)]
-pub struct Outbox {
-    bounds: Bounds,
-    state: Mutex<State>,
+pub struct SubscriberOutbox {
+    limits: OutboxLimits,
+    state: Mutex<OutboxQueue>,
     wake: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    queue: VecDeque<Frame>,
+struct OutboxQueue {
+    queue: VecDeque<LiveFrame>,
     bytes: usize,
     missed: u64,
     closed: bool,
 }
 
-impl State {
-    fn push(&mut self, frame: Frame) {
+impl OutboxQueue {
+    fn push(&mut self, frame: LiveFrame) {
         self.bytes += frame.bytes();
         self.queue.push_back(frame);
     }
 }
 
-impl Outbox {
-    pub fn new(bounds: Bounds) -> Self {
+impl SubscriberOutbox {
+    pub fn new(limits: OutboxLimits) -> Self {
         Self {
-            bounds,
+            limits,
             state: Mutex::default(),
             wake: Notify::new(),
         }
     }
 
     /// Says whether it fitted; what does not is counted as missed. Progress is not worth room.
-    pub fn push(&self, frame: Frame) -> bool {
+    pub fn push(&self, frame: LiveFrame) -> bool {
         let mut state = self.lock();
-        let fits = state.queue.len() < self.bounds.frames
-            && (state.bytes + frame.bytes() <= self.bounds.bytes || state.queue.is_empty());
+        let fits = state.queue.len() < self.limits.frames
+            && (state.bytes + frame.bytes() <= self.limits.bytes || state.queue.is_empty());
         if !fits || state.closed {
-            state.missed += u64::from(!matches!(frame, Frame::Seen(_)));
+            state.missed += u64::from(!matches!(frame, LiveFrame::Progress(_)));
             return false;
         }
         if state.missed > 0 {
             let missed = std::mem::take(&mut state.missed);
-            state.push(Frame::Marker(event::missed(missed)));
+            state.push(LiveFrame::Marker(event::missed(missed)));
         }
         state.push(frame);
         drop(state);
@@ -92,7 +92,7 @@ impl Outbox {
     }
 
     /// The next frame; `None` once it is closed.
-    pub async fn pop(&self) -> Option<Frame> {
+    pub async fn pop(&self) -> Option<LiveFrame> {
         loop {
             let woken = self.wake.notified();
             {
@@ -106,7 +106,7 @@ impl Outbox {
                 }
                 if state.missed > 0 {
                     let missed = std::mem::take(&mut state.missed);
-                    return Some(Frame::Marker(event::missed(missed)));
+                    return Some(LiveFrame::Marker(event::missed(missed)));
                 }
             }
             woken.await;
@@ -127,7 +127,7 @@ impl Outbox {
         self.lock().closed
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, OutboxQueue> {
         // Nothing panics while it holds this lock; a poisoned one is as good.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -138,24 +138,24 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    fn frame(text: &str) -> Frame {
-        Frame::Marker(text.into())
+    fn frame(text: &str) -> LiveFrame {
+        LiveFrame::Marker(text.into())
     }
 
-    async fn text(outbox: &Outbox) -> String {
+    async fn text(outbox: &SubscriberOutbox) -> String {
         match outbox.pop().await.unwrap() {
-            Frame::Marker(text) => text.to_string(),
+            LiveFrame::Marker(text) => text.to_string(),
             other => panic!("{other:?}"),
         }
     }
 
-    fn outbox(frames: usize, bytes: usize) -> Outbox {
-        Outbox::new(Bounds { frames, bytes })
+    fn outbox(frames: usize, bytes: usize) -> SubscriberOutbox {
+        SubscriberOutbox::new(OutboxLimits { frames, bytes })
     }
 
     /// Nothing is left out silently: what did not fit is told where it would have been.
     #[actix_rt::test]
-    async fn what_does_not_fit_is_counted_in_its_place() {
+    async fn dropped_frames_are_reported_in_order() {
         let outbox = outbox(2, 1_000);
         for name in ["a", "b", "c", "d"] {
             outbox.push(frame(name));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn bytes_are_bounded_but_the_first_always_fits() {
+    async fn byte_limit_always_admits_first_frame() {
         let outbox = outbox(10, 4);
         assert!(outbox.push(frame("large one")));
         assert!(!outbox.push(frame("x")));
@@ -182,10 +182,10 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn progress_that_does_not_fit_is_not_missed() {
+    async fn dropped_progress_is_not_counted_as_missed() {
         let outbox = outbox(1, 10);
         assert!(outbox.push(frame("a")));
-        assert!(!outbox.push(Frame::Seen(Arc::default())));
+        assert!(!outbox.push(LiveFrame::Progress(Arc::default())));
         assert_eq!(text(&outbox).await, "a");
         outbox.close();
         assert!(outbox.pop().await.is_none() && !outbox.push(frame("b")));

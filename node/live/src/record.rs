@@ -4,22 +4,22 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use actors::feed::{Record, Sent};
+use actors::feed::{DecodedFeedRecord, TelemetryRecord};
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::wire::receipt::Receipt;
 use cluster::api::TelemetryRow;
-use node_base::stamp;
+use node_base::rfc3339;
 use node_base::view::telemetry::TelemetryItem;
 use serde::Serialize;
 
-use super::cursor::Place;
-use super::event::Happened;
+use super::cursor::EventPosition;
+use super::event::CommittedEvent;
 
 /// What the names of our own headers begin with.
-const OWN: &str = "hf-";
+const RESERVED_PREFIX: &str = "hf-";
 
 #[derive(Serialize)]
-struct SentTold<'e> {
+struct TelemetryRecordJson<'e> {
     kind: &'static str,
     device: &'e str,
     shard: u16,
@@ -31,35 +31,35 @@ struct SentTold<'e> {
 }
 
 /// What the record is about, and its JSON object.
-pub fn told(shard: ShardId, tenant: TenantId, record: &Record) -> (&'static str, Arc<str>) {
+pub fn to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> (&'static str, Arc<str>) {
     match record {
-        Record::Changed(changed) => {
-            let happened = Happened {
+        DecodedFeedRecord::Change(changed) => {
+            let committed = CommittedEvent {
                 shard,
                 term: changed.term,
-                place: Place {
+                position: EventPosition {
                     index: changed.index,
-                    position: (changed.place.0 << 16) | changed.place.1.min(0xffff),
+                    position: (changed.position.0 << 16) | changed.position.1.min(0xffff),
                 },
                 key: &DeviceKey::new(tenant, changed.device.clone()),
                 version: changed.version,
                 at: changed.at,
                 event: &changed.event,
             };
-            match happened.kind() {
-                Some(kind) => (kind.name(), happened.text(kind)),
+            match committed.kind() {
+                Some(kind) => (kind.name(), committed.text(kind)),
                 // Of a later version, or none that feeds tell.
                 None => ("other", "{}".into()),
             }
         }
-        Record::Sent(sent) => {
-            let told = SentTold {
+        DecodedFeedRecord::Telemetry(sent) => {
+            let to_json = TelemetryRecordJson {
                 kind: "telemetry",
                 device: sent.device.as_str(),
                 shard: shard.0,
                 index: sent.index,
                 term: sent.term,
-                time: stamp::text(sent.at),
+                time: rfc3339::text(sent.at),
                 item: TelemetryItem::new(TelemetryRow {
                     seq: sent.seq,
                     enqueued_at: sent.at,
@@ -73,27 +73,27 @@ pub fn told(shard: ShardId, tenant: TenantId, record: &Record) -> (&'static str,
                     telemetry: sent.telemetry.clone(),
                 }),
             };
-            let text = serde_json::to_string(&told).expect("made of strings and numbers");
-            (told.kind, text.into())
+            let text = serde_json::to_string(&to_json).expect("made of strings and numbers");
+            (to_json.kind, text.into())
         }
     }
 }
 
 /// A name and its value.
-pub type Header<'a> = (Cow<'a, str>, Cow<'a, str>);
+pub type FeedHeader<'a> = (Cow<'a, str>, Cow<'a, str>);
 
 /// The message's properties, and what is known of it, under names that begin with `hf-`.
-pub fn headers(sent: &Sent) -> Vec<Header<'_>> {
+pub fn headers(sent: &TelemetryRecord) -> Vec<FeedHeader<'_>> {
     let telemetry = &sent.telemetry;
     let properties = telemetry.properties.iter().map(|(name, value)| {
         // Nobody takes a device's word for ours.
-        let name = match name.get(..OWN.len()) {
-            Some(start) if start.eq_ignore_ascii_case(OWN) => Cow::Owned(format!("x-{name}")),
+        let name = match name.get(..RESERVED_PREFIX.len()) {
+            Some(start) if start.eq_ignore_ascii_case(RESERVED_PREFIX) => Cow::Owned(format!("x-{name}")),
             _ => Cow::Borrowed(name.as_str()),
         };
         (name, Cow::Borrowed(value.as_str()))
     });
-    let mut all: Vec<Header<'_>> = properties.collect();
+    let mut all: Vec<FeedHeader<'_>> = properties.collect();
     let mut add = |name: &'static str, value: Cow<'_, str>| all.push((name.into(), Cow::Owned(value.into_owned())));
     add("hf-kind", "telemetry".into());
     add("hf-seq", sent.seq.to_string().into());
@@ -104,7 +104,7 @@ pub fn headers(sent: &Sent) -> Vec<Header<'_>> {
         add("hf-message-id", id.as_str().into());
     }
     if let Some(at) = telemetry.device_time {
-        add("hf-device-time", stamp::text(at).into());
+        add("hf-device-time", rfc3339::text(at).into());
     }
     if sent.will {
         add("hf-will", "true".into());
@@ -116,7 +116,7 @@ pub fn headers(sent: &Sent) -> Vec<Header<'_>> {
 }
 
 /// Of a record that is told as JSON.
-pub fn headers_of_json(kind: &str) -> Vec<Header<'_>> {
+pub fn json_headers(kind: &str) -> Vec<FeedHeader<'_>> {
     vec![
         ("hf-kind".into(), kind.into()),
         ("content-type".into(), "application/json".into()),
@@ -125,25 +125,25 @@ pub fn headers_of_json(kind: &str) -> Vec<Header<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use actors::device::Telemetry;
+    use actors::device::TelemetryMessage;
     use actors::id::DeviceId;
     use actors::time::Timestamp;
 
     use super::*;
 
     #[test]
-    fn a_device_cannot_say_what_the_node_says() {
+    fn device_cannot_spoof_reserved_headers() {
         let properties = [("HF-seq", "8"), ("room", "4")];
-        let sent = Sent {
+        let sent = TelemetryRecord {
             device: DeviceId::parse("pump").unwrap(),
             seq: 7,
             at: Timestamp(1_000),
             term: 1,
             index: 1,
             will: false,
-            telemetry: Telemetry {
+            telemetry: TelemetryMessage {
                 properties: properties.map(|(name, value)| (name.into(), value.into())).into(),
-                ..Telemetry::default()
+                ..TelemetryMessage::default()
             },
         };
         let headers = headers(&sent);

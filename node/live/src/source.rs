@@ -10,7 +10,7 @@ use cluster::Cluster;
 use futures::future::LocalBoxFuture;
 
 /// See [`Cluster::live`].
-pub trait Source: Send + Sync + 'static {
+pub trait LiveSource: Send + Sync + 'static {
     fn shards(&self) -> u16;
     fn shard_for(&self, device: &DeviceKey) -> ShardId;
     fn page(&self, query: LiveQuery, attempt: usize) -> LocalBoxFuture<'_, Result<LivePage, CallError>>;
@@ -20,7 +20,7 @@ pub trait Source: Send + Sync + 'static {
     }
 }
 
-impl Source for Cluster {
+impl LiveSource for Cluster {
     fn shards(&self) -> u16 {
         self.shard_count()
     }

@@ -6,34 +6,34 @@ use actors::wire::topic::TOPIC_LEN_MAX;
 use bytestring::ByteString;
 use rmqtt_codec::types::Publish;
 
-use super::reasons::Violation;
+use super::reasons::ProtocolViolation;
 
 /// The topics a client gave numbers to; nothing until it does.
 #[derive(Debug, Default)]
-pub struct Aliases(Vec<Option<ByteString>>);
+pub struct TopicAliases(Vec<Option<ByteString>>);
 
-impl Aliases {
+impl TopicAliases {
     /// Gives `publish` its topic, and takes its alias away; up to `max` are kept.
     ///
     /// # Errors
     /// An alias beyond `max`, one that stands for no topic yet, or one for a topic that no device has: it
     /// would be kept for nothing.
-    pub fn resolve(&mut self, publish: &mut Publish, max: u16) -> Result<(), Violation> {
+    pub fn resolve(&mut self, publish: &mut Publish, max: u16) -> Result<(), ProtocolViolation> {
         let alias = publish.properties.as_mut().and_then(|p| p.topic_alias.take());
         let Some(alias) = alias else {
             return Ok(());
         };
         if alias.get() > max {
-            return Err(Violation::TopicAlias);
+            return Err(ProtocolViolation::TopicAlias);
         }
         let at = usize::from(alias.get() - 1);
         if publish.topic.is_empty() {
             let known = self.0.get(at).and_then(Option::as_ref);
-            publish.topic = known.ok_or(Violation::Protocol)?.clone();
+            publish.topic = known.ok_or(ProtocolViolation::Protocol)?.clone();
             return Ok(());
         }
         if publish.topic.len() > TOPIC_LEN_MAX {
-            return Err(Violation::TopicName);
+            return Err(ProtocolViolation::TopicName);
         }
         if self.0.len() <= at {
             self.0.resize(at + 1, None);
@@ -66,31 +66,31 @@ mod tests {
     }
 
     #[test]
-    fn an_alias_stands_for_the_last_topic_it_was_given() {
-        let mut aliases = Aliases::default();
+    fn alias_resolves_to_its_latest_topic() {
+        let mut aliases = TopicAliases::default();
         let mut resolve = |topic, alias| {
             let mut publish = publish(topic, alias);
             let resolved = aliases.resolve(&mut publish, 16).map(|()| publish.topic.to_string());
             assert!(resolved.is_err() || publish.properties.is_some_and(|p| p.topic_alias.is_none()));
             resolved
         };
-        assert_eq!(resolve("", 3), Err(Violation::Protocol), "no topic yet");
+        assert_eq!(resolve("", 3), Err(ProtocolViolation::Protocol), "no topic yet");
         assert_eq!(resolve("a", 3), Ok("a".into()));
         assert_eq!(resolve("", 3), Ok("a".into()));
-        assert_eq!(resolve("", 2), Err(Violation::Protocol));
+        assert_eq!(resolve("", 2), Err(ProtocolViolation::Protocol));
         assert_eq!(resolve("b", 3), Ok("b".into()));
         assert_eq!(resolve("", 3), Ok("b".into()));
         assert_eq!(resolve("c", 16), Ok("c".into()));
-        assert_eq!(resolve("d", 17), Err(Violation::TopicAlias));
+        assert_eq!(resolve("d", 17), Err(ProtocolViolation::TopicAlias));
         assert_eq!(resolve("e", 0), Ok("e".into()));
     }
 
     #[test]
-    fn a_topic_longer_than_any_is_not_kept() {
-        let mut aliases = Aliases::default();
+    fn overlong_topic_is_not_stored() {
+        let mut aliases = TopicAliases::default();
         let mut long = publish("", 1);
         long.topic = "x".repeat(TOPIC_LEN_MAX + 1).into();
-        assert_eq!(aliases.resolve(&mut long, 16), Err(Violation::TopicName));
+        assert_eq!(aliases.resolve(&mut long, 16), Err(ProtocolViolation::TopicName));
         assert!(aliases.0.is_empty());
     }
 }

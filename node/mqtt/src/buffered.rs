@@ -3,19 +3,19 @@
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-use super::shared::Shared;
+use super::shared::GatewayContext;
 
 /// What every connection may buffer, however many there are.
 const SHARE_MIN: usize = 20 * 1024;
 
 /// Bytes that count as buffered for as long as this lives.
-pub(super) struct Buffered {
-    shared: Arc<Shared>,
+pub(super) struct ConnectionBufferUsage {
+    shared: Arc<GatewayContext>,
     bytes: usize,
 }
 
-impl Buffered {
-    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+impl ConnectionBufferUsage {
+    pub(super) fn new(shared: &Arc<GatewayContext>) -> Self {
         Self {
             shared: shared.clone(),
             bytes: 0,
@@ -43,13 +43,13 @@ impl Buffered {
     }
 
     /// Whether room is short, and this connection takes more of it than its share.
-    pub(super) fn is_in_the_way(&self) -> bool {
+    pub(super) fn is_over_share_under_pressure(&self) -> bool {
         let max = self.shared.limits.buffer_bytes_max;
         self.shared.buffered.load(Ordering::Relaxed) > max - max / 8 && self.exceeds_share()
     }
 }
 
-impl Drop for Buffered {
+impl Drop for ConnectionBufferUsage {
     fn drop(&mut self) {
         self.shared.buffered.fetch_sub(self.bytes, Ordering::Relaxed);
     }

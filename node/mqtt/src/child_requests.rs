@@ -3,62 +3,62 @@
 
 use std::num::NonZeroU16;
 
-use actors::device::{Command, Fence, OpenSession, Proof, Qos, Refusal, Subscription};
+use actors::device::{AuthProof, Command, Fence, OpenSession, Qos, Refusal, SessionSubscription};
 use actors::id::DeviceId;
 use actors::wire::topic::{self, PublishTopic, TopicError};
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason, UnsubscribeAckReason};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::children::{Children, Settled};
-use super::connection::Connection;
-use super::inflight::{After, Outcome};
-use super::mailbox::{Answered, Lane};
+use super::children::{ChildOutcome, GatewayChildren};
+use super::connection::MqttConnection;
+use super::inflight::{CompletionAction, InFlightOutcome};
+use super::mailbox::{InFlightResponse, SessionChannel};
 use super::publish::{refusal_label, refusal_of};
-use super::reasons::{self, End};
+use super::reasons::{self, DisconnectCause};
 
 /// The child somebody acts for; `None`: for itself.
-pub(super) type For = Option<DeviceId>;
+pub(super) type TargetChild = Option<DeviceId>;
 
 /// An answer whose parts come from several devices.
 #[derive(Debug)]
-pub struct Gather {
+pub struct CombinedAck {
     pub packet_id: NonZeroU16,
     /// Parts that are still missing.
-    pub left: usize,
-    pub status: GatheredStatus,
+    pub outstanding: usize,
+    pub status: CombinedAckStatus,
     /// Children that took their filters.
     pub subscribed: Vec<DeviceId>,
 }
 
 #[derive(Debug)]
-pub enum GatheredStatus {
+pub enum CombinedAckStatus {
     Subscribe(Vec<SubscribeAckReason>),
     Unsubscribe(Vec<UnsubscribeAckReason>),
 }
 
 /// What one device contributes to such an answer.
 #[derive(Debug)]
-pub struct Part {
+pub struct SubscriptionPart {
     /// The number of the entry that gathers.
-    pub of: u64,
-    pub device: For,
+    pub entry: u64,
+    pub device: TargetChild,
     /// Where its filters stand in the packet, in order.
-    pub at: Vec<usize>,
-    pub filters: PartFilters,
+    pub positions: Vec<usize>,
+    pub filters: SubscriptionPartFilters,
 }
 
 #[derive(Debug)]
-pub enum PartFilters {
-    Subscribe(Vec<Subscription>),
+pub enum SubscriptionPartFilters {
+    Subscribe(Vec<SessionSubscription>),
     Unsubscribe(Vec<String>),
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// What a publish to this topic asks for, and for whom.
-    pub(super) fn addressed(&self, name: &str) -> Result<(For, PublishTopic), TopicError> {
+    pub(super) fn parse_target(&self, name: &str) -> Result<(TargetChild, PublishTopic), TopicError> {
         match self.dialect.parse_publish(&self.key.device, name) {
             Ok(target) => Ok((None, target)),
-            Err(TopicError::Foreign) if self.dialect.names_children() => {
+            Err(TopicError::Foreign) if self.dialect.supports_child_topics() => {
                 let child = topic::owner(name).ok_or(TopicError::Foreign)?;
                 let target = topic::parse_publish(&child, name)?;
                 Ok((Some(child), target))
@@ -68,10 +68,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Whose filter it is.
-    pub(super) fn subscriber(&self, filter: &str) -> Result<For, TopicError> {
+    pub(super) fn subscriber(&self, filter: &str) -> Result<TargetChild, TopicError> {
         match self.dialect.check_filter(&self.key.device, filter) {
             Ok(()) => Ok(None),
-            Err(TopicError::Foreign) if self.dialect.names_children() => {
+            Err(TopicError::Foreign) if self.dialect.supports_child_topics() => {
                 let child = topic::owner(filter).ok_or(TopicError::Foreign)?;
                 topic::check_filter(&child, filter)?;
                 Ok(Some(child))
@@ -81,28 +81,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Whether there may be one more child, if it is one more, `beside` others that are new.
-    pub(super) fn has_room_for(&self, device: &For, beside: usize) -> bool {
+    pub(super) fn has_capacity_for(&self, device: &TargetChild, others_new: usize) -> bool {
         let max = self.shared.limits.children_max;
         device.as_ref().is_none_or(|child| match &self.children {
-            Some(children) => children.has_room_for(child, beside),
-            None => beside < max,
+            Some(children) => children.has_capacity_for(child, others_new),
+            None => others_new < max,
         })
     }
 
-    /// As [`Self::has_room_for`]; if need be, another child that needs nothing gives way.
-    pub(super) fn makes_room_for(&mut self, device: &For, beside: usize) -> bool {
-        if self.has_room_for(device, beside) {
+    /// As [`Self::has_capacity_for`]; if need be, another child that needs nothing gives way.
+    pub(super) fn ensure_capacity_for(&mut self, device: &TargetChild, others_new: usize) -> bool {
+        if self.has_capacity_for(device, others_new) {
             return true;
         }
-        let one_went = self.children.as_mut().is_some_and(|children| children.let_one_go());
-        one_went && self.has_room_for(device, beside)
+        let evicted = self.children.as_mut().is_some_and(|children| children.evict_idle());
+        evicted && self.has_capacity_for(device, others_new)
     }
 
     /// Has a command carried out in its turn, for this device itself or for a child.
-    pub(super) fn carry_out(
+    pub(super) fn enqueue(
         &mut self,
-        device: For,
-        after: After,
+        device: TargetChild,
+        after: CompletionAction,
         digest: u64,
         bytes: usize,
         command: impl FnOnce(Fence) -> Command,
@@ -111,41 +111,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Some(child) = device else {
             return self.inflight.push(after, digest, bytes, now, command);
         };
-        let number = self.inflight.push_elsewhere(after, digest, bytes, now);
-        let after = After::Elsewhere { number };
+        let number = self.inflight.push_delegated(after, digest, bytes, now);
+        let after = CompletionAction::ForChild { number };
         self.children().push(&child, after, now, command);
     }
 
     /// As above, for a read.
-    pub(super) fn read_for(&mut self, child: &DeviceId, after: After, digest: u64, command: Command) {
+    pub(super) fn read_for(&mut self, child: &DeviceId, after: CompletionAction, digest: u64, command: Command) {
         let now = self.now;
-        let number = self.inflight.push_elsewhere(after, digest, 0, now);
-        let after = After::Elsewhere { number };
+        let number = self.inflight.push_delegated(after, digest, 0, now);
+        let after = CompletionAction::ForChild { number };
         self.children().push_read(child, after, command, now);
     }
 
     /// Has a part of a gathered answer carried out.
-    pub(super) fn carry_out_part(&mut self, part: Part) {
+    pub(super) fn enqueue_part(&mut self, part: SubscriptionPart) {
         let now = self.now;
         let command = match &part.filters {
-            PartFilters::Subscribe(subscriptions) => {
+            SubscriptionPartFilters::Subscribe(subscriptions) => {
                 let subscriptions = subscriptions.clone();
                 Box::new(move |fence| Command::Subscribe { fence, subscriptions }) as Box<dyn FnOnce(Fence) -> Command>
             }
-            PartFilters::Unsubscribe(filters) => {
+            SubscriptionPartFilters::Unsubscribe(filters) => {
                 let filters = filters.clone();
                 Box::new(move |fence| Command::Unsubscribe { fence, filters })
             }
         };
         let device = part.device.clone();
-        let after = After::Part(Box::new(part));
+        let after = CompletionAction::Part(Box::new(part));
         match device {
             None => self.inflight.push(after, 0, 0, now, command),
             Some(child) => self.children().push(&child, after, now, command),
         }
     }
 
-    fn children(&mut self) -> &mut Children {
+    fn children(&mut self) -> &mut GatewayChildren {
         self.children.get_or_insert_with(|| {
             let open = OpenSession {
                 gateway: self.shared.devices.gateway(),
@@ -155,46 +155,48 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 protocol: if self.protocol.is_v5() { 5 } else { 4 },
                 will: None,
                 via: Some(self.key.device.clone()),
-                proof: Proof::Nothing,
+                proof: AuthProof::Nothing,
                 // Each child's sessions have their own.
                 connect_id: 0,
                 model: None,
             };
             let mailbox = &self.session.mailbox;
-            Box::new(Children::new(&self.shared, mailbox, &self.key, open))
+            Box::new(GatewayChildren::new(&self.shared, mailbox, &self.key, open))
         })
     }
 
     /// Tells the connection's own order what became of what.
-    pub(super) fn settle(&mut self, settled: Vec<Settled>) {
+    pub(super) fn settle(&mut self, settled: Vec<ChildOutcome>) {
         for (after, outcome) in settled {
             match after {
-                After::Elsewhere { number } => self.inflight.settle(number, outcome),
-                After::Part(part) => self.part_settled(*part, &outcome),
+                CompletionAction::ForChild { number } => self.inflight.settle(number, outcome),
+                CompletionAction::Part(part) => self.part_settled(*part, &outcome),
                 _ => {}
             }
         }
     }
 
-    pub(super) fn part_settled(&mut self, part: Part, outcome: &Outcome) {
+    pub(super) fn part_settled(&mut self, part: SubscriptionPart, outcome: &InFlightOutcome) {
         let refusal = refusal_of(outcome);
-        let known = match &part.device {
+        let current = match &part.device {
             None => Some(&mut self.subscriptions),
             Some(child) => self.children.as_mut().and_then(|c| c.subscriptions_mut(child)),
         };
-        let Some(After::Gather(gather)) = self.inflight.after_mut(part.of) else {
+        let Some(CompletionAction::CombinedAck(combined)) = self.inflight.after_mut(part.entry) else {
             return;
         };
-        match (&mut gather.status, part.filters) {
-            (GatheredStatus::Subscribe(status), PartFilters::Subscribe(granted)) => {
+        match (&mut combined.status, part.filters) {
+            (CombinedAckStatus::Subscribe(status), SubscriptionPartFilters::Subscribe(granted)) => {
                 if let Some(refusal) = refusal {
-                    part.at.iter().for_each(|at| status[*at] = reasons::suback(refusal));
-                } else if let Some(known) = known {
+                    part.positions
+                        .iter()
+                        .for_each(|at| status[*at] = reasons::suback(refusal));
+                } else if let Some(current) = current {
                     for new in granted {
-                        known.retain(|old| old.filter != new.filter);
-                        known.push(new);
+                        current.retain(|old| old.filter != new.filter);
+                        current.push(new);
                     }
-                    gather.subscribed.extend(part.device.clone());
+                    combined.subscribed.extend(part.device.clone());
                     match (&part.device, &mut self.children) {
                         (None, _) => self.messages.subscribed(),
                         (Some(child), Some(children)) => children.messages_subscribed(child),
@@ -202,17 +204,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                 }
             }
-            (GatheredStatus::Unsubscribe(status), PartFilters::Unsubscribe(filters)) => {
+            (CombinedAckStatus::Unsubscribe(status), SubscriptionPartFilters::Unsubscribe(filters)) => {
                 if refusal.is_some() {
-                    part.at
+                    part.positions
                         .iter()
                         .for_each(|at| status[*at] = UnsubscribeAckReason::NotAuthorized);
-                } else if let Some(known) = known {
+                } else if let Some(current) = current {
                     for (index, filter) in filters.iter().enumerate() {
-                        let before = known.len();
-                        known.retain(|old| old.filter != *filter);
+                        let before = current.len();
+                        current.retain(|old| old.filter != *filter);
                         // Marks come last and stand nowhere in the packet.
-                        let at = part.at.get(index).filter(|_| known.len() < before);
+                        let at = part.positions.get(index).filter(|_| current.len() < before);
                         at.into_iter()
                             .for_each(|at| status[*at] = UnsubscribeAckReason::Success);
                     }
@@ -220,94 +222,92 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             _ => {}
         }
-        gather.left -= 1;
-        if gather.left == 0 {
-            let subscribed = std::mem::take(&mut gather.subscribed);
-            self.gathered(part.of, &subscribed);
+        combined.outstanding -= 1;
+        if combined.outstanding == 0 {
+            let subscribed = std::mem::take(&mut combined.subscribed);
+            self.on_parts_complete(part.entry, &subscribed);
         }
     }
 
     /// All parts of an answer are here. Before it leaves, the own session remembers whom to wake
     /// when the client comes back: those that took their filters, and nobody else.
-    fn gathered(&mut self, number: u64, subscribed: &[DeviceId]) {
-        let done = || Outcome::Local(PublishAckReason::Success);
-        let marks = self.missing_marks(subscribed.iter());
+    fn on_parts_complete(&mut self, number: u64, subscribed: &[DeviceId]) {
+        let done = || InFlightOutcome::Local(PublishAckReason::Success);
+        let marks = self.missing_markers(subscribed.iter());
         if !marks.is_empty() {
-            let answer = self.inflight.after_mut(number);
-            let answer = answer.map(|after| std::mem::replace(after, After::Nothing));
+            let ack = self.inflight.after_mut(number);
+            let ack = ack.map(|after| std::mem::replace(after, CompletionAction::Nothing));
             let subscriptions = marks.clone();
             let now = self.now;
             self.inflight
-                .push(After::Mark(marks), 0, 0, now, |fence| Command::Subscribe {
-                    fence,
-                    subscriptions,
+                .push(CompletionAction::StoreMarkers(marks), 0, 0, now, |fence| {
+                    Command::Subscribe { fence, subscriptions }
                 });
-            if let Some(answer) = answer {
-                self.inflight.push_local(answer, done(), now);
+            if let Some(ack) = ack {
+                self.inflight.push_local(ack, done(), now);
             }
         }
         self.inflight.settle(number, done());
     }
 
-    pub(super) fn marked(&mut self, marks: Vec<Subscription>, outcome: &Outcome) {
+    pub(super) fn on_markers_stored(&mut self, marks: Vec<SessionSubscription>, outcome: &InFlightOutcome) {
         if refusal_of(outcome).is_none() {
             for mark in marks {
-                self.subscriptions.retain(|kept| kept.filter != mark.filter);
+                self.subscriptions.retain(|existing| existing.filter != mark.filter);
                 self.subscriptions.push(mark);
             }
         }
     }
 
     /// The own session forgets a child that is not this gateway's.
-    fn unmark(&mut self, child: &DeviceId) {
+    fn remove_marker(&mut self, child: &DeviceId) {
         let mark = topic::tree(child);
-        if self.subscriptions.iter().any(|kept| kept.filter == mark) {
+        if self.subscriptions.iter().any(|existing| existing.filter == mark) {
             let filters = vec![mark.clone()];
             self.inflight
-                .push(After::Unmark(mark), 0, 0, self.now, |fence| Command::Unsubscribe {
-                    fence,
-                    filters,
+                .push(CompletionAction::RemoveMarker(mark), 0, 0, self.now, |fence| {
+                    Command::Unsubscribe { fence, filters }
                 });
         }
     }
 
     /// # Errors
     /// The client takes no packet of that size.
-    pub(super) fn answer_gathered(&mut self, gather: Gather) -> Result<(), End> {
-        if self.is_mute() {
+    pub(super) fn send_combined_ack(&mut self, combined: CombinedAck) -> Result<(), DisconnectCause> {
+        if self.is_client_disconnected() {
             return Ok(());
         }
         let out = &mut self.socket.output;
-        let fits = match gather.status {
-            GatheredStatus::Subscribe(status) => self.protocol.suback(out, gather.packet_id, status),
-            GatheredStatus::Unsubscribe(status) => self.protocol.unsuback(out, gather.packet_id, status),
+        let fits = match combined.status {
+            CombinedAckStatus::Subscribe(status) => self.protocol.suback(out, combined.packet_id, status),
+            CombinedAckStatus::Unsubscribe(status) => self.protocol.unsuback(out, combined.packet_id, status),
         };
-        self.must_fit(fits)
+        self.ensure_fits(fits)
     }
 
     /// # Errors
     /// The connection has to end.
-    pub(super) fn lane_answered(&mut self, answered: Answered) -> Result<(), End> {
+    pub(super) fn on_child_response(&mut self, response: InFlightResponse) -> Result<(), DisconnectCause> {
         if let Some(children) = &mut self.children {
-            let settled = children.answered(answered, self.now)?;
-            let refused = children.take_refused();
+            let settled = children.on_response(response, self.now)?;
+            let refused = children.take_rejected();
             self.settle(settled);
             for (child, refusal) in refused {
                 if let Some(refusal) = &refusal {
-                    self.note_refused("MQTT, for a child", refusal_label(refusal), &topic::tree(&child));
+                    self.log_rejection("MQTT, for a child", refusal_label(refusal), &topic::tree(&child));
                 }
                 if matches!(
                     refusal,
                     None | Some(Refusal::NotGateway { .. } | Refusal::NotRegistered)
                 ) {
-                    self.unmark(&child);
+                    self.remove_marker(&child);
                 }
             }
         }
         Ok(())
     }
 
-    pub(super) fn lane_leader_changed(&mut self, lane: Lane) {
+    pub(super) fn on_child_leader_changed(&mut self, lane: SessionChannel) {
         if let Some(children) = &mut self.children {
             children.leader_changed(lane, self.now);
         }
@@ -320,36 +320,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let marks = self
             .subscriptions
             .iter()
-            .filter_map(|kept| topic::marked_child(own, &kept.filter));
-        let marked: Vec<DeviceId> = marks.take(self.shared.limits.children_max).collect();
-        for child in marked {
+            .filter_map(|existing| topic::marked_child(own, &existing.filter));
+        let on_markers_stored: Vec<DeviceId> = marks.take(self.shared.limits.children_max).collect();
+        for child in on_markers_stored {
             self.children().wake(&child);
         }
     }
 
     /// The marks that subscriptions of these children need in the own session, beside those there.
-    pub(super) fn missing_marks<'c>(&self, children: impl Iterator<Item = &'c DeviceId>) -> Vec<Subscription> {
-        let mark = |child| Subscription {
+    pub(super) fn missing_markers<'c>(&self, children: impl Iterator<Item = &'c DeviceId>) -> Vec<SessionSubscription> {
+        let mark = |child| SessionSubscription {
             filter: topic::tree(child),
             qos: Qos::AtMostOnce,
             identifier: 0,
         };
-        let is_there = |mark: &Subscription| self.subscriptions.iter().any(|kept| kept.filter == mark.filter);
-        children.map(mark).filter(|mark| !is_there(mark)).collect()
+        let exists =
+            |mark: &SessionSubscription| self.subscriptions.iter().any(|existing| existing.filter == mark.filter);
+        children.map(mark).filter(|mark| !exists(mark)).collect()
     }
 
     /// The mark of a child, if there is one and these are all the filters the child has.
-    pub(super) fn mark_no_longer_needed(&self, child: &DeviceId, leaving: &[(usize, String)]) -> Option<String> {
+    pub(super) fn obsolete_marker(&self, child: &DeviceId, leaving: &[(usize, String)]) -> Option<String> {
         let mark = topic::tree(child);
-        let kept = self
+        let existing = self
             .children
             .as_ref()
             .map_or(&[][..], |children| children.subscriptions(child));
-        let stays = kept
+        let stays = existing
             .iter()
-            .any(|kept| !leaving.iter().any(|(_, filter)| *filter == kept.filter));
-        let is_there = self.subscriptions.iter().any(|kept| kept.filter == mark);
-        (is_there && !stays).then_some(mark)
+            .any(|existing| !leaving.iter().any(|(_, filter)| *filter == existing.filter));
+        let exists = self.subscriptions.iter().any(|existing| existing.filter == mark);
+        (exists && !stays).then_some(mark)
     }
 
     /// The generation of the session a note for this device is meant for.
@@ -361,7 +362,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// The subscriptions a publish to this topic has to match.
-    pub(super) fn subscriptions_to(&self, name: &str) -> &[Subscription] {
+    pub(super) fn subscriptions_to(&self, name: &str) -> &[SessionSubscription] {
         let Some(children) = &self.children else {
             return &self.subscriptions;
         };
@@ -375,12 +376,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     ///
     /// # Errors
     /// It is this device's own session, with which the connection ends.
-    pub(super) fn session_lost(&mut self, device: &DeviceId, end: End) -> Result<(), End> {
+    pub(super) fn session_lost(&mut self, device: &DeviceId, end: DisconnectCause) -> Result<(), DisconnectCause> {
         if *device == self.key.device {
             return Err(end);
         }
         if let Some(children) = &mut self.children {
-            children.lost(device, end == End::TakenOver, self.now);
+            children.lost(device, end == DisconnectCause::TakenOver, self.now);
         }
         Ok(())
     }

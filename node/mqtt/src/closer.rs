@@ -3,43 +3,43 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::device::{Answer, CloseCause, Command};
+use actors::device::{CloseCause, Command, CommandResponse};
 use actors::id::DeviceKey;
 use actors::ports::{CallError, CallResult};
 
 use super::metrics;
-use super::port::ask;
-use super::shared::Shared;
+use super::port::call_device;
+use super::shared::GatewayContext;
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Says in the background that a session has ended. To be called on an arbiter.
-pub fn close(shared: &Arc<Shared>, key: DeviceKey, generation: u64, cause: CloseCause) {
+pub fn close(shared: &Arc<GatewayContext>, key: DeviceKey, generation: u64, cause: CloseCause) {
     in_background(shared, move |shared| async move {
         let command = Command::CloseSession { generation, cause };
         // A refusal means that the session has ended already, or belongs to somebody else.
-        until_answered(&shared, &key, command).await.ok();
+        call_with_retry(&shared, &key, command).await.ok();
     });
 }
 
 /// Carries out in the background what a connection that has ended still owes its device.
-pub fn carry_out(shared: &Arc<Shared>, key: DeviceKey, command: Command) {
+pub fn submit_in_background(shared: &Arc<GatewayContext>, key: DeviceKey, command: Command) {
     in_background(shared, move |shared| async move {
         // A refusal means that the device is gone.
-        until_answered(&shared, &key, command).await.ok();
+        call_with_retry(&shared, &key, command).await.ok();
     });
 }
 
 /// After a CONNECT whose outcome stayed unknown: if it did commit, there is a session that no connection
 /// knows of. Finds it by reading, and ends it without its will: the client was told to come back, and is on
 /// its way. What it began is forgotten, for a client that is told of a session does not subscribe.
-pub fn settle(shared: &Arc<Shared>, key: DeviceKey, connect_id: u64) {
+pub fn close_orphan(shared: &Arc<GatewayContext>, key: DeviceKey, connect_id: u64) {
     in_background(shared, move |shared| async move {
-        let Ok(reply) = until_answered(&shared, &key, Command::ReadDevice).await else {
+        let Ok(reply) = call_with_retry(&shared, &key, Command::ReadDevice).await else {
             return;
         };
-        let Answer::Device(view) = reply.answer else {
+        let CommandResponse::Device(view) = reply.answer else {
             return;
         };
         if let Some(orphan) = view.connection.filter(|c| c.connect_id == connect_id) {
@@ -49,16 +49,16 @@ pub fn settle(shared: &Arc<Shared>, key: DeviceKey, connect_id: u64) {
                     expiry_secs: orphan.is_new.then_some(0),
                 },
             };
-            until_answered(&shared, &key, command).await.ok();
+            call_with_retry(&shared, &key, command).await.ok();
         }
     });
 }
 
 fn in_background<F: std::future::Future<Output = ()> + 'static>(
-    shared: &Arc<Shared>,
-    work: impl FnOnce(Arc<Shared>) -> F,
+    shared: &Arc<GatewayContext>,
+    work: impl FnOnce(Arc<GatewayContext>) -> F,
 ) {
-    if !shared.closes.take(1) {
+    if !shared.closes.try_acquire(1) {
         metrics::close_dropped();
         return;
     }
@@ -67,20 +67,20 @@ fn in_background<F: std::future::Future<Output = ()> + 'static>(
     actix_rt::spawn(async move {
         metrics::closes_pending(shared.closes.used());
         work.await;
-        shared.closes.give_back(1);
+        shared.closes.release(1);
         metrics::closes_pending(shared.closes.used());
     });
 }
 
-async fn until_answered(shared: &Shared, key: &DeviceKey, command: Command) -> CallResult {
+async fn call_with_retry(shared: &GatewayContext, key: &DeviceKey, command: Command) -> CallResult {
     let mut pause = PAUSE_MIN;
-    let gate = shared.gates.of(shared.devices.shard_of(key));
+    let limiter = shared.limiters.for_shard(shared.devices.shard_of(key));
     loop {
         // Held for one attempt; nobody closes the semaphore.
-        let permit = gate.closing.acquire().await.ok();
-        let asked = ask(&*shared.devices, key, command.clone()).await;
+        let permit = limiter.closing.acquire().await.ok();
+        let result = call_device(&*shared.devices, key, command.clone()).await;
         drop(permit);
-        match asked {
+        match result {
             Ok(reply) => return Ok(reply),
             Err(CallError::Refused(refusal)) => return Err(CallError::Refused(refusal)),
             Err(_) => {

@@ -14,13 +14,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::codec::Decoder;
 
 use super::peek;
-use super::proto::Protocol;
-use super::reasons::NoEntry;
-use super::shared::Shared;
-use super::socket::{Front, Socket};
+use super::proto::MqttProtocol;
+use super::reasons::ConnectRejection;
+use super::shared::GatewayContext;
+use super::socket::{PacketFrame, Socket};
 
 /// What a CONNECT asks for, in either version.
-pub(super) struct Request {
+pub(super) struct MqttConnectRequest {
     pub(super) client_id: ByteString,
     pub(super) clean_start: bool,
     pub(super) expiry_secs: u32,
@@ -46,33 +46,36 @@ pub(super) struct WillRequest {
 }
 
 /// Why there is no CONNECT to decide on.
-pub(super) enum Refused {
+pub(super) enum ConnectReadError {
     /// Not even MQTT: closed without a word.
-    Silently(&'static str),
+    Silent(&'static str),
     /// A CONNECT, of this protocol level, as it was said.
-    Told(u8, NoEntry),
+    WithConnack(u8, ConnectRejection),
 }
 
 /// # Errors
 /// The connection is to be closed, with or without a word.
-pub(super) async fn read_connect<S>(shared: &Shared, socket: &mut Socket<S>) -> Result<(Protocol, Request), Refused>
+pub(super) async fn read_connect<S>(
+    shared: &GatewayContext,
+    socket: &mut Socket<S>,
+) -> Result<(MqttProtocol, MqttConnectRequest), ConnectReadError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let limits = &shared.limits;
-    let whole = async {
+    let complete = async {
         loop {
-            if let Some(decided) = look(&socket.input, limits.connect_bytes_max) {
-                return decided;
+            if let Some(result) = check_first_packet(&socket.input, limits.connect_bytes_max) {
+                return result;
             }
             if poll_fn(|cx| socket.poll_fill(cx)).await == 0 {
-                return Err(Refused::Silently("closed_before_connect"));
+                return Err(ConnectReadError::Silent("closed_before_connect"));
             }
         }
     };
-    let level = tokio::time::timeout(limits.connect_timeout, whole)
+    let level = tokio::time::timeout(limits.connect_timeout, complete)
         .await
-        .unwrap_or(Err(Refused::Silently("connect_timeout")))?;
+        .unwrap_or(Err(ConnectReadError::Silent("connect_timeout")))?;
     decode(level, shared, &mut socket.input)
 }
 
@@ -82,35 +85,38 @@ const BRIDGE: u8 = 0x80;
 
 /// Judges what is there of the first packet: `None` while more is needed, else its protocol level
 /// once all of it is here.
-fn look(input: &[u8], bytes_max: u32) -> Option<Result<u8, Refused>> {
+fn check_first_packet(input: &[u8], bytes_max: u32) -> Option<Result<u8, ConnectReadError>> {
     const CONNECT: u8 = 0x10;
     if input.first().is_some_and(|first| *first != CONNECT) {
-        return Some(Err(Refused::Silently("first_packet_not_connect")));
+        return Some(Err(ConnectReadError::Silent("first_packet_not_connect")));
     }
-    let (header, remaining, whole) = match super::socket::front(input) {
-        Front::Partial => return None,
-        Front::Malformed => return Some(Err(Refused::Silently("malformed"))),
-        Front::Packet {
+    let (header, remaining, complete) = match super::socket::front(input) {
+        PacketFrame::Partial => return None,
+        PacketFrame::Malformed => return Some(Err(ConnectReadError::Silent("malformed"))),
+        PacketFrame::Packet {
             header,
             remaining,
-            whole,
+            is_complete: complete,
             ..
-        } => (header, remaining, whole),
+        } => (header, remaining, complete),
     };
     let body = &input[header..];
     let level = protocol_level(body);
     if remaining > bytes_max {
         // At once, with what is known of the version by now.
         return Some(Err(match level {
-            Some(Ok(level)) => Refused::Told(level, NoEntry::PacketTooLarge),
-            _ => Refused::Silently("packet_too_large"),
+            Some(Ok(level)) => ConnectReadError::WithConnack(level, ConnectRejection::PacketTooLarge),
+            _ => ConnectReadError::Silent("packet_too_large"),
         }));
     }
     match level {
-        Some(Ok(level)) if matches!(level & !BRIDGE, 4 | 5) => whole.then_some(Ok(level & !BRIDGE)),
-        Some(Ok(level)) => Some(Err(Refused::Told(level, NoEntry::UnsupportedProtocol))),
-        Some(Err(())) => Some(Err(Refused::Silently("not_mqtt"))),
-        None if whole => Some(Err(Refused::Silently("malformed"))),
+        Some(Ok(level)) if matches!(level & !BRIDGE, 4 | 5) => complete.then_some(Ok(level & !BRIDGE)),
+        Some(Ok(level)) => Some(Err(ConnectReadError::WithConnack(
+            level,
+            ConnectRejection::UnsupportedProtocol,
+        ))),
+        Some(Err(())) => Some(Err(ConnectReadError::Silent("not_mqtt"))),
+        None if complete => Some(Err(ConnectReadError::Silent("malformed"))),
         None => None,
     }
 }
@@ -125,27 +131,31 @@ fn protocol_level(body: &[u8]) -> Option<Result<u8, ()>> {
         6 => b"MQIsdp",
         _ => return Some(Err(())),
     };
-    let there = rest.len().min(name.len());
-    if rest[..there] != name[..there] {
+    let available = rest.len().min(name.len());
+    if rest[..available] != name[..available] {
         return Some(Err(()));
     }
     rest.get(name.len()).copied().map(Ok)
 }
 
-fn decode(level: u8, shared: &Shared, input: &mut BytesMut) -> Result<(Protocol, Request), Refused> {
+fn decode(
+    level: u8,
+    shared: &GatewayContext,
+    input: &mut BytesMut,
+) -> Result<(MqttProtocol, MqttConnectRequest), ConnectReadError> {
     let limits = &shared.limits;
-    let malformed = |_| Refused::Told(level, NoEntry::Malformed);
+    let malformed = |_| ConnectReadError::WithConnack(level, ConnectRejection::Malformed);
     // Fixed header, "MQTT", level, flags.
     let (header, flags) = match super::socket::front(input) {
-        Front::Packet { header, .. } => (header, input.get(header + 7).copied().unwrap_or(0)),
+        PacketFrame::Packet { header, .. } => (header, input.get(header + 7).copied().unwrap_or(0)),
         _ => (0, 0),
     };
     // The codec knows no bridges.
-    if let Some(said) = input.get_mut(header + 6) {
-        *said = level;
+    if let Some(level_byte) = input.get_mut(header + 6) {
+        *level_byte = level;
     }
-    if peek::has_flags_of_no_will(flags) || level == 5 && peek::is_padded(input, header) {
-        return Err(Refused::Told(level, NoEntry::Malformed));
+    if peek::has_will_flags_without_will(flags) || level == 5 && peek::is_padded(input, header) {
+        return Err(ConnectReadError::WithConnack(level, ConnectRejection::Malformed));
     }
     if level == 5 {
         if let Some(at) = peek::will_expiry_zero(input, header) {
@@ -154,29 +164,31 @@ fn decode(level: u8, shared: &Shared, input: &mut BytesMut) -> Result<(Protocol,
         }
         let mut codec = v5::Codec::new(limits.packet_bytes_max, 0);
         let Some((v5::Packet::Connect(connect), _)) = codec.decode(input).map_err(malformed)? else {
-            return Err(Refused::Told(level, NoEntry::Malformed));
+            return Err(ConnectReadError::WithConnack(level, ConnectRejection::Malformed));
         };
         if let Some(max) = connect.max_packet_size {
             codec.set_max_outbound_size(max.get());
         }
-        return Ok((Protocol::V5(codec), request5(*connect)));
+        return Ok((MqttProtocol::V5(codec), request5(*connect)));
     }
     // A password needs a user name in 3.1.1, which the codec does not check.
     let mut codec = v3::Codec::new(limits.packet_bytes_max);
     let decoded = codec.decode(input).map_err(|error| match error {
-        rmqtt_codec::error::DecodeError::InvalidClientId => Refused::Told(level, NoEntry::BadClientId),
-        _ => Refused::Told(level, NoEntry::Malformed),
+        rmqtt_codec::error::DecodeError::InvalidClientId => {
+            ConnectReadError::WithConnack(level, ConnectRejection::BadClientId)
+        }
+        _ => ConnectReadError::WithConnack(level, ConnectRejection::Malformed),
     })?;
     match decoded {
         Some((v3::Packet::Connect(connect), _)) if flags & 0xc0 != 0x40 => {
-            Ok((Protocol::V3(codec), request3(*connect)))
+            Ok((MqttProtocol::V3(codec), request3(*connect)))
         }
-        _ => Err(Refused::Told(level, NoEntry::Malformed)),
+        _ => Err(ConnectReadError::WithConnack(level, ConnectRejection::Malformed)),
     }
 }
 
-fn request3(connect: v3::Connect) -> Request {
-    Request {
+fn request3(connect: v3::Connect) -> MqttConnectRequest {
+    MqttConnectRequest {
         client_id: connect.client_id,
         clean_start: connect.clean_session,
         // A 3.1.1 session without clean start lasts as long as the policy allows.
@@ -201,8 +213,8 @@ fn request3(connect: v3::Connect) -> Request {
     }
 }
 
-fn request5(connect: v5::Connect) -> Request {
-    Request {
+fn request5(connect: v5::Connect) -> MqttConnectRequest {
+    MqttConnectRequest {
         client_id: connect.client_id,
         clean_start: connect.clean_start,
         expiry_secs: connect.session_expiry_interval_secs,

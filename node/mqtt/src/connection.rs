@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actors::device::{Answer, CloseCause, Command, Subscription};
+use actors::device::{CloseCause, Command, CommandResponse, SessionSubscription};
 use actors::id::DeviceKey;
 use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, ReplyTo};
 use cluster::quota::ConnectionSlot;
@@ -18,26 +18,26 @@ use rmqtt_codec::v5::PublishProperties;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::alias::Aliases;
-use super::children::Children;
+use super::alias::TopicAliases;
+use super::children::GatewayChildren;
 use super::closer;
 use super::denial::Denial;
-use super::desired::Desired;
-use super::downlink::{granted, Down};
-use super::handshake::Admitted;
-use super::inflight::{InFlight, Pause};
+use super::desired::DesiredVersionTracker;
+use super::downlink::{match_subscriptions, DownlinkQueue};
+use super::handshake::AdmittedDevice;
+use super::inflight::{InFlightQueue, RetryDelayRange};
 use super::input_queue::InputQueue;
-use super::mailbox::{Answered, Stop, OWN};
-use super::messages::{self, Messages};
-use super::methods::Methods;
+use super::mailbox::{ConnectionStop, InFlightResponse, OWN_CHANNEL};
+use super::messages::{self, MessageDeliveryState};
+use super::methods::ConnectionMethodCalls;
 use super::metrics;
-use super::oversized::Oversized;
-use super::proto::{Incoming, Outgoing, Protocol};
-use super::reasons::{self, End, Violation};
+use super::oversized::OversizedPublish;
+use super::proto::{ClientPacket, MqttProtocol, OutgoingPublish};
+use super::reasons::{self, DisconnectCause, ProtocolViolation};
 use super::session::SessionGuard;
-use super::shared::Shared;
-use super::socket::{Front, Socket};
-use super::waiting::{Alarm, Rest};
+use super::shared::GatewayContext;
+use super::socket::{PacketFrame, Socket};
+use super::waiting::{ConnectionTimer, ReadThrottle};
 
 /// The number under which the answer to an announcement comes; commands count from 1.
 const ANNOUNCEMENT: u64 = 0;
@@ -45,45 +45,45 @@ const ANNOUNCEMENT: u64 = 0;
 pub(super) const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
 
 /// Who is taken over within this time may have a rival under the same id.
-const RIVALRY_MAX: Duration = Duration::from_secs(60);
+const DUPLICATE_ID_WINDOW: Duration = Duration::from_secs(60);
 
-pub struct Connection<S> {
-    pub(super) shared: Arc<Shared>,
+pub struct MqttConnection<S> {
+    pub(super) shared: Arc<GatewayContext>,
     pub(super) key: DeviceKey,
     pub(super) session: SessionGuard,
     pub(super) peer: IpAddr,
     /// Why it was refused something for good; log and audit log know.
-    pub(super) noted: Vec<&'static str>,
+    pub(super) logged_rejections: Vec<&'static str>,
     /// Of the tenant's connections.
     pub(super) slot: ConnectionSlot,
     /// The tenant's quota was found used up.
-    pub(super) rest: Option<Rest>,
-    pub(super) protocol: Protocol,
+    pub(super) quota_pause: Option<ReadThrottle>,
+    pub(super) protocol: MqttProtocol,
     pub(super) dialect: Dialect,
     pub(super) socket: Socket<S>,
-    pub(super) inflight: InFlight,
-    pub(super) down: Down,
-    pub(super) methods: Methods,
-    pub(super) messages: Messages,
+    pub(super) inflight: InFlightQueue,
+    pub(super) downlinks: DownlinkQueue,
+    pub(super) methods: ConnectionMethodCalls,
+    pub(super) messages: MessageDeliveryState,
     /// Pieces of images that are on their way.
-    pub(super) pieces: usize,
-    pub(super) subscriptions: Vec<Subscription>,
-    pub(super) aliases: Aliases,
+    pub(super) pending_chunks: usize,
+    pub(super) subscriptions: Vec<SessionSubscription>,
+    pub(super) aliases: TopicAliases,
     /// What waits for its turn, or for room.
     pub(super) input: InputQueue,
     /// A packet that is read past.
-    pub(super) oversized: Option<Box<Oversized>>,
+    pub(super) oversized: Option<Box<OversizedPublish>>,
     /// Since when nothing is taken from the socket as it comes.
-    pub(super) deaf_since: Option<Instant>,
+    pub(super) backlogged_since: Option<Instant>,
     /// When the socket was last looked at.
-    pub(super) looked_at: Instant,
+    pub(super) polled_at: Instant,
     /// An answer came since the socket was last looked at.
-    pub(super) answered: bool,
+    pub(super) got_response: bool,
     pub(super) now: Instant,
-    began_at: Instant,
+    connected_at: Instant,
     /// Silence after which the client is taken for gone.
-    pub(super) silence_max: Option<Duration>,
-    pub(super) heard_at: Instant,
+    pub(super) idle_timeout: Option<Duration>,
+    pub(super) last_received_at: Instant,
     /// When what the client has proven itself with ends.
     pub(super) valid_until: Option<Instant>,
     pub(super) expiry_secs: u32,
@@ -92,66 +92,66 @@ pub struct Connection<S> {
     pub(super) wants_receipts: bool,
     /// The session began with this connection.
     pub(super) is_fresh: bool,
-    pub(super) desired: Desired,
+    pub(super) desired: DesiredVersionTracker,
     /// Those it acts for, once it does.
-    pub(super) children: Option<Box<Children>>,
+    pub(super) children: Option<Box<GatewayChildren>>,
     /// Set once nothing more is read from the socket: how this ends when all is answered.
-    pub(super) ending: Option<End>,
+    pub(super) ending: Option<DisconnectCause>,
     /// The client said goodbye: nothing is said any more.
-    pub(super) mute: bool,
+    pub(super) client_disconnected: bool,
     /// Since when the client has not read what it must.
     pub(super) slow_since: Option<Instant>,
     pub(super) announce_at: Option<Instant>,
-    pub(super) alarm: Alarm,
+    pub(super) alarm: ConnectionTimer,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub fn new(shared: Arc<Shared>, socket: Socket<S>, admitted: Admitted) -> Self {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
+    pub fn new(shared: Arc<GatewayContext>, socket: Socket<S>, admitted: AdmittedDevice) -> Self {
         let now = Instant::now();
-        let pause = Pause {
+        let pause = RetryDelayRange {
             min: shared.limits.retry_min,
             max: shared.limits.retry_max,
         };
         let keep_alive = u64::from(admitted.keep_alive_secs);
         Self {
-            down: Down::new(&shared.limits, admitted.client_receive_maximum),
-            methods: Methods::default(),
-            messages: Messages::new(admitted.messages),
-            pieces: 0,
-            inflight: InFlight::new(admitted.generation, pause),
+            downlinks: DownlinkQueue::new(&shared.limits, admitted.client_receive_maximum),
+            methods: ConnectionMethodCalls::default(),
+            messages: MessageDeliveryState::new(admitted.messages),
+            pending_chunks: 0,
+            inflight: InFlightQueue::new(admitted.generation, pause),
             session: SessionGuard::new(&shared, &admitted.key, admitted.generation, admitted.mailbox),
             slot: admitted.slot,
             peer: admitted.peer,
-            noted: Vec::new(),
-            rest: None,
+            logged_rejections: Vec::new(),
+            quota_pause: None,
             key: admitted.key,
             protocol: admitted.protocol,
             dialect: admitted.dialect,
             valid_until: admitted.valid_for.map(|left| now + left),
             subscriptions: admitted.subscriptions,
-            aliases: Aliases::default(),
-            silence_max: (keep_alive > 0).then(|| Duration::from_millis(keep_alive * 1500)),
+            aliases: TopicAliases::default(),
+            idle_timeout: (keep_alive > 0).then(|| Duration::from_millis(keep_alive * 1500)),
             expiry_secs: admitted.expiry_secs,
             keep_alive_secs: admitted.keep_alive_secs,
             wants_receipts: admitted.wants_receipts,
             is_fresh: admitted.is_fresh,
-            desired: Desired::new(admitted.desired),
+            desired: DesiredVersionTracker::new(admitted.desired),
             children: None,
             shared,
             socket,
             input: InputQueue::default(),
             oversized: None,
-            deaf_since: None,
-            looked_at: now,
-            answered: false,
+            backlogged_since: None,
+            polled_at: now,
+            got_response: false,
             now,
-            began_at: now,
-            heard_at: now,
-            ending: admitted.is_unheard.then_some(End::Lost),
-            mute: false,
+            connected_at: now,
+            last_received_at: now,
+            ending: admitted.is_connack_unsent.then_some(DisconnectCause::Lost),
+            client_disconnected: false,
             slow_since: None,
             announce_at: None,
-            alarm: Alarm::default(),
+            alarm: ConnectionTimer::default(),
         }
     }
 
@@ -167,26 +167,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Box::pin(self.finish(end)).await;
     }
 
-    async fn serve(&mut self) -> End {
+    async fn serve(&mut self) -> DisconnectCause {
         loop {
             self.now = Instant::now();
-            if let Err(end) = self.turn() {
+            if let Err(end) = self.step() {
                 return end;
             }
             self.wait().await;
         }
     }
 
-    fn turn(&mut self) -> Result<(), End> {
-        self.take_notes()?;
-        self.answer_finished()?;
+    fn step(&mut self) -> Result<(), DisconnectCause> {
+        self.drain_mailbox()?;
+        self.acknowledge_finished()?;
         self.read_packets()?;
         // What was decided here has its answer already, and may have kept packets from being read.
         while self.inflight.has_finished() {
-            self.answer_finished()?;
+            self.acknowledge_finished()?;
             self.read_packets()?;
         }
-        let messages = self.session.settle(self.now);
+        let messages = self.session.finish_turn(self.now);
         if messages > 0 {
             self.slot.meter().count(messages);
         }
@@ -195,10 +195,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.send_calls();
         self.submit_messages();
         self.check_deadlines()?;
-        self.socket.relax();
-        let buffered = self.socket.buffered() + self.input.bytes() + self.down.queued_bytes();
+        self.socket.release_input_buffer();
+        let buffered = self.socket.buffered() + self.input.bytes() + self.downlinks.queued_bytes();
         if !self.session.buffered.set(buffered) {
-            return Err(End::BuffersFull);
+            return Err(DisconnectCause::BuffersFull);
         }
         match &self.ending {
             Some(end) if self.inflight.is_empty() && !self.is_awaited(end) => Err(end.clone()),
@@ -208,35 +208,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Whether a packet waits that the connection has to outlast. A client that is sent elsewhere takes it
     /// along, unless its turn comes: for room on the disk or in a quota it might wait for hours.
-    fn is_awaited(&self, end: &End) -> bool {
-        let is_sent_away = matches!(end, End::Draining | End::ShuttingDown);
-        !self.input.is_empty() && (!is_sent_away || self.session.is_queued())
+    fn is_awaited(&self, end: &DisconnectCause) -> bool {
+        let is_redirected = matches!(end, DisconnectCause::Draining | DisconnectCause::ShuttingDown);
+        !self.input.is_empty() && (!is_redirected || self.session.is_queued())
     }
 
-    fn take_notes(&mut self) -> Result<(), End> {
-        let notes = self.session.mailbox.take();
-        self.session.granted(notes.granted);
-        self.answered |= !notes.answers.is_empty();
-        for answered in notes.answers {
-            if answered.lane != OWN {
-                self.lane_answered(answered)?;
-            } else if answered.number == ANNOUNCEMENT {
-                self.announced(answered.result)?;
-            } else if answered.number == messages::SETTLEMENT {
-                self.messages_settled(&answered.result);
+    fn drain_mailbox(&mut self) -> Result<(), DisconnectCause> {
+        let contents = self.session.mailbox.take();
+        self.session.granted(contents.granted);
+        self.got_response |= !contents.responses.is_empty();
+        for response in contents.responses {
+            if response.channel != OWN_CHANNEL {
+                self.on_child_response(response)?;
+            } else if response.number == ANNOUNCEMENT {
+                self.on_announced(response.result)?;
+            } else if response.number == messages::SETTLEMENT {
+                self.messages_settled(&response.result);
             } else {
-                let Answered {
+                let InFlightResponse {
                     number,
                     attempt,
                     result,
                     ..
-                } = answered;
-                self.inflight.answered(number, attempt, result, self.now)?;
+                } = response;
+                self.inflight.on_response(number, attempt, result, self.now)?;
             }
         }
-        for lane in notes.leader_changed {
-            if lane != OWN {
-                self.lane_leader_changed(lane);
+        for channel in contents.leader_changed {
+            if channel != OWN_CHANNEL {
+                self.on_child_leader_changed(channel);
                 continue;
             }
             self.inflight.leader_changed(self.now);
@@ -247,50 +247,50 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 .mul_f64(rand::rng().random_range(0.0..1.0));
             self.announce_at.get_or_insert(self.now + spread);
         }
-        for taken in notes.taken {
+        for taken in contents.fetched {
             self.messages_taken(taken)?;
         }
-        for piece in notes.pieces {
-            self.piece_came(piece);
+        for piece in contents.chunks {
+            self.on_chunk_read(piece);
         }
-        for downlink in notes.downlinks {
-            self.take_downlink(downlink)?;
+        for downlink in contents.downlinks {
+            self.on_downlink(downlink)?;
         }
-        for (call, reply) in notes.calls {
-            self.take_call(call, reply);
+        for (call, reply) in contents.calls {
+            self.on_method_call(call, reply);
         }
-        match notes.stop {
+        match contents.stop {
             None => Ok(()),
-            Some(Stop::Now) => Err(End::ShuttingDown),
-            Some(Stop::Disabled) => Err(End::NotAuthorised),
-            Some(Stop::Draining) => {
-                self.ending.get_or_insert(End::Draining);
+            Some(ConnectionStop::Now) => Err(DisconnectCause::ShuttingDown),
+            Some(ConnectionStop::Disabled) => Err(DisconnectCause::NotAuthorised),
+            Some(ConnectionStop::Draining) => {
+                self.ending.get_or_insert(DisconnectCause::Draining);
                 Ok(())
             }
-            Some(Stop::ShuttingDown) => {
-                self.ending.get_or_insert(End::ShuttingDown);
+            Some(ConnectionStop::ShuttingDown) => {
+                self.ending.get_or_insert(DisconnectCause::ShuttingDown);
                 Ok(())
             }
         }
     }
 
-    fn take_downlink(&mut self, downlink: Downlink) -> Result<(), End> {
+    fn on_downlink(&mut self, downlink: Downlink) -> Result<(), DisconnectCause> {
         let device = &downlink.key.device;
         if self.generation_of(device) != Some(downlink.generation) {
             return Ok(());
         }
         match downlink.body {
-            DownlinkBody::TakenOver => self.session_lost(device, End::TakenOver),
-            DownlinkBody::NotAuthorised => self.session_lost(device, End::NotAuthorised),
+            DownlinkBody::TakenOver => self.session_lost(device, DisconnectCause::TakenOver),
+            DownlinkBody::NotAuthorised => self.session_lost(device, DisconnectCause::NotAuthorised),
             DownlinkBody::DesiredChanged { json, version, .. } => {
                 if *device == self.key.device && !self.desired.changed(version) {
-                    return Err(End::Missed);
+                    return Err(DisconnectCause::Missed);
                 }
                 // One that finds no room is dropped and counted; the client is told all once it takes something again.
                 let own = (*device == self.key.device).then_some(version);
                 let topic = self.dialect.desired(device, version);
                 let patch = self.dialect.desired_patch(json, version);
-                self.tell(topic, patch.into_bytes(), None, own);
+                self.publish_to_device(topic, patch.into_bytes(), None, own);
                 Ok(())
             }
             DownlinkBody::Message(pushed) if *device == self.key.device => {
@@ -299,7 +299,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             DownlinkBody::Message(_) | DownlinkBody::MessagesWaiting => {
                 if *device == self.key.device {
-                    self.messages.noticed();
+                    self.messages.mark_available();
                     // Nothing is asked for then, which would tell that the device is here.
                     if self.subscriptions.is_empty() {
                         self.announce_at.get_or_insert(self.now);
@@ -315,77 +315,77 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Whether the client subscribed to changes of its desired properties.
     pub(super) fn wants_desired(&self) -> bool {
         let topic = self.dialect.desired(&self.key.device, 0);
-        granted(&self.subscriptions, &topic).is_some()
+        match_subscriptions(&self.subscriptions, &topic).is_some()
     }
 
     /// Publishes to the device at the QoS it subscribed with, if it did; with properties for MQTT 5. `desired` is
     /// the version that it tells of the device's desired properties.
-    pub(super) fn tell(
+    pub(super) fn publish_to_device(
         &mut self,
         topic: String,
         payload: Vec<u8>,
         properties: Option<Box<PublishProperties>>,
         desired: Option<u64>,
     ) {
-        match granted(self.subscriptions_to(&topic), &topic) {
+        match match_subscriptions(self.subscriptions_to(&topic), &topic) {
             None => metrics::downlink_dropped("not_subscribed"),
             Some(grant) => {
-                let outgoing = Outgoing {
+                let outgoing = OutgoingPublish {
                     topic,
                     payload,
                     at_least_once: grant.qos == actors::device::Qos::AtLeastOnce,
                     properties: grant.properties(properties),
                 };
-                if !self.down.push(&self.shared.limits, outgoing, desired) && desired.is_some() {
-                    self.desired.untold();
+                if !self.downlinks.push(&self.shared.limits, outgoing, desired) && desired.is_some() {
+                    self.desired.mark_dropped();
                 }
             }
         }
     }
 
-    fn answer_finished(&mut self) -> Result<(), End> {
+    fn acknowledge_finished(&mut self) -> Result<(), DisconnectCause> {
         while let Some(finished) = self.inflight.pop_finished() {
             let latency = self.now.duration_since(finished.since);
-            self.session.give_back(finished.bytes, latency);
+            self.session.complete(finished.bytes, latency);
             metrics::answered(latency);
-            self.answer(finished.after, finished.outcome)?;
+            self.send_outcome(finished.after, finished.outcome)?;
         }
         Ok(())
     }
 
-    fn read_packets(&mut self) -> Result<(), End> {
+    fn read_packets(&mut self) -> Result<(), DisconnectCause> {
         self.input.try_again();
-        while self.takes_packets() {
+        while self.can_process_packet() {
             let Some(next) = self.input.next() else { break };
-            self.take_packet(next)?;
+            self.process_packet(next)?;
         }
-        self.end_line()?;
-        while self.takes_at_once() || self.reads_ahead() {
+        self.expire_input()?;
+        while self.processes_immediately() || self.reads_ahead() {
             if !self.read_packet()? {
                 break;
             }
         }
-        match self.takes_at_once() {
-            true => self.deaf_since = None,
-            false => _ = self.deaf_since.get_or_insert(self.now),
+        match self.processes_immediately() {
+            true => self.backlogged_since = None,
+            false => _ = self.backlogged_since.get_or_insert(self.now),
         }
         Ok(())
     }
 
     /// Takes the packet at the front of the input; says whether there was one.
-    fn read_packet(&mut self) -> Result<bool, End> {
+    fn read_packet(&mut self) -> Result<bool, DisconnectCause> {
         self.drop_oversized();
         match self.socket.front() {
-            Front::Malformed => return Err(self.offence(Violation::Malformed)),
-            Front::Packet { remaining, .. } if remaining > self.shared.limits.packet_bytes_max => {
+            PacketFrame::Malformed => return Err(self.protocol_violation(ProtocolViolation::Malformed)),
+            PacketFrame::Packet { remaining, .. } if remaining > self.shared.limits.packet_bytes_max => {
                 // In its turn, as all are.
-                return Ok(self.takes_at_once() && self.pass_over()?);
+                return Ok(self.processes_immediately() && self.skip_oversized()?);
             }
-            Front::Packet { whole: true, .. } => {}
-            Front::Packet { whole: false, .. } | Front::Partial => {
+            PacketFrame::Packet { is_complete: true, .. } => {}
+            PacketFrame::Packet { is_complete: false, .. } | PacketFrame::Partial => {
                 match self.socket.ended {
-                    true if self.input.is_empty() => _ = self.ending.get_or_insert(End::Lost),
-                    true => self.client_left(),
+                    true if self.input.is_empty() => _ = self.ending.get_or_insert(DisconnectCause::Lost),
+                    true => self.on_client_disconnected(),
                     false => {}
                 }
                 return Ok(false);
@@ -394,27 +394,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let before = self.socket.input.len();
         let decoded = self.protocol.decode(&mut self.socket.input);
         let bytes = before - self.socket.input.len();
-        let mut incoming = decoded.map_err(|violation| self.offence(violation))?;
-        if let Incoming::Publish(publish) = &mut incoming {
+        let mut incoming = decoded.map_err(|violation| self.protocol_violation(violation))?;
+        if let ClientPacket::Publish(publish) = &mut incoming {
             let resolved = self.aliases.resolve(publish, self.shared.limits.topic_alias_max);
-            resolved.map_err(|violation| self.offence(violation))?;
+            resolved.map_err(|violation| self.protocol_violation(violation))?;
         }
-        if self.takes_at_once() {
-            self.input.trying_new(bytes);
-            self.take_packet(incoming)?;
+        if self.processes_immediately() {
+            self.input.start_new(bytes);
+            self.process_packet(incoming)?;
         } else {
-            self.line_up(incoming, bytes)?;
+            self.queue_packet(incoming, bytes)?;
         }
         Ok(true)
     }
 
     /// Does what it asks for, or holds it until there is room.
-    pub(super) fn take_packet(&mut self, incoming: Incoming) -> Result<(), End> {
+    pub(super) fn process_packet(&mut self, incoming: ClientPacket) -> Result<(), DisconnectCause> {
         match incoming {
-            Incoming::Publish(publish) => self.on_publish(publish),
-            Incoming::PubAck { packet_id, accepted } => {
-                let told = self.down.acknowledged(packet_id);
-                self.desired_acknowledged(told);
+            ClientPacket::Publish(publish) => self.on_publish(publish),
+            ClientPacket::PubAck { packet_id, accepted } => {
+                let version = self.downlinks.acknowledged(packet_id);
+                self.desired_acknowledged(version);
                 if !self.messages.acknowledged(packet_id, accepted) {
                     if let Some(children) = &mut self.children {
                         children.acknowledged(packet_id, accepted);
@@ -422,92 +422,92 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Ok(())
             }
-            Incoming::Subscribe(subscribe) => self.on_subscribe(subscribe),
-            Incoming::Unsubscribe { packet_id, filters } => {
+            ClientPacket::SubscribePacket(subscribe) => self.on_subscribe(subscribe),
+            ClientPacket::Unsubscribe { packet_id, filters } => {
                 self.on_unsubscribe(packet_id, filters);
                 Ok(())
             }
-            Incoming::Ping => {
+            ClientPacket::Ping => {
                 self.protocol.pong(&mut self.socket.output);
                 Ok(())
             }
-            Incoming::Disconnect { with_will, expiry_secs } => self.on_disconnect(with_will, expiry_secs),
-            Incoming::Connect => Err(self.offence(Violation::SecondConnect)),
-            Incoming::Unexpected => Err(self.offence(Violation::UnexpectedPacket)),
+            ClientPacket::Disconnect { with_will, expiry_secs } => self.on_disconnect(with_will, expiry_secs),
+            ClientPacket::Connect => Err(self.protocol_violation(ProtocolViolation::SecondConnect)),
+            ClientPacket::Unexpected => Err(self.protocol_violation(ProtocolViolation::UnexpectedPacket)),
         }
     }
 
     /// What was sent before the goodbye is still carried out.
-    fn on_disconnect(&mut self, with_will: bool, expiry_secs: Option<u32>) -> Result<(), End> {
+    fn on_disconnect(&mut self, with_will: bool, expiry_secs: Option<u32>) -> Result<(), DisconnectCause> {
         if self.expiry_secs == 0 && expiry_secs.is_some_and(|secs| secs > 0) {
-            return Err(self.offence(Violation::Protocol));
+            return Err(self.protocol_violation(ProtocolViolation::Protocol));
         }
-        self.ending = Some(End::Goodbye {
+        self.ending = Some(DisconnectCause::Goodbye {
             expiry_secs,
             with_will,
             is_answered: self.inflight.unacknowledged() == 0 && self.socket.output.is_empty(),
         });
-        self.mute = true;
+        self.client_disconnected = true;
         Ok(())
     }
 
-    pub(super) fn offence(&self, violation: Violation) -> End {
+    pub(super) fn protocol_violation(&self, violation: ProtocolViolation) -> DisconnectCause {
         metrics::violation(violation.label());
         tracing::debug!(device = %self.key, reason = violation.label(), "client broke the protocol");
-        End::Violation(violation)
+        DisconnectCause::ProtocolViolation(violation)
     }
 
     /// # Errors
     /// An answer does not fit the packets that the client takes, which would wait for it for ever.
-    pub(super) fn must_fit(&self, fits: bool) -> Result<(), End> {
+    pub(super) fn ensure_fits(&self, fits: bool) -> Result<(), DisconnectCause> {
         match fits {
             true => Ok(()),
-            false => Err(self.offence(Violation::PacketTooLarge)),
+            false => Err(self.protocol_violation(ProtocolViolation::PacketTooLarge)),
         }
     }
 
     /// For log and audit log, once for a connection and reason: what it asked for is refused for good, and a
     /// client of MQTT 3.1.1 may not have been told.
-    pub(super) fn note_refused(&mut self, what: &'static str, why: &'static str, topic: &str) {
-        if self.noted.contains(&why) {
+    pub(super) fn log_rejection(&mut self, operation: &'static str, reason: &'static str, topic: &str) {
+        if self.logged_rejections.contains(&reason) {
             return;
         }
-        self.noted.push(why);
+        self.logged_rejections.push(reason);
         // Quoted: it may hold whatever a client writes.
         let shown: String = topic.chars().take(256).collect();
-        tracing::info!(device = %self.key, why, topic = ?shown, "{what} refused for good");
+        tracing::info!(device = %self.key, why = reason, topic = ?shown, "{operation} refused for good");
         let device = self.key.device.as_str();
         let denial = Denial {
-            who: format!("device:{device}"),
-            what,
+            actor: format!("device:{device}"),
+            operation,
             device,
-            after: json!({ "refused": why.replace('_', "-"), "topic": topic }),
+            after: json!({ "refused": reason.replace('_', "-"), "topic": topic }),
         };
-        denial.note(&self.shared, self.key.tenant, self.peer);
+        denial.record(&self.shared, self.key.tenant, self.peer);
     }
 
-    pub(super) fn is_mute(&self) -> bool {
-        self.mute
+    pub(super) fn is_client_disconnected(&self) -> bool {
+        self.client_disconnected
     }
 
     /// Whether another packet may be looked at: there is room for what it causes.
-    pub(super) fn takes_packets(&self) -> bool {
+    pub(super) fn can_process_packet(&self) -> bool {
         let limits = &self.shared.limits;
         // MQTT 5 clients that exceed the window are told; 3.1.1 ones know none and have to wait.
         let window = usize::from(limits.receive_maximum);
         let fits_window = self.inflight.unacknowledged() < window;
         fits_window
-            && !self.mute
-            && !self.rests()
-            && !self.input.is_stuck()
+            && !self.client_disconnected
+            && !self.is_throttled()
+            && !self.input.is_blocked()
             && !self.session.is_queued()
             && self.inflight.len() < limits.in_flight_max
             && self.socket.output.len() <= limits.write_buffer_bytes_max
     }
 
     /// Whether what is read is taken as it comes, because nothing waits before it.
-    pub(super) fn takes_at_once(&self) -> bool {
-        self.input.is_empty() && self.takes_packets()
+    pub(super) fn processes_immediately(&self) -> bool {
+        self.input.is_empty() && self.can_process_packet()
     }
 
     fn submit_due(&mut self) {
@@ -535,8 +535,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) fn submit(&self, number: u64, attempt: u32, command: Command) {
         let mailbox = self.session.mailbox.clone();
         let reply = ReplyTo::new(move |result| {
-            mailbox.answer(Answered {
-                lane: OWN,
+            mailbox.respond(InFlightResponse {
+                channel: OWN_CHANNEL,
                 number,
                 attempt,
                 result,
@@ -545,13 +545,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.shared.devices.submit(self.key.clone(), command, reply);
     }
 
-    fn announced(&mut self, result: CallResult) -> Result<(), End> {
+    fn on_announced(&mut self, result: CallResult) -> Result<(), DisconnectCause> {
         match result {
             Ok(reply) => {
-                if let Answer::SessionLive { messages, desired } = reply.answer {
-                    self.messages.counted(messages);
+                if let CommandResponse::SessionLive { messages, desired } = reply.answer {
+                    self.messages.on_queue_length(messages);
                     if self.wants_desired() {
-                        self.desired.is_at(desired, self.now);
+                        self.desired.expect_version(desired, self.now);
                     }
                 }
                 Ok(())
@@ -565,33 +565,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn send_downlinks(&mut self) {
-        if !self.mute {
-            let bound = self.shared.limits.write_buffer_bytes_max;
-            self.down.send(&mut self.protocol, &mut self.socket.output, bound);
+        if !self.client_disconnected {
+            let limit = self.shared.limits.write_buffer_bytes_max;
+            self.downlinks.send(&mut self.protocol, &mut self.socket.output, limit);
             self.send_messages();
             self.send_messages_of_children();
         }
     }
 
-    async fn finish(mut self: Box<Self>, end: End) {
+    async fn finish(mut self: Box<Self>, end: DisconnectCause) {
         metrics::ended(end.label());
         tracing::debug!(device = %self.key, peer = %self.peer, generation = self.session.generation, reason = end.label(), "connection ended");
-        let lived = self.began_at.elapsed();
-        if end == End::TakenOver && lived < RIVALRY_MAX {
+        let lifetime = self.connected_at.elapsed();
+        if end == DisconnectCause::TakenOver && lifetime < DUPLICATE_ID_WINDOW {
             tracing::info!(
-                device = %self.key, peer = %self.peer, lived_secs = lived.as_secs(),
+                device = %self.key, peer = %self.peer, lived_secs = lifetime.as_secs(),
                 "another connection took this device over soon after it had connected; if that goes on, two clients \
                  use one id: look for the addresses of both in these lines"
             );
         }
-        if self.mute {
+        if self.client_disconnected {
             self.socket.output.clear();
         } else if let Some(code) = end.code() {
             self.protocol.disconnect(&mut self.socket.output, code, end.label());
         }
         let cause = end.close_cause_after(self.ending.as_ref());
         if let (Some(children), Some(cause @ CloseCause::Goodbye { .. })) = (&mut self.children, cause) {
-            children.goodbye(cause);
+            children.set_close_cause(cause);
         }
         let linger = self.shared.limits.linger;
         let Self {
@@ -603,9 +603,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             ..
         } = *self;
         if let Some(command) = messages.unsettled(session.generation) {
-            closer::carry_out(&shared, key, command);
+            closer::submit_in_background(&shared, key, command);
         }
         session.end(cause);
-        socket.close_gently(linger).await;
+        socket.close_gracefully(linger).await;
     }
 }

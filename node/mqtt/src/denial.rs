@@ -2,37 +2,39 @@
 
 use std::net::IpAddr;
 
-use actors::audit::{bounded_text, By};
+use actors::audit::{bounded_text, AuditOrigin};
 use actors::id::TenantId;
-use cluster::audit::Kind;
-use node_base::audit::Told;
+use cluster::audit::AuditRecordKind;
+use node_base::audit::AuditDetails;
 use node_base::clock::now;
 use serde_json::Value;
 
-use super::shared::Shared;
+use super::shared::GatewayContext;
 
 /// What a client was refused, as the audit log tells it.
 pub(super) struct Denial<'a> {
-    pub(super) who: String,
-    pub(super) what: &'static str,
+    pub(super) actor: String,
+    pub(super) operation: &'static str,
     pub(super) device: &'a str,
     pub(super) after: Value,
 }
 
 impl Denial<'_> {
-    pub(super) fn note(self, shared: &Shared, tenant: TenantId, from: IpAddr) {
-        let by = By {
-            who: self.who,
+    pub(super) fn record(self, shared: &GatewayContext, tenant: TenantId, from: IpAddr) {
+        let by = AuditOrigin {
+            who: self.actor,
             from: from.to_string(),
             node: shared.devices.gateway().node,
-            what: self.what.into(),
-            ..By::default()
+            what: self.operation.into(),
+            ..AuditOrigin::default()
         };
-        let told = Told {
+        let details = AuditDetails {
             object: format!("device {}", self.device),
             after: bounded_text(&self.after),
-            ..Told::default()
+            ..AuditDetails::default()
         };
-        shared.desk.note((tenant, Kind::Refused), by, told, now());
+        shared
+            .audit
+            .note((tenant, AuditRecordKind::Refused), by, details, now());
     }
 }

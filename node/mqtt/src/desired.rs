@@ -9,46 +9,47 @@
 use std::time::{Duration, Instant};
 
 use actors::device::{
-    desired_patch_json, Answer, Command, Qos, Section, SectionWrite, ShareAsk, Subscription, WriteMode,
+    desired_patch_json, Command, CommandResponse, ExecutionRequest, Qos, SectionWrite, SessionSubscription,
+    TwinSection, WriteMode,
 };
-use actors::ports::{Reply, ReplyTo};
+use actors::ports::{CallReply, ReplyTo};
 use actors::wire::topic;
 use node_base::identity::Dialect;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::connection::Connection;
-use super::downlink::granted;
-use super::inflight::{After, Outcome};
+use super::connection::MqttConnection;
+use super::downlink::match_subscriptions;
+use super::inflight::{CompletionAction, InFlightOutcome};
 
 /// How long a change that is not here yet may be on its way.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(super) struct Desired {
+pub(super) struct DesiredVersionTracker {
     /// The newest version that was heard of.
-    heard: u64,
+    received: u64,
     /// The next change that is heard of has to be the next version: each one raises it by one. Not so after
     /// a client has subscribed to them, because nobody told it of changes before.
     is_complete: bool,
     /// There is this version, and until then it may come.
     expected: Option<(u64, Instant)>,
     /// A change found no room on its way to the client.
-    is_untold: bool,
+    has_dropped_change: bool,
 }
 
-impl Desired {
+impl DesiredVersionTracker {
     /// `version`: as of the session's opening.
     pub(super) fn new(version: u64) -> Self {
         Self {
-            heard: version,
+            received: version,
             is_complete: true,
             expected: None,
-            is_untold: false,
+            has_dropped_change: false,
         }
     }
 
-    pub(super) fn untold(&mut self) {
-        self.is_untold = true;
+    pub(super) fn mark_dropped(&mut self) {
+        self.has_dropped_change = true;
     }
 
     /// The client subscribes, perhaps to changes; it has not before.
@@ -58,25 +59,25 @@ impl Desired {
 
     /// The client has read this version.
     pub(super) fn read(&mut self, version: u64) {
-        self.heard = self.heard.max(version);
+        self.received = self.received.max(version);
         self.is_complete = true;
     }
 
     /// There was a change, to this version. `false`: one before it got lost.
     pub(super) fn changed(&mut self, version: u64) -> bool {
-        let is_next = !self.is_complete || version <= self.heard.saturating_add(1);
+        let is_next = !self.is_complete || version <= self.received.saturating_add(1);
         self.read(version);
         is_next
     }
 
     /// The device's actor says so.
-    pub(super) fn is_at(&mut self, version: u64, now: Instant) {
-        if version > self.heard {
-            self.expected = Some((version, now + PATIENCE));
+    pub(super) fn expect_version(&mut self, version: u64, now: Instant) {
+        if version > self.received {
+            self.expected = Some((version, now + ARRIVAL_TIMEOUT));
         }
     }
 
-    pub(super) fn look_at(&self) -> Option<Instant> {
+    pub(super) fn check_at(&self) -> Option<Instant> {
         self.expected.map(|(_, until)| until)
     }
 
@@ -85,97 +86,101 @@ impl Desired {
         match self.expected {
             Some((version, until)) if now >= until => {
                 self.expected = None;
-                self.heard < version
+                self.received < version
             }
             _ => false,
         }
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Tells the device's actor that the client has this version; only jobs want to know.
-    pub(super) fn tell_seen(&self, version: u64) {
-        if !self.shared.policy.get().standing.orders.is_empty() {
-            let seen = Command::Share(ShareAsk::Seen { version });
-            self.shared.devices.submit(self.key.clone(), seen, ReplyTo::nobody());
+    pub(super) fn report_seen(&self, version: u64) {
+        if !self.shared.policy.get().active_jobs.jobs.is_empty() {
+            let seen = Command::JobExecution(ExecutionRequest::Delivered { version });
+            self.shared.devices.submit(self.key.clone(), seen, ReplyTo::discard());
         }
     }
 
     /// Asks for the desired properties where the client has not acknowledged their version. Azure's SDKs read
     /// their twin by themselves.
     pub(super) fn catch_up(&mut self) {
-        if self.keeps_desired() && !self.is_fresh && self.desired.heard > u64::from(self.remembered()) {
-            self.inflight.push_read(After::Desired, Command::ReadTwin, self.now);
+        if self.persists_desired_version() && !self.is_fresh && self.desired.received > u64::from(self.stored_version())
+        {
+            self.inflight
+                .push_read(CompletionAction::Desired, Command::ReadTwin, self.now);
         }
     }
 
-    pub(super) fn caught_up(&mut self, outcome: Outcome) {
-        let Outcome::Device(Ok(Reply {
-            answer: Answer::Twin(view),
+    pub(super) fn caught_up(&mut self, outcome: InFlightOutcome) {
+        let InFlightOutcome::Device(Ok(CallReply {
+            answer: CommandResponse::Twin(view),
             ..
         })) = outcome
         else {
             return;
         };
-        let desired = &view.sections[Section::Desired as usize];
-        if desired.version < self.desired.heard {
+        let desired = &view.sections[TwinSection::Desired as usize];
+        if desired.version < self.desired.received {
             // A change has overtaken the answer; what was there before it must not come behind it.
-            return self.inflight.push_read(After::Desired, Command::ReadTwin, self.now);
+            return self
+                .inflight
+                .push_read(CompletionAction::Desired, Command::ReadTwin, self.now);
         }
         self.desired.read(desired.version);
-        let whole = SectionWrite {
-            section: Section::Desired,
+        let replacement = SectionWrite {
+            section: TwinSection::Desired,
             mode: WriteMode::Replace,
             json: desired.json.clone(),
         };
-        let patch = desired_patch_json(&whole, desired.version);
+        let patch = desired_patch_json(&replacement, desired.version);
         let payload = self.dialect.desired_patch(patch, desired.version).into_bytes();
         let topic = self.dialect.desired(&self.key.device, desired.version);
-        self.tell(topic, payload, None, Some(desired.version));
+        self.publish_to_device(topic, payload, None, Some(desired.version));
     }
 
     /// The client has acknowledged something, and perhaps this version with it. There is room again for a change
     /// that found none.
     pub(super) fn desired_acknowledged(&mut self, version: Option<u64>) {
-        if std::mem::take(&mut self.desired.is_untold) {
-            self.inflight.push_read(After::Desired, Command::ReadTwin, self.now);
+        if std::mem::take(&mut self.desired.has_dropped_change) {
+            self.inflight
+                .push_read(CompletionAction::Desired, Command::ReadTwin, self.now);
         } else if let Some(version) = version {
-            self.tell_seen(version);
-            self.remember_desired(version);
+            self.report_seen(version);
+            self.store_desired_version(version);
         }
     }
 
     /// The client has this version, and the session shall know it when it is back.
-    fn remember_desired(&mut self, version: u64) {
+    fn store_desired_version(&mut self, version: u64) {
         let version = u32::try_from(version).unwrap_or(u32::MAX);
-        if !self.keeps_desired() || version <= self.remembered() {
+        if !self.persists_desired_version() || version <= self.stored_version() {
             return;
         }
-        let mark = Subscription {
+        let marker = SessionSubscription {
             filter: topic::tree(&self.key.device),
             qos: Qos::AtMostOnce,
             identifier: version,
         };
-        let subscriptions = vec![mark.clone()];
+        let subscriptions = vec![marker.clone()];
         self.inflight
-            .push(After::Mark(vec![mark]), 0, 0, self.now, |fence| Command::Subscribe {
-                fence,
-                subscriptions,
+            .push(CompletionAction::StoreMarkers(vec![marker]), 0, 0, self.now, |fence| {
+                Command::Subscribe { fence, subscriptions }
             });
     }
 
-    fn keeps_desired(&self) -> bool {
+    fn persists_desired_version(&self) -> bool {
         let topic = self.dialect.desired(&self.key.device, 0);
-        let grant = granted(&self.subscriptions, &topic);
-        let lasts = self.dialect == Dialect::Native && self.expiry_secs > 0;
-        lasts && grant.is_some_and(|grant| grant.qos == Qos::AtLeastOnce)
+        let grant = match_subscriptions(&self.subscriptions, &topic);
+        let is_persistent = self.dialect == Dialect::Native && self.expiry_secs > 0;
+        is_persistent && grant.is_some_and(|grant| grant.qos == Qos::AtLeastOnce)
     }
 
     /// As a subscription that matches nothing, whose identifier is the version.
-    fn remembered(&self) -> u32 {
-        let mark = topic::tree(&self.key.device);
-        let mark = self.subscriptions.iter().find(|kept| kept.filter == mark);
-        mark.map_or(0, |mark| mark.identifier)
+    fn stored_version(&self) -> u32 {
+        let marker = topic::tree(&self.key.device);
+        let marker = self.subscriptions.iter().find(|existing| existing.filter == marker);
+        marker.map_or(0, |marker| marker.identifier)
     }
 }
 
@@ -184,24 +189,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_does_not_come_is_missed() {
+    fn change_that_never_arrives_is_missed() {
         let now = Instant::now();
-        let mut desired = Desired::new(3);
-        desired.is_at(3, now);
-        assert_eq!(desired.look_at(), None);
-        desired.is_at(5, now);
-        assert!(!desired.missed(now + PATIENCE / 2), "it may be on its way");
+        let mut desired = DesiredVersionTracker::new(3);
+        desired.expect_version(3, now);
+        assert_eq!(desired.check_at(), None);
+        desired.expect_version(5, now);
+        assert!(!desired.missed(now + ARRIVAL_TIMEOUT / 2), "it may be on its way");
         assert!(desired.changed(4));
-        assert!(desired.missed(now + PATIENCE));
-        assert!(!desired.missed(now + PATIENCE * 2), "once");
-        desired.is_at(6, now);
+        assert!(desired.missed(now + ARRIVAL_TIMEOUT));
+        assert!(!desired.missed(now + ARRIVAL_TIMEOUT * 2), "once");
+        desired.expect_version(6, now);
         desired.read(6);
-        assert!(!desired.missed(now + PATIENCE));
+        assert!(!desired.missed(now + ARRIVAL_TIMEOUT));
     }
 
     #[test]
-    fn a_change_that_skips_a_version_tells_of_a_lost_one() {
-        let mut desired = Desired::new(3);
+    fn version_gap_reveals_a_lost_change() {
+        let mut desired = DesiredVersionTracker::new(3);
         assert!(desired.changed(4));
         assert!(desired.changed(4), "late, and not lost");
         assert!(!desired.changed(6));

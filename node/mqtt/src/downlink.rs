@@ -6,19 +6,19 @@
 use std::collections::VecDeque;
 use std::num::{NonZeroU16, NonZeroU32};
 
-use actors::device::{Qos, Subscription, PACKET_IDS};
+use actors::device::{Qos, SessionSubscription, PACKET_IDS};
 use actors::wire::topic;
 use bytes::BytesMut;
 use rmqtt_codec::v5::PublishProperties;
 
-use super::limits::Limits;
+use super::limits::MqttLimits;
 use super::metrics;
-use super::proto::{Outgoing, Protocol};
+use super::proto::{MqttProtocol, OutgoingPublish};
 
 #[derive(Debug)]
-pub struct Down {
+pub struct DownlinkQueue {
     /// With the version of the desired properties that it tells, if it does.
-    queue: VecDeque<(Outgoing, Option<u64>)>,
+    queue: VecDeque<(OutgoingPublish, Option<u64>)>,
     queued_bytes: usize,
     unacknowledged: Vec<NonZeroU16>,
     /// Of those, what tells desired properties, and which version.
@@ -27,9 +27,9 @@ pub struct Down {
     window: usize,
 }
 
-impl Down {
+impl DownlinkQueue {
     /// `receive_maximum`: what the client allows.
-    pub fn new(limits: &Limits, receive_maximum: u16) -> Self {
+    pub fn new(limits: &MqttLimits, receive_maximum: u16) -> Self {
         Self {
             queue: VecDeque::new(),
             queued_bytes: 0,
@@ -41,7 +41,7 @@ impl Down {
     }
 
     /// The newest is dropped when too many wait; says whether there was room.
-    pub fn push(&mut self, limits: &Limits, outgoing: Outgoing, desired: Option<u64>) -> bool {
+    pub fn push(&mut self, limits: &MqttLimits, outgoing: OutgoingPublish, desired: Option<u64>) -> bool {
         let bytes = outgoing.payload.len();
         let full = self.queue.len() >= limits.down_queue_max || self.queued_bytes + bytes > limits.down_queue_bytes_max;
         // The first always fits, or a large one could never be sent.
@@ -55,7 +55,7 @@ impl Down {
     }
 
     /// Moves into `out` what the window and `out_bytes_max` allow, in order.
-    pub fn send(&mut self, protocol: &mut Protocol, out: &mut BytesMut, out_bytes_max: usize) {
+    pub fn send(&mut self, protocol: &mut MqttProtocol, out: &mut BytesMut, out_bytes_max: usize) {
         while out.len() < out_bytes_max {
             let Some((next, _)) = self.queue.front() else {
                 return;
@@ -93,8 +93,8 @@ impl Down {
     /// that it has now, if the packet told one.
     pub fn acknowledged(&mut self, packet_id: NonZeroU16) -> Option<u64> {
         self.unacknowledged.retain(|id| *id != packet_id);
-        let told = self.desired.iter().position(|(id, _)| *id == packet_id)?;
-        Some(self.desired.swap_remove(told).1)
+        let index = self.desired.iter().position(|(id, _)| *id == packet_id)?;
+        Some(self.desired.swap_remove(index).1)
     }
 
     /// QoS 1 publishes the client takes unacknowledged.
@@ -103,16 +103,16 @@ impl Down {
     }
 
     /// How many more it takes now.
-    pub fn room(&self) -> usize {
+    pub fn free_window(&self) -> usize {
         self.window.saturating_sub(self.unacknowledged.len())
     }
 
-    pub fn holds(&self, packet_id: NonZeroU16) -> bool {
+    pub fn is_in_flight(&self, packet_id: NonZeroU16) -> bool {
         self.unacknowledged.contains(&packet_id)
     }
 
     /// Counts a publish that was sent past the queue.
-    pub fn hold(&mut self, packet_id: NonZeroU16) {
+    pub fn track(&mut self, packet_id: NonZeroU16) {
         self.unacknowledged.push(packet_id);
     }
 
@@ -132,12 +132,12 @@ impl Down {
 /// How a client gets a publish: at the highest QoS of the subscriptions that match, with the
 /// identifiers of all of them.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Grant {
+pub struct SubscriptionMatch {
     pub qos: Qos,
     identifiers: Vec<NonZeroU32>,
 }
 
-impl Grant {
+impl SubscriptionMatch {
     /// `properties` with the identifiers.
     pub fn properties(self, properties: Option<Box<PublishProperties>>) -> Option<Box<PublishProperties>> {
         if self.identifiers.is_empty() {
@@ -151,13 +151,13 @@ impl Grant {
 
 /// What a client that holds these subscriptions gets of a publish to `topic`; `None`: it did not
 /// ask for it.
-pub fn granted(subscriptions: &[Subscription], topic: &str) -> Option<Grant> {
+pub fn match_subscriptions(subscriptions: &[SessionSubscription], topic: &str) -> Option<SubscriptionMatch> {
     let mut matching = subscriptions
         .iter()
         .filter(|s| topic::filter_matches(&s.filter, topic))
         .peekable();
     matching.peek()?;
-    let mut grant = Grant {
+    let mut grant = SubscriptionMatch {
         qos: Qos::AtMostOnce,
         identifiers: Vec::new(),
     };

@@ -10,20 +10,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
 use cluster::api::ArbiterHandle;
-use node_base::pipe::{Pipe, Pipes};
+use node_base::pipe::{Pipe, PipeAcceptor};
 use node_base::tls::TlsStream;
-use node_base::websockets::WebSockets;
+use node_base::websockets::WebSocketAcceptor;
 use tokio::net::TcpStream;
 
-use super::listener::{speak, ConnectionGuard, SOCKET_BUFFER_BYTES};
+use super::listener::{serve_mqtt, ConnectionGuard, SOCKET_BUFFER_BYTES};
 use super::metrics;
-use super::shared::Shared;
-use super::stream::{Carrier, Stream, Tls};
-use super::upgrade::{self, Upgraded};
+use super::shared::GatewayContext;
+use super::stream::{ClientStream, ClientTransport, RecordSizedTls};
+use super::upgrade::{self, UpgradedStream};
 
 /// Takes such connections.
 pub struct Handoff {
-    shared: Arc<Shared>,
+    shared: Arc<GatewayContext>,
     arbiters: Vec<ArbiterHandle>,
     next: AtomicUsize,
 }
@@ -35,7 +35,7 @@ impl fmt::Debug for Handoff {
 }
 
 impl Handoff {
-    pub fn new(shared: Arc<Shared>, arbiters: Vec<ArbiterHandle>) -> Self {
+    pub fn new(shared: Arc<GatewayContext>, arbiters: Vec<ArbiterHandle>) -> Self {
         Self {
             shared,
             arbiters,
@@ -44,12 +44,15 @@ impl Handoff {
     }
 
     /// Has the next arbiter serve a connection, if there is room for one more.
-    fn place<F: Future<Output = ()> + 'static>(&self, serve: impl FnOnce(ConnectionGuard) -> F + Send + 'static) {
+    fn spawn_connection<F: Future<Output = ()> + 'static>(
+        &self,
+        serve: impl FnOnce(ConnectionGuard) -> F + Send + 'static,
+    ) {
         let Self { shared, arbiters, next } = self;
         if shared.stopping().is_some() {
             return metrics::rejected("stopping");
         }
-        if !shared.connections.take(1) {
+        if !shared.connections.try_acquire(1) {
             return metrics::rejected("too_many_connections");
         }
         let guard = ConnectionGuard::new(shared.clone());
@@ -63,24 +66,26 @@ impl Handoff {
     }
 }
 
-impl WebSockets for Handoff {
+impl WebSocketAcceptor for Handoff {
     fn take(&self, stream: TlsStream, peer: SocketAddr, head: Vec<u8>) {
-        self.place(move |guard| serve(guard, stream, peer, head));
+        self.spawn_connection(move |guard| serve(guard, stream, peer, head));
     }
 }
 
-impl Pipes for Handoff {
+impl PipeAcceptor for Handoff {
     fn take(&self, pipe: Pipe) {
         let peer = pipe.peer;
-        self.place(move |guard| speak(guard, Stream::Bare(Carrier::Pipe(Box::new(pipe))), peer));
+        self.spawn_connection(move |guard| {
+            serve_mqtt(guard, ClientStream::Bare(ClientTransport::Pipe(Box::new(pipe))), peer)
+        });
     }
 }
 
 async fn serve(guard: ConnectionGuard, mut stream: TlsStream, peer: SocketAddr, head: Vec<u8>) {
-    if settle(&mut stream).is_err() {
+    if adopt_socket(&mut stream).is_err() {
         return metrics::rejected("closed_before_connect");
     }
-    let carrier = Carrier::Tls(Box::new(Tls::new(stream, None, false)));
+    let carrier = ClientTransport::TlsTransport(Box::new(RecordSizedTls::new(stream, None, false)));
     let shared = guard.shared().clone();
     if let Some(upgraded) = Box::pin(upgrade::accept(&shared, carrier, head, peer)).await {
         serve_websocket(guard, upgraded, peer).await;
@@ -88,30 +93,30 @@ async fn serve(guard: ConnectionGuard, mut stream: TlsStream, peer: SocketAddr, 
 }
 
 /// AMQP goes to whoever speaks it.
-pub(super) async fn serve_websocket(guard: ConnectionGuard, upgraded: Upgraded, peer: SocketAddr) {
-    let stream = Stream::WebSocket(Box::new(upgraded.stream));
+pub(super) async fn serve_websocket(guard: ConnectionGuard, upgraded: UpgradedStream, peer: SocketAddr) {
+    let stream = ClientStream::WebSocket(Box::new(upgraded.stream));
     let amqp = guard.shared().amqp.get().filter(|_| upgraded.is_amqp).cloned();
     match amqp {
-        None => speak(guard, stream, peer).await,
-        Some(amqp) => pass_on(&*amqp, stream, peer).await,
+        None => serve_mqtt(guard, stream, peer).await,
+        Some(amqp) => forward_to_pipe(&*amqp, stream, peer).await,
     }
 }
 
-async fn pass_on(to: &dyn Pipes, mut stream: Stream, peer: SocketAddr) {
-    let (mut own, theirs) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
+async fn forward_to_pipe(to: &dyn PipeAcceptor, mut stream: ClientStream, peer: SocketAddr) {
+    let (mut own, remote) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
     to.take(Pipe {
-        stream: theirs,
+        stream: remote,
         peer,
         certificates: stream.certificates().to_vec(),
         server_name: stream.dialled().server_name.map(str::to_owned),
-        is_private: stream.is_private(),
+        is_encrypted: stream.is_private(),
     });
     // Whichever side ends it, the other one notices.
     let _ = tokio::io::copy_bidirectional(&mut stream, &mut own).await;
 }
 
 /// The socket is watched by the thread that accepted it: from now on by this one, and as a device's.
-fn settle(stream: &mut TlsStream) -> io::Result<()> {
+fn adopt_socket(stream: &mut TlsStream) -> io::Result<()> {
     let (tcp, _) = stream.get_mut();
     let own = std::net::TcpStream::from(tcp.as_fd().try_clone_to_owned()?);
     let socket = socket2::SockRef::from(&own);

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actors::device::{
-    check_telemetry, Answer, Command, OpenSession, Proof, Refusal, Subscription, Will, EXPIRY_NEVER_SECS,
+    check_telemetry, AuthProof, Command, CommandResponse, OpenSession, Refusal, SessionSubscription, Will,
+    EXPIRY_NEVER_SECS,
 };
 use actors::id::{DeviceKey, TenantId};
 use actors::ports::CallError;
@@ -18,40 +19,40 @@ use bytes::BytesMut;
 use cluster::audit::CLUSTER;
 use cluster::quota::ConnectionSlot;
 use node_base::clock::now;
-use node_base::identity::policy::{self, Vouched, DEVICE_CONNECT};
-use node_base::identity::{Certificate, Claim, Dialect, Identity, Rejection, Why};
+use node_base::identity::policy::{self, VerifiedPolicyKey, DEVICE_CONNECT};
+use node_base::identity::{AuthFailure, Certificate, ClaimedIdentity, ConnectClaim, Dialect, IdentityRejection};
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
 use rustls::pki_types::CertificateDer;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::connect::{read_connect, Refused, Request, WillRequest};
+use super::connect::{read_connect, ConnectReadError, MqttConnectRequest, WillRequest};
 use super::denial::Denial;
-use super::mailbox::{Mailbox, Stop, OWN};
-use super::port::ask;
-use super::proto::Protocol;
+use super::mailbox::{ConnectionMailbox, ConnectionStop, OWN_CHANNEL};
+use super::port::call_device;
+use super::proto::MqttProtocol;
 use super::quota_check::QuotaGrant;
-use super::readers::{self, Reading};
-use super::reasons::{self, NoEntry};
-use super::registrant::{self, Registration};
-use super::shared::Shared;
+use super::readers::{self, MqttFeedReader};
+use super::reasons::{self, ConnectRejection};
+use super::registrant::{self, DpsConnection};
+use super::shared::GatewayContext;
 use super::socket::Socket;
-use super::stream::Stream;
+use super::stream::ClientStream;
 use super::{closer, metrics};
 
 /// A client with a committed session.
-pub struct Admitted {
+pub struct AdmittedDevice {
     pub key: DeviceKey,
     pub peer: IpAddr,
     pub slot: ConnectionSlot,
     pub generation: u64,
-    pub protocol: Protocol,
+    pub protocol: MqttProtocol,
     pub dialect: Dialect,
     /// How long what the client has proven itself with lasts; `None`: for good.
     pub valid_for: Option<Duration>,
-    pub mailbox: Arc<Mailbox>,
-    pub subscriptions: Vec<Subscription>,
+    pub mailbox: Arc<ConnectionMailbox>,
+    pub subscriptions: Vec<SessionSubscription>,
     /// Seconds; 0: none.
     pub keep_alive_secs: u16,
     /// As granted.
@@ -63,7 +64,7 @@ pub struct Admitted {
     /// The session began with this connection.
     pub is_fresh: bool,
     /// No CONNACK fits the packets the client takes.
-    pub is_unheard: bool,
+    pub is_connack_unsent: bool,
     /// In the device's queue.
     pub messages: u32,
     /// Version of the desired section.
@@ -71,33 +72,37 @@ pub struct Admitted {
 }
 
 /// Who was let in.
-pub enum Entry {
+pub enum AdmittedClient {
     /// Boxed: it moves about.
-    Device(Box<Admitted>),
-    Registration(Box<Registration>),
-    BackEnd(Box<Reading>),
+    Device(Box<AdmittedDevice>),
+    Registration(Box<DpsConnection>),
+    Application(Box<MqttFeedReader>),
 }
 
 /// `None`: the connection is to be closed; an answer, if there is one, is in the output.
-pub async fn admit(shared: &Arc<Shared>, socket: &mut Socket<Stream>, peer: SocketAddr) -> Option<Entry> {
+pub async fn admit(
+    shared: &Arc<GatewayContext>,
+    socket: &mut Socket<ClientStream>,
+    peer: SocketAddr,
+) -> Option<AdmittedClient> {
     let (mut protocol, request) = match read_connect(shared, socket).await {
         Ok(read) => read,
-        Err(refused) => {
-            refuse(refused, &mut socket.output);
+        Err(cause) => {
+            reject(cause, &mut socket.output);
             return None;
         }
     };
-    if registrant::is_meant(&request) {
+    if registrant::is_dps_request(&request) {
         let chain = socket.stream().certificates().to_vec();
         return register(shared, protocol, &request, (peer, &chain), &mut socket.output);
     }
-    if let Some(door) = readers::door(shared, &request) {
+    if let Some(authenticator) = readers::authenticator(shared, &request) {
         let from = (peer, &mut socket.output);
-        return match readers::let_in(shared, door, protocol, &request, from).await {
-            Ok(reading) => Some(Entry::BackEnd(Box::new(reading))),
-            Err((mut protocol, no)) => {
-                metrics::connect(protocol.name(), no.label());
-                say_no(&mut protocol, no, &mut socket.output);
+        return match readers::admit_reader(shared, authenticator, protocol, &request, from).await {
+            Ok(reading) => Some(AdmittedClient::Application(Box::new(reading))),
+            Err((mut protocol, rejection)) => {
+                metrics::connect(protocol.name(), rejection.label());
+                write_rejection(&mut protocol, rejection, &mut socket.output);
                 None
             }
         };
@@ -107,13 +112,13 @@ pub async fn admit(shared: &Arc<Shared>, socket: &mut Socket<Stream>, peer: Sock
         Ok(opened) => {
             metrics::connect(protocol.name(), "accepted");
             let admitted = accept(shared, protocol, &request, (peer, opened), &mut socket.output);
-            Some(Entry::Device(Box::new(admitted)))
+            Some(AdmittedClient::Device(Box::new(admitted)))
         }
-        Err(No { entry, why }) => {
+        Err(ConnectDenial { entry, detail }) => {
             metrics::connect(protocol.name(), entry.label());
-            let why = why.map(|why| why.to_string()).unwrap_or_default();
-            tracing::debug!(client = ?&*request.client_id, reason = entry.label(), why, "CONNECT refused");
-            say_no(&mut protocol, entry, &mut socket.output);
+            let detail = detail.map(|detail| detail.to_string()).unwrap_or_default();
+            tracing::debug!(client = ?&*request.client_id, reason = entry.label(), why = detail, "CONNECT refused");
+            write_rejection(&mut protocol, entry, &mut socket.output);
             None
         }
     }
@@ -121,18 +126,18 @@ pub async fn admit(shared: &Arc<Shared>, socket: &mut Socket<Stream>, peer: Sock
 
 /// Lets a client in that wants to be registered; whether it may be is told when it asks.
 fn register(
-    shared: &Shared,
-    protocol: Protocol,
-    request: &Request,
+    shared: &GatewayContext,
+    protocol: MqttProtocol,
+    request: &MqttConnectRequest,
     from: (SocketAddr, &[CertificateDer<'static>]),
     out: &mut BytesMut,
-) -> Option<Entry> {
+) -> Option<AdmittedClient> {
     let mut registration = match shared.stopping() {
-        Some(_) => Err((protocol, NoEntry::Draining)),
-        None if !shared.devices.caught_up() => Err((protocol, NoEntry::Unavailable)),
+        Some(_) => Err((protocol, ConnectRejection::Draining)),
+        None if !shared.devices.caught_up() => Err((protocol, ConnectRejection::Unavailable)),
         None => {
-            let begun = Registration::new(shared, protocol, request, from);
-            begun.map_err(|protocol| (protocol, unknown_here(shared)))
+            let created = DpsConnection::new(shared, protocol, request, from);
+            created.map_err(|protocol| (protocol, unknown_client_rejection(shared)))
         }
     };
     match &mut registration {
@@ -144,48 +149,48 @@ fn register(
             };
             registration.protocol.connack(out, v3, v5::ConnectAck::default);
         }
-        Err((protocol, no)) => {
-            metrics::connect(protocol.name(), no.label());
-            say_no(protocol, *no, out);
+        Err((protocol, rejection)) => {
+            metrics::connect(protocol.name(), rejection.label());
+            write_rejection(protocol, *rejection, out);
         }
     }
     registration
         .ok()
-        .map(|registration| Entry::Registration(Box::new(registration)))
+        .map(|registration| AdmittedClient::Registration(Box::new(registration)))
 }
 
 /// Tells a client for which there is no room to come back, in words of its own version.
-pub async fn turn_away<S>(shared: &Shared, socket: &mut Socket<S>)
+pub async fn reject_busy<S>(shared: &GatewayContext, socket: &mut Socket<S>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     match read_connect(shared, socket).await {
         Ok((mut protocol, _)) => {
-            metrics::connect(protocol.name(), NoEntry::Busy.label());
-            say_no(&mut protocol, NoEntry::Busy, &mut socket.output);
+            metrics::connect(protocol.name(), ConnectRejection::Busy.label());
+            write_rejection(&mut protocol, ConnectRejection::Busy, &mut socket.output);
         }
-        Err(refused) => refuse(refused, &mut socket.output),
+        Err(cause) => reject(cause, &mut socket.output),
     }
 }
 
-fn refuse(refused: Refused, out: &mut BytesMut) {
-    match refused {
-        Refused::Silently(why) => metrics::rejected(why),
-        Refused::Told(level, no) => {
-            metrics::rejected(no.label());
+fn reject(cause: ConnectReadError, out: &mut BytesMut) {
+    match cause {
+        ConnectReadError::Silent(detail) => metrics::rejected(detail),
+        ConnectReadError::WithConnack(level, rejection) => {
+            metrics::rejected(rejection.label());
             // Beyond are private levels of 3.1 and 3.1.1.
             let mut protocol = if (5..0x80).contains(&level) {
-                Protocol::V5(v5::Codec::default())
+                MqttProtocol::V5(v5::Codec::default())
             } else {
-                Protocol::V3(v3::Codec::default())
+                MqttProtocol::V3(v3::Codec::default())
             };
-            say_no(&mut protocol, no, out);
+            write_rejection(&mut protocol, rejection, out);
         }
     }
 }
 
-fn say_no(protocol: &mut Protocol, no: NoEntry, out: &mut BytesMut) {
-    let code3 = no.code3();
+fn write_rejection(protocol: &mut MqttProtocol, rejection: ConnectRejection, out: &mut BytesMut) {
+    let code3 = rejection.code3();
     if !protocol.is_v5() && code3.is_none() {
         return;
     }
@@ -194,93 +199,99 @@ fn say_no(protocol: &mut Protocol, no: NoEntry, out: &mut BytesMut) {
         session_present: false,
     };
     protocol.connack(out, v3, || v5::ConnectAck {
-        reason_code: no.code5(),
+        reason_code: rejection.code5(),
         ..v5::ConnectAck::default()
     });
 }
 
 /// What a client that is refused hears, and why, which only operators are told.
-struct No {
-    entry: NoEntry,
-    why: Option<Why>,
+struct ConnectDenial {
+    entry: ConnectRejection,
+    detail: Option<AuthFailure>,
 }
 
-impl From<NoEntry> for No {
-    fn from(entry: NoEntry) -> Self {
-        Self { entry, why: None }
+impl From<ConnectRejection> for ConnectDenial {
+    fn from(entry: ConnectRejection) -> Self {
+        Self { entry, detail: None }
     }
 }
 
-struct Opened {
+struct OpenedMqttSession {
     key: DeviceKey,
     slot: ConnectionSlot,
-    mailbox: Arc<Mailbox>,
+    mailbox: Arc<ConnectionMailbox>,
     generation: u64,
     session_present: bool,
     expiry_secs: u32,
-    subscriptions: Vec<Subscription>,
+    subscriptions: Vec<SessionSubscription>,
     messages: u32,
     desired: u64,
 }
 
 async fn open(
-    shared: &Arc<Shared>,
-    protocol: &Protocol,
-    request: &Request,
+    shared: &Arc<GatewayContext>,
+    protocol: &MqttProtocol,
+    request: &MqttConnectRequest,
     peer: SocketAddr,
-    stream: &Stream,
-) -> Result<(Opened, Dialect, Option<Duration>), No> {
+    stream: &ClientStream,
+) -> Result<(OpenedMqttSession, Dialect, Option<Duration>), ConnectDenial> {
     if request.auth_method {
-        return Err(NoEntry::BadAuthMethod.into());
+        return Err(ConnectRejection::BadAuthMethod.into());
     }
     if request.user_properties > shared.limits.user_properties_max {
-        return Err(NoEntry::TooManyProperties.into());
+        return Err(ConnectRejection::TooManyProperties.into());
     }
     if shared.stopping().is_some() {
-        return Err(NoEntry::Draining.into());
+        return Err(ConnectRejection::Draining.into());
     }
     // The tenant may have been created, enabled or disabled without this node's knowledge.
     if !shared.devices.serves_devices() {
-        return Err(NoEntry::Unavailable.into());
+        return Err(ConnectRejection::Unavailable.into());
     }
-    let certificate = Certificate::of(stream.certificates(), &shared.authenticator.authority);
+    let certificate = Certificate::from_chain(stream.certificates(), &shared.authenticator.authority);
     let tenants = shared.devices.tenants();
-    let claim = Claim {
+    let claim = ConnectClaim {
         peer,
         client_id: &request.client_id,
         username: request.username.as_deref(),
         password: request.password.as_deref(),
         certificate: certificate.as_ref(),
         dialled: stream.dialled(),
-        is_private: stream.is_private(),
+        is_encrypted: stream.is_private(),
     };
     let identity = shared.authenticator.identify(&claim, &tenants.borrow());
-    let identity = identity.map_err(|turned| match turned {
-        Rejection::ClientId => No::from(NoEntry::BadClientId),
-        Rejection::NotAuthorised(why) => {
-            note_refusal(shared, CLUSTER, (&request.client_id, why), peer);
-            let entry = unknown_here(shared);
-            No { entry, why: Some(why) }
+    let identity = identity.map_err(|error| match error {
+        IdentityRejection::ClientId => ConnectDenial::from(ConnectRejection::BadClientId),
+        IdentityRejection::NotAuthorised(detail) => {
+            audit_rejection(shared, CLUSTER, (&request.client_id, detail), peer);
+            let entry = unknown_client_rejection(shared);
+            ConnectDenial {
+                entry,
+                detail: Some(detail),
+            }
         }
     })?;
-    let refused = Why::refused(&identity.proof, now(), shared.policy.get().token_tolerance_secs);
+    let cause = AuthFailure::classify(&identity.proof, now(), shared.policy.get().token_tolerance_secs);
     let tenant = identity.tenant;
     // A certificate that is presented beside a password is not used, and its validity does not matter.
-    let certificate = certificate.filter(|_| matches!(identity.proof, Proof::Certificate { .. }));
-    if let Some(Err(why)) = certificate.as_ref().map(|it| it.check_validity(now())) {
-        note_refusal(shared, tenant, (&request.client_id, why), peer);
-        let entry = NoEntry::NotAuthorised;
-        return Err(No { entry, why: Some(why) });
+    let certificate = certificate.filter(|_| matches!(identity.proof, AuthProof::Certificate { .. }));
+    if let Some(Err(detail)) = certificate.as_ref().map(|it| it.check_validity(now())) {
+        audit_rejection(shared, tenant, (&request.client_id, detail), peer);
+        let entry = ConnectRejection::NotAuthorised;
+        return Err(ConnectDenial {
+            entry,
+            detail: Some(detail),
+        });
     }
-    let noted = |entry| {
-        let is_refusal = entry == NoEntry::NotAuthorised;
+    let audit_denial = |entry| {
+        let is_refusal = entry == ConnectRejection::NotAuthorised;
         if is_refusal {
-            note_refusal(shared, tenant, (&request.client_id, refused), peer);
+            audit_rejection(shared, tenant, (&request.client_id, cause), peer);
         }
-        let why = is_refusal.then_some(refused);
-        No { entry, why }
+        let detail = is_refusal.then_some(cause);
+        ConnectDenial { entry, detail }
     };
-    let vouched = vouched(shared, &identity).map_err(noted)?;
+    let verify_policy_key = policy_key(shared, &identity).map_err(audit_denial)?;
     let will = request
         .will
         .as_ref()
@@ -289,104 +300,116 @@ async fn open(
     let command = OpenSession {
         gateway: shared.devices.gateway(),
         clean_start: request.clean_start,
-        expiry_secs: wanted_expiry(identity.dialect, request.expiry_secs),
+        expiry_secs: requested_expiry(identity.dialect, request.expiry_secs),
         keep_alive_secs: request.keep_alive_secs,
         protocol: if protocol.is_v5() { 5 } else { 4 },
         will,
         via: None,
-        proof: vouched.as_ref().map_or(identity.proof, |by| Proof::Policy(by.key)),
+        proof: verify_policy_key
+            .as_ref()
+            .map_or(identity.proof, |by| AuthProof::Policy(by.key)),
         connect_id: rand::random(),
         model: identity.model,
     };
     let key = DeviceKey::new(tenant, identity.device);
     let share = shared.handshake_shares.try_acquire(tenant, 1);
-    let Some(_place) = share.zip(shared.handshakes.hold()) else {
-        return Err(NoEntry::Busy.into());
+    let Some(_permits) = share.zip(shared.handshakes.try_guard()) else {
+        return Err(ConnectRejection::Busy.into());
     };
     let QuotaGrant { slot, takes_over } = QuotaGrant::request(shared, &key).await?;
-    let opened = commit(shared, (key, slot), command).await.map_err(noted);
+    let opened = commit(shared, (key, slot), command).await.map_err(audit_denial);
     // Who is connected is nobody else's business, so that all are told the same.
-    let opened = opened.map_err(|no| match takes_over {
-        true => No {
-            entry: NoEntry::Busy,
-            ..no
+    let opened = opened.map_err(|rejection| match takes_over {
+        true => ConnectDenial {
+            entry: ConnectRejection::Busy,
+            ..rejection
         },
-        false => no,
+        false => rejection,
     })?;
     // Disabled meanwhile: whoever told the connections of it may not have found this one yet.
     if !tenants.borrow().is_enabled(tenant) {
-        opened.mailbox.stop(Stop::Disabled);
+        opened.mailbox.stop(ConnectionStop::Disabled);
     }
-    if let Some(by) = vouched {
-        shared.registry.vouched(&opened.key, &opened.mailbox, by.clone());
+    if let Some(by) = verify_policy_key {
+        shared
+            .registry
+            .set_delegated_key(&opened.key, &opened.mailbox, by.clone());
         // Likewise.
-        if !by.lasts(&shared.devices.access().borrow(), tenant) {
-            opened.mailbox.stop(Stop::Disabled);
+        if !by.is_valid(&shared.devices.access().borrow(), tenant) {
+            opened.mailbox.stop(ConnectionStop::Disabled);
         }
     }
     // A token lasts a little longer than it says, because the device's clock may differ.
     let tolerance_ms = u64::from(shared.policy.get().token_tolerance_secs) * 1000;
     let token_end = identity.expires_at.map(|end| end.plus_millis(tolerance_ms));
-    let valid_for = token_end.or(certificate.map(|it| it.validity.end)).map(left);
+    let valid_for = token_end.or(certificate.map(|it| it.validity.end)).map(remaining);
     Ok((opened, identity.dialect, valid_for))
 }
 
 /// The key of a shared access policy that speaks for the device, if it brings one in the place of its own.
-fn vouched(shared: &Shared, identity: &Identity) -> Result<Option<Vouched>, NoEntry> {
+fn policy_key(
+    shared: &GatewayContext,
+    identity: &ClaimedIdentity,
+) -> Result<Option<VerifiedPolicyKey>, ConnectRejection> {
     let Some(name) = &identity.policy else {
         return Ok(None);
     };
     if !shared.devices.caught_up() {
-        return Err(NoEntry::Unavailable);
+        return Err(ConnectRejection::Unavailable);
     }
     let access = shared.devices.access().borrow().clone();
     let (now, rules) = (now(), shared.policy.get());
     let of = (identity.tenant, name.as_str());
-    let judged = policy::judge(
+    let verified = policy::verify(
         &access,
         of,
         &identity.proof,
         rules.keys,
         (now, rules.token_tolerance_secs),
     );
-    match judged {
-        Ok((vouched, by)) if by.rights.iter().any(|right| right == DEVICE_CONNECT) => Ok(Some(vouched)),
-        Ok(_) | Err(Refusal::NotProven) => Err(unknown_here(shared)),
-        Err(_) => Err(NoEntry::Unavailable),
+    match verified {
+        Ok((policy_key, by)) if by.rights.iter().any(|right| right == DEVICE_CONNECT) => Ok(Some(policy_key)),
+        Ok(_) | Err(Refusal::NotProven) => Err(unknown_client_rejection(shared)),
+        Err(_) => Err(ConnectRejection::Unavailable),
     }
 }
 
 /// Turns away whom the catalog does not know, for good only while its leader is heard of: without one, who
 /// was let in lately may not be known here.
-fn unknown_here(shared: &Shared) -> NoEntry {
-    match shared.devices.hears_catalog() {
-        true => NoEntry::NotAuthorised,
-        false => NoEntry::Unavailable,
+fn unknown_client_rejection(shared: &GatewayContext) -> ConnectRejection {
+    match shared.devices.is_catalog_reachable() {
+        true => ConnectRejection::NotAuthorised,
+        false => ConnectRejection::Unavailable,
     }
 }
 
 /// For the audit log: somebody was not who they said, or may not come in.
-fn note_refusal(shared: &Shared, tenant: TenantId, (client_id, why): (&str, Why), peer: SocketAddr) {
+fn audit_rejection(
+    shared: &GatewayContext,
+    tenant: TenantId,
+    (client_id, detail): (&str, AuthFailure),
+    peer: SocketAddr,
+) {
     let denial = Denial {
-        who: "nobody".into(),
-        what: "MQTT CONNECT",
+        actor: "nobody".into(),
+        operation: "MQTT CONNECT",
         device: client_id,
-        after: json!({ "refused": "not-authorised", "why": why.name() }),
+        after: json!({ "refused": "not-authorised", "why": detail.name() }),
     };
-    denial.note(shared, tenant, peer.ip().to_canonical());
+    denial.record(shared, tenant, peer.ip().to_canonical());
 }
 
 /// The time until `end`.
-fn left(end: Timestamp) -> Duration {
-    let left = end.0.saturating_sub(now().0);
+fn remaining(end: Timestamp) -> Duration {
+    let remaining = end.0.saturating_sub(now().0);
     // Longer than any process lives, and short enough to be added to a time.
-    Duration::from_millis(left).min(Duration::from_secs(100 * 365 * 24 * 3600))
+    Duration::from_millis(remaining).min(Duration::from_secs(100 * 365 * 24 * 3600))
 }
 
 /// Azure's SDKs subscribe once in a program's life, and their hub ends no session for being away: nor is one of
 /// theirs ended here while there is the device.
-fn wanted_expiry(dialect: Dialect, asked_secs: u32) -> u32 {
-    match (dialect, asked_secs) {
+fn requested_expiry(dialect: Dialect, requested_secs: u32) -> u32 {
+    match (dialect, requested_secs) {
         (_, 0) => 0,
         (Dialect::Azure, _) => EXPIRY_NEVER_SECS,
         // As long as the policy allows.
@@ -395,15 +418,15 @@ fn wanted_expiry(dialect: Dialect, asked_secs: u32) -> u32 {
     }
 }
 
-fn will_of(identity: &Identity, will: &WillRequest) -> Result<Will, NoEntry> {
+fn will_of(identity: &ClaimedIdentity, will: &WillRequest) -> Result<Will, ConnectRejection> {
     if will.qos == QoS::ExactlyOnce {
-        return Err(NoEntry::WillQos);
+        return Err(ConnectRejection::WillQos);
     }
     let target = identity.dialect.parse_publish(&identity.device, &will.topic);
-    let target = target.map_err(|_| NoEntry::WillTopic)?;
+    let target = target.map_err(|_| ConnectRejection::WillTopic)?;
     let telemetry = super::publish::telemetry(target, will.content_type.as_ref(), &will.properties, &will.payload);
-    let telemetry = telemetry.ok_or(NoEntry::WillTopic)?;
-    check_telemetry(&telemetry).map_err(|_| NoEntry::WillInvalid)?;
+    let telemetry = telemetry.ok_or(ConnectRejection::WillTopic)?;
+    check_telemetry(&telemetry).map_err(|_| ConnectRejection::WillInvalid)?;
     Ok(Will {
         delay_secs: will.delay_secs,
         telemetry,
@@ -412,14 +435,14 @@ fn will_of(identity: &Identity, will: &WillRequest) -> Result<Will, NoEntry> {
 
 /// Registered before it is opened, so that no takeover note for the new generation is missed.
 async fn commit(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayContext>,
     (key, slot): (DeviceKey, ConnectionSlot),
     open: OpenSession,
-) -> Result<Opened, NoEntry> {
-    let mailbox = Arc::new(Mailbox::default());
-    let entry = Registered::new(shared, &key, &mailbox);
+) -> Result<OpenedMqttSession, ConnectRejection> {
+    let mailbox = Arc::new(ConnectionMailbox::default());
+    let entry = RegistryEntryGuard::new(shared, &key, &mailbox);
     let answer = open_until(shared, &key, Box::new(open)).await?;
-    let Answer::SessionOpened {
+    let CommandResponse::SessionOpened {
         generation,
         session_present,
         expiry_secs,
@@ -428,11 +451,11 @@ async fn commit(
         desired,
     } = answer
     else {
-        return Err(NoEntry::Unavailable);
+        return Err(ConnectRejection::Unavailable);
     };
     shared.registry.opened(&key, &mailbox, generation);
     entry.keep();
-    Ok(Opened {
+    Ok(OpenedMqttSession {
         key,
         slot,
         mailbox,
@@ -446,16 +469,16 @@ async fn commit(
 }
 
 /// Takes the registry's entry back unless the session was opened.
-struct Registered<'a> {
-    shared: &'a Shared,
+struct RegistryEntryGuard<'a> {
+    shared: &'a GatewayContext,
     key: &'a DeviceKey,
-    mailbox: &'a Arc<Mailbox>,
+    mailbox: &'a Arc<ConnectionMailbox>,
     kept: bool,
 }
 
-impl<'a> Registered<'a> {
-    fn new(shared: &'a Shared, key: &'a DeviceKey, mailbox: &'a Arc<Mailbox>) -> Self {
-        shared.registry.opening(key, mailbox, OWN);
+impl<'a> RegistryEntryGuard<'a> {
+    fn new(shared: &'a GatewayContext, key: &'a DeviceKey, mailbox: &'a Arc<ConnectionMailbox>) -> Self {
+        shared.registry.opening(key, mailbox, OWN_CHANNEL);
         Self {
             shared,
             key,
@@ -469,7 +492,7 @@ impl<'a> Registered<'a> {
     }
 }
 
-impl Drop for Registered<'_> {
+impl Drop for RegistryEntryGuard<'_> {
     fn drop(&mut self) {
         if !self.kept {
             self.shared.registry.remove(self.key, self.mailbox);
@@ -477,45 +500,49 @@ impl Drop for Registered<'_> {
     }
 }
 
-async fn open_until(shared: &Arc<Shared>, key: &DeviceKey, open: Box<OpenSession>) -> Result<Answer, NoEntry> {
+async fn open_until(
+    shared: &Arc<GatewayContext>,
+    key: &DeviceKey,
+    open: Box<OpenSession>,
+) -> Result<CommandResponse, ConnectRejection> {
     let connect_id = open.connect_id;
     let command = Command::OpenSession(open);
     let limits = &shared.limits;
     let deadline = Instant::now() + limits.open_timeout;
     let mut pause = limits.retry_min;
     let mut in_doubt = false;
-    let gate = shared.gates.of(shared.devices.shard_of(key));
-    let no = loop {
-        let left = deadline.saturating_duration_since(Instant::now());
+    let limiter = shared.limiters.for_shard(shared.devices.shard_of(key));
+    let rejection = loop {
+        let remaining = deadline.saturating_duration_since(Instant::now());
         // Held for one attempt, so that a shard without a leader keeps nobody waiting here.
-        let Ok(permit) = tokio::time::timeout(left, gate.opening.acquire()).await else {
-            break NoEntry::Busy;
+        let Ok(permit) = tokio::time::timeout(remaining, limiter.opening.acquire()).await else {
+            break ConnectRejection::Busy;
         };
-        let left = deadline.saturating_duration_since(Instant::now());
-        let asked = ask(&*shared.devices, key, command.clone());
-        let error = match tokio::time::timeout(left, asked).await {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let call = call_device(&*shared.devices, key, command.clone());
+        let error = match tokio::time::timeout(remaining, call).await {
             Ok(Ok(reply)) => match reply.answer {
-                Answer::Refused(refusal) => CallError::Refused(refusal),
+                CommandResponse::Refused(refusal) => CallError::Refused(refusal),
                 answer => return Ok(answer),
             },
             Ok(Err(error)) => error,
             Err(_) => CallError::Unknown,
         };
         in_doubt |= error == CallError::Unknown;
-        if let Some(no) = reasons::no_entry(&error) {
-            break no;
+        if let Some(rejection) = reasons::connect_rejection(&error) {
+            break rejection;
         }
         if Instant::now() + pause >= deadline {
-            break NoEntry::Unavailable;
+            break ConnectRejection::Unavailable;
         }
         drop(permit);
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(limits.retry_max);
     };
     if in_doubt {
-        closer::settle(shared, key.clone(), connect_id);
+        closer::close_orphan(shared, key.clone(), connect_id);
     }
-    Err(no)
+    Err(rejection)
 }
 
 /// The largest whole packet whose remaining length is no more than this.
@@ -530,12 +557,12 @@ fn packet_size_max(remaining_max: u32) -> u32 {
 }
 
 fn accept(
-    shared: &Shared,
-    mut protocol: Protocol,
-    request: &Request,
-    (peer, (opened, dialect, valid_for)): (SocketAddr, (Opened, Dialect, Option<Duration>)),
+    shared: &GatewayContext,
+    mut protocol: MqttProtocol,
+    request: &MqttConnectRequest,
+    (peer, (opened, dialect, valid_for)): (SocketAddr, (OpenedMqttSession, Dialect, Option<Duration>)),
     out: &mut BytesMut,
-) -> Admitted {
+) -> AdmittedDevice {
     let limits = &shared.limits;
     let before = out.len();
     let v3 = v3::ConnectAck {
@@ -559,7 +586,7 @@ fn accept(
             .then(|| topic::tree(&opened.key.device).into()),
         ..v5::ConnectAck::default()
     });
-    Admitted {
+    AdmittedDevice {
         key: opened.key,
         slot: opened.slot,
         peer: peer.ip().to_canonical(),
@@ -574,7 +601,7 @@ fn accept(
         client_receive_maximum: request.client_receive_maximum,
         wants_receipts: request.wants_problem_info,
         is_fresh: !opened.session_present,
-        is_unheard: out.len() == before,
+        is_connack_unsent: out.len() == before,
         messages: opened.messages,
         desired: opened.desired,
     }

@@ -10,34 +10,34 @@ use std::collections::VecDeque;
 use std::num::NonZeroU16;
 use std::time::{Duration, Instant};
 
-use actors::device::{Command, Fence, Refusal, RejectedMessage, Subscription};
+use actors::device::{Command, Fence, Refusal, RejectedMessage, SessionSubscription};
 use actors::ports::{CallError, CallResult};
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason};
 
-use super::child_requests::{Gather, Part};
-use super::reasons::{self, End};
+use super::child_requests::{CombinedAck, SubscriptionPart};
+use super::reasons::{self, DisconnectCause};
 use super::response::ResponseTo;
 
 /// What to tell the client once the answer is there.
 #[derive(Debug)]
-pub enum After {
+pub enum CompletionAction {
     /// In a child's lane: what comes of it is told under this number of the connection.
-    Elsewhere {
+    ForChild {
         number: u64,
     },
     /// A SUBACK or UNSUBACK of filters of several devices.
-    Gather(Box<Gather>),
-    Part(Box<Part>),
+    CombinedAck(Box<CombinedAck>),
+    Part(Box<SubscriptionPart>),
     /// The own session shall remember which children have subscriptions.
-    Mark(Vec<Subscription>),
+    StoreMarkers(Vec<SessionSubscription>),
     /// The own session need not remember this child's mark any more.
-    Unmark(String),
+    RemoveMarker(String),
     /// The client was away, and its desired properties have changed.
     Desired,
     /// A publish that is recorded before the answer if it is rejected.
-    Sampled(Box<(After, RejectedMessage)>),
+    Sampled(Box<(CompletionAction, RejectedMessage)>),
     /// The answer to a rejected publish, due once its record is committed.
-    Recorded(Box<(After, Outcome)>),
+    Recorded(Box<(CompletionAction, InFlightOutcome)>),
     /// A QoS 0 publish.
     Nothing,
     PubAck {
@@ -47,7 +47,7 @@ pub enum After {
         packet_id: NonZeroU16,
         /// One per filter; the granted ones are taken back if the device refuses.
         status: Vec<SubscribeAckReason>,
-        granted: Vec<Subscription>,
+        granted: Vec<SessionSubscription>,
     },
     UnsubAck {
         packet_id: NonZeroU16,
@@ -67,13 +67,15 @@ pub enum After {
     },
 }
 
-impl After {
+impl CompletionAction {
     fn publish_id(&self) -> Option<NonZeroU16> {
         match self {
-            After::PubAck { packet_id } => Some(*packet_id),
-            After::Sampled(sampled) => sampled.0.publish_id(),
-            After::Recorded(recorded) => recorded.0.publish_id(),
-            After::TwinReported { packet_id, .. } | After::TwinRead { packet_id, .. } => *packet_id,
+            CompletionAction::PubAck { packet_id } => Some(*packet_id),
+            CompletionAction::Sampled(sampled) => sampled.0.publish_id(),
+            CompletionAction::Recorded(recorded) => recorded.0.publish_id(),
+            CompletionAction::TwinReported { packet_id, .. } | CompletionAction::TwinRead { packet_id, .. } => {
+                *packet_id
+            }
             _ => None,
         }
     }
@@ -81,7 +83,7 @@ impl After {
 
 /// What came of an entry.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum InFlightOutcome {
     /// Decided here, without asking the device.
     Local(PublishAckReason),
     /// A twin request that was refused here: status and why.
@@ -91,21 +93,21 @@ pub enum Outcome {
 }
 
 #[derive(Debug)]
-enum State {
+enum InFlightState {
     Waiting,
     /// Sent at this time, and not answered.
     Submitted(Instant),
-    Done(Outcome),
+    Done(InFlightOutcome),
 }
 
 #[derive(Debug)]
-struct Entry {
+struct InFlightEntry {
     /// `None` for what is decided here.
     command: Option<Command>,
     /// 0 for reads.
     ordinal: u64,
-    state: State,
-    after: After,
+    state: InFlightState,
+    after: CompletionAction,
     /// Tells a repeated publish from another one with the same packet id.
     digest: u64,
     bytes: usize,
@@ -114,9 +116,9 @@ struct Entry {
 
 /// An entry whose turn has come.
 #[derive(Debug)]
-pub struct Finished {
-    pub after: After,
-    pub outcome: Outcome,
+pub struct FinishedCommand {
+    pub after: CompletionAction,
+    pub outcome: InFlightOutcome,
     pub since: Instant,
     /// To be given back to the node's budget.
     pub bytes: usize,
@@ -124,21 +126,21 @@ pub struct Finished {
 
 /// A command to submit now.
 #[derive(Debug)]
-pub struct Due {
+pub struct DueCommand {
     pub number: u64,
     pub attempt: u32,
     pub command: Command,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pause {
+pub struct RetryDelayRange {
     pub min: Duration,
     pub max: Duration,
 }
 
 /// What was sent until then may have gone to a leader that answers nobody.
 #[derive(Clone, Copy, Debug)]
-struct Suspicion {
+struct StaleLeaderCheck {
     sent_until: Instant,
     due: Instant,
 }
@@ -147,10 +149,10 @@ struct Suspicion {
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-pub struct InFlight {
+pub struct InFlightQueue {
     generation: u64,
     /// Without memory while it is empty, as in most connections.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<InFlightEntry>,
     /// How many there were at most since it was empty last; a guess at the next time.
     depth: usize,
     unacknowledged: usize,
@@ -162,19 +164,19 @@ pub struct InFlight {
     /// Entries before this offset were submitted in this attempt.
     cursor: usize,
     resend_at: Option<Instant>,
-    pause: Pause,
+    pause: RetryDelayRange,
     next_pause: Duration,
     overloaded: bool,
     /// After going back, one command goes ahead of the others: what cannot be carried out yet is
     /// not sent a windowful at a time.
     probing: bool,
-    suspicion: Option<Suspicion>,
+    stale_check: Option<StaleLeaderCheck>,
     /// Number of the last entry that was ever submitted.
     sent: u64,
 }
 
-impl InFlight {
-    pub fn new(generation: u64, pause: Pause) -> Self {
+impl InFlightQueue {
+    pub fn new(generation: u64, pause: RetryDelayRange) -> Self {
         Self {
             generation,
             entries: VecDeque::new(),
@@ -189,7 +191,7 @@ impl InFlight {
             next_pause: pause.min,
             overloaded: false,
             probing: false,
-            suspicion: None,
+            stale_check: None,
             sent: 0,
         }
     }
@@ -218,7 +220,7 @@ impl InFlight {
     /// Takes a command of the session; it gets the next ordinal.
     pub fn push(
         &mut self,
-        after: After,
+        after: CompletionAction,
         digest: u64,
         bytes: usize,
         now: Instant,
@@ -230,10 +232,10 @@ impl InFlight {
             generation: self.generation,
             ordinal,
         };
-        self.append(Entry {
+        self.append(InFlightEntry {
             command: Some(command(fence)),
             ordinal,
-            state: State::Waiting,
+            state: InFlightState::Waiting,
             after,
             digest,
             bytes,
@@ -242,11 +244,11 @@ impl InFlight {
     }
 
     /// Takes a read: no ordinal.
-    pub fn push_read(&mut self, after: After, command: Command, now: Instant) {
-        self.append(Entry {
+    pub fn push_read(&mut self, after: CompletionAction, command: Command, now: Instant) {
+        self.append(InFlightEntry {
             command: Some(command),
             ordinal: 0,
-            state: State::Waiting,
+            state: InFlightState::Waiting,
             after,
             digest: 0,
             bytes: 0,
@@ -255,11 +257,11 @@ impl InFlight {
     }
 
     /// Takes an answer that only waits for its turn.
-    pub fn push_local(&mut self, after: After, outcome: Outcome, now: Instant) {
-        self.append(Entry {
+    pub fn push_local(&mut self, after: CompletionAction, outcome: InFlightOutcome, now: Instant) {
+        self.append(InFlightEntry {
             command: None,
             ordinal: 0,
-            state: State::Done(outcome),
+            state: InFlightState::Done(outcome),
             after,
             digest: 0,
             bytes: 0,
@@ -267,7 +269,7 @@ impl InFlight {
         });
     }
 
-    fn append(&mut self, entry: Entry) {
+    fn append(&mut self, entry: InFlightEntry) {
         self.unacknowledged += usize::from(entry.after.publish_id().is_some());
         if self.entries.is_empty() {
             self.entries.reserve_exact(std::mem::take(&mut self.depth).max(1));
@@ -277,27 +279,32 @@ impl InFlight {
     }
 
     /// The next command to submit, if any may be submitted now.
-    pub fn due(&mut self, now: Instant) -> Option<Due> {
-        self.act_on_suspicion(now);
+    pub fn due(&mut self, now: Instant) -> Option<DueCommand> {
+        self.resend_stale(now);
         if self.resend_at.is_some_and(|at| now < at) {
             return None;
         }
         self.resend_at = None;
-        if self.probing && self.entries.iter().any(|e| matches!(e.state, State::Submitted(_))) {
+        if self.probing
+            && self
+                .entries
+                .iter()
+                .any(|e| matches!(e.state, InFlightState::Submitted(_)))
+        {
             return None;
         }
         while let Some(entry) = self.entries.get_mut(self.cursor) {
             let number = self.first + self.cursor as u64;
             self.cursor += 1;
-            if !matches!(entry.state, State::Waiting) {
+            if !matches!(entry.state, InFlightState::Waiting) {
                 continue;
             }
             let Some(command) = entry.command.clone() else {
                 continue;
             };
-            entry.state = State::Submitted(now);
+            entry.state = InFlightState::Submitted(now);
             self.sent = self.sent.max(number);
-            return Some(Due {
+            return Some(DueCommand {
                 number,
                 attempt: self.attempt,
                 command,
@@ -310,7 +317,13 @@ impl InFlight {
     ///
     /// # Errors
     /// The connection has to end.
-    pub fn answered(&mut self, number: u64, attempt: u32, result: CallResult, now: Instant) -> Result<(), End> {
+    pub fn on_response(
+        &mut self,
+        number: u64,
+        attempt: u32,
+        result: CallResult,
+        now: Instant,
+    ) -> Result<(), DisconnectCause> {
         let Some(offset) = number.checked_sub(self.first).and_then(|o| usize::try_from(o).ok()) else {
             return Ok(());
         };
@@ -320,7 +333,7 @@ impl InFlight {
         let error = match result {
             Ok(_) => {
                 self.probing = false;
-                self.entries[offset].state = State::Done(Outcome::Device(result));
+                self.entries[offset].state = InFlightState::Done(InFlightOutcome::Device(result));
                 return Ok(());
             }
             Err(error) => error,
@@ -330,7 +343,9 @@ impl InFlight {
             CallError::Refused(Refusal::OrdinalGap { expected, .. }) if ordinal != 0 => {
                 let from = self.entries.iter().position(|e| e.ordinal == *expected);
                 // The device lacks what it once acknowledged, or something not sent yet.
-                let from = from.filter(|from| *from <= offset).ok_or(End::Broken("ordinal_lost"))?;
+                let from = from
+                    .filter(|from| *from <= offset)
+                    .ok_or(DisconnectCause::Broken("ordinal_lost"))?;
                 self.go_back(from, &error, now);
                 Ok(())
             }
@@ -340,10 +355,10 @@ impl InFlight {
                 }
                 if ordinal != 0 {
                     // Its ordinal was not consumed, so that all later ones would be gaps.
-                    return Err(End::Broken("refused_without_ordinal"));
+                    return Err(DisconnectCause::Broken("refused_without_ordinal"));
                 }
                 self.probing = false;
-                self.entries[offset].state = State::Done(Outcome::Device(Err(error)));
+                self.entries[offset].state = InFlightState::Done(InFlightOutcome::Device(Err(error)));
                 Ok(())
             }
             CallError::NotLeader { .. } | CallError::Overloaded { .. } | CallError::Unknown => {
@@ -358,18 +373,18 @@ impl InFlight {
     /// nobody.
     pub fn leader_changed(&mut self, now: Instant) {
         self.resend_at = None;
-        self.suspicion = Some(Suspicion {
+        self.stale_check = Some(StaleLeaderCheck {
             sent_until: now,
             due: now + FORMER_LEADER_GRACE,
         });
     }
 
-    fn act_on_suspicion(&mut self, now: Instant) {
-        let Some(suspicion) = self.suspicion.filter(|s| s.due <= now) else {
+    fn resend_stale(&mut self, now: Instant) {
+        let Some(stale_check) = self.stale_check.filter(|s| s.due <= now) else {
             return;
         };
-        self.suspicion = None;
-        let stuck = |e: &Entry| matches!(e.state, State::Submitted(at) if at <= suspicion.sent_until);
+        self.stale_check = None;
+        let stuck = |e: &InFlightEntry| matches!(e.state, InFlightState::Submitted(at) if at <= stale_check.sent_until);
         if let Some(from) = self.entries.iter().position(stuck) {
             self.go_back(from, &CallError::Unknown, now);
             self.resend_at = None;
@@ -382,27 +397,32 @@ impl InFlight {
         self.attempt = self.attempt.wrapping_add(1);
         self.probing = true;
         for (offset, entry) in self.entries.iter_mut().enumerate() {
-            if offset == from || matches!(entry.state, State::Submitted(_)) {
-                entry.state = State::Waiting;
+            if offset == from || matches!(entry.state, InFlightState::Submitted(_)) {
+                entry.state = InFlightState::Waiting;
             }
         }
-        let waiting = self.entries.iter().position(|e| matches!(e.state, State::Waiting));
+        let waiting = self
+            .entries
+            .iter()
+            .position(|e| matches!(e.state, InFlightState::Waiting));
         self.cursor = waiting.unwrap_or(self.entries.len());
         // A read that overtook a lost write did not see it.
         let later = self.entries.iter_mut().skip(self.cursor);
         for read in later.filter(|e| e.ordinal == 0 && e.command.is_some()) {
-            read.state = State::Waiting;
+            read.state = InFlightState::Waiting;
         }
         self.resend_at = Some(now + self.next_pause);
         self.next_pause = (self.next_pause * 2).min(self.pause.max);
     }
 
     pub fn has_finished(&self) -> bool {
-        self.entries.front().is_some_and(|e| matches!(e.state, State::Done(_)))
+        self.entries
+            .front()
+            .is_some_and(|e| matches!(e.state, InFlightState::Done(_)))
     }
 
     /// The front entry, once it is answered.
-    pub fn pop_finished(&mut self) -> Option<Finished> {
+    pub fn pop_finished(&mut self) -> Option<FinishedCommand> {
         self.record_front_rejection();
         if !self.has_finished() {
             return None;
@@ -417,10 +437,10 @@ impl InFlight {
         if entry.command.is_some() {
             self.next_pause = self.pause.min;
         }
-        let State::Done(outcome) = entry.state else {
+        let InFlightState::Done(outcome) = entry.state else {
             return None;
         };
-        Some(Finished {
+        Some(FinishedCommand {
             after: entry.after,
             outcome,
             since: entry.since,
@@ -430,8 +450,8 @@ impl InFlight {
 
     /// When to send again.
     pub fn resend_at(&self) -> Option<Instant> {
-        let suspected = self.suspicion.map(|s| s.due);
-        [self.resend_at, suspected].into_iter().flatten().min()
+        let stale_at = self.stale_check.map(|s| s.due);
+        [self.resend_at, stale_at].into_iter().flatten().min()
     }
 
     /// Since when the oldest entry waits for its answer.
@@ -440,14 +460,14 @@ impl InFlight {
     }
 
     /// What to say when the oldest has waited too long.
-    pub fn unanswered(&self) -> End {
-        End::Unanswered {
+    pub fn timeout_reason(&self) -> DisconnectCause {
+        DisconnectCause::Unanswered {
             overloaded: self.overloaded,
         }
     }
 }
 
-mod elsewhere;
+mod delegated;
 pub mod rejections;
 #[cfg(test)]
 mod tests;

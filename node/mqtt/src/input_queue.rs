@@ -11,22 +11,22 @@ use std::time::{Duration, Instant};
 use rmqtt_codec::types::Publish;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::connection::Connection;
-use super::proto::Incoming;
+use super::connection::MqttConnection;
+use super::proto::ClientPacket;
 use super::publish::digest;
-use super::reasons::End;
+use super::reasons::DisconnectCause;
 
 /// How long a client is not read from, before what it sends is read into the queue: pings have to be answered
 /// within its keep-alive, and what comes soon need not be held here.
-pub(super) const DEAF_MAX: Duration = Duration::from_secs(1);
+pub(super) const READ_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Bytes that wait for one client; beyond, it is not read from.
 pub(super) const INPUT_BYTES_MAX: usize = 1024 * 1024;
 /// What a packet in the queue costs beside its bytes.
 const OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug)]
-pub(super) struct Waiting {
-    pub(super) packet: Incoming,
+pub(super) struct QueuedPacket {
+    pub(super) packet: ClientPacket,
     bytes: usize,
     /// Since when there is no room for it; `None`: it was not its turn yet.
     since: Option<Instant>,
@@ -34,14 +34,14 @@ pub(super) struct Waiting {
 
 #[derive(Debug, Default)]
 pub(super) struct InputQueue {
-    packets: VecDeque<Waiting>,
+    packets: VecDeque<QueuedPacket>,
     bytes: usize,
     /// There was no room for the front when it was last tried.
-    is_stuck: bool,
+    is_blocked: bool,
     /// Of the packet that is being tried.
-    trying: (usize, Option<Instant>),
+    current: (usize, Option<Instant>),
     /// Since when the client has gone; what waits is tried a little longer.
-    left_at: Option<Instant>,
+    disconnected_at: Option<Instant>,
 }
 
 impl InputQueue {
@@ -54,48 +54,48 @@ impl InputQueue {
     }
 
     /// Whether the front was tried in vain.
-    pub(super) fn is_stuck(&self) -> bool {
-        self.is_stuck
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_blocked
     }
 
     /// Something may have changed.
     pub(super) fn try_again(&mut self) {
-        self.is_stuck = false;
+        self.is_blocked = false;
     }
 
     /// A packet of so many bytes is tried that has just come.
-    pub(super) fn trying_new(&mut self, bytes: usize) {
-        self.trying = (bytes, None);
+    pub(super) fn start_new(&mut self, bytes: usize) {
+        self.current = (bytes, None);
     }
 
     /// Since when there is no room for the packet that is being tried; `None`: it is tried for the first time.
-    pub(super) fn tried_since(&self) -> Option<Instant> {
-        self.trying.1
+    pub(super) fn blocked_since(&self) -> Option<Instant> {
+        self.current.1
     }
 
     /// The front, to be tried.
-    pub(super) fn next(&mut self) -> Option<Incoming> {
+    pub(super) fn next(&mut self) -> Option<ClientPacket> {
         let next = self.packets.pop_front()?;
         self.bytes -= next.bytes + OVERHEAD_BYTES;
-        self.trying = (next.bytes, next.since);
+        self.current = (next.bytes, next.since);
         Some(next.packet)
     }
 
     /// There is no room for what was tried: it stays the front.
-    fn put_back(&mut self, packet: Incoming, now: Instant) {
-        let (bytes, since) = self.trying;
+    fn put_back(&mut self, packet: ClientPacket, now: Instant) {
+        let (bytes, since) = self.current;
         self.bytes += bytes + OVERHEAD_BYTES;
-        self.is_stuck = true;
-        self.packets.push_front(Waiting {
+        self.is_blocked = true;
+        self.packets.push_front(QueuedPacket {
             packet,
             bytes,
             since: since.or(Some(now)),
         });
     }
 
-    fn push(&mut self, packet: Incoming, bytes: usize) {
+    fn push(&mut self, packet: ClientPacket, bytes: usize) {
         self.bytes += bytes + OVERHEAD_BYTES;
-        self.packets.push_back(Waiting {
+        self.packets.push_back(QueuedPacket {
             packet,
             bytes,
             since: None,
@@ -103,56 +103,58 @@ impl InputQueue {
     }
 
     /// Whether the very publish waits already, under its packet id.
-    fn holds(&self, packet_id: NonZeroU16, publish: &Publish) -> bool {
-        let is_same = |waiting: &Waiting| match &waiting.packet {
-            Incoming::Publish(held) => held.packet_id == Some(packet_id) && digest(held) == digest(publish),
+    fn contains(&self, packet_id: NonZeroU16, publish: &Publish) -> bool {
+        let is_same = |waiting: &QueuedPacket| match &waiting.packet {
+            ClientPacket::Publish(queued) => queued.packet_id == Some(packet_id) && digest(queued) == digest(publish),
             _ => false,
         };
         self.packets.iter().any(is_same)
     }
 
     /// Gives up what waits; gives the client's goodbye, if that was among it.
-    fn clear(&mut self) -> Option<Incoming> {
+    fn clear(&mut self) -> Option<ClientPacket> {
         let packets = std::mem::take(&mut self.packets);
-        (self.bytes, self.is_stuck) = (0, false);
+        (self.bytes, self.is_blocked) = (0, false);
         let mut packets = packets.into_iter().map(|waiting| waiting.packet);
-        packets.find(|packet| matches!(packet, Incoming::Disconnect { .. }))
+        packets.find(|packet| matches!(packet, ClientPacket::Disconnect { .. }))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// There is no room for the packet that is being taken: it waits, and what comes after it as well.
-    pub(super) fn hold(&mut self, packet: Incoming) {
+    pub(super) fn hold(&mut self, packet: ClientPacket) {
         self.input.put_back(packet, self.now);
     }
 
     /// Whether the client is read from although what it sends has to wait.
     pub(super) fn reads_ahead(&self) -> bool {
-        let is_deaf = self.deaf_since.is_some_and(|since| self.now >= since + DEAF_MAX);
-        is_deaf
+        let has_waited = self
+            .backlogged_since
+            .is_some_and(|since| self.now >= since + READ_PAUSE_MAX);
+        has_waited
             && self.ending.is_none()
-            && !self.is_mute()
+            && !self.is_client_disconnected()
             && self.input.bytes() < INPUT_BYTES_MAX
             && self.socket.output.len() <= self.shared.limits.write_buffer_bytes_max
-            && !self.session.buffered.is_in_the_way()
+            && !self.session.buffered.is_over_share_under_pressure()
     }
 
     /// Takes what needs no turn, and lines up the rest.
-    pub(super) fn line_up(&mut self, packet: Incoming, bytes: usize) -> Result<(), End> {
+    pub(super) fn queue_packet(&mut self, packet: ClientPacket, bytes: usize) -> Result<(), DisconnectCause> {
         match &packet {
-            Incoming::Ping | Incoming::PubAck { .. } => return self.take_packet(packet),
-            Incoming::Publish(publish) if self.is_asked_for(publish) => return self.take_packet(packet),
+            ClientPacket::Ping | ClientPacket::PubAck { .. } => return self.process_packet(packet),
+            ClientPacket::Publish(publish) if self.is_method_response(publish) => return self.process_packet(packet),
             // Some clients send again what is not answered soon.
-            Incoming::Publish(publish) if publish.dup => {
+            ClientPacket::Publish(publish) if publish.dup => {
                 let is_known = |packet_id: NonZeroU16| {
                     self.inflight.publish_with(packet_id) == Some(digest(publish))
-                        || self.input.holds(packet_id, publish)
+                        || self.input.contains(packet_id, publish)
                 };
                 if publish.packet_id.is_some_and(is_known) {
                     return Ok(());
                 }
             }
-            Incoming::Disconnect { .. } => self.client_left(),
+            ClientPacket::Disconnect { .. } => self.on_client_disconnected(),
             _ => {}
         }
         self.input.push(packet, bytes);
@@ -160,27 +162,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// What waits has not much time left.
-    pub(super) fn client_left(&mut self) {
-        self.input.left_at.get_or_insert(self.now);
+    pub(super) fn on_client_disconnected(&mut self) {
+        self.input.disconnected_at.get_or_insert(self.now);
     }
 
     /// A client that has gone without an answer has kept what it sent, or has given it up.
-    pub(super) fn line_ends_at(&self) -> Option<Instant> {
-        let left_at = self.input.left_at.filter(|_| !self.input.is_empty())?;
-        Some(left_at + self.shared.limits.commit_timeout)
+    pub(super) fn input_deadline(&self) -> Option<Instant> {
+        let disconnected_at = self.input.disconnected_at.filter(|_| !self.input.is_empty())?;
+        Some(disconnected_at + self.shared.limits.commit_timeout)
     }
 
     /// # Errors
     /// The client had broken the protocol with its last word.
-    pub(super) fn end_line(&mut self) -> Result<(), End> {
-        if self.line_ends_at().is_none_or(|end| self.now < end) {
+    pub(super) fn expire_input(&mut self) -> Result<(), DisconnectCause> {
+        if self.input_deadline().is_none_or(|end| self.now < end) {
             return Ok(());
         }
         self.socket.input.clear();
         match self.input.clear() {
-            Some(goodbye) => self.take_packet(goodbye),
+            Some(disconnect) => self.process_packet(disconnect),
             None => {
-                self.ending.get_or_insert(End::Lost);
+                self.ending.get_or_insert(DisconnectCause::Lost);
                 Ok(())
             }
         }
@@ -208,39 +210,39 @@ mod tests {
 
     /// What is tried in vain stays the front, and what it costs is counted once.
     #[test]
-    fn what_waits_keeps_its_order() {
+    fn blocked_packet_stays_at_the_front() {
         let (mut input, now) = (InputQueue::default(), Instant::now());
-        input.trying_new(10);
-        input.put_back(Incoming::Publish(publish(1, b"a")), now);
-        input.push(Incoming::Publish(publish(2, b"b")), 20);
+        input.start_new(10);
+        input.put_back(ClientPacket::Publish(publish(1, b"a")), now);
+        input.push(ClientPacket::Publish(publish(2, b"b")), 20);
         let bytes = input.bytes();
         for later in 1..3 {
-            assert!(input.is_stuck());
+            assert!(input.is_blocked());
             input.try_again();
             let front = input.next().expect("the front");
-            assert!(matches!(&front, Incoming::Publish(publish) if publish.packet_id == NonZeroU16::new(1)));
-            assert_eq!(input.tried_since(), Some(now), "since it was first tried");
-            input.put_back(front, now + DEAF_MAX * later);
+            assert!(matches!(&front, ClientPacket::Publish(publish) if publish.packet_id == NonZeroU16::new(1)));
+            assert_eq!(input.blocked_since(), Some(now), "since it was first tried");
+            input.put_back(front, now + READ_PAUSE_MAX * later);
             assert_eq!(input.bytes(), bytes);
         }
         let same = publish(2, b"b");
-        assert!(input.holds(NonZeroU16::MIN.saturating_add(1), &same));
-        assert!(!input.holds(NonZeroU16::MIN, &same));
+        assert!(input.contains(NonZeroU16::MIN.saturating_add(1), &same));
+        assert!(!input.contains(NonZeroU16::MIN, &same));
     }
 
     #[test]
-    fn a_goodbye_counts_although_what_was_before_it_is_given_up() {
+    fn disconnect_survives_clearing_the_queue() {
         let mut input = InputQueue::default();
-        input.push(Incoming::Publish(publish(1, b"a")), 9);
-        let goodbye = Incoming::Disconnect {
+        input.push(ClientPacket::Publish(publish(1, b"a")), 9);
+        let disconnect = ClientPacket::Disconnect {
             with_will: false,
             expiry_secs: Some(7),
         };
-        input.push(goodbye, 2);
-        let said = input.clear();
+        input.push(disconnect, 2);
+        let returned = input.clear();
         assert!(matches!(
-            said,
-            Some(Incoming::Disconnect {
+            returned,
+            Some(ClientPacket::Disconnect {
                 expiry_secs: Some(7),
                 ..
             })

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 /// What one gateway, and one connection, may hold. `node::config` checks the ranges.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct MqttLimits {
     /// Open connections of this node; each one costs a file descriptor. Default 18,000.
     pub connections_max: usize,
     /// Clients beyond that which are told so at once; others are just closed. Default 256.
-    pub turning_away_max: usize,
+    pub busy_rejections_max: usize,
     /// Connections accepted per second; further ones wait in the listen backlog. Default 4,000.
     pub accepts_per_sec_max: u32,
     /// Connections accepted per second at the TLS listeners, for a handshake takes about half a
@@ -42,7 +42,7 @@ pub struct Limits {
     /// Children one connection of a gateway device acts for. Default 1,000.
     pub children_max: usize,
     /// How often a child that took its session away is looked at: is it still there? Default 10 s.
-    pub child_look_every: Duration,
+    pub child_check_interval: Duration,
     /// Topic aliases a client may use in one connection (MQTT 5). Default 16.
     pub topic_alias_max: u16,
     /// How long a question may wait for room before its client is told to ask later. Default 1 s.
@@ -56,7 +56,7 @@ pub struct Limits {
     pub write_buffer_bytes_max: usize,
     /// Bytes reserved for answers to one client, or not read by it; beyond, its next request waits
     /// in its socket. Default 256 KiB; one answer always fits.
-    pub answer_bytes_max: usize,
+    pub response_bytes_max: usize,
     /// How long that buffer may be over its bound, or make no progress. Default 30 s.
     pub slow_reader_timeout: Duration,
     /// Downlinks waiting for a client's window. Default 64; the newest are dropped.
@@ -78,11 +78,11 @@ pub struct Limits {
     pub closes_max: usize,
 }
 
-impl Default for Limits {
+impl Default for MqttLimits {
     fn default() -> Self {
         Self {
             connections_max: 18_000,
-            turning_away_max: 256,
+            busy_rejections_max: 256,
             accepts_per_sec_max: 4_000,
             tls_accepts_per_sec_max: 1_000,
             tls_handshakes_max: 4_096,
@@ -97,13 +97,13 @@ impl Default for Limits {
             qos0_in_flight_max: 128,
             node_in_flight_bytes_max: 256 * 1024 * 1024,
             children_max: 1_000,
-            child_look_every: Duration::from_secs(10),
+            child_check_interval: Duration::from_secs(10),
             topic_alias_max: 16,
             admission_wait: Duration::from_secs(1),
             buffer_bytes_max: 256 * 1024 * 1024,
             user_properties_max: 64,
             write_buffer_bytes_max: 128 * 1024,
-            answer_bytes_max: 256 * 1024,
+            response_bytes_max: 256 * 1024,
             slow_reader_timeout: Duration::from_secs(30),
             down_queue_max: 64,
             down_queue_bytes_max: 512 * 1024,

@@ -10,28 +10,28 @@ use std::time::{Duration, Instant};
 use actors::id::{DeviceKey, NodeId, ShardId};
 use actors::shell::LivePolicy;
 use cluster::api::{ArbiterHandle, DownlinkSink};
-use node_base::audit::Desk;
-use node_base::gate::Gates;
+use node_base::audit::AuditBuffer;
+use node_base::consumer_auth::ConsumerAuthenticator;
 use node_base::identity::Authenticator;
-use node_base::pipe::Pipes;
+use node_base::limiter::ShardLimiters;
+use node_base::pipe::PipeAcceptor;
 use node_base::provisioning::Registrar;
-use node_base::readers::Door;
-use node_base::tls::{self, Handshake, ServerTls};
-use node_base::websockets::WebSockets;
-use node_images::Handout;
+use node_base::tls::{self, ServerTls, TlsHandshakeLimiter};
+use node_base::websockets::WebSocketAcceptor;
+use node_images::ImageServer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use super::connection::Connection;
+use super::connection::MqttConnection;
 use super::handoff::{serve_websocket, Handoff};
-use super::handshake::Entry;
-use super::limits::Limits;
-use super::mailbox::Stop;
-use super::port::Devices;
+use super::handshake::AdmittedClient;
+use super::limits::MqttLimits;
+use super::mailbox::ConnectionStop;
+use super::port::DevicePort;
 use super::registry::Registry;
-use super::shared::Shared;
+use super::shared::GatewayContext;
 use super::socket::Socket;
-use super::stream::{Carrier, Stream, Tls};
+use super::stream::{ClientStream, ClientTransport, RecordSizedTls};
 use super::{handshake, metrics, upgrade};
 
 /// How often the metrics of what waits are set.
@@ -44,7 +44,7 @@ const CATALOG_GRACE: Duration = Duration::from_secs(10);
 /// Pause after an accept that failed (out of descriptors, mostly).
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// How often waiting connections are counted.
-const CROWD_POLL: Duration = Duration::from_millis(5);
+const HANDSHAKE_POLL: Duration = Duration::from_millis(5);
 /// Accepts are spread over each second in windows of this length.
 const ACCEPT_WINDOW: Duration = Duration::from_millis(20);
 /// Silence after which TCP asks for a client without keep-alive. It is given up after a quarter of an hour, which is as
@@ -67,21 +67,21 @@ pub struct GatewayConfig {
     pub tls: Option<GatewayTls>,
     /// Whose pages may open a WebSocket, beside those of this machine; `*` is everybody's.
     pub ws_origins: Vec<String>,
-    pub limits: Limits,
+    pub limits: MqttLimits,
     pub policy: LivePolicy,
     pub authenticator: Authenticator,
     /// Where devices register themselves, if they may.
     pub registrar: Option<Arc<Registrar>>,
     /// Hands images of firmware out; `None`: there are none.
-    pub images: Option<Arc<Handout>>,
+    pub images: Option<Arc<ImageServer>>,
     /// The one the cluster delivers downlinks into.
     pub registry: Arc<Registry>,
     /// What is let through to each shard, by this gateway and by HTTP together.
-    pub gates: Arc<Gates>,
+    pub gates: Arc<ShardLimiters>,
     /// Where refusals are noted.
-    pub desk: Arc<Desk>,
+    pub audit: Arc<AuditBuffer>,
     /// Lets in back ends that read feeds; `None`: there are none.
-    pub door: Option<Arc<Door>>,
+    pub consumer_auth: Option<Arc<ConsumerAuthenticator>>,
 }
 
 /// The gateway's TLS listeners.
@@ -92,8 +92,8 @@ pub struct GatewayTls {
 }
 
 /// The running gateway. Dropping it stops nothing; call [`Self::shutdown`].
-pub struct Gateway {
-    shared: Arc<Shared>,
+pub struct MqttGateway {
+    shared: Arc<GatewayContext>,
     handoff: Arc<Handoff>,
     address: SocketAddr,
     ws_address: Option<SocketAddr>,
@@ -103,23 +103,27 @@ pub struct Gateway {
 
 /// What is spoken below MQTT.
 #[derive(Clone)]
-struct Below {
-    tls: Option<Arc<Secure>>,
+struct MqttTransport {
+    tls: Option<Arc<MqttTlsAcceptor>>,
     websocket: bool,
 }
 
 /// What TLS connections need.
-struct Secure {
+struct MqttTlsAcceptor {
     tls: Arc<ServerTls>,
-    handshake: Handshake,
+    handshake: TlsHandshakeLimiter,
 }
 
-impl Gateway {
+impl MqttGateway {
     /// Listens, and serves connections on the arbiters in turn.
     ///
     /// # Errors
     /// The address cannot be listened on, or there is no arbiter.
-    pub fn start(config: GatewayConfig, devices: Arc<dyn Devices>, arbiters: Vec<ArbiterHandle>) -> io::Result<Self> {
+    pub fn start(
+        config: GatewayConfig,
+        devices: Arc<dyn DevicePort>,
+        arbiters: Vec<ArbiterHandle>,
+    ) -> io::Result<Self> {
         let Some(first) = arbiters.first().cloned() else {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -127,9 +131,15 @@ impl Gateway {
             ));
         };
         let limits = &config.limits;
-        let pace = |per_sec| Arc::new(Mutex::new(Pace::new(per_sec)));
-        let (all, secured) = (pace(limits.accepts_per_sec_max), pace(limits.tls_accepts_per_sec_max));
-        let secure = config.tls.as_ref().map(|tls| Arc::new(Secure::new(tls, limits)));
+        let rate_limiter = |per_sec| Arc::new(Mutex::new(AcceptRateLimiter::new(per_sec)));
+        let (all, secured) = (
+            rate_limiter(limits.accepts_per_sec_max),
+            rate_limiter(limits.tls_accepts_per_sec_max),
+        );
+        let secure = config
+            .tls
+            .as_ref()
+            .map(|tls| Arc::new(MqttTlsAcceptor::new(tls, limits)));
         let addresses = [
             (Some(config.listen), false, false),
             (config.listen_ws, false, true),
@@ -142,30 +152,30 @@ impl Gateway {
             let Some(address) = address else { continue };
             let listener = listen(address)?;
             *bound = Some(listener.local_addr()?);
-            let (tls, paces) = match is_tls {
+            let (tls, rate_limiters) = match is_tls {
                 true => (secure.clone(), vec![all.clone(), secured.clone()]),
                 false => (None, vec![all.clone()]),
             };
-            listeners.push((listener, Below { tls, websocket }, paces));
+            listeners.push((listener, MqttTransport { tls, websocket }, rate_limiters));
         }
         let [address, ws_address, tls_address, wss_address] = bound;
         let address = address.expect("the first one is always there");
-        let shared = Arc::new(Shared::new(
+        let shared = Arc::new(GatewayContext::new(
             config.limits,
             config.policy,
             devices,
-            (config.authenticator, config.registrar, config.door),
+            (config.authenticator, config.registrar, config.consumer_auth),
             config.registry,
             config.ws_origins,
-            (config.gates, config.desk, config.images),
+            (config.gates, config.audit, config.images),
         ));
-        for (listener, below, paces) in listeners {
-            let acceptor = Acceptor {
+        for (listener, transport, rate_limiters) in listeners {
+            let acceptor = MqttAcceptor {
                 shared: shared.clone(),
                 arbiters: arbiters.clone(),
                 next: 0,
-                below,
-                paces,
+                transport,
+                rate_limiters,
             };
             first.spawn(acceptor.run(listener));
         }
@@ -188,18 +198,18 @@ impl Gateway {
 
     /// For another listener that accepts devices.
     #[must_use]
-    pub fn websockets(&self) -> Arc<dyn WebSockets> {
+    pub fn websockets(&self) -> Arc<dyn WebSocketAcceptor> {
         self.handoff.clone()
     }
 
     /// For whoever translates another protocol.
     #[must_use]
-    pub fn pipes(&self) -> Arc<dyn Pipes> {
+    pub fn pipes(&self) -> Arc<dyn PipeAcceptor> {
         self.handoff.clone()
     }
 
     /// AMQP that comes over WebSocket goes there from now on. Set once.
-    pub fn pass_amqp_to(&self, amqp: Arc<dyn Pipes>) {
+    pub fn pass_amqp_to(&self, amqp: Arc<dyn PipeAcceptor>) {
         let _ = self.shared.amqp.set(amqp);
     }
 
@@ -251,7 +261,7 @@ impl Gateway {
 
     /// From now on: so many connections, and so many bytes in flight over all of them. What is
     /// over a lowered bound stays until it is done.
-    pub fn set_bounds(&self, connections_max: usize, in_flight_bytes_max: usize) {
+    pub fn set_limits(&self, connections_max: usize, in_flight_bytes_max: usize) {
         self.shared.connections.set_max(connections_max);
         self.shared.in_flight_bytes.set_limit(in_flight_bytes_max);
     }
@@ -260,7 +270,7 @@ impl Gateway {
     /// `deadline` the rest is cut. Says whether all went in time. New connections are refused
     /// only while the node is marked as draining.
     pub async fn drain(&self, deadline: Duration) -> bool {
-        self.end_all(Stop::Draining, deadline).await
+        self.close_all(ConnectionStop::Draining, deadline).await
     }
 
     /// As [`Self::drain`], for the end of the process; accepts nothing any more, and waits for
@@ -268,22 +278,22 @@ impl Gateway {
     pub async fn shutdown(&self, deadline: Duration) -> bool {
         self.shared.stop_accepting();
         let until = Instant::now() + deadline;
-        let gone = self.end_all(Stop::ShuttingDown, deadline).await;
+        let closed = self.close_all(ConnectionStop::ShuttingDown, deadline).await;
         let left = until.saturating_duration_since(Instant::now());
-        gone & self.wait_until(left, || self.closes_pending() == 0).await
+        closed & self.wait_until(left, || self.closes_pending() == 0).await
     }
 
-    async fn end_all(&self, stop: Stop, deadline: Duration) -> bool {
+    async fn close_all(&self, stop: ConnectionStop, deadline: Duration) -> bool {
         let ordered = self.wait_until(deadline, || {
             // Again each time: a connection may have been between CONNECT and its registration.
             self.shared.registry.stop(stop);
-            self.shared.registry.is_empty() && (stop == Stop::Draining || self.connections() == 0)
+            self.shared.registry.is_empty() && (stop == ConnectionStop::Draining || self.connections() == 0)
         });
-        let gone = ordered.await;
-        if !gone {
-            self.shared.registry.stop(Stop::Now);
+        let closed = ordered.await;
+        if !closed {
+            self.shared.registry.stop(ConnectionStop::Now);
         }
-        gone
+        closed
     }
 
     async fn wait_until(&self, deadline: Duration, mut done: impl FnMut() -> bool) -> bool {
@@ -314,28 +324,28 @@ fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-struct Acceptor {
-    shared: Arc<Shared>,
+struct MqttAcceptor {
+    shared: Arc<GatewayContext>,
     arbiters: Vec<ArbiterHandle>,
     next: usize,
-    below: Below,
+    transport: MqttTransport,
     /// Each shared by several listeners; the slowest counts.
-    paces: Vec<Arc<Mutex<Pace>>>,
+    rate_limiters: Vec<Arc<Mutex<AcceptRateLimiter>>>,
 }
 
-impl Secure {
-    fn new(tls: &GatewayTls, limits: &Limits) -> Self {
+impl MqttTlsAcceptor {
+    fn new(tls: &GatewayTls, limits: &MqttLimits) -> Self {
         Self {
             tls: tls.tls.clone(),
-            handshake: Handshake {
+            handshake: TlsHandshakeLimiter {
                 timeout: limits.tls_handshake_timeout,
-                places: Arc::new(Semaphore::new(limits.tls_handshakes_max)),
+                permits: Arc::new(Semaphore::new(limits.tls_handshakes_max)),
             },
         }
     }
 }
 
-impl Acceptor {
+impl MqttAcceptor {
     async fn run(mut self, listener: std::net::TcpListener) {
         let listener = match TcpListener::from_std(listener) {
             Ok(listener) => listener,
@@ -345,8 +355,8 @@ impl Acceptor {
             }
         };
         loop {
-            while self.is_crowded() {
-                tokio::time::sleep(CROWD_POLL).await;
+            while self.has_too_many_handshakes() {
+                tokio::time::sleep(HANDSHAKE_POLL).await;
             }
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -361,8 +371,13 @@ impl Acceptor {
                 }
             }
             let now = Instant::now();
-            let pace = |pace: &Arc<Mutex<Pace>>| pace.lock().unwrap_or_else(PoisonError::into_inner).accepted(now);
-            let pause = self.paces.iter().filter_map(pace).max();
+            let rate_limiter = |rate_limiter: &Arc<Mutex<AcceptRateLimiter>>| {
+                rate_limiter
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .accepted(now)
+            };
+            let pause = self.rate_limiters.iter().filter_map(rate_limiter).max();
             if let Some(pause) = pause {
                 tokio::time::sleep(pause).await;
             }
@@ -370,14 +385,14 @@ impl Acceptor {
     }
 
     /// Whoever waits in the kernel's backlog costs nothing; who was accepted costs a handshake.
-    fn is_crowded(&self) -> bool {
+    fn has_too_many_handshakes(&self) -> bool {
         let max = self.shared.limits.handshakes_max;
         self.shared.stopping().is_none() && self.shared.handshakes.used() > max / 2
     }
 
     fn hand_over(&mut self, stream: TcpStream, peer: SocketAddr) {
-        if !self.shared.connections.take(1) {
-            return self.turn_away(stream);
+        if !self.shared.connections.try_acquire(1) {
+            return self.reject_over_limit(stream);
         }
         let guard = ConnectionGuard::new(self.shared.clone());
         let stream = match prepare(stream) {
@@ -386,9 +401,9 @@ impl Acceptor {
             Err(_) => return metrics::rejected("closed_before_connect"),
         };
         self.next = (self.next + 1) % self.arbiters.len();
-        let below = self.below.clone();
+        let transport = self.transport.clone();
         let sent = self.arbiters[self.next].spawn_fn(move || {
-            actix_rt::spawn(serve(guard, stream, peer, below));
+            actix_rt::spawn(serve(guard, stream, peer, transport));
         });
         if !sent {
             metrics::rejected("arbiter_stopped");
@@ -396,21 +411,21 @@ impl Acceptor {
     }
 }
 
-impl Acceptor {
+impl MqttAcceptor {
     /// Says in the client's own protocol that there is no room, as far as that costs little.
-    fn turn_away(&self, stream: TcpStream) {
+    fn reject_over_limit(&self, stream: TcpStream) {
         metrics::rejected("too_many_connections");
         let shared = self.shared.clone();
-        let is_bare = self.below.tls.is_none() && !self.below.websocket;
+        let is_bare = self.transport.tls.is_none() && !self.transport.websocket;
         actix_rt::spawn(async move {
             // Without a free slot there, it is just closed; so is TLS and a WebSocket, where more than
             // a CONNECT would have to be read first.
-            let (Some(_place), true) = (shared.turning_away.hold(), is_bare) else {
+            let (Some(_slot), true) = (shared.rejecting.try_guard(), is_bare) else {
                 return;
             };
-            let mut socket = Socket::new(Stream::Bare(Carrier::Tcp(stream)));
-            handshake::turn_away(&shared, &mut socket).await;
-            socket.close_gently(shared.limits.linger).await;
+            let mut socket = Socket::new(ClientStream::Bare(ClientTransport::Tcp(stream)));
+            handshake::reject_busy(&shared, &mut socket).await;
+            socket.close_gracefully(shared.limits.linger).await;
         });
     }
 }
@@ -422,13 +437,13 @@ fn prepare(stream: TcpStream) -> io::Result<std::net::TcpStream> {
 
 /// Finds peers that are dead and did not promise to speak, or whose silence is ours. Whoever sleeps is not woken
 /// for it before its keep-alive has long passed.
-fn probe(stream: &Stream, keep_alive_secs: u16) {
-    let silence = match u64::from(keep_alive_secs) {
+fn enable_tcp_keepalive(stream: &ClientStream, keep_alive_secs: u16) {
+    let idle_time = match u64::from(keep_alive_secs) {
         0 => PROBE_SILENT_AFTER,
         secs => Duration::from_secs(secs * 2).clamp(PROBE_AFTER_MIN, PROBE_AFTER_MAX),
     };
     let probes = socket2::TcpKeepalive::new()
-        .with_time(silence)
+        .with_time(idle_time)
         .with_interval(Duration::from_secs(60))
         .with_retries(5);
     // Without probes the connection is as good, until its peer is gone.
@@ -438,108 +453,116 @@ fn probe(stream: &Stream, keep_alive_secs: u16) {
     }
 }
 
-/// Counts a connection towards [`Limits::connections_max`].
+/// Counts a connection towards [`MqttLimits::connections_max`].
 pub(super) struct ConnectionGuard {
-    shared: Arc<Shared>,
+    shared: Arc<GatewayContext>,
 }
 
 impl ConnectionGuard {
     /// For a connection that is counted there.
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<GatewayContext>) -> Self {
         metrics::connection_opened();
         Self { shared }
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared> {
+    pub(super) fn shared(&self) -> &Arc<GatewayContext> {
         &self.shared
     }
 }
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.shared.connections.give_back(1);
+        self.shared.connections.release(1);
         metrics::connection_closed();
     }
 }
 
 /// All but plain MQTT is boxed: the task keeps room for all that it ever holds, as long as the connection lasts.
-async fn serve(guard: ConnectionGuard, stream: std::net::TcpStream, peer: SocketAddr, below: Below) {
+async fn serve(guard: ConnectionGuard, stream: std::net::TcpStream, peer: SocketAddr, transport: MqttTransport) {
     let Ok(stream) = TcpStream::from_std(stream) else {
         return metrics::rejected("closed_before_connect");
     };
-    let Some(carrier) = Box::pin(carry(stream, &below)).await else {
+    let Some(carrier) = Box::pin(establish_transport(stream, &transport)).await else {
         return metrics::rejected("tls_failed");
     };
-    match below.websocket {
-        true => Box::pin(upgrade_and_speak(guard, carrier, peer)).await,
-        false => speak(guard, Stream::Bare(carrier), peer).await,
+    match transport.websocket {
+        true => Box::pin(upgrade_and_serve(guard, carrier, peer)).await,
+        false => serve_mqtt(guard, ClientStream::Bare(carrier), peer).await,
     }
 }
 
-async fn upgrade_and_speak(guard: ConnectionGuard, carrier: Carrier, peer: SocketAddr) {
+async fn upgrade_and_serve(guard: ConnectionGuard, carrier: ClientTransport, peer: SocketAddr) {
     if let Some(upgraded) = Box::pin(upgrade::accept(&guard.shared, carrier, Vec::new(), peer)).await {
         Box::pin(serve_websocket(guard, upgraded, peer)).await;
     }
 }
 
 /// MQTT, from its first byte to the last.
-pub(super) async fn speak(guard: ConnectionGuard, stream: Stream, peer: SocketAddr) {
+pub(super) async fn serve_mqtt(guard: ConnectionGuard, stream: ClientStream, peer: SocketAddr) {
     // Boxed apart: most of a connection's life needs only the second.
-    if let Some(connection) = Box::pin(enter(guard.shared.clone(), stream, peer)).await {
+    if let Some(connection) = Box::pin(admit_client(guard.shared.clone(), stream, peer)).await {
         connection.run().await;
     }
     drop(guard);
 }
 
 /// Lets a device in. Everybody else is served to the end here.
-async fn enter(shared: Arc<Shared>, stream: Stream, peer: SocketAddr) -> Option<Box<Connection<Stream>>> {
+async fn admit_client(
+    shared: Arc<GatewayContext>,
+    stream: ClientStream,
+    peer: SocketAddr,
+) -> Option<Box<MqttConnection<ClientStream>>> {
     let mut socket = Socket::new(stream);
     let admitted = Box::pin(handshake::admit(&shared, &mut socket, peer)).await;
     match admitted {
-        Some(Entry::Device(admitted)) => {
-            probe(socket.stream(), admitted.keep_alive_secs);
-            return Some(Box::new(Connection::new(shared, socket, *admitted)));
+        Some(AdmittedClient::Device(admitted)) => {
+            enable_tcp_keepalive(socket.stream(), admitted.keep_alive_secs);
+            return Some(Box::new(MqttConnection::new(shared, socket, *admitted)));
         }
-        Some(Entry::Registration(registration)) => Box::pin(registration.serve(&mut socket)).await,
-        Some(Entry::BackEnd(reading)) => {
-            probe(socket.stream(), reading.keep_alive_secs);
-            if let Some(door) = &shared.door {
-                Box::pin(reading.serve(&shared, door, &mut socket)).await;
+        Some(AdmittedClient::Registration(registration)) => Box::pin(registration.serve(&mut socket)).await,
+        Some(AdmittedClient::Application(reading)) => {
+            enable_tcp_keepalive(socket.stream(), reading.keep_alive_secs);
+            if let Some(consumer_auth) = &shared.consumer_authenticator {
+                Box::pin(reading.serve(&shared, consumer_auth, &mut socket)).await;
             }
         }
         None => {}
     }
-    socket.close_gently(shared.limits.linger).await;
+    socket.close_gracefully(shared.limits.linger).await;
     None
 }
 
 /// `None`: there is no TLS with this client.
-async fn carry(stream: TcpStream, below: &Below) -> Option<Carrier> {
-    let Some(secure) = &below.tls else {
-        return Some(Carrier::Tcp(stream));
+async fn establish_transport(stream: TcpStream, transport: &MqttTransport) -> Option<ClientTransport> {
+    let Some(secure) = &transport.tls else {
+        return Some(ClientTransport::Tcp(stream));
     };
-    let listener = if below.websocket {
-        tls::Listener::Wss
+    let listener = if transport.websocket {
+        tls::TlsListenerKind::Wss
     } else {
-        tls::Listener::Mqtts
+        tls::TlsListenerKind::Mqtts
     };
     let config = secure.tls.mqtt();
     let accepted = secure.handshake.accept_sized(&config, stream, listener);
     let (stream, record_max) = Box::pin(accepted).await?;
-    Some(Carrier::Tls(Box::new(Tls::new(stream, record_max, !below.websocket))))
+    Some(ClientTransport::TlsTransport(Box::new(RecordSizedTls::new(
+        stream,
+        record_max,
+        !transport.websocket,
+    ))))
 }
 
-async fn stopped(shared: &Shared) {
-    while shared.stopping() != Some(Stop::ShuttingDown) {
+async fn stopped(shared: &GatewayContext) {
+    while shared.stopping() != Some(ConnectionStop::ShuttingDown) {
         tokio::time::sleep(DRAIN_POLL).await;
     }
 }
 
 /// Tells the sessions of a shard that its leader changed: they announce themselves to it, and
 /// send again what waits. So do those of shards whose notes got lost.
-async fn watch_leaders(shared: Arc<Shared>) {
+async fn watch_leaders(shared: Arc<GatewayContext>) {
     let mut changes = shared.devices.leadership_changes();
-    let mut misses = shared.registry.misses();
+    let mut misses = shared.registry.subscribe_missed();
     let mut known: HashMap<ShardId, NodeId> = HashMap::new();
     loop {
         let devices = &*shared.devices;
@@ -566,71 +589,71 @@ async fn watch_leaders(shared: Arc<Shared>) {
 }
 
 /// Tells the metrics what waits.
-async fn watch_load(shared: Arc<Shared>) {
-    while shared.stopping() != Some(Stop::ShuttingDown) {
-        metrics::load(shared.gates.waiting(), shared.buffered.load(Ordering::Relaxed));
+async fn watch_load(shared: Arc<GatewayContext>) {
+    while shared.stopping() != Some(ConnectionStop::ShuttingDown) {
+        metrics::load(shared.limiters.waiting(), shared.buffered.load(Ordering::Relaxed));
         shared.report_share_refusals();
         tokio::time::sleep(LOAD_POLL).await;
     }
 }
 
 /// Ends the sessions of tenants that are disabled, for as long as the node runs.
-async fn watch_tenants(shared: Arc<Shared>) {
+async fn watch_tenants(shared: Arc<GatewayContext>) {
     let mut changes = shared.devices.tenants();
     while changes.changed().await.is_ok() {
         let tenants = changes.borrow_and_update().clone();
         shared
             .registry
-            .stop_of(|tenant| !tenants.is_enabled(tenant), Stop::Disabled);
+            .stop_tenants(|tenant| !tenants.is_enabled(tenant), ConnectionStop::Disabled);
     }
 }
 
 /// Ends the sessions of devices for which a policy's key vouched that is gone.
-async fn watch_policies(shared: Arc<Shared>) {
+async fn watch_policies(shared: Arc<GatewayContext>) {
     let mut changes = shared.devices.access();
     while changes.changed().await.is_ok() {
         let access = changes.borrow_and_update().clone();
         shared
             .registry
-            .stop_unvouched(|tenant, by| by.lasts(&access, tenant), Stop::Disabled);
+            .stop_revoked(|tenant, by| by.is_valid(&access, tenant), ConnectionStop::Disabled);
     }
 }
 
 /// Closes the connections that a catalog change could have ended without this node's knowledge: those of policies
 /// when the lease has expired, and all when the node is behind. A short gap closes none, because a fleet would reconnect.
-async fn watch_catalog(shared: Arc<Shared>) {
+async fn watch_catalog(shared: Arc<GatewayContext>) {
     let mut current_at = tokio::time::Instant::now();
-    while shared.stopping() != Some(Stop::ShuttingDown) {
-        cluster::grid::sleep(CATALOG_POLL).await;
+    while shared.stopping() != Some(ConnectionStop::ShuttingDown) {
+        cluster::aligned_tick::sleep(CATALOG_POLL).await;
         if shared.devices.caught_up() {
             current_at = tokio::time::Instant::now();
         } else if current_at.elapsed() >= CATALOG_GRACE {
             match shared.devices.serves_devices() {
-                true => shared.registry.stop_unvouched(|_, _| false, Stop::Draining),
-                false => shared.registry.stop(Stop::Draining),
+                true => shared.registry.stop_revoked(|_, _| false, ConnectionStop::Draining),
+                false => shared.registry.stop(ConnectionStop::Draining),
             }
         }
     }
 }
 
 /// A drained node leads nothing any more; its connections go elsewhere.
-async fn watch_drain(shared: Arc<Shared>) {
-    while shared.stopping() != Some(Stop::ShuttingDown) {
+async fn watch_drain(shared: Arc<GatewayContext>) {
+    while shared.stopping() != Some(ConnectionStop::ShuttingDown) {
         if shared.devices.drained() {
-            shared.registry.stop(Stop::Draining);
+            shared.registry.stop(ConnectionStop::Draining);
         }
         tokio::time::sleep(DRAIN_POLL).await;
     }
 }
 
 /// Spreads accepts over each second.
-struct Pace {
+struct AcceptRateLimiter {
     per_window: u32,
     since: Option<Instant>,
     accepted: u32,
 }
 
-impl Pace {
+impl AcceptRateLimiter {
     fn new(per_sec: u32) -> Self {
         Self {
             per_window: (per_sec / 50).max(1),

@@ -10,9 +10,9 @@ use std::task::Waker;
 use actors::ports::{CallError, CallResult, Downlink};
 use cluster::api::{MessagesTaken, MethodCall, MethodError, MethodReply};
 use futures::task::AtomicWaker;
-use node_base::gate::Waiting;
+use node_base::limiter::LimiterWaiter;
 
-use super::pieces::Piece;
+use super::chunks::ImageChunkResult;
 
 /// Downlinks one mailbox holds before its connection has looked at them, beside one per child.
 const DOWNLINKS_MAX: usize = 64;
@@ -20,14 +20,14 @@ const DOWNLINKS_MAX: usize = 64;
 const CALLS_MAX: usize = super::methods::CALLS_MAX;
 
 /// Whose session something is about: the connection's own, or that of a child it acts for.
-pub type Lane = u32;
+pub type SessionChannel = u32;
 /// The connection's own.
-pub const OWN: Lane = 0;
+pub const OWN_CHANNEL: SessionChannel = 0;
 
 /// The answer to one attempt of one in-flight command.
 #[derive(Debug)]
-pub struct Answered {
-    pub lane: Lane,
+pub struct InFlightResponse {
+    pub channel: SessionChannel,
     pub number: u64,
     pub attempt: u32,
     pub result: CallResult,
@@ -35,15 +35,15 @@ pub struct Answered {
 
 /// The answer to a question for messages.
 #[derive(Debug)]
-pub struct Taken {
-    pub lane: Lane,
+pub struct MessageFetchResult {
+    pub channel: SessionChannel,
     /// Of the session that asked.
     pub generation: u64,
     pub result: Result<MessagesTaken, CallError>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stop {
+pub enum ConnectionStop {
     /// Answer what was received, then close: use another server.
     Draining,
     /// As above, because this process ends.
@@ -55,28 +55,28 @@ pub enum Stop {
 }
 
 #[derive(Debug, Default)]
-pub struct Notes {
-    pub answers: Vec<Answered>,
+pub struct MailboxContents {
+    pub responses: Vec<InFlightResponse>,
     pub downlinks: Vec<Downlink>,
     pub calls: Vec<(MethodCall, MethodReply)>,
     /// Sessions whose shard has a new leader.
-    pub leader_changed: Vec<Lane>,
+    pub leader_changed: Vec<SessionChannel>,
     /// Answers to questions for messages; each session asks one at a time.
-    pub taken: Vec<Taken>,
+    pub fetched: Vec<MessageFetchResult>,
     /// Pieces of images; a connection waits for a few.
-    pub pieces: Vec<Piece>,
-    pub stop: Option<Stop>,
+    pub chunks: Vec<ImageChunkResult>,
+    pub stop: Option<ConnectionStop>,
     /// Commands the gate lets through.
     pub granted: usize,
     closed: bool,
 }
 
-impl Notes {
+impl MailboxContents {
     fn is_empty(&self) -> bool {
-        self.answers.is_empty()
+        self.responses.is_empty()
             && self.downlinks.is_empty()
-            && self.taken.is_empty()
-            && self.pieces.is_empty()
+            && self.fetched.is_empty()
+            && self.chunks.is_empty()
             && self.calls.is_empty()
             && self.leader_changed.is_empty()
             && self.stop.is_none()
@@ -85,75 +85,75 @@ impl Notes {
 }
 
 #[derive(Debug, Default)]
-pub struct Mailbox {
-    notes: Mutex<Notes>,
+pub struct ConnectionMailbox {
+    contents: Mutex<MailboxContents>,
     children: AtomicUsize,
     waker: AtomicWaker,
 }
 
-impl Mailbox {
-    pub fn answer(&self, answered: Answered) {
-        self.lock().answers.push(answered);
+impl ConnectionMailbox {
+    pub fn respond(&self, response: InFlightResponse) {
+        self.lock().responses.push(response);
         self.waker.wake();
     }
 
     /// Says whether there was room.
     pub fn deliver(&self, downlink: Downlink) -> bool {
-        let mut notes = self.lock();
-        if notes.downlinks.len() >= DOWNLINKS_MAX + self.children.load(Ordering::Relaxed) {
+        let mut contents = self.lock();
+        if contents.downlinks.len() >= DOWNLINKS_MAX + self.children.load(Ordering::Relaxed) {
             return false;
         }
-        notes.downlinks.push(downlink);
-        drop(notes);
+        contents.downlinks.push(downlink);
+        drop(contents);
         self.waker.wake();
         true
     }
 
     /// Takes no more grants; returns those that nobody has looked at.
     pub fn close(&self) -> usize {
-        let mut notes = self.lock();
-        notes.closed = true;
-        std::mem::take(&mut notes.granted)
+        let mut contents = self.lock();
+        contents.closed = true;
+        std::mem::take(&mut contents.granted)
     }
 
     /// Refuses the call when too many are there.
     pub fn invoke(&self, call: MethodCall, reply: MethodReply) {
-        let mut notes = self.lock();
-        if notes.calls.len() >= CALLS_MAX {
-            drop(notes);
+        let mut contents = self.lock();
+        if contents.calls.len() >= CALLS_MAX {
+            drop(contents);
             return reply.send(Err(MethodError::Overloaded {
                 what: format!("{CALLS_MAX} method calls of this device"),
             }));
         }
-        notes.calls.push((call, reply));
-        drop(notes);
+        contents.calls.push((call, reply));
+        drop(contents);
         self.waker.wake();
     }
 
-    pub fn messages_taken(&self, taken: Taken) {
-        self.lock().taken.push(taken);
+    pub fn messages_taken(&self, fetched: MessageFetchResult) {
+        self.lock().fetched.push(fetched);
         self.waker.wake();
     }
 
-    pub fn piece(&self, piece: Piece) {
-        self.lock().pieces.push(piece);
+    pub fn chunk(&self, chunk: ImageChunkResult) {
+        self.lock().chunks.push(chunk);
         self.waker.wake();
     }
 
-    pub fn leader_changed(&self, lane: Lane) {
-        let mut notes = self.lock();
-        if !notes.leader_changed.contains(&lane) {
-            notes.leader_changed.push(lane);
+    pub fn leader_changed(&self, channel: SessionChannel) {
+        let mut contents = self.lock();
+        if !contents.leader_changed.contains(&channel) {
+            contents.leader_changed.push(channel);
         }
-        drop(notes);
+        drop(contents);
         self.waker.wake();
     }
 
     /// The most urgent order counts.
-    pub fn stop(&self, stop: Stop) {
-        let mut notes = self.lock();
-        notes.stop = notes.stop.max(Some(stop));
-        drop(notes);
+    pub fn stop(&self, stop: ConnectionStop) {
+        let mut contents = self.lock();
+        contents.stop = contents.stop.max(Some(stop));
+        drop(contents);
         self.waker.wake();
     }
 
@@ -162,7 +162,7 @@ impl Mailbox {
         self.children.store(count, Ordering::Relaxed);
     }
 
-    pub fn take(&self) -> Notes {
+    pub fn take(&self) -> MailboxContents {
         std::mem::take(&mut *self.lock())
     }
 
@@ -172,20 +172,20 @@ impl Mailbox {
         !self.lock().is_empty()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Notes> {
+    fn lock(&self) -> MutexGuard<'_, MailboxContents> {
         // Nothing panics while it holds this lock; a poisoned one is as good.
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Waiting for Mailbox {
+impl LimiterWaiter for ConnectionMailbox {
     fn grant(&self, commands: usize) -> bool {
-        let mut notes = self.lock();
-        if notes.closed {
+        let mut contents = self.lock();
+        if contents.closed {
             return false;
         }
-        notes.granted += commands;
-        drop(notes);
+        contents.granted += commands;
+        drop(contents);
         self.waker.wake();
         true
     }

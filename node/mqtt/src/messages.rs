@@ -9,7 +9,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actors::device::{Command, Message, Qos, Settlement, TakenMessage, PACKET_IDS};
+use actors::device::{CloudToDeviceMessage, Command, Qos, Settlement, TakenMessage, PACKET_IDS};
 use actors::id::{DeviceId, DeviceKey};
 use actors::ports::{CallError, CallResult, MessagePushed};
 use bytestring::ByteString;
@@ -18,30 +18,30 @@ use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::PublishProperties;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::connection::Connection;
-use super::downlink::{granted, Grant};
-use super::mailbox::{Lane, Mailbox, Taken, OWN};
+use super::connection::MqttConnection;
+use super::downlink::{match_subscriptions, SubscriptionMatch};
+use super::mailbox::{ConnectionMailbox, MessageFetchResult, SessionChannel, OWN_CHANNEL};
 use super::metrics;
-use super::reasons::{self, End};
+use super::reasons::{self, DisconnectCause};
 use super::session::SessionGuard;
-use super::shared::Shared;
+use super::shared::GatewayContext;
 
 /// The number under which the answer to a settlement comes; see `connection`.
 pub(super) const SETTLEMENT: u64 = u64::MAX - 1;
 /// Pause before a question or a settlement that failed is tried again.
 const RETRY: Duration = Duration::from_millis(200);
 /// Pause when the node has no room for the content.
-const NO_ROOM_RETRY: Duration = Duration::from_secs(1);
+const NO_MEMORY_RETRY: Duration = Duration::from_secs(1);
 /// What a message costs the node beside its content.
 const OVERHEAD_BYTES: usize = 512;
 
 /// What a connection holds of its device's queue.
 #[derive(Debug, Default)]
-pub(super) struct Messages {
+pub(super) struct MessageDeliveryState {
     /// Handed to this connection, and not answered by the client.
-    held: Vec<Held>,
+    unacked: Vec<UnackedMessage>,
     /// Of those, what is not sent yet, in order.
-    ready: VecDeque<(TakenMessage, Message)>,
+    ready: VecDeque<(TakenMessage, CloudToDeviceMessage)>,
     /// The highest number this connection was handed.
     last: u64,
     /// The queue may hold more.
@@ -49,10 +49,10 @@ pub(super) struct Messages {
     /// The last question brought nothing; it is asked again when something has changed.
     blocked: bool,
     /// A question for so many is on its way.
-    taking: Option<usize>,
+    fetching: Option<usize>,
     /// Bytes set aside for its answer.
     reserved: usize,
-    take_at: Option<Instant>,
+    fetch_at: Option<Instant>,
     /// Answered by the client, and not yet committed. At most the client's window.
     settled: Vec<Settlement>,
     /// So many of them, from the front, are on their way.
@@ -61,12 +61,12 @@ pub(super) struct Messages {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct UnackedMessage {
     number: u64,
     packet_id: u16,
 }
 
-impl Messages {
+impl MessageDeliveryState {
     /// `queued`: how many the device's queue held when the session was opened.
     pub(super) fn new(queued: u32) -> Self {
         Self {
@@ -76,15 +76,15 @@ impl Messages {
     }
 
     /// There may be something to ask for.
-    pub(super) fn noticed(&mut self) {
+    pub(super) fn mark_available(&mut self) {
         self.waiting = true;
         self.blocked = false;
     }
 
     /// The device's queue holds so many; some of them are here.
-    pub(super) fn counted(&mut self, queued: u32) {
-        if queued as usize > self.held.len() + self.settled.len() {
-            self.noticed();
+    pub(super) fn on_queue_length(&mut self, queued: u32) {
+        if queued as usize > self.unacked.len() + self.settled.len() {
+            self.mark_available();
         }
     }
 
@@ -99,8 +99,8 @@ impl Messages {
 
     /// When to try again. `may_ask`: the client subscribed to something, and has room. Until it does, there
     /// is no time for a question: its packet will be the occasion.
-    pub(super) fn due_at(&self, may_ask: bool) -> Option<Instant> {
-        let take = self.take_at.filter(|_| may_ask && self.wants_to_ask());
+    pub(super) fn due_at(&self, may_fetch: bool) -> Option<Instant> {
+        let take = self.fetch_at.filter(|_| may_fetch && self.needs_fetch());
         let settle = self
             .settle_at
             .filter(|_| self.settling == 0 && !self.settled.is_empty());
@@ -108,27 +108,33 @@ impl Messages {
     }
 
     /// Takes a message that was sent along with the news of it, if it is the next one.
-    fn pushed(&mut self, pushed: MessagePushed, session: &mut SessionGuard, room: usize, now: Instant) {
+    fn pushed(&mut self, pushed: MessagePushed, session: &mut SessionGuard, capacity: usize, now: Instant) {
         let next = pushed.taken.number > self.last && pushed.previous <= self.last;
-        if next && self.taking.is_none() && self.held.len() < room {
+        if next && self.fetching.is_none() && self.unacked.len() < capacity {
             self.hold(pushed.taken, pushed.message, session, now);
         } else {
-            self.noticed();
+            self.mark_available();
         }
     }
 
     /// `false`: the node has no room for it now; it is asked for again.
-    fn hold(&mut self, taken: TakenMessage, message: Message, session: &mut SessionGuard, now: Instant) -> bool {
+    fn hold(
+        &mut self,
+        taken: TakenMessage,
+        message: CloudToDeviceMessage,
+        session: &mut SessionGuard,
+        now: Instant,
+    ) -> bool {
         if self.knows(taken.number) {
             return true;
         }
         if !session.hold(cost(&message)) {
-            self.noticed();
-            self.take_at = Some(now + NO_ROOM_RETRY);
+            self.mark_available();
+            self.fetch_at = Some(now + NO_MEMORY_RETRY);
             return false;
         }
         self.last = self.last.max(taken.number);
-        self.held.push(Held {
+        self.unacked.push(UnackedMessage {
             number: taken.number,
             // Until it is sent, nothing acknowledges it: the id may be another message's meanwhile.
             packet_id: 0,
@@ -138,55 +144,55 @@ impl Messages {
     }
 
     fn knows(&self, number: u64) -> bool {
-        self.held.iter().any(|held| held.number == number) || self.settled.iter().any(|s| s.number == number)
+        self.unacked.iter().any(|unacked| unacked.number == number) || self.settled.iter().any(|s| s.number == number)
     }
 
     /// Whether there is something to ask for now.
-    pub(super) fn asks(&self, now: Instant) -> bool {
-        let early = self.take_at.is_some_and(|at| now < at);
-        !early && self.wants_to_ask()
+    pub(super) fn is_fetch_due(&self, now: Instant) -> bool {
+        let early = self.fetch_at.is_some_and(|at| now < at);
+        !early && self.needs_fetch()
     }
 
-    fn wants_to_ask(&self) -> bool {
-        self.waiting && !self.blocked && self.taking.is_none() && !self.is_ready()
+    fn needs_fetch(&self) -> bool {
+        self.waiting && !self.blocked && self.fetching.is_none() && !self.is_ready()
     }
 
     /// Asks for so many, of up to so many bytes each. `None`: the node has no room for them now.
-    pub(super) fn question(
+    pub(super) fn start_fetch(
         &mut self,
         session: &mut SessionGuard,
-        (room, bytes_max): (usize, usize),
+        (capacity, bytes_max): (usize, usize),
         now: Instant,
     ) -> Option<TakeMessages> {
         // What is handed over comes at once, so that there has to be room for it before.
-        let mut counts = [room, 1].into_iter();
+        let mut counts = [capacity, 1].into_iter();
         let reserved = counts.find_map(|count| Some((count, session.hold_up_to(count * bytes_max)?)));
         let Some((count, reserved)) = reserved else {
-            self.take_at = Some(now + RETRY);
+            self.fetch_at = Some(now + RETRY);
             return None;
         };
-        (self.waiting, self.taking, self.take_at) = (false, Some(count), None);
+        (self.waiting, self.fetching, self.fetch_at) = (false, Some(count), None);
         self.reserved = reserved;
-        let held = self.held.iter().map(|held| held.number);
+        let unacked = self.unacked.iter().map(|unacked| unacked.number);
         Some(TakeMessages {
             generation: session.generation,
-            held: held.chain(self.settled.iter().map(|s| s.number)).collect(),
+            held: unacked.chain(self.settled.iter().map(|s| s.number)).collect(),
             count_max: u16::try_from(count).unwrap_or(u16::MAX),
         })
     }
 
     /// How many are to be sent soon.
     pub(super) fn expected(&self) -> usize {
-        self.ready.len() + self.taking.unwrap_or(0)
+        self.ready.len() + self.fetching.unwrap_or(0)
     }
 
     /// Neither something to ask for nor to send nor to settle, until something changes.
-    pub(super) fn is_quiet(&self) -> bool {
-        (!self.waiting || self.blocked) && self.taking.is_none() && self.ready.is_empty() && self.settled.is_empty()
+    pub(super) fn is_idle(&self) -> bool {
+        (!self.waiting || self.blocked) && self.fetching.is_none() && self.ready.is_empty() && self.settled.is_empty()
     }
 
     /// The next one to send; what it cost the node is given back.
-    pub(super) fn next_ready(&mut self, session: &mut SessionGuard) -> Option<(TakenMessage, Message)> {
+    pub(super) fn next_ready(&mut self, session: &mut SessionGuard) -> Option<(TakenMessage, CloudToDeviceMessage)> {
         let (taken, message) = self.ready.pop_front()?;
         session.release(cost(&message));
         Some((taken, message))
@@ -197,15 +203,15 @@ impl Messages {
         result: Result<MessagesTaken, CallError>,
         session: &mut SessionGuard,
         now: Instant,
-    ) -> Result<(), End> {
-        self.taking = None;
+    ) -> Result<(), DisconnectCause> {
+        self.fetching = None;
         session.release(std::mem::take(&mut self.reserved));
         match result {
             Ok(taken) => {
                 // The answer may know nothing of what was queued while the question was on its way.
-                let noticed = self.waiting;
+                let mark_available = self.waiting;
                 self.waiting |= taken.more;
-                self.blocked = taken.messages.is_empty() && !noticed;
+                self.blocked = taken.messages.is_empty() && !mark_available;
                 for (taken, message) in taken.messages {
                     if !self.hold(taken, message, session, now) {
                         // The next one may be smaller, and must not overtake it.
@@ -216,8 +222,8 @@ impl Messages {
             }
             Err(CallError::Refused(refusal)) => reasons::ends_session(&refusal).map_or(Ok(()), Err),
             Err(_) => {
-                self.noticed();
-                self.take_at = Some(now + RETRY);
+                self.mark_available();
+                self.fetch_at = Some(now + RETRY);
                 Ok(())
             }
         }
@@ -225,11 +231,14 @@ impl Messages {
 
     /// The client's answer to a packet; says whether it was one of ours.
     pub(super) fn acknowledged(&mut self, packet_id: NonZeroU16, accepted: bool) -> bool {
-        let position = self.held.iter().position(|held| held.packet_id == packet_id.get());
+        let position = self
+            .unacked
+            .iter()
+            .position(|unacked| unacked.packet_id == packet_id.get());
         let Some(position) = position else {
             return false;
         };
-        let number = self.held.remove(position).number;
+        let number = self.unacked.remove(position).number;
         self.settle(number, accepted);
         true
     }
@@ -237,25 +246,25 @@ impl Messages {
     /// The client did not want it, and nothing behind it overtakes it: it is the next to be asked for, once
     /// the client has subscribed to more. It may have asked for that already, and the answer be on its way.
     pub(super) fn put_back(&mut self, number: u64) {
-        self.forget(number);
+        self.remove(number);
         self.last = self.last.min(number.saturating_sub(1));
         (self.waiting, self.blocked) = (true, true);
     }
 
-    fn forget(&mut self, number: u64) {
-        self.held.retain(|held| held.number != number);
+    fn remove(&mut self, number: u64) {
+        self.unacked.retain(|unacked| unacked.number != number);
     }
 
     /// It was sent under this packet id.
     pub(super) fn sent_as(&mut self, number: u64, packet_id: NonZeroU16) {
-        if let Some(held) = self.held.iter_mut().find(|held| held.number == number) {
-            held.packet_id = packet_id.get();
+        if let Some(unacked) = self.unacked.iter_mut().find(|unacked| unacked.number == number) {
+            unacked.packet_id = packet_id.get();
         }
     }
 
     /// It was sent and nobody will acknowledge it.
-    pub(super) fn sent_for_good(&mut self, number: u64, accepted: bool) {
-        self.forget(number);
+    pub(super) fn sent_without_ack(&mut self, number: u64, accepted: bool) {
+        self.remove(number);
         self.settle(number, accepted);
     }
 
@@ -282,7 +291,7 @@ impl Messages {
     }
 
     /// Settling again is harmless, so that any failure is tried again.
-    pub(super) fn settlement_answered(&mut self, result: &CallResult, now: Instant) {
+    pub(super) fn on_settlement_response(&mut self, result: &CallResult, now: Instant) {
         let count = std::mem::take(&mut self.settling);
         match result {
             Ok(_) | Err(CallError::Refused(_)) => drop(self.settled.drain(..count)),
@@ -296,20 +305,20 @@ impl Messages {
     }
 }
 
-fn cost(message: &Message) -> usize {
+fn cost(message: &CloudToDeviceMessage) -> usize {
     message.bytes() + OVERHEAD_BYTES
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) fn message_pushed(&mut self, pushed: MessagePushed) {
         if self.ending.is_none() {
-            let room = self.down.window();
-            self.messages.pushed(pushed, &mut self.session, room, self.now);
+            let capacity = self.downlinks.window();
+            self.messages.pushed(pushed, &mut self.session, capacity, self.now);
         }
     }
 
-    pub(super) fn messages_taken(&mut self, taken: Taken) -> Result<(), End> {
-        if taken.lane == OWN {
+    pub(super) fn messages_taken(&mut self, taken: MessageFetchResult) -> Result<(), DisconnectCause> {
+        if taken.channel == OWN_CHANNEL {
             return self.messages.taken(taken.result, &mut self.session, self.now);
         }
         if let Some(children) = &mut self.children {
@@ -319,7 +328,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     pub(super) fn messages_settled(&mut self, result: &CallResult) {
-        self.messages.settlement_answered(result, self.now);
+        self.messages.on_settlement_response(result, self.now);
     }
 
     /// Asks and settles, where that is due.
@@ -328,32 +337,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some(command) = self.messages.settlement(generation, self.now) {
             self.submit(SETTLEMENT, 0, command);
         }
-        let room = self.room_for_messages();
-        if room > 0 && !self.subscriptions.is_empty() && self.messages.asks(self.now) {
-            let wanted = (room, bytes_max(&self.shared));
-            if let Some(take) = self.messages.question(&mut self.session, wanted, self.now) {
-                ask(&self.shared, &self.session.mailbox, OWN, &self.key, take);
+        let capacity = self.message_capacity();
+        if capacity > 0 && !self.subscriptions.is_empty() && self.messages.is_fetch_due(self.now) {
+            let requested = (capacity, bytes_max(&self.shared));
+            if let Some(take) = self.messages.start_fetch(&mut self.session, requested, self.now) {
+                submit_fetch(&self.shared, &self.session.mailbox, OWN_CHANNEL, &self.key, take);
             }
         }
-        let left = room.saturating_sub(self.messages.expected());
+        let left = capacity.saturating_sub(self.messages.expected());
         if let Some(children) = &mut self.children {
             children.submit_messages(left, self.now);
         }
     }
 
     /// How many the client takes now; none any more once the connection is ending.
-    fn room_for_messages(&self) -> usize {
+    fn message_capacity(&self) -> usize {
         match self.ending {
-            None => self.down.room(),
+            None => self.downlinks.free_window(),
             Some(_) => 0,
         }
     }
 
     /// When to ask or to settle again, for the device itself and for its children.
     pub(super) fn messages_due_at(&self) -> Option<Instant> {
-        let room = self.room_for_messages();
-        let own = self.messages.due_at(room > 0 && !self.subscriptions.is_empty());
-        let left = room.saturating_sub(self.messages.expected());
+        let capacity = self.message_capacity();
+        let own = self.messages.due_at(capacity > 0 && !self.subscriptions.is_empty());
+        let left = capacity.saturating_sub(self.messages.expected());
         let children = self.children.as_ref();
         let children = children.and_then(|children| children.messages_due_at(left));
         [own, children].into_iter().flatten().min()
@@ -361,8 +370,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Sends what the client's window and the write buffer have room for.
     pub(super) fn send_messages(&mut self) {
-        let bound = self.shared.limits.write_buffer_bytes_max;
-        while self.messages.is_ready() && self.down.room() > 0 && self.socket.output.len() < bound {
+        let limit = self.shared.limits.write_buffer_bytes_max;
+        while self.messages.is_ready() && self.downlinks.free_window() > 0 && self.socket.output.len() < limit {
             let Some((taken, message)) = self.messages.next_ready(&mut self.session) else {
                 return;
             };
@@ -372,8 +381,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// As above, for the children.
     pub(super) fn send_messages_of_children(&mut self) {
-        let bound = self.shared.limits.write_buffer_bytes_max;
-        while self.down.room() > 0 && self.socket.output.len() < bound {
+        let limit = self.shared.limits.write_buffer_bytes_max;
+        while self.downlinks.free_window() > 0 && self.socket.output.len() < limit {
             let next = self.children.as_mut().and_then(|children| children.next_message());
             let Some((child, taken, message)) = next else {
                 return;
@@ -382,9 +391,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    fn send_message_of_child(&mut self, child: &DeviceId, taken: &TakenMessage, message: Message) {
+    fn send_message_of_child(&mut self, child: &DeviceId, taken: &TakenMessage, message: CloudToDeviceMessage) {
         let topic = self.dialect.message(child, &message);
-        let grant = granted(self.subscriptions_to(&topic), &topic);
+        let grant = match_subscriptions(self.subscriptions_to(&topic), &topic);
         let Some(grant) = grant else {
             if let Some(children) = &mut self.children {
                 children.message_put_back(child, taken.number);
@@ -397,20 +406,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return;
         };
         match written {
-            Written::Under(packet_id) => children.message_sent(child, taken.number, packet_id),
-            Written::ForGood(accepted) => children.message_sent_for_good(child, taken.number, accepted),
+            MessageWriteResult::AwaitingAck(packet_id) => children.message_sent(child, taken.number, packet_id),
+            MessageWriteResult::Settled(accepted) => children.message_sent_without_ack(child, taken.number, accepted),
         }
     }
 
-    fn send_message(&mut self, taken: &TakenMessage, message: Message) {
+    fn send_message(&mut self, taken: &TakenMessage, message: CloudToDeviceMessage) {
         let topic = self.dialect.message(&self.key.device, &message);
-        let grant = granted(&self.subscriptions, &topic);
+        let grant = match_subscriptions(&self.subscriptions, &topic);
         let Some(grant) = grant else {
             return self.messages.put_back(taken.number);
         };
         match self.write_message((taken, message), (topic, grant), taken.packet_id) {
-            Written::Under(packet_id) => self.messages.sent_as(taken.number, packet_id),
-            Written::ForGood(accepted) => self.messages.sent_for_good(taken.number, accepted),
+            MessageWriteResult::AwaitingAck(packet_id) => self.messages.sent_as(taken.number, packet_id),
+            MessageWriteResult::Settled(accepted) => self.messages.sent_without_ack(taken.number, accepted),
         }
     }
 
@@ -418,35 +427,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// message is on its way under the same, it gets another id, and is a new one to the client.
     fn write_message(
         &mut self,
-        (taken, message): (&TakenMessage, Message),
-        (topic, grant): (String, Grant),
+        (taken, message): (&TakenMessage, CloudToDeviceMessage),
+        (topic, grant): (String, SubscriptionMatch),
         packet_id: u16,
-    ) -> Written {
-        let wanted = NonZeroU16::new(packet_id).filter(|_| grant.qos == Qos::AtLeastOnce);
-        let is_free = wanted.is_none_or(|id| !self.down.holds(id));
-        let packet_id = wanted.map(|id| if is_free { id } else { self.down.free_id() });
+    ) -> MessageWriteResult {
+        let requested = NonZeroU16::new(packet_id).filter(|_| grant.qos == Qos::AtLeastOnce);
+        let is_free = requested.is_none_or(|id| !self.downlinks.is_in_flight(id));
+        let packet_id = requested.map(|id| if is_free { id } else { self.downlinks.free_id() });
         let mut publish = publish_of((taken, message), (topic, grant), packet_id, self.protocol.is_v5());
         publish.dup = taken.resent && packet_id.is_some() && is_free;
         let sent = self.protocol.publish_packet(&mut self.socket.output, publish);
         metrics::message_sent(sent, taken.enqueued_at, taken.resent);
         match packet_id {
             Some(packet_id) if sent => {
-                self.down.hold(packet_id);
-                Written::Under(packet_id)
+                self.downlinks.track(packet_id);
+                MessageWriteResult::AwaitingAck(packet_id)
             }
             // Without a PUBACK to wait for it is settled as it is sent; and one that is too large
             // for the client counts as sent in MQTT, but was not accepted.
-            _ => Written::ForGood(sent),
+            _ => MessageWriteResult::Settled(sent),
         }
     }
 }
 
 /// What became of a message that was to be sent.
-enum Written {
+enum MessageWriteResult {
     /// The client will acknowledge this packet id.
-    Under(NonZeroU16),
+    AwaitingAck(NonZeroU16),
     /// Nobody will; whether it counts as accepted.
-    ForGood(bool),
+    Settled(bool),
 }
 
 /// The queue of each device counts its packet ids from the same one on. Those of a child are shifted
@@ -454,21 +463,27 @@ enum Written {
 fn id_for_child(child: &DeviceId, packet_id: u16) -> u16 {
     let (first, count) = (*PACKET_IDS.start(), PACKET_IDS.len() as u64);
     let shift = xxhash_rust::xxh3::xxh3_64(child.as_str().as_bytes()) % count;
-    let place = (u64::from(packet_id.saturating_sub(first)) + shift) % count;
-    first + u16::try_from(place).expect("there are less than 2^16 of them")
+    let offset = (u64::from(packet_id.saturating_sub(first)) + shift) % count;
+    first + u16::try_from(offset).expect("there are less than 2^16 of them")
 }
 
 /// What one message may cost the node.
-pub(super) fn bytes_max(shared: &Shared) -> usize {
+pub(super) fn bytes_max(shared: &GatewayContext) -> usize {
     shared.policy.get().message_bytes_max + OVERHEAD_BYTES
 }
 
 /// Sends a question on its way; the answer comes as a note.
-pub(super) fn ask(shared: &Shared, mailbox: &Arc<Mailbox>, lane: Lane, device: &DeviceKey, take: TakeMessages) {
+pub(super) fn submit_fetch(
+    shared: &GatewayContext,
+    mailbox: &Arc<ConnectionMailbox>,
+    channel: SessionChannel,
+    device: &DeviceKey,
+    take: TakeMessages,
+) {
     let (mailbox, generation) = (mailbox.clone(), take.generation);
     let reply = Box::new(move |result| {
-        mailbox.messages_taken(Taken {
-            lane,
+        mailbox.messages_taken(MessageFetchResult {
+            channel,
             generation,
             result,
         });
@@ -477,25 +492,27 @@ pub(super) fn ask(shared: &Shared, mailbox: &Arc<Mailbox>, lane: Lane, device: &
 }
 
 fn publish_of(
-    (taken, message): (&TakenMessage, Message),
-    (topic, grant): (String, Grant),
+    (taken, message): (&TakenMessage, CloudToDeviceMessage),
+    (topic, grant): (String, SubscriptionMatch),
     packet_id: Option<NonZeroU16>,
     is_v5: bool,
 ) -> Box<Publish> {
-    let told = is_v5.then(|| Box::new(properties(taken, &message)));
+    let v5_properties = is_v5.then(|| Box::new(properties(taken, &message)));
     Box::new(Publish {
         dup: false,
         retain: false,
         qos: packet_id.map_or(QoS::AtMostOnce, |_| QoS::AtLeastOnce),
         topic: topic.into(),
         packet_id,
-        properties: told.and_then(|told| grant.properties(Some(told))).map(|told| *told),
+        properties: v5_properties
+            .and_then(|v5_properties| grant.properties(Some(v5_properties)))
+            .map(|v5_properties| *v5_properties),
         payload: message.body.into(),
     })
 }
 
 /// The rest of its life is told too, so that a client with a queue of its own can let it expire.
-fn properties(taken: &TakenMessage, message: &Message) -> PublishProperties {
+fn properties(taken: &TakenMessage, message: &CloudToDeviceMessage) -> PublishProperties {
     // Never longer than it was given, also where this node's time is a moment behind the leader's.
     let from = node_base::clock::now().max(taken.enqueued_at);
     let left_ms = taken.expires_at.0.saturating_sub(from.0);
@@ -520,17 +537,17 @@ mod tests {
     /// A time that has passed, for a question that cannot be asked, would wake its connection again and
     /// again.
     #[test]
-    fn no_time_is_set_for_a_question_that_cannot_be_asked() {
+    fn no_deadline_is_set_for_an_impossible_fetch() {
         let now = Instant::now();
-        let mut messages = Messages {
-            take_at: Some(now),
-            ..Messages::new(1)
+        let mut messages = MessageDeliveryState {
+            fetch_at: Some(now),
+            ..MessageDeliveryState::new(1)
         };
         assert_eq!(messages.due_at(true), Some(now));
         assert_eq!(messages.due_at(false), None, "no room, or no subscription");
         messages.blocked = true;
         assert_eq!(messages.due_at(true), None, "nothing that the client wants");
-        messages.sent_for_good(1, true);
+        messages.sent_without_ack(1, true);
         messages.settle_at = Some(now);
         assert_eq!(messages.due_at(false), Some(now), "to settle takes neither");
     }

@@ -10,36 +10,36 @@ use std::time::{Duration, Instant};
 
 use actors::id::DeviceId;
 use actors::wire::topic;
-use cluster::api::{MethodAnswer, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};
+use cluster::api::{DeviceMethodResponse, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::{PublishAckReason, PublishProperties};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::connection::Connection;
-use super::downlink::granted;
-use super::inflight::{After, Outcome};
+use super::connection::MqttConnection;
+use super::downlink::match_subscriptions;
+use super::inflight::{CompletionAction, InFlightOutcome};
 use super::metrics;
-use super::proto::Outgoing;
+use super::proto::OutgoingPublish;
 
 /// Calls of one connection that are not answered.
 pub(super) const CALLS_MAX: usize = 16;
 
 /// The calls of one connection. Takes no memory before the first.
 #[derive(Debug, Default)]
-pub(super) struct Methods(Option<Box<Calls>>);
+pub(super) struct ConnectionMethodCalls(Option<Box<MethodCallQueues>>);
 
 #[derive(Debug, Default)]
-struct Calls {
-    waiting: VecDeque<Call>,
-    sent: Vec<Call>,
+struct MethodCallQueues {
+    waiting: VecDeque<PendingMethodCall>,
+    sent: Vec<PendingMethodCall>,
     /// Calls sent so far: the last part of the last request id.
     count: u64,
 }
 
 #[derive(Debug)]
-struct Call {
+struct PendingMethodCall {
     /// The connection's own device, or a child of it.
     device: DeviceId,
     generation: u64,
@@ -53,13 +53,13 @@ struct Call {
 
 /// What a device answers, as JSON.
 #[derive(Deserialize)]
-struct DeviceAnswer<'a> {
+struct MethodResponseBody<'a> {
     status: i32,
     #[serde(borrow, default)]
     payload: Option<&'a RawValue>,
 }
 
-impl Methods {
+impl ConnectionMethodCalls {
     pub(super) fn is_waiting(&self) -> bool {
         self.0.as_ref().is_some_and(|calls| !calls.waiting.is_empty())
     }
@@ -69,14 +69,14 @@ impl Methods {
         calls.waiting.iter().chain(&calls.sent).map(|call| call.until).min()
     }
 
-    fn take_in(&mut self, call: MethodCall, reply: MethodReply, now: Instant) {
+    fn enqueue(&mut self, call: MethodCall, reply: MethodReply, now: Instant) {
         let calls = self.0.get_or_insert_default();
         if calls.waiting.len() + calls.sent.len() >= CALLS_MAX {
             return reply.send(Err(MethodError::Overloaded {
                 what: format!("{CALLS_MAX} method calls of this device"),
             }));
         }
-        calls.waiting.push_back(Call {
+        calls.waiting.push_back(PendingMethodCall {
             device: call.key.device,
             generation: call.generation,
             rid: String::new(),
@@ -90,7 +90,7 @@ impl Methods {
     /// Ends what has waited long enough.
     fn expire(&mut self, now: Instant) {
         let Some(calls) = &mut self.0 else { return };
-        let late = |call: &Call| call.until <= now;
+        let late = |call: &PendingMethodCall| call.until <= now;
         while let Some(at) = calls.waiting.iter().position(late) {
             let call = calls.waiting.remove(at).expect("it was found there");
             call.reply.send(Err(MethodError::NotDelivered {
@@ -106,14 +106,14 @@ impl Methods {
     }
 
     /// Ends the calls of sessions that are not this connection's any more.
-    fn keep_live(&mut self, is_live: impl Fn(&DeviceId, u64) -> bool) {
+    fn retain_live(&mut self, is_live: impl Fn(&DeviceId, u64) -> bool) {
         if let Some(calls) = &mut self.0 {
             calls.waiting.retain(|call| is_live(&call.device, call.generation));
             calls.sent.retain(|call| is_live(&call.device, call.generation));
         }
     }
 
-    fn next_to_send(&mut self) -> Option<Call> {
+    fn next_to_send(&mut self) -> Option<PendingMethodCall> {
         let calls = self.0.as_mut()?;
         let mut call = calls.waiting.pop_front()?;
         calls.count += 1;
@@ -121,22 +121,22 @@ impl Methods {
         Some(call)
     }
 
-    fn sent(&mut self, mut call: Call) {
+    fn sent(&mut self, mut call: PendingMethodCall) {
         call.reply.sent();
         call.payload = String::new();
         self.0.get_or_insert_default().sent.push(call);
     }
 
     /// Takes out the call that is answered.
-    fn answered(&mut self, device: &DeviceId, rid: &str) -> Option<MethodReply> {
+    fn take_reply(&mut self, device: &DeviceId, rid: &str) -> Option<MethodReply> {
         let calls = self.0.as_mut()?;
-        let is_meant = |call: &Call| call.rid == rid && call.device == *device;
-        let at = calls.sent.iter().position(is_meant)?;
+        let is_match = |call: &PendingMethodCall| call.rid == rid && call.device == *device;
+        let at = calls.sent.iter().position(is_match)?;
         Some(calls.sent.swap_remove(at).reply)
     }
 
     /// Why nobody waits for an answer: it is late, or answers nothing this session was asked.
-    fn ignored(&self, generation: Option<u64>, rid: &str) -> &'static str {
+    fn ignore_reason(&self, generation: Option<u64>, rid: &str) -> &'static str {
         let count = self.0.as_ref().map_or(0, |calls| calls.count);
         let number = rid.split_once('-').and_then(|(session, number)| {
             let own = session.parse().ok() == generation;
@@ -149,18 +149,19 @@ impl Methods {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(super) fn take_call(&mut self, call: MethodCall, reply: MethodReply) {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
+    pub(super) fn on_method_call(&mut self, call: MethodCall, reply: MethodReply) {
         // Dropped unsent, it tells the caller to look for the device elsewhere.
         let device = &call.key.device;
-        if self.generation_of(device) != Some(call.generation) || self.ending.is_some() || self.is_mute() {
+        if self.generation_of(device) != Some(call.generation) || self.ending.is_some() || self.is_client_disconnected()
+        {
             return;
         }
         let topic = self.dialect.method_call(device, &call.name, "0");
-        if granted(self.subscriptions_to(&topic), &topic).is_none() {
+        if match_subscriptions(self.subscriptions_to(&topic), &topic).is_none() {
             return reply.send(Err(MethodError::NotSubscribed));
         }
-        self.methods.take_in(call, reply, self.now);
+        self.methods.enqueue(call, reply, self.now);
     }
 
     /// Writes the calls that fit the write buffer, and ends those that are late.
@@ -170,8 +171,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         self.methods.expire(self.now);
         let mut methods = std::mem::take(&mut self.methods);
-        methods.keep_live(|device, generation| self.generation_of(device) == Some(generation));
-        while !self.is_mute() && self.socket.output.len() < self.shared.limits.write_buffer_bytes_max {
+        methods.retain_live(|device, generation| self.generation_of(device) == Some(generation));
+        while !self.is_client_disconnected() && self.socket.output.len() < self.shared.limits.write_buffer_bytes_max {
             let Some(call) = methods.next_to_send() else {
                 break;
             };
@@ -183,16 +184,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.methods = methods;
     }
 
-    fn send_call(&mut self, call: &Call) -> Result<(), MethodError> {
+    fn send_call(&mut self, call: &PendingMethodCall) -> Result<(), MethodError> {
         let topic = self.dialect.method_call(&call.device, &call.name, &call.rid);
-        let grant = granted(self.subscriptions_to(&topic), &topic).ok_or(MethodError::NotSubscribed)?;
+        let grant = match_subscriptions(self.subscriptions_to(&topic), &topic).ok_or(MethodError::NotSubscribed)?;
         let properties = PublishProperties {
             response_topic: Some(topic::method_response(&call.device, &call.rid).into()),
             correlation_data: Some(call.rid.clone().into_bytes().into()),
             content_type: Some("application/json".into()),
             ..PublishProperties::default()
         };
-        let outgoing = Outgoing {
+        let outgoing = OutgoingPublish {
             topic,
             payload: call.payload.clone().into_bytes(),
             at_least_once: false,
@@ -216,9 +217,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         (rid, status): (&str, Option<i32>),
     ) {
         if let Some(packet_id) = publish.packet_id {
-            let after = After::PubAck { packet_id };
+            let after = CompletionAction::PubAck { packet_id };
             self.inflight
-                .push_local(after, Outcome::Local(PublishAckReason::Success), self.now);
+                .push_local(after, InFlightOutcome::Local(PublishAckReason::Success), self.now);
         }
         let correlation = publish.properties.as_ref().and_then(|p| p.correlation_data.as_ref());
         // The correlation data names the call where it is given.
@@ -226,27 +227,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Some(data) => std::str::from_utf8(data).unwrap_or_default(),
             None => rid,
         };
-        match self.methods.answered(device, rid) {
+        match self.methods.take_reply(device, rid) {
             Some(reply) => reply.send(match status {
                 Some(status) => read_payload(status, &publish.payload),
-                None => read_answer(&publish.payload),
+                None => parse_response(&publish.payload),
             }),
             None => {
-                let why = self.methods.ignored(self.generation_of(device), rid);
-                metrics::method_answer_ignored(why);
-                tracing::debug!(%device, rid, why, "method answer ignored");
+                let reason = self.methods.ignore_reason(self.generation_of(device), rid);
+                metrics::method_response_ignored(reason);
+                tracing::debug!(%device, rid, why = reason, "method answer ignored");
             }
         }
     }
 }
 
-fn bad(reason: String) -> MethodError {
-    MethodError::BadAnswer { reason }
+fn invalid_response(reason: String) -> MethodError {
+    MethodError::InvalidResponse { reason }
 }
 
 fn check_size(payload: &[u8]) -> Result<(), MethodError> {
     if payload.len() > METHOD_BYTES_MAX {
-        return Err(bad(format!(
+        return Err(invalid_response(format!(
             "the device's answer has {} bytes, at most {METHOD_BYTES_MAX} are allowed",
             payload.len()
         )));
@@ -260,25 +261,25 @@ fn read_payload(status: i32, payload: &[u8]) -> MethodResult {
     let payload = match payload.trim_ascii() {
         [] => "null",
         some => serde_json::from_slice::<&RawValue>(some)
-            .map_err(|error| bad(format!("the device's answer is no JSON: {error}")))?
+            .map_err(|error| invalid_response(format!("the device's answer is no JSON: {error}")))?
             .get(),
     };
-    Ok(MethodAnswer {
+    Ok(DeviceMethodResponse {
         status,
         payload: payload.to_owned(),
     })
 }
 
-fn read_answer(payload: &[u8]) -> MethodResult {
+fn parse_response(payload: &[u8]) -> MethodResult {
     check_size(payload)?;
     if payload.trim_ascii_start().first() != Some(&b'{') {
-        return Err(bad("the device's answer is no JSON object".into()));
+        return Err(invalid_response("the device's answer is no JSON object".into()));
     }
-    let told: DeviceAnswer<'_> =
-        serde_json::from_slice(payload).map_err(|error| bad(format!("the device's answer cannot be read: {error}")))?;
-    Ok(MethodAnswer {
-        status: told.status,
-        payload: told.payload.map_or("null", RawValue::get).to_owned(),
+    let received: MethodResponseBody<'_> = serde_json::from_slice(payload)
+        .map_err(|error| invalid_response(format!("the device's answer cannot be read: {error}")))?;
+    Ok(DeviceMethodResponse {
+        status: received.status,
+        payload: received.payload.map_or("null", RawValue::get).to_owned(),
     })
 }
 
@@ -290,16 +291,16 @@ mod tests {
     /// `answer -> what the caller learns`
     fn check(row: &str) {
         let (given, expected) = row.rsplit_once(" -> ").unwrap();
-        let got = match read_answer(given.as_bytes()) {
+        let got = match parse_response(given.as_bytes()) {
             Ok(answer) => format!("{} {}", answer.status, answer.payload),
-            Err(MethodError::BadAnswer { .. }) => "bad".to_owned(),
+            Err(MethodError::InvalidResponse { .. }) => "bad".to_owned(),
             Err(other) => panic!("{other:?}"),
         };
         assert_eq!(got, expected, "{given}");
     }
 
     #[test]
-    fn answers_have_a_status_and_perhaps_a_payload() {
+    fn responses_have_a_status_and_optional_payload() {
         check(r#"{"status":200,"payload":{"a":1.50}} -> 200 {"a":1.50}"#);
         check(r#" {"payload":[1],"status":-7} -> -7 [1]"#);
         check(r#"{"status":200} -> 200 null"#);
@@ -313,11 +314,11 @@ mod tests {
         check(r#"{"status":200,"payload":{} -> bad"#);
         check(" -> bad");
         let large = format!(r#"{{"status":200,"payload":"{}"}}"#, "x".repeat(METHOD_BYTES_MAX));
-        assert!(read_answer(large.as_bytes()).is_err());
+        assert!(parse_response(large.as_bytes()).is_err());
     }
 
     #[test]
-    fn a_status_may_come_beside_the_answer() {
+    fn status_may_be_given_separately() {
         let payload = |given: &[u8]| read_payload(200, given).map(|answer| answer.payload).ok();
         assert_eq!(payload(b"").as_deref(), Some("null"));
         assert_eq!(payload(b" [1, 2] ").as_deref(), Some("[1, 2]"));
@@ -327,7 +328,7 @@ mod tests {
 
     fn call() -> MethodCall {
         MethodCall {
-            gateway: actors::id::Gateway { node: 1, boot: 1 },
+            gateway: actors::id::GatewayId { node: 1, boot: 1 },
             key: actors::id::DeviceKey::new(
                 actors::id::TenantId::DEFAULT,
                 actors::id::DeviceId::parse("lamp").unwrap(),
@@ -348,44 +349,46 @@ mod tests {
     /// What was not sent in time certainly was not; what was sent may have been carried out. An
     /// answer that comes later meets nobody.
     #[test]
-    fn time_ends_a_call_by_what_is_known_of_it() {
+    fn timeout_distinguishes_sent_from_unsent_calls() {
         let now = Instant::now();
-        let mut methods = Methods::default();
-        let ((first, first_told), (second, second_told)) = (reply(), reply());
-        methods.take_in(call(), first, now);
-        methods.take_in(call(), second, now);
+        let mut methods = ConnectionMethodCalls::default();
+        let ((first, first_rx), (second, second_rx)) = (reply(), reply());
+        methods.enqueue(call(), first, now);
+        methods.enqueue(call(), second, now);
         let sent = methods.next_to_send().unwrap();
         assert_eq!(sent.rid, "3-1");
         methods.sent(sent);
         methods.expire(now + Duration::from_millis(99));
-        assert!(first_told.try_recv().is_err() && second_told.try_recv().is_err());
+        assert!(first_rx.try_recv().is_err() && second_rx.try_recv().is_err());
         methods.expire(now + Duration::from_millis(100));
-        assert_eq!(first_told.recv().unwrap(), Err(MethodError::Unknown));
+        assert_eq!(first_rx.recv().unwrap(), Err(MethodError::Unknown));
         assert!(matches!(
-            second_told.recv().unwrap(),
+            second_rx.recv().unwrap(),
             Err(MethodError::NotDelivered { .. })
         ));
-        assert!(methods.answered(&call().key.device, "3-1").is_none());
-        assert_eq!(methods.ignored(Some(3), "3-1"), "late");
+        assert!(methods.take_reply(&call().key.device, "3-1").is_none());
+        assert_eq!(methods.ignore_reason(Some(3), "3-1"), "late");
         for other in ["3-2", "3-0", "2-1", "3", "", "x-1"] {
-            assert_eq!(methods.ignored(Some(3), other), "unknown", "{other}");
+            assert_eq!(methods.ignore_reason(Some(3), other), "unknown", "{other}");
         }
     }
 
     #[test]
-    fn one_connection_holds_a_bounded_number_of_calls() {
+    fn calls_per_connection_are_limited() {
         let now = Instant::now();
-        let mut methods = Methods::default();
-        let mut told = Vec::new();
+        let mut methods = ConnectionMethodCalls::default();
+        let mut received = Vec::new();
         for _ in 0..=CALLS_MAX {
             let (reply, rx) = reply();
-            methods.take_in(call(), reply, now);
-            told.push(rx);
+            methods.enqueue(call(), reply, now);
+            received.push(rx);
         }
-        let last = told.pop().unwrap().recv().unwrap();
+        let last = received.pop().unwrap().recv().unwrap();
         assert!(matches!(last, Err(MethodError::Overloaded { .. })));
-        assert!(told.iter().all(|rx| rx.try_recv().is_err()));
+        assert!(received.iter().all(|rx| rx.try_recv().is_err()));
         drop(methods);
-        assert!(told.iter().all(|rx| rx.recv().unwrap() == Err(MethodError::NotHere)));
+        assert!(received
+            .iter()
+            .all(|rx| rx.recv().unwrap() == Err(MethodError::NotHere)));
     }
 }

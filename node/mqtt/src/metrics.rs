@@ -15,7 +15,7 @@ use node_base::observe::mqtt::{
 
 /// What is counted with every message, looked up once: finding a metric by its labels costs more
 /// than counting.
-struct EveryMessage {
+struct PerMessageMetrics {
     admission_seconds: Histogram,
     ack_seconds: Histogram,
     publishes: [Counter; 2],
@@ -24,7 +24,7 @@ struct EveryMessage {
     acknowledged: Counter,
 }
 
-static EVERY_MESSAGE: LazyLock<EveryMessage> = LazyLock::new(|| EveryMessage {
+static PER_MESSAGE: LazyLock<PerMessageMetrics> = LazyLock::new(|| PerMessageMetrics {
     admission_seconds: histogram!("holdfast_stage_seconds", "stage" => "admission"),
     ack_seconds: histogram!(ACK_SECONDS),
     publishes: ["0", "1"].map(|qos| counter!(PUBLISHES, "qos" => qos)),
@@ -46,7 +46,7 @@ pub(super) fn load(waiting: usize, buffered: usize) {
 
 /// From the bytes of a turn being at hand to its last command being on its way.
 pub(super) fn admitted(after: Duration) {
-    EVERY_MESSAGE.admission_seconds.record(after.as_secs_f64());
+    PER_MESSAGE.admission_seconds.record(after.as_secs_f64());
 }
 
 pub(super) fn connection_opened() {
@@ -78,20 +78,20 @@ pub(super) fn violation(reason: &'static str) {
 }
 
 pub(super) fn publish(at_least_once: bool, bytes: usize) {
-    EVERY_MESSAGE.publishes[usize::from(at_least_once)].increment(1);
-    EVERY_MESSAGE.publish_bytes.increment(bytes as u64);
+    PER_MESSAGE.publishes[usize::from(at_least_once)].increment(1);
+    PER_MESSAGE.publish_bytes.increment(bytes as u64);
 }
 
 pub(super) fn puback(reason: &'static str) {
     match reason {
-        SUCCESS => EVERY_MESSAGE.succeeded.increment(1),
+        SUCCESS => PER_MESSAGE.succeeded.increment(1),
         reason => counter!(PUBACKS, "reason" => reason).increment(1),
     }
 }
 
 pub(super) fn ingested(outcome: Option<&'static str>) {
     match outcome {
-        Some(ACKNOWLEDGED) => EVERY_MESSAGE.acknowledged.increment(1),
+        Some(ACKNOWLEDGED) => PER_MESSAGE.acknowledged.increment(1),
         Some(outcome) => counter!(INGEST_MESSAGES, "outcome" => outcome).increment(1),
         None => {}
     }
@@ -102,7 +102,7 @@ pub(super) fn publish_dropped(reason: &'static str) {
 }
 
 pub(super) fn answered(after: Duration) {
-    EVERY_MESSAGE.ack_seconds.record(after.as_secs_f64());
+    PER_MESSAGE.ack_seconds.record(after.as_secs_f64());
 }
 
 pub(super) fn resend(reason: &'static str) {
@@ -117,11 +117,11 @@ pub(super) fn downlink_dropped(reason: &'static str) {
     counter!(DOWNLINKS_DROPPED, "reason" => reason).increment(1);
 }
 
-pub(super) fn reader_came() {
+pub(super) fn reader_connected() {
     gauge!(READERS).increment(1.0);
 }
 
-pub(super) fn reader_went() {
+pub(super) fn reader_disconnected() {
     gauge!(READERS).decrement(1.0);
 }
 
@@ -129,19 +129,19 @@ pub(super) fn reader_message() {
     counter!(READER_MESSAGES).increment(1);
 }
 
-pub(super) fn child_lane_opened() {
+pub(super) fn child_channel_opened() {
     gauge!(CHILDREN).increment(1.0);
 }
 
-pub(super) fn child_lane_closed() {
+pub(super) fn child_channel_closed() {
     gauge!(CHILDREN).decrement(1.0);
 }
 
-pub(super) fn child_refused() {
+pub(super) fn child_rejected() {
     counter!(CHILDREN_REFUSED).increment(1);
 }
 
-pub(super) fn method_answer_ignored(reason: &'static str) {
+pub(super) fn method_response_ignored(reason: &'static str) {
     counter!(METHOD_ANSWERS_IGNORED, "reason" => reason).increment(1);
 }
 

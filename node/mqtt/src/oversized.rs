@@ -9,17 +9,17 @@ use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::connection::Connection;
-use super::reasons::{End, Violation};
+use super::connection::MqttConnection;
+use super::reasons::{DisconnectCause, ProtocolViolation};
 use super::rejection::sample;
-use super::socket::Front;
+use super::socket::PacketFrame;
 
 /// Bytes of a packet that is read past; a larger one ends the connection.
-const PASSED_BYTES_MAX: u32 = 16 * 1024 * 1024;
+const SKIP_BYTES_MAX: u32 = 16 * 1024 * 1024;
 
 /// A packet of which the rest is thrown away.
 #[derive(Debug)]
-pub(super) struct Oversized {
+pub(super) struct OversizedPublish {
     /// Without its payload.
     publish: Publish,
     left: usize,
@@ -27,25 +27,25 @@ pub(super) struct Oversized {
     payload_start: Vec<u8>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Begins to read past the packet at the front of the input; `false`: too little of it is here to know what
     /// it is.
     ///
     /// # Errors
     /// It is no publish, or far too large.
-    pub(super) fn pass_over(&mut self) -> Result<bool, End> {
+    pub(super) fn skip_oversized(&mut self) -> Result<bool, DisconnectCause> {
         const PUBLISH: u8 = 3;
-        let too_large = Err(Violation::PacketTooLarge);
-        let begun = match self.socket.front() {
-            Front::Packet {
+        let too_large = Err(ProtocolViolation::PacketTooLarge);
+        let parsed = match self.socket.front() {
+            PacketFrame::Packet {
                 first,
                 header,
                 remaining,
                 ..
-            } if first >> 4 == PUBLISH && remaining <= PASSED_BYTES_MAX => {
-                let begun = head(first, &self.socket.input[header..], self.protocol.is_v5());
-                begun.map(|begun| {
-                    begun.map(|(publish, head_bytes)| Oversized {
+            } if first >> 4 == PUBLISH && remaining <= SKIP_BYTES_MAX => {
+                let parsed = head(first, &self.socket.input[header..], self.protocol.is_v5());
+                parsed.map(|parsed| {
+                    parsed.map(|(publish, head_bytes)| OversizedPublish {
                         publish,
                         left: header + remaining as usize,
                         payload_bytes: (remaining as usize).saturating_sub(head_bytes),
@@ -55,8 +55,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             _ => too_large,
         };
-        let begun = begun.map_err(|violation| self.offence(violation))?;
-        let Some(oversized) = begun else {
+        let parsed = parsed.map_err(|violation| self.protocol_violation(violation))?;
+        let Some(oversized) = parsed else {
             return Ok(false);
         };
         self.oversized = Some(Box::new(oversized));
@@ -69,33 +69,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Some(oversized) = &mut self.oversized else {
             return;
         };
-        let there = oversized.left.min(self.socket.input.len());
-        let before_payload = oversized.left.saturating_sub(oversized.payload_bytes).min(there);
-        let wanted = REJECTED_BYTES_MAX - oversized.payload_start.len();
-        let payload = &self.socket.input[before_payload..there];
-        oversized.payload_start.extend(payload.iter().take(wanted));
-        self.socket.input.advance(there);
-        oversized.left -= there;
+        let available = oversized.left.min(self.socket.input.len());
+        let before_payload = oversized.left.saturating_sub(oversized.payload_bytes).min(available);
+        let sample_left = REJECTED_BYTES_MAX - oversized.payload_start.len();
+        let payload = &self.socket.input[before_payload..available];
+        oversized.payload_start.extend(payload.iter().take(sample_left));
+        self.socket.input.advance(available);
+        oversized.left -= available;
         if oversized.left == 0 {
             if let Some(oversized) = self.oversized.take() {
-                let (publish, why) = (&oversized.publish, "packet_too_large");
+                let (publish, reason) = (&oversized.publish, "packet_too_large");
                 let message = RejectedMessage {
                     payload_bytes: oversized.payload_bytes as u64,
                     payload_start: oversized.payload_start,
-                    ..sample(publish).because(why, &self.explain(why))
+                    ..sample(publish).with_reason(reason, &self.explain(reason))
                 };
-                self.reject(publish, (PublishAckReason::QuotaExceeded, why), message);
+                self.reject(publish, (PublishAckReason::QuotaExceeded, reason), message);
             }
         }
     }
 }
 
 /// Topic and packet id of a publish, and the offset of its payload in `body`; `None`: more bytes are needed.
-fn head(first: u8, body: &[u8], has_properties: bool) -> Result<Option<(Publish, usize)>, Violation> {
+fn head(first: u8, body: &[u8], has_properties: bool) -> Result<Option<(Publish, usize)>, ProtocolViolation> {
     let qos = match first >> 1 & 3 {
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
-        _ => return Err(Violation::PacketTooLarge),
+        _ => return Err(ProtocolViolation::PacketTooLarge),
     };
     let [high, low, rest @ ..] = body else {
         return Ok(None);
@@ -104,9 +104,11 @@ fn head(first: u8, body: &[u8], has_properties: bool) -> Result<Option<(Publish,
     let (Some(topic), Some(id)) = (rest.get(..length), rest.get(length..length + 2)) else {
         return Ok(None);
     };
-    let topic = std::str::from_utf8(topic).map_err(|_| Violation::Malformed)?;
+    let topic = std::str::from_utf8(topic).map_err(|_| ProtocolViolation::Malformed)?;
     let packet_id = match qos {
-        QoS::AtLeastOnce => Some(NonZeroU16::new(u16::from_be_bytes([id[0], id[1]])).ok_or(Violation::Malformed)?),
+        QoS::AtLeastOnce => {
+            Some(NonZeroU16::new(u16::from_be_bytes([id[0], id[1]])).ok_or(ProtocolViolation::Malformed)?)
+        }
         _ => None,
     };
     let mut offset = 2 + length + if packet_id.is_some() { 2 } else { 0 };
@@ -129,7 +131,7 @@ fn head(first: u8, body: &[u8], has_properties: bool) -> Result<Option<(Publish,
 }
 
 /// The size of MQTT 5 properties with their length prefix; `None`: the prefix is incomplete.
-fn properties_bytes(bytes: &[u8]) -> Result<Option<usize>, Violation> {
+fn properties_bytes(bytes: &[u8]) -> Result<Option<usize>, ProtocolViolation> {
     let mut length = 0;
     for (at, byte) in bytes.iter().take(4).enumerate() {
         length |= usize::from(byte & 0x7f) << (7 * at);
@@ -139,7 +141,7 @@ fn properties_bytes(bytes: &[u8]) -> Result<Option<usize>, Violation> {
     }
     match bytes.len() {
         0..4 => Ok(None),
-        _ => Err(Violation::Malformed),
+        _ => Err(ProtocolViolation::Malformed),
     }
 }
 
@@ -148,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_publish_is_known_by_its_first_bytes() {
+    fn publish_header_is_parsed_from_a_prefix() {
         let body = [0, 3, b'a', b'/', b'b', 0, 7, 1, 2, 3];
         for cut in 0..7 {
             assert!(matches!(head(0x32, &body[..cut], false), Ok(None)), "{cut}");

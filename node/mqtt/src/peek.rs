@@ -11,9 +11,9 @@ pub fn is_padded(packet: &[u8], header: usize) -> bool {
 
 /// Whether the flags of a CONNECT contradict each other, in either version: QoS or RETAIN of a will
 /// that is not there.
-pub fn has_flags_of_no_will(flags: u8) -> bool {
-    const OF_WILL: u8 = 0x38;
-    flags & WILL == 0 && flags & OF_WILL != 0
+pub fn has_will_flags_without_will(flags: u8) -> bool {
+    const WILL_OPTIONS: u8 = 0x38;
+    flags & WILL == 0 && flags & WILL_OPTIONS != 0
 }
 
 /// Whether the whole MQTT 5 packet is a PUBLISH with alias 0: the protocol has a code of its own for
@@ -28,7 +28,7 @@ pub fn has_alias_zero(packet: &[u8], header: usize) -> bool {
 /// place of the last of the interval's four bytes. The codec takes a 0 for malformed, and a client
 /// that was closed for it would send it again, and again.
 pub fn expiry_zero(packet: &[u8], header: usize) -> Option<usize> {
-    zero_in(packet, behind_topic(packet, header)?)
+    zero_in(packet, after_topic(packet, header)?)
 }
 
 /// The same for the will of a whole MQTT 5 CONNECT.
@@ -54,12 +54,12 @@ fn zero_in(packet: &[u8], (length, rest): (usize, &[u8])) -> Option<usize> {
 
 /// The properties of a PUBLISH.
 fn properties(packet: &[u8], header: usize) -> Option<&[u8]> {
-    let (length, rest) = behind_topic(packet, header)?;
+    let (length, rest) = after_topic(packet, header)?;
     rest.get(..length)
 }
 
 /// How long the properties of a PUBLISH are, and what begins with them.
-fn behind_topic(packet: &[u8], header: usize) -> Option<(usize, &[u8])> {
+fn after_topic(packet: &[u8], header: usize) -> Option<(usize, &[u8])> {
     let first = *packet.first()?;
     if first & 0xf0 != 0x30 {
         return None;
@@ -71,9 +71,9 @@ fn behind_topic(packet: &[u8], header: usize) -> Option<(usize, &[u8])> {
 
 /// The value of the first property of a kind, and what follows; `None` too where neither a PUBLISH nor
 /// a will may have what stands before it.
-fn find(mut rest: &[u8], wanted: u8) -> Option<&[u8]> {
+fn find(mut rest: &[u8], target: u8) -> Option<&[u8]> {
     while let Some((&kind, value)) = rest.split_first() {
-        if kind == wanted {
+        if kind == target {
             return Some(value);
         }
         rest = match kind {
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expiry_of_zero_is_found_where_it_stands() {
+    fn zero_expiry_is_located() {
         let check = |packet: &[u8], expected| assert_eq!(expiry_zero(packet, 2), expected, "{packet:x?}");
         check(b"\x30\x0a\0\x01a\x05\x02\0\0\0\0x", Some(10));
         check(b"\x32\x0e\0\x01a\0\x01\x07\x01\0\x02\0\0\0\0x", Some(14));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn so_is_that_of_a_will() {
+    fn zero_will_expiry_is_located() {
         let check = |packet: &[u8], expected| assert_eq!(will_expiry_zero(packet, 2), expected, "{packet:x?}");
         check(
             b"\x10\x1e\0\x04MQTT\x05\x06\0\x3c\x05\x11\0\0\0\0\0\x01a\x05\x02\0\0\0\0\0\x01t\0\0",
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_and_flags_are_judged() {
+    fn padded_lengths_and_invalid_will_flags_are_detected() {
         for (packet, header, padded) in [
             (&b"\xc0\0"[..], 2, false),
             (b"\xc0\x80\0", 3, true),
@@ -163,7 +163,7 @@ mod tests {
             assert_eq!(is_padded(packet, header), padded, "{packet:x?}");
         }
         for (flags, contradict) in [(0x02, false), (0x0e, false), (0x0a, true), (0x22, true), (0x26, false)] {
-            assert_eq!(has_flags_of_no_will(flags), contradict, "{flags:#x}");
+            assert_eq!(has_will_flags_without_will(flags), contradict, "{flags:#x}");
         }
     }
 }

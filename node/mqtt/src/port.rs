@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use actors::device::Command;
-use actors::id::{DeviceKey, Gateway, NodeId, ShardId, TenantId};
+use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
 use cluster::api::{MessagesTaken, TakeMessages};
-use cluster::catalog::{Access, Tenants};
+use cluster::catalog::{AccessControl, Tenants};
 use cluster::quota::{ConnectionSlot, Meter};
 use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
 /// Called once, from any thread.
-pub type TakenTo = Box<dyn FnOnce(Result<MessagesTaken, CallError>) + Send>;
+pub type FetchCallback = Box<dyn FnOnce(Result<MessagesTaken, CallError>) + Send>;
 
 /// How long messages are asked for before the connection asks anew.
 const TAKE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Routes commands to devices. See [`cluster::Cluster::submit`] for the promises of order.
-pub trait Devices: Send + Sync + 'static {
+pub trait DevicePort: Send + Sync + 'static {
     /// One attempt; `reply` is called once, from any thread, possibly before this returns.
     fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo);
     fn shard_of(&self, device: &DeviceKey) -> ShardId;
@@ -27,7 +27,7 @@ pub trait Devices: Send + Sync + 'static {
     /// Changes whenever the leader of any shard is known to have changed.
     fn leadership_changes(&self) -> watch::Receiver<u64>;
     /// This run of this node, as sessions record it.
-    fn gateway(&self) -> Gateway;
+    fn gateway(&self) -> GatewayId;
     /// The cluster's feature level.
     fn level(&self) -> Level;
     fn draining(&self) -> bool;
@@ -42,7 +42,7 @@ pub trait Devices: Send + Sync + 'static {
         self.caught_up()
     }
     /// Whether it knows what the cluster decided lately.
-    fn hears_catalog(&self) -> bool {
+    fn is_catalog_reachable(&self) -> bool {
         true
     }
     /// Whose devices there may be, as far as this node knows.
@@ -50,7 +50,7 @@ pub trait Devices: Send + Sync + 'static {
         watch::channel(Arc::default()).1
     }
     /// Which policies may vouch for devices, likewise.
-    fn access(&self) -> watch::Receiver<Arc<Access>> {
+    fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         watch::channel(Arc::default()).1
     }
     /// Counts what the tenant uses of this node, and holds it to its rate.
@@ -66,7 +66,7 @@ pub trait Devices: Send + Sync + 'static {
         Vec::new()
     }
     /// Whether the tenant may have another device.
-    fn has_room(&self, _tenant: TenantId) -> BoxFuture<'_, bool> {
+    fn has_device_quota(&self, _tenant: TenantId) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(true))
     }
     /// Why new telemetry is refused before it is given an ordinal, if it is: the disk is nearly
@@ -75,10 +75,10 @@ pub trait Devices: Send + Sync + 'static {
         None
     }
     /// Hands messages of the device's queue to a connection. To be called on an arbiter.
-    fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: TakenTo);
+    fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback);
 }
 
-impl Devices for cluster::Cluster {
+impl DevicePort for cluster::Cluster {
     fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo) {
         cluster::Cluster::submit(self, device, command, reply);
     }
@@ -91,7 +91,7 @@ impl Devices for cluster::Cluster {
     fn leadership_changes(&self) -> watch::Receiver<u64> {
         cluster::Cluster::leadership_changes(self)
     }
-    fn gateway(&self) -> Gateway {
+    fn gateway(&self) -> GatewayId {
         cluster::Cluster::gateway(self)
     }
     fn level(&self) -> Level {
@@ -109,13 +109,13 @@ impl Devices for cluster::Cluster {
     fn serves_devices(&self) -> bool {
         self.freshness().serves_devices()
     }
-    fn hears_catalog(&self) -> bool {
-        cluster::Cluster::hears_catalog(self)
+    fn is_catalog_reachable(&self) -> bool {
+        cluster::Cluster::is_connected_to_catalog(self)
     }
     fn tenants(&self) -> watch::Receiver<Arc<Tenants>> {
         cluster::Cluster::tenants(self)
     }
-    fn access(&self) -> watch::Receiver<Arc<Access>> {
+    fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         cluster::Cluster::access(self)
     }
     fn meter(&self, tenant: TenantId) -> Arc<Meter> {
@@ -128,14 +128,14 @@ impl Devices for cluster::Cluster {
     fn local_connections(&self) -> Vec<(TenantId, u64)> {
         self.quotas().local_connections()
     }
-    fn has_room(&self, tenant: TenantId) -> BoxFuture<'_, bool> {
+    fn has_device_quota(&self, tenant: TenantId) -> BoxFuture<'_, bool> {
         let quotas = self.quotas();
-        Box::pin(async move { quotas.has_room(tenant).await })
+        Box::pin(async move { quotas.admit_device(tenant).await })
     }
     fn refuses_telemetry(&self) -> Option<&'static str> {
-        cluster::Cluster::refuses_telemetry(self)
+        cluster::Cluster::telemetry_rejection_reason(self)
     }
-    fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: TakenTo) {
+    fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback) {
         let cluster = self.clone();
         actix_rt::spawn(async move {
             reply(cluster.take_messages(&device, take, TAKE_DEADLINE).await);
@@ -144,12 +144,12 @@ impl Devices for cluster::Cluster {
 }
 
 /// One attempt, as a future.
-pub(super) async fn ask(devices: &dyn Devices, device: &DeviceKey, command: Command) -> CallResult {
-    let (answer, answered) = oneshot::channel();
+pub(super) async fn call_device(devices: &dyn DevicePort, device: &DeviceKey, command: Command) -> CallResult {
+    let (sender, receiver) = oneshot::channel();
     let reply = ReplyTo::new(move |result| {
         // Nobody waits any more: the asker gave up and counted it.
-        let _ = answer.send(result);
+        let _ = sender.send(result);
     });
     devices.submit(device.clone(), command, reply);
-    answered.await.unwrap_or(Err(CallError::Unknown))
+    receiver.await.unwrap_or(Err(CallError::Unknown))
 }

@@ -1,4 +1,4 @@
-//! MQTT 3.1.1 and 5.0 behind one face: packets in as [`Incoming`], packets out by what they say.
+//! MQTT 3.1.1 and 5.0 behind one face: packets in as [`ClientPacket`], packets out by what they say.
 //!
 //! Whole packets only: the socket looks at the length first. Strings with U+0000 are refused here
 //! because the codec lets them pass.
@@ -12,19 +12,19 @@ use rmqtt_codec::{v3, v5};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::peek;
-use super::reasons::Violation;
-use super::socket::{front, Front};
+use super::reasons::ProtocolViolation;
+use super::socket::{front, PacketFrame};
 
 /// A packet after CONNECT.
 #[derive(Debug)]
-pub enum Incoming {
+pub enum ClientPacket {
     Publish(Box<Publish>),
     PubAck {
         packet_id: NonZeroU16,
         /// Always, in 3.1.1.
         accepted: bool,
     },
-    Subscribe(Subscribe),
+    SubscribePacket(SubscribePacket),
     Unsubscribe {
         packet_id: NonZeroU16,
         filters: Vec<ByteString>,
@@ -40,7 +40,7 @@ pub enum Incoming {
 }
 
 #[derive(Debug)]
-pub struct Subscribe {
+pub struct SubscribePacket {
     pub packet_id: NonZeroU16,
     pub filters: Vec<(ByteString, QoS)>,
     /// 0: none.
@@ -50,7 +50,7 @@ pub struct Subscribe {
 
 /// Something to publish to the device.
 #[derive(Clone, Debug)]
-pub struct Outgoing {
+pub struct OutgoingPublish {
     pub topic: String,
     pub payload: Vec<u8>,
     pub at_least_once: bool,
@@ -59,14 +59,14 @@ pub struct Outgoing {
 }
 
 #[derive(Debug)]
-pub enum Protocol {
+pub enum MqttProtocol {
     V3(v3::Codec),
     V5(v5::Codec),
 }
 
-impl Protocol {
+impl MqttProtocol {
     pub fn is_v5(&self) -> bool {
-        matches!(self, Protocol::V5(_))
+        matches!(self, MqttProtocol::V5(_))
     }
 
     pub fn name(&self) -> &'static str {
@@ -81,14 +81,14 @@ impl Protocol {
     ///
     /// # Errors
     /// Says what the client did wrong; the connection cannot go on.
-    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Incoming, Violation> {
+    pub fn decode(&mut self, input: &mut BytesMut) -> Result<ClientPacket, ProtocolViolation> {
         self.check_empty(input)?;
-        if let (Protocol::V5(_), Front::Packet { header, .. }) = (&*self, front(input)) {
+        if let (MqttProtocol::V5(_), PacketFrame::Packet { header, .. }) = (&*self, front(input)) {
             if peek::is_padded(input, header) {
-                return Err(Violation::Malformed);
+                return Err(ProtocolViolation::Malformed);
             }
             if peek::has_alias_zero(input, header) {
-                return Err(Violation::TopicAlias);
+                return Err(ProtocolViolation::TopicAlias);
             }
             if let Some(at) = peek::expiry_zero(input, header) {
                 // Telemetry is kept as long as the retention says, whatever the device thinks.
@@ -96,30 +96,30 @@ impl Protocol {
             }
         }
         match self {
-            Protocol::V3(codec) => {
-                let (packet, _) = codec.decode(input)?.ok_or(Violation::Malformed)?;
+            MqttProtocol::V3(codec) => {
+                let (packet, _) = codec.decode(input)?.ok_or(ProtocolViolation::Malformed)?;
                 from_v3(packet)
             }
-            Protocol::V5(codec) => {
-                let (packet, _) = codec.decode(input)?.ok_or(Violation::Malformed)?;
+            MqttProtocol::V5(codec) => {
+                let (packet, _) = codec.decode(input)?.ok_or(ProtocolViolation::Malformed)?;
                 from_v5(packet)
             }
         }
     }
 
     /// The codec ignores bodies where there must be none.
-    fn check_empty(&self, packet: &[u8]) -> Result<(), Violation> {
+    fn check_empty(&self, packet: &[u8]) -> Result<(), ProtocolViolation> {
         match packet {
-            [0xc0, length, ..] if *length > 0 => Err(Violation::Malformed),
-            [0xe0, length, ..] if *length > 0 && !self.is_v5() => Err(Violation::Malformed),
+            [0xc0, length, ..] if *length > 0 => Err(ProtocolViolation::Malformed),
+            [0xe0, length, ..] if *length > 0 && !self.is_v5() => Err(ProtocolViolation::Malformed),
             _ => Ok(()),
         }
     }
 
     pub fn connack(&mut self, out: &mut BytesMut, v3: v3::ConnectAck, v5: impl FnOnce() -> v5::ConnectAck) {
         match self {
-            Protocol::V3(codec) => put(codec, v3::Packet::ConnectAck(v3), out),
-            Protocol::V5(codec) => put5(codec, v5::Packet::ConnectAck(Box::new(v5())), out),
+            MqttProtocol::V3(codec) => put(codec, v3::Packet::ConnectAck(v3), out),
+            MqttProtocol::V5(codec) => put5(codec, v5::Packet::ConnectAck(Box::new(v5())), out),
         };
     }
 
@@ -133,8 +133,8 @@ impl Protocol {
         properties: v5::UserProperties,
     ) -> bool {
         match self {
-            Protocol::V3(codec) => put(codec, v3::Packet::PublishAck { packet_id }, out),
-            Protocol::V5(codec) => {
+            MqttProtocol::V3(codec) => put(codec, v3::Packet::PublishAck { packet_id }, out),
+            MqttProtocol::V5(codec) => {
                 let ack = v5::PublishAck {
                     packet_id,
                     reason_code: reason,
@@ -148,11 +148,11 @@ impl Protocol {
 
     pub fn suback(&mut self, out: &mut BytesMut, packet_id: NonZeroU16, status: Vec<v5::SubscribeAckReason>) -> bool {
         match self {
-            Protocol::V3(codec) => {
+            MqttProtocol::V3(codec) => {
                 let status = status.into_iter().map(suback3).collect();
                 put(codec, v3::Packet::SubscribeAck { packet_id, status }, out)
             }
-            Protocol::V5(codec) => {
+            MqttProtocol::V5(codec) => {
                 let ack = v5::SubscribeAck {
                     packet_id,
                     properties: Vec::new(),
@@ -171,8 +171,8 @@ impl Protocol {
         status: Vec<v5::UnsubscribeAckReason>,
     ) -> bool {
         match self {
-            Protocol::V3(codec) => put(codec, v3::Packet::UnsubscribeAck { packet_id }, out),
-            Protocol::V5(codec) => {
+            MqttProtocol::V3(codec) => put(codec, v3::Packet::UnsubscribeAck { packet_id }, out),
+            MqttProtocol::V5(codec) => {
                 let ack = v5::UnsubscribeAck {
                     packet_id,
                     properties: Vec::new(),
@@ -185,7 +185,7 @@ impl Protocol {
     }
 
     /// Says whether it fits the client's maximum packet size; one that does not is not sent.
-    pub fn publish(&mut self, out: &mut BytesMut, outgoing: Outgoing, packet_id: Option<NonZeroU16>) -> bool {
+    pub fn publish(&mut self, out: &mut BytesMut, outgoing: OutgoingPublish, packet_id: Option<NonZeroU16>) -> bool {
         let publish = Box::new(Publish {
             dup: false,
             retain: false,
@@ -207,8 +207,8 @@ impl Protocol {
     /// As [`Self::publish`], for a packet that is complete.
     pub fn publish_packet(&mut self, out: &mut BytesMut, publish: Box<Publish>) -> bool {
         match self {
-            Protocol::V3(codec) => put(codec, v3::Packet::Publish(publish), out),
-            Protocol::V5(codec) => put5(codec, v5::Packet::Publish(publish), out),
+            MqttProtocol::V3(codec) => put(codec, v3::Packet::Publish(publish), out),
+            MqttProtocol::V5(codec) => put5(codec, v5::Packet::Publish(publish), out),
         }
     }
 
@@ -217,11 +217,11 @@ impl Protocol {
     }
 
     /// Nothing in 3.1.1, where servers have no DISCONNECT. In words as well, if the client has room for them.
-    pub fn disconnect(&mut self, out: &mut BytesMut, reason: v5::DisconnectReasonCode, why: &'static str) {
-        if let Protocol::V5(codec) = self {
-            let mut told = v5::Disconnect::new(reason);
-            told.reason_string = Some(ByteString::from_static(why));
-            if !put5(codec, v5::Packet::Disconnect(told), out) {
+    pub fn disconnect(&mut self, out: &mut BytesMut, reason: v5::DisconnectReasonCode, description: &'static str) {
+        if let MqttProtocol::V5(codec) = self {
+            let mut packet = v5::Disconnect::new(reason);
+            packet.reason_string = Some(ByteString::from_static(description));
+            if !put5(codec, v5::Packet::Disconnect(packet), out) {
                 put5(codec, v5::Packet::Disconnect(v5::Disconnect::new(reason)), out);
             }
         }
@@ -241,14 +241,14 @@ fn put<P, C: Encoder<P>>(codec: &mut C, packet: P, out: &mut BytesMut) -> bool {
 /// As [`put`]. From the client's maximum the codec subtracts what these answers take at least, without
 /// looking whether it is that much.
 fn put5(codec: &mut v5::Codec, packet: v5::Packet, out: &mut BytesMut) -> bool {
-    let least = match &packet {
+    let min_size = match &packet {
         v5::Packet::PublishAck(_) => 7,
         v5::Packet::SubscribeAck(ack) => 3 + ack.status.len(),
         _ => 0,
     };
     // 0: there is none.
     let max = codec.max_outbound_size() as usize;
-    (max == 0 || least <= max) && put(codec, packet, out)
+    (max == 0 || min_size <= max) && put(codec, packet, out)
 }
 
 fn suback3(reason: v5::SubscribeAckReason) -> v3::SubscribeReturnCode {
@@ -259,17 +259,17 @@ fn suback3(reason: v5::SubscribeAckReason) -> v3::SubscribeReturnCode {
     }
 }
 
-fn from_v3(packet: v3::Packet) -> Result<Incoming, Violation> {
+fn from_v3(packet: v3::Packet) -> Result<ClientPacket, ProtocolViolation> {
     Ok(match packet {
-        v3::Packet::Publish(publish) => Incoming::Publish(publish),
-        v3::Packet::PublishAck { packet_id } => Incoming::PubAck {
+        v3::Packet::Publish(publish) => ClientPacket::Publish(publish),
+        v3::Packet::PublishAck { packet_id } => ClientPacket::PubAck {
             packet_id,
             accepted: true,
         },
         v3::Packet::Subscribe {
             packet_id,
             topic_filters,
-        } => Incoming::Subscribe(Subscribe {
+        } => ClientPacket::SubscribePacket(SubscribePacket {
             packet_id,
             filters: topic_filters,
             identifier: 0,
@@ -278,31 +278,31 @@ fn from_v3(packet: v3::Packet) -> Result<Incoming, Violation> {
         v3::Packet::Unsubscribe {
             packet_id,
             topic_filters,
-        } => Incoming::Unsubscribe {
+        } => ClientPacket::Unsubscribe {
             packet_id,
             filters: topic_filters,
         },
-        v3::Packet::PingRequest => Incoming::Ping,
-        v3::Packet::Disconnect => Incoming::Disconnect {
+        v3::Packet::PingRequest => ClientPacket::Ping,
+        v3::Packet::Disconnect => ClientPacket::Disconnect {
             with_will: false,
             expiry_secs: None,
         },
-        v3::Packet::Connect(_) => Incoming::Connect,
-        _ => Incoming::Unexpected,
+        v3::Packet::Connect(_) => ClientPacket::Connect,
+        _ => ClientPacket::Unexpected,
     })
 }
 
-fn from_v5(packet: v5::Packet) -> Result<Incoming, Violation> {
+fn from_v5(packet: v5::Packet) -> Result<ClientPacket, ProtocolViolation> {
     Ok(match packet {
         v5::Packet::Publish(publish) => {
             check_publish_properties(&publish)?;
-            Incoming::Publish(publish)
+            ClientPacket::Publish(publish)
         }
-        v5::Packet::PublishAck(ack) => Incoming::PubAck {
+        v5::Packet::PublishAck(ack) => ClientPacket::PubAck {
             packet_id: ack.packet_id,
             accepted: (ack.reason_code as u8) < 0x80,
         },
-        v5::Packet::Subscribe(subscribe) => Incoming::Subscribe(Subscribe {
+        v5::Packet::Subscribe(subscribe) => ClientPacket::SubscribePacket(SubscribePacket {
             packet_id: subscribe.packet_id,
             filters: subscribe
                 .topic_filters
@@ -312,27 +312,27 @@ fn from_v5(packet: v5::Packet) -> Result<Incoming, Violation> {
             identifier: subscribe.id.map_or(0, NonZeroU32::get),
             properties: subscribe.user_properties.len(),
         }),
-        v5::Packet::Unsubscribe(unsubscribe) => Incoming::Unsubscribe {
+        v5::Packet::Unsubscribe(unsubscribe) => ClientPacket::Unsubscribe {
             packet_id: unsubscribe.packet_id,
             filters: unsubscribe.topic_filters,
         },
-        v5::Packet::PingRequest => Incoming::Ping,
-        v5::Packet::Disconnect(disconnect) => Incoming::Disconnect {
+        v5::Packet::PingRequest => ClientPacket::Ping,
+        v5::Packet::Disconnect(disconnect) => ClientPacket::Disconnect {
             with_will: disconnect.reason_code != v5::DisconnectReasonCode::NormalDisconnection,
             expiry_secs: disconnect.session_expiry_interval_secs,
         },
-        v5::Packet::Connect(_) => Incoming::Connect,
-        _ => Incoming::Unexpected,
+        v5::Packet::Connect(_) => ClientPacket::Connect,
+        _ => ClientPacket::Unexpected,
     })
 }
 
-fn check_publish_properties(publish: &Publish) -> Result<(), Violation> {
+fn check_publish_properties(publish: &Publish) -> Result<(), ProtocolViolation> {
     let Some(properties) = &publish.properties else {
         return Ok(());
     };
     // Servers send subscription identifiers, clients must not.
     if !properties.subscription_ids.is_empty() {
-        return Err(Violation::Protocol);
+        return Err(ProtocolViolation::Protocol);
     }
     let mut texts = properties
         .user_properties
@@ -340,7 +340,7 @@ fn check_publish_properties(publish: &Publish) -> Result<(), Violation> {
         .flat_map(|(name, value)| [name, value]);
     let nul = |text: &ByteString| text.contains('\0');
     if texts.any(nul) || properties.content_type.as_ref().is_some_and(nul) {
-        return Err(Violation::Malformed);
+        return Err(ProtocolViolation::Malformed);
     }
     Ok(())
 }

@@ -5,41 +5,41 @@
 
 use std::fmt::Write as _;
 
-use actors::device::{check_telemetry, Command, Delivery, Origin, Refusal, Telemetry};
+use actors::device::{check_telemetry, Command, PublishDelivery, Refusal, TelemetryMessage, WriteOrigin};
 use actors::event_time::{self, AZURE_BAG_TIME_PROPERTY};
-use actors::ports::{CallResult, Reply};
+use actors::ports::{CallReply, CallResult};
 use actors::wire::receipt::Receipt;
 use actors::wire::topic::{PublishTopic, TopicError};
 use bytestring::ByteString;
-use cluster::quota::{messages_in, Counted};
+use cluster::quota::{billable_messages, QuotaKind};
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{PublishAckReason, UserProperties};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::child_requests::For;
-use super::connection::Connection;
+use super::child_requests::TargetChild;
+use super::connection::MqttConnection;
 use super::inflight::rejections::is_unrecorded;
-use super::inflight::{After, Outcome};
+use super::inflight::{CompletionAction, InFlightOutcome};
 use super::metrics;
-use super::proto::Incoming;
-use super::reasons::{self, End, Violation};
+use super::proto::ClientPacket;
+use super::reasons::{self, DisconnectCause, ProtocolViolation};
 use super::rejection::sample;
-use super::session::{Room, OVERHEAD_BYTES};
-use super::twin::TOO_MANY;
-use super::waiting::Rest;
+use super::session::{CommandAdmission, OVERHEAD_BYTES};
+use super::twin::TOO_MANY_REQUESTS;
+use super::waiting::ReadThrottle;
 
 /// User property of a PUBACK: the receipt as text.
 const RECEIPT: ByteString = ByteString::from_static("holdfast-receipt");
 /// User properties that name the message: ours, and Azure's.
 const MESSAGE_ID: [&str; 2] = ["message-id", "$.mid"];
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(super) fn on_publish(&mut self, publish: Box<Publish>) -> Result<(), End> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
+    pub(super) fn on_publish(&mut self, publish: Box<Publish>) -> Result<(), DisconnectCause> {
         match self.check_publish(&publish)? {
-            Sent::First => {}
-            Sent::Again => return Ok(()),
-            Sent::Early => {
-                self.hold(Incoming::Publish(publish));
+            PublishNovelty::First => {}
+            PublishNovelty::Retransmission => return Ok(()),
+            PublishNovelty::IdInUse => {
+                self.hold(ClientPacket::Publish(publish));
                 return Ok(());
             }
         }
@@ -48,31 +48,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.refuse(&publish, PublishAckReason::PayloadFormatInvalid, "too_many_properties");
             return Ok(());
         }
-        let (device, target) = match self.addressed(&publish.topic) {
-            Ok((device, _)) if !self.makes_room_for(&device, 0) => {
+        let (device, target) = match self.parse_target(&publish.topic) {
+            Ok((device, _)) if !self.ensure_capacity_for(&device, 0) => {
                 self.refuse(&publish, PublishAckReason::QuotaExceeded, "too_many_children");
                 return Ok(());
             }
             Ok(addressed) => addressed,
             Err(error) => {
-                let (reason, why) = match error {
+                let (reason, label) = match error {
                     TopicError::Foreign => (PublishAckReason::NotAuthorized, FOREIGN),
                     _ => (PublishAckReason::TopicNameInvalid, "unknown_topic"),
                 };
-                self.refuse(&publish, reason, why);
+                self.refuse(&publish, reason, label);
                 return Ok(());
             }
         };
         // An answer to a call is asked for, and the call has a place already.
-        let asked_for = matches!(target, PublishTopic::MethodResponse { .. });
-        if !asked_for && self.slot.meter().wait(self.now).is_some() {
-            self.spend(publish, &target);
+        let is_response = matches!(target, PublishTopic::MethodResponse { .. });
+        if !is_response && self.slot.meter().wait(self.now).is_some() {
+            self.on_quota_exceeded(publish, &target);
             return Ok(());
         }
         match target {
             PublishTopic::TwinGet { rid } => self.on_twin_get(publish, device, rid),
             PublishTopic::TwinReported { rid, if_version } => self.on_twin_reported(publish, device, (rid, if_version)),
-            PublishTopic::ArtifactGet { id, rid } => self.on_piece_get(&publish, device, (id, rid)),
+            PublishTopic::ArtifactGet { id, rid } => self.on_chunk_request(&publish, device, (id, rid)),
             PublishTopic::MethodResponse { rid, status } => {
                 let device = device.unwrap_or_else(|| self.key.device.clone());
                 self.on_method_response(&publish, &device, (&rid, status));
@@ -84,38 +84,38 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// # Errors
     /// What no well-behaved client sends; it ends the connection.
-    fn check_publish(&self, publish: &Publish) -> Result<Sent, End> {
+    fn check_publish(&self, publish: &Publish) -> Result<PublishNovelty, DisconnectCause> {
         if publish.qos == QoS::ExactlyOnce {
-            return Err(self.offence(Violation::Qos2));
+            return Err(self.protocol_violation(ProtocolViolation::Qos2));
         }
         if publish.topic.is_empty() || publish.topic.contains(['+', '#', '\0']) {
-            return Err(self.offence(Violation::TopicName));
+            return Err(self.protocol_violation(ProtocolViolation::TopicName));
         }
         let Some(packet_id) = publish.packet_id else {
             // DUP says nothing without a packet id [MQTT-3.3.1-2].
             return match publish.dup {
-                true => Err(self.offence(Violation::Malformed)),
-                false => Ok(Sent::First),
+                true => Err(self.protocol_violation(ProtocolViolation::Malformed)),
+                false => Ok(PublishNovelty::First),
             };
         };
         Ok(match self.inflight.publish_with(packet_id) {
             // It will be answered once; that answers both.
-            Some(held) if publish.dup && held == digest(publish) => Sent::Again,
-            Some(_) => Sent::Early,
-            None => Sent::First,
+            Some(in_flight) if publish.dup && in_flight == digest(publish) => PublishNovelty::Retransmission,
+            Some(_) => PublishNovelty::IdInUse,
+            None => PublishNovelty::First,
         })
     }
 
     /// Whether it answers a method call, which waits for nothing.
-    pub(super) fn is_asked_for(&self, publish: &Publish) -> bool {
+    pub(super) fn is_method_response(&self, publish: &Publish) -> bool {
         let is_free = |packet_id| self.inflight.publish_with(packet_id).is_none();
         matches!(
-            self.addressed(&publish.topic),
+            self.parse_target(&publish.topic),
             Ok((_, PublishTopic::MethodResponse { .. }))
         ) && publish.packet_id.is_none_or(is_free)
     }
 
-    fn on_telemetry(&mut self, publish: Box<Publish>, device: For, target: PublishTopic) {
+    fn on_telemetry(&mut self, publish: Box<Publish>, device: TargetChild, target: PublishTopic) {
         let properties = publish.properties.as_ref();
         let (content_type, user) = match properties {
             Some(p) => (p.content_type.as_ref(), p.user_properties.as_slice()),
@@ -125,32 +125,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return self.refuse(&publish, PublishAckReason::TopicNameInvalid, "unknown_topic");
         };
         if let Err(refusal) = check_telemetry(&telemetry) {
-            let why = "telemetry_invalid";
-            let message = sample(&publish).because(why, &refusal.to_string());
-            return self.reject(&publish, (reasons::puback(&refusal), why), message);
+            let label = "telemetry_invalid";
+            let message = sample(&publish).with_reason(label, &refusal.to_string());
+            return self.reject(&publish, (reasons::puback(&refusal), label), message);
         }
-        if let Some(why) = self.shared.devices.refuses_telemetry() {
-            return self.put_off(publish, why);
+        if let Some(label) = self.shared.devices.refuses_telemetry() {
+            return self.defer(publish, label);
         }
         let Some((publish, bytes)) = self.admit(publish, true) else {
             return;
         };
         let digest = digest(&publish);
-        let delivery = publish.packet_id.map(|packet_id| Delivery {
+        let delivery = publish.packet_id.map(|packet_id| PublishDelivery {
             packet_id: packet_id.get(),
             dup: publish.dup,
             digest,
         });
         let after = publish
             .packet_id
-            .map_or(After::Nothing, |packet_id| After::PubAck { packet_id });
+            .map_or(CompletionAction::Nothing, |packet_id| CompletionAction::PubAck {
+                packet_id,
+            });
         // After the checks above, only a child can still reject telemetry without ending the connection.
         let after = match device {
             Some(_) => self.recording_if_rejected(after, &publish),
             None => after,
         };
-        self.carry_out(device, after, digest, bytes, |fence| Command::RecordTelemetry {
-            origin: Origin::Session { fence, delivery },
+        self.enqueue(device, after, digest, bytes, |fence| Command::RecordTelemetry {
+            origin: WriteOrigin::Session { fence, delivery },
             telemetry,
         });
     }
@@ -162,13 +164,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let bytes = payload + OVERHEAD_BYTES;
         let at_most_once = publish.packet_id.is_none();
         let may_be_lost = may_be_lost && at_most_once;
-        let crowded = may_be_lost && self.inflight.len() >= self.shared.limits.qos0_in_flight_max;
-        let room = match crowded {
-            true => Room::None,
-            false => self.session.take(bytes),
+        let is_over_limit = may_be_lost && self.inflight.len() >= self.shared.limits.qos0_in_flight_max;
+        let admission = match is_over_limit {
+            true => CommandAdmission::NoCapacity,
+            false => self.session.admit(bytes),
         };
-        if room == Room::Taken {
-            self.slot.meter().take(messages_in(payload), self.now);
+        if admission == CommandAdmission::Admitted {
+            self.slot.meter().take(billable_messages(payload), self.now);
             metrics::publish(!at_most_once, payload);
             return Some((publish, bytes));
         }
@@ -176,98 +178,108 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             metrics::publish_dropped("overload");
             return None;
         }
-        if room == Room::Queue {
+        if admission == CommandAdmission::Queue {
             self.session.queue();
         }
-        self.hold(Incoming::Publish(publish));
+        self.hold(ClientPacket::Publish(publish));
         None
     }
 
     /// The tenant has sent as much as its quota allows. What has no acknowledgement to wait for is dropped, all
     /// that is at hand in one go, and then the socket rests; so that costs little, however much comes.
-    fn spend(&mut self, publish: Box<Publish>, target: &PublishTopic) {
-        if self.input.tried_since().is_none() {
-            self.slot.meter().refused(Counted::Messages);
+    fn on_quota_exceeded(&mut self, publish: Box<Publish>, target: &PublishTopic) {
+        if self.input.blocked_since().is_none() {
+            self.slot.meter().refused(QuotaKind::Messages);
         }
         let is_request = matches!(
             target,
             PublishTopic::TwinGet { .. } | PublishTopic::TwinReported { .. } | PublishTopic::ArtifactGet { .. }
         );
         if publish.packet_id.is_some() || is_request {
-            return self.hold(Incoming::Publish(publish));
+            return self.hold(ClientPacket::Publish(publish));
         }
-        self.rest = Some(Rest {
+        self.quota_pause = Some(ReadThrottle {
             since: self.now,
-            refuses_first: true,
+            rejects_buffered: true,
         });
         metrics::publish_dropped("tenant_quota");
     }
 
     /// The node takes no telemetry for now. To refuse it would lose it, in MQTT 5 as well: no client sends again
     /// what was refused.
-    fn put_off(&mut self, publish: Box<Publish>, why: &'static str) {
+    fn defer(&mut self, publish: Box<Publish>, label: &'static str) {
         match publish.packet_id {
-            Some(_) => self.hold(Incoming::Publish(publish)),
-            None => metrics::publish_dropped(why),
+            Some(_) => self.hold(ClientPacket::Publish(publish)),
+            None => metrics::publish_dropped(label),
         }
     }
 
     /// Tells the client what came of the entry whose turn it is.
-    pub(super) fn answer(&mut self, after: After, outcome: Outcome) -> Result<(), End> {
+    pub(super) fn send_outcome(
+        &mut self,
+        after: CompletionAction,
+        outcome: InFlightOutcome,
+    ) -> Result<(), DisconnectCause> {
         match after {
-            After::Nothing => {
+            CompletionAction::Nothing => {
                 if let Some(refusal) = refusal_of(&outcome) {
                     metrics::publish_dropped(refusal_label(refusal));
                 }
                 Ok(())
             }
-            After::Desired => {
+            CompletionAction::Desired => {
                 self.caught_up(outcome);
                 Ok(())
             }
-            After::Gather(gather) => self.answer_gathered(*gather),
-            After::Part(part) => {
+            CompletionAction::CombinedAck(combined) => self.send_combined_ack(*combined),
+            CompletionAction::Part(part) => {
                 self.part_settled(*part, &outcome);
                 Ok(())
             }
-            After::Mark(marks) => {
-                self.marked(marks, &outcome);
+            CompletionAction::StoreMarkers(marks) => {
+                self.on_markers_stored(marks, &outcome);
                 Ok(())
             }
-            After::Unmark(mark) => {
-                self.subscriptions.retain(|kept| kept.filter != mark);
+            CompletionAction::RemoveMarker(mark) => {
+                self.subscriptions.retain(|existing| existing.filter != mark);
                 Ok(())
             }
-            After::Sampled(sampled) => self.answer(sampled.0, outcome),
-            After::Recorded(_) if is_unrecorded(&outcome) => Err(End::Broken("rejection_not_recorded")),
-            After::Recorded(recorded) => self.answer(recorded.0, recorded.1),
+            CompletionAction::Sampled(sampled) => self.send_outcome(sampled.0, outcome),
+            CompletionAction::Recorded(_) if is_unrecorded(&outcome) => {
+                Err(DisconnectCause::Broken("rejection_not_recorded"))
+            }
+            CompletionAction::Recorded(recorded) => self.send_outcome(recorded.0, recorded.1),
             // Only in lanes.
-            After::Elsewhere { .. } => Ok(()),
-            After::PubAck { packet_id } => self.acknowledge(packet_id, &outcome),
-            After::SubAck {
+            CompletionAction::ForChild { .. } => Ok(()),
+            CompletionAction::PubAck { packet_id } => self.acknowledge(packet_id, &outcome),
+            CompletionAction::SubAck {
                 packet_id,
                 status,
                 granted,
-            } => self.answer_subscribe(packet_id, status, granted, &outcome),
-            After::UnsubAck { packet_id, filters } => self.answer_unsubscribe(packet_id, &filters),
-            After::TwinRead {
+            } => self.send_suback(packet_id, status, granted, &outcome),
+            CompletionAction::UnsubAck { packet_id, filters } => self.send_unsuback(packet_id, &filters),
+            CompletionAction::TwinRead {
                 to,
                 reserved,
                 packet_id,
             } => {
-                self.session.release_answer(reserved);
-                self.answer_twin_get(to, packet_id, outcome)
+                self.session.release_response(reserved);
+                self.complete_twin_get(to, packet_id, outcome)
             }
-            After::TwinReported { to, packet_id } => self.answer_twin_reported(to, packet_id, outcome),
+            CompletionAction::TwinReported { to, packet_id } => self.complete_twin_reported(to, packet_id, outcome),
         }
     }
 
-    pub(super) fn acknowledge(&mut self, packet_id: std::num::NonZeroU16, outcome: &Outcome) -> Result<(), End> {
+    pub(super) fn acknowledge(
+        &mut self,
+        packet_id: std::num::NonZeroU16,
+        outcome: &InFlightOutcome,
+    ) -> Result<(), DisconnectCause> {
         let (reason, label) = match outcome {
-            Outcome::Local(reason) => (*reason, None),
-            Outcome::LocalTwin(TOO_MANY, _) => (PublishAckReason::QuotaExceeded, None),
-            Outcome::LocalTwin(..) => (PublishAckReason::PayloadFormatInvalid, None),
-            Outcome::Device(_) => match refusal_of(outcome) {
+            InFlightOutcome::Local(reason) => (*reason, None),
+            InFlightOutcome::LocalTwin(TOO_MANY_REQUESTS, _) => (PublishAckReason::QuotaExceeded, None),
+            InFlightOutcome::LocalTwin(..) => (PublishAckReason::PayloadFormatInvalid, None),
+            InFlightOutcome::Device(_) => match refusal_of(outcome) {
                 Some(refusal) => (reasons::puback(refusal), Some(refusal_label(refusal))),
                 None => (PublishAckReason::Success, Some(metrics::SUCCESS)),
             },
@@ -279,16 +291,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let receipt = receipt_of(outcome).filter(|_| self.wants_receipts);
         let properties = receipt.map(receipt_property).unwrap_or_default();
         let out = &mut self.socket.output;
-        let fits = self.mute || self.protocol.puback(out, packet_id, reason, properties);
-        self.must_fit(fits)
+        let fits = self.client_disconnected || self.protocol.puback(out, packet_id, reason, properties);
+        self.ensure_fits(fits)
     }
 }
 
 /// As `holdfast_ingest_messages_total` names it.
-fn outcome_label(outcome: &Outcome) -> Option<&'static str> {
+fn outcome_label(outcome: &InFlightOutcome) -> Option<&'static str> {
     match outcome {
-        Outcome::Device(Ok(Reply {
-            answer: actors::device::Answer::Telemetry { repeated, .. },
+        InFlightOutcome::Device(Ok(CallReply {
+            answer: actors::device::CommandResponse::Telemetry { repeated, .. },
             ..
         })) => Some(if *repeated { "repeated" } else { metrics::ACKNOWLEDGED }),
         outcome if refusal_of(outcome).is_some() => Some("refused"),
@@ -308,12 +320,12 @@ pub(super) fn refusal_label(refusal: &Refusal) -> &'static str {
 }
 
 /// What a packet id says of its publish.
-enum Sent {
+enum PublishNovelty {
     First,
     /// It is on its way already.
-    Again,
+    Retransmission,
     /// Another one under the same packet id has no answer yet.
-    Early,
+    IdInUse,
 }
 
 /// Telemetry as a device sent it; `None` when the topic is not telemetry.
@@ -322,8 +334,8 @@ pub(super) fn telemetry(
     content_type: Option<&ByteString>,
     user: &[(ByteString, ByteString)],
     payload: &[u8],
-) -> Option<Telemetry> {
-    let mut telemetry = Telemetry {
+) -> Option<TelemetryMessage> {
+    let mut telemetry = TelemetryMessage {
         content_type: content_type.map(ToString::to_string),
         properties: user
             .iter()
@@ -331,7 +343,7 @@ pub(super) fn telemetry(
             .collect(),
         message_id: MESSAGE_ID.iter().find_map(|name| find(user, name)).map(str::to_owned),
         body: payload.to_vec(),
-        ..Telemetry::default()
+        ..TelemetryMessage::default()
     };
     match target {
         PublishTopic::Telemetry { stream } => telemetry.stream = stream,
@@ -363,9 +375,9 @@ pub(super) fn telemetry(
     Some(telemetry)
 }
 
-fn find<'u>(user: &'u [(ByteString, ByteString)], wanted: &str) -> Option<&'u str> {
+fn find<'u>(user: &'u [(ByteString, ByteString)], target: &str) -> Option<&'u str> {
     user.iter()
-        .find(|(name, _)| *name == *wanted)
+        .find(|(name, _)| *name == *target)
         .map(|(_, value)| &**value)
 }
 
@@ -389,20 +401,20 @@ pub(super) fn digest(publish: &Publish) -> u64 {
 }
 
 /// The refusal in an answer, whether it consumed an ordinal or not.
-pub(super) fn refusal_of(outcome: &Outcome) -> Option<&actors::device::Refusal> {
+pub(super) fn refusal_of(outcome: &InFlightOutcome) -> Option<&actors::device::Refusal> {
     match outcome {
-        Outcome::Device(Ok(Reply {
-            answer: actors::device::Answer::Refused(refusal),
+        InFlightOutcome::Device(Ok(CallReply {
+            answer: actors::device::CommandResponse::Refused(refusal),
             ..
         }))
-        | Outcome::Device(Err(actors::ports::CallError::Refused(refusal))) => Some(refusal),
+        | InFlightOutcome::Device(Err(actors::ports::CallError::Refused(refusal))) => Some(refusal),
         _ => None,
     }
 }
 
-fn receipt_of(outcome: &Outcome) -> Option<Receipt> {
+fn receipt_of(outcome: &InFlightOutcome) -> Option<Receipt> {
     match outcome {
-        Outcome::Device(CallResult::Ok(Reply { receipt, .. })) => *receipt,
+        InFlightOutcome::Device(CallResult::Ok(CallReply { receipt, .. })) => *receipt,
         _ => None,
     }
 }

@@ -1,13 +1,13 @@
 //! Whether a tenant's quotas let one more connection in, before anything of it is committed.
 
-use actors::device::{Answer, Command};
+use actors::device::{Command, CommandResponse};
 use actors::id::{DeviceKey, TenantId};
-use actors::ports::Reply;
-use cluster::quota::{ConnectionSlot, Counted, Resource, SharedLimit};
+use actors::ports::CallReply;
+use cluster::quota::{ConnectionSlot, QuotaKind, Resource, SharedLimit};
 
-use super::port::ask;
-use super::reasons::NoEntry;
-use super::shared::Shared;
+use super::port::call_device;
+use super::reasons::ConnectRejection;
+use super::shared::GatewayContext;
 
 /// A connection that the quotas of the tenant admit.
 pub(super) struct QuotaGrant {
@@ -19,14 +19,14 @@ pub(super) struct QuotaGrant {
 impl QuotaGrant {
     /// # Errors
     /// `Busy`: there is none.
-    pub(super) async fn request(shared: &Shared, key: &DeviceKey) -> Result<Self, NoEntry> {
+    pub(super) async fn request(shared: &GatewayContext, key: &DeviceKey) -> Result<Self, ConnectRejection> {
         let (devices, tenant) = (&*shared.devices, key.tenant);
         let slot = devices.connection_slot(tenant).await;
         let slot = slot.filter(|_| is_within_share(shared, tenant));
         // A device that nobody knows is registered by this.
-        let has_room = !shared.policy.get().auto_register || devices.has_room(tenant).await;
+        let has_device_quota = !shared.policy.get().auto_register || devices.has_device_quota(tenant).await;
         let slot = match slot {
-            Some(slot) if has_room => {
+            Some(slot) if has_device_quota => {
                 return Ok(Self {
                     slot,
                     takes_over: false,
@@ -34,10 +34,13 @@ impl QuotaGrant {
             }
             slot => slot,
         };
-        let asked = tokio::time::timeout(shared.limits.open_timeout, ask(devices, key, Command::ReadDevice));
-        let known = match asked.await {
-            Ok(Ok(Reply {
-                answer: Answer::Device(view),
+        let read = tokio::time::timeout(
+            shared.limits.open_timeout,
+            call_device(devices, key, Command::ReadDevice),
+        );
+        let known = match read.await {
+            Ok(Ok(CallReply {
+                answer: CommandResponse::Device(view),
                 ..
             })) => Some(view.connection.is_some_and(|known| known.connected)),
             _ => None,
@@ -53,15 +56,15 @@ impl QuotaGrant {
                 takes_over: true,
             }),
             (slot, _) => {
-                meter.refused(slot.map_or(Counted::Connections, |_| Counted::Devices));
-                Err(NoEntry::Busy)
+                meter.refused(slot.map_or(QuotaKind::Connections, |_| QuotaKind::Devices));
+                Err(ConnectRejection::Busy)
             }
         }
     }
 }
 
 /// Whether the tenant's connections, which include the new one, leave the other tenants' shares of this node free.
-fn is_within_share(shared: &Shared, tenant: TenantId) -> bool {
+fn is_within_share(shared: &GatewayContext, tenant: TenantId) -> bool {
     let limit = SharedLimit::for_connections(shared.connections.max() as u64);
     if limit.is_uncontended(shared.connections.used() as u64) {
         return true;

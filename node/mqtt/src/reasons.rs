@@ -13,7 +13,7 @@ use rmqtt_codec::v5::{
 
 /// What a client did against the protocol or the bounds. Each ends the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Violation {
+pub enum ProtocolViolation {
     Malformed,
     Protocol,
     SecondConnect,
@@ -28,49 +28,51 @@ pub enum Violation {
     TooManyProperties,
 }
 
-impl Violation {
+impl ProtocolViolation {
     pub fn code(self) -> Bye {
         match self {
-            Violation::Malformed => Bye::MalformedPacket,
-            Violation::Protocol | Violation::SecondConnect | Violation::UnexpectedPacket => Bye::ProtocolError,
-            Violation::PacketTooLarge => Bye::PacketTooLarge,
-            Violation::TopicName => Bye::TopicNameInvalid,
-            Violation::TopicAlias => Bye::TopicAliasInvalid,
-            Violation::Qos2 => Bye::QosNotSupported,
+            ProtocolViolation::Malformed => Bye::MalformedPacket,
+            ProtocolViolation::Protocol | ProtocolViolation::SecondConnect | ProtocolViolation::UnexpectedPacket => {
+                Bye::ProtocolError
+            }
+            ProtocolViolation::PacketTooLarge => Bye::PacketTooLarge,
+            ProtocolViolation::TopicName => Bye::TopicNameInvalid,
+            ProtocolViolation::TopicAlias => Bye::TopicAliasInvalid,
+            ProtocolViolation::Qos2 => Bye::QosNotSupported,
             // No code says "too many properties"; 0x83 is the honest one, and the reason is counted.
-            Violation::TooManyProperties => Bye::ImplementationSpecificError,
+            ProtocolViolation::TooManyProperties => Bye::ImplementationSpecificError,
         }
     }
 
     pub fn label(self) -> &'static str {
         match self {
-            Violation::Malformed => "malformed",
-            Violation::Protocol => "protocol",
-            Violation::SecondConnect => "second_connect",
-            Violation::UnexpectedPacket => "unexpected_packet",
-            Violation::PacketTooLarge => "packet_too_large",
-            Violation::TopicName => "topic_name",
-            Violation::TopicAlias => "topic_alias",
-            Violation::Qos2 => "qos2",
-            Violation::TooManyProperties => "too_many_properties",
+            ProtocolViolation::Malformed => "malformed",
+            ProtocolViolation::Protocol => "protocol",
+            ProtocolViolation::SecondConnect => "second_connect",
+            ProtocolViolation::UnexpectedPacket => "unexpected_packet",
+            ProtocolViolation::PacketTooLarge => "packet_too_large",
+            ProtocolViolation::TopicName => "topic_name",
+            ProtocolViolation::TopicAlias => "topic_alias",
+            ProtocolViolation::Qos2 => "qos2",
+            ProtocolViolation::TooManyProperties => "too_many_properties",
         }
     }
 }
 
-impl From<DecodeError> for Violation {
+impl From<DecodeError> for ProtocolViolation {
     fn from(error: DecodeError) -> Self {
         match error {
-            DecodeError::MaxSizeExceeded { .. } => Violation::PacketTooLarge,
-            DecodeError::InvalidTopicName => Violation::TopicName,
-            DecodeError::InvalidTopicFilter => Violation::Protocol,
-            _ => Violation::Malformed,
+            DecodeError::MaxSizeExceeded { .. } => ProtocolViolation::PacketTooLarge,
+            DecodeError::InvalidTopicName => ProtocolViolation::TopicName,
+            DecodeError::InvalidTopicFilter => ProtocolViolation::Protocol,
+            _ => ProtocolViolation::Malformed,
         }
     }
 }
 
 /// Why a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum DisconnectCause {
     /// DISCONNECT, and the session expiry it may change.
     Goodbye {
         expiry_secs: Option<u32>,
@@ -81,7 +83,7 @@ pub enum End {
     },
     /// The socket was closed or failed.
     Lost,
-    Violation(Violation),
+    ProtocolViolation(ProtocolViolation),
     KeepAlive,
     SlowReader,
     /// The node buffers as much as it may, and this connection more than its share.
@@ -102,53 +104,53 @@ pub enum End {
     Broken(&'static str),
 }
 
-impl End {
+impl DisconnectCause {
     /// What an MQTT 5 client is told; `None` when it spoke last or cannot hear.
     pub fn code(&self) -> Option<Bye> {
         Some(match self {
-            End::Goodbye { .. } | End::Lost => return None,
-            End::Violation(violation) => violation.code(),
-            End::Broken(_) => Bye::ImplementationSpecificError,
-            End::KeepAlive => Bye::KeepAliveTimeout,
-            End::SlowReader | End::BuffersFull => Bye::QuotaExceeded,
-            End::TakenOver => Bye::SessionTakenOver,
-            End::NotAuthorised => Bye::NotAuthorized,
-            End::Missed => Bye::AdministrativeAction,
-            End::Unavailable => Bye::ServerBusy,
-            End::Draining => Bye::UseAnotherServer,
-            End::ShuttingDown => Bye::ServerShuttingDown,
-            End::Unanswered { overloaded: true } => Bye::QuotaExceeded,
-            End::Unanswered { overloaded: false } => Bye::ServerBusy,
+            DisconnectCause::Goodbye { .. } | DisconnectCause::Lost => return None,
+            DisconnectCause::ProtocolViolation(violation) => violation.code(),
+            DisconnectCause::Broken(_) => Bye::ImplementationSpecificError,
+            DisconnectCause::KeepAlive => Bye::KeepAliveTimeout,
+            DisconnectCause::SlowReader | DisconnectCause::BuffersFull => Bye::QuotaExceeded,
+            DisconnectCause::TakenOver => Bye::SessionTakenOver,
+            DisconnectCause::NotAuthorised => Bye::NotAuthorized,
+            DisconnectCause::Missed => Bye::AdministrativeAction,
+            DisconnectCause::Unavailable => Bye::ServerBusy,
+            DisconnectCause::Draining => Bye::UseAnotherServer,
+            DisconnectCause::ShuttingDown => Bye::ServerShuttingDown,
+            DisconnectCause::Unanswered { overloaded: true } => Bye::QuotaExceeded,
+            DisconnectCause::Unanswered { overloaded: false } => Bye::ServerBusy,
         })
     }
 
     pub fn label(&self) -> &'static str {
         match self {
-            End::Goodbye { with_will: false, .. } => "goodbye",
-            End::Goodbye { .. } => "goodbye_with_will",
-            End::Lost => "lost",
-            End::Violation(violation) => violation.label(),
-            End::KeepAlive => "keep_alive",
-            End::SlowReader => "slow_reader",
-            End::BuffersFull => "buffers_full",
-            End::TakenOver => "taken_over",
-            End::NotAuthorised => "not_authorised",
-            End::Missed => "missed_desired",
-            End::Unavailable => "unavailable",
-            End::Draining => "draining",
-            End::ShuttingDown => "shutting_down",
-            End::Unanswered { .. } => "unanswered",
-            End::Broken(_) => "broken",
+            DisconnectCause::Goodbye { with_will: false, .. } => "goodbye",
+            DisconnectCause::Goodbye { .. } => "goodbye_with_will",
+            DisconnectCause::Lost => "lost",
+            DisconnectCause::ProtocolViolation(violation) => violation.label(),
+            DisconnectCause::KeepAlive => "keep_alive",
+            DisconnectCause::SlowReader => "slow_reader",
+            DisconnectCause::BuffersFull => "buffers_full",
+            DisconnectCause::TakenOver => "taken_over",
+            DisconnectCause::NotAuthorised => "not_authorised",
+            DisconnectCause::Missed => "missed_desired",
+            DisconnectCause::Unavailable => "unavailable",
+            DisconnectCause::Draining => "draining",
+            DisconnectCause::ShuttingDown => "shutting_down",
+            DisconnectCause::Unanswered { .. } => "unanswered",
+            DisconnectCause::Broken(_) => "broken",
         }
     }
 
     /// How the session ends; `None` when it is no longer this connection's. A goodbye that was `said` counts,
     /// whatever became of what came before it: its client wants no will.
-    pub fn close_cause_after(&self, said: Option<&End>) -> Option<CloseCause> {
-        match (self, said) {
-            (End::TakenOver, _) => None,
+    pub fn close_cause_after(&self, received: Option<&DisconnectCause>) -> Option<CloseCause> {
+        match (self, received) {
+            (DisconnectCause::TakenOver, _) => None,
             (
-                End::Goodbye {
+                DisconnectCause::Goodbye {
                     expiry_secs,
                     with_will,
                     is_answered,
@@ -157,7 +159,7 @@ impl End {
             )
             | (
                 _,
-                Some(End::Goodbye {
+                Some(DisconnectCause::Goodbye {
                     expiry_secs,
                     with_will,
                     is_answered,
@@ -173,10 +175,10 @@ impl End {
 }
 
 /// A refusal that ends the session, whatever was asked.
-pub fn ends_session(refusal: &Refusal) -> Option<End> {
+pub fn ends_session(refusal: &Refusal) -> Option<DisconnectCause> {
     match refusal {
-        Refusal::StaleSession { .. } => Some(End::TakenOver),
-        Refusal::NotRegistered | Refusal::Disabled => Some(End::NotAuthorised),
+        Refusal::StaleSession { .. } => Some(DisconnectCause::TakenOver),
+        Refusal::NotRegistered | Refusal::Disabled => Some(DisconnectCause::NotAuthorised),
         _ => None,
     }
 }
@@ -207,10 +209,10 @@ pub fn puback(refusal: &Refusal) -> PublishAckReason {
         | Refusal::MessageIdTaken
         | Refusal::MessageNotFound
         | Refusal::AlarmNotFound { .. }
-        | Refusal::NoticeNotFound
+        | Refusal::NotificationNotFound
         | Refusal::CredentialsInvalid { .. }
-        | Refusal::KeyOutOfReach { .. }
-        | Refusal::NoChance
+        | Refusal::RootKeyUnavailable { .. }
+        | Refusal::RandomUnavailable
         | Refusal::IdReserved { .. }
         | Refusal::Managed { .. }
         | Refusal::Quarantined => PublishAckReason::ImplementationSpecificError,
@@ -229,9 +231,10 @@ pub fn suback(refusal: &Refusal) -> SubscribeAckReason {
 /// The `status` of a twin response, after HTTP.
 pub fn twin_status(refusal: &Refusal) -> u16 {
     match refusal {
-        Refusal::NotRegistered | Refusal::MessageNotFound | Refusal::AlarmNotFound { .. } | Refusal::NoticeNotFound => {
-            404
-        }
+        Refusal::NotRegistered
+        | Refusal::MessageNotFound
+        | Refusal::AlarmNotFound { .. }
+        | Refusal::NotificationNotFound => 404,
         Refusal::NotProven => 401,
         Refusal::Disabled | Refusal::SectionForbidden { .. } | Refusal::NotGateway { .. } => 403,
         Refusal::StaleVersion { .. } => 412,
@@ -250,13 +253,13 @@ pub fn twin_status(refusal: &Refusal) -> u16 {
         | Refusal::Managed { .. }
         | Refusal::MessageIdTaken => 409,
         Refusal::MessageQueueFull { .. } | Refusal::TenantFull { .. } => 429,
-        Refusal::Quarantined | Refusal::KeyOutOfReach { .. } | Refusal::NoChance => 500,
+        Refusal::Quarantined | Refusal::RootKeyUnavailable { .. } | Refusal::RandomUnavailable => 500,
     }
 }
 
 /// A CONNECT that is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoEntry {
+pub enum ConnectRejection {
     UnsupportedProtocol,
     BadClientId,
     NotAuthorised,
@@ -278,67 +281,68 @@ pub enum NoEntry {
     Quarantined,
 }
 
-impl NoEntry {
+impl ConnectRejection {
     /// `None`: 3.1.1 has no code for it, the connection is closed.
     pub fn code3(self) -> Option<Connack3> {
         Some(match self {
-            NoEntry::UnsupportedProtocol => Connack3::UnacceptableProtocolVersion,
-            NoEntry::BadClientId => Connack3::IdentifierRejected,
-            NoEntry::NotAuthorised | NoEntry::WillTopic => Connack3::NotAuthorized,
-            NoEntry::Unavailable | NoEntry::Draining | NoEntry::Busy | NoEntry::Quarantined => {
-                Connack3::ServiceUnavailable
-            }
+            ConnectRejection::UnsupportedProtocol => Connack3::UnacceptableProtocolVersion,
+            ConnectRejection::BadClientId => Connack3::IdentifierRejected,
+            ConnectRejection::NotAuthorised | ConnectRejection::WillTopic => Connack3::NotAuthorized,
+            ConnectRejection::Unavailable
+            | ConnectRejection::Draining
+            | ConnectRejection::Busy
+            | ConnectRejection::Quarantined => Connack3::ServiceUnavailable,
             _ => return None,
         })
     }
 
     pub fn code5(self) -> Connack5 {
         match self {
-            NoEntry::UnsupportedProtocol => Connack5::UnsupportedProtocolVersion,
-            NoEntry::BadClientId => Connack5::ClientIdentifierNotValid,
-            NoEntry::NotAuthorised => Connack5::NotAuthorized,
-            NoEntry::Unavailable | NoEntry::Quarantined => Connack5::ServerUnavailable,
-            NoEntry::Draining => Connack5::UseAnotherServer,
-            NoEntry::Busy => Connack5::QuotaExceeded,
-            NoEntry::PacketTooLarge => Connack5::PacketTooLarge,
-            NoEntry::Malformed => Connack5::MalformedPacket,
-            NoEntry::BadAuthMethod => Connack5::BadAuthenticationMethod,
-            NoEntry::WillTopic => Connack5::TopicNameInvalid,
-            NoEntry::WillInvalid => Connack5::PayloadFormatInvalid,
-            NoEntry::WillQos => Connack5::QosNotSupported,
-            NoEntry::TooManyProperties => Connack5::ImplementationSpecificError,
+            ConnectRejection::UnsupportedProtocol => Connack5::UnsupportedProtocolVersion,
+            ConnectRejection::BadClientId => Connack5::ClientIdentifierNotValid,
+            ConnectRejection::NotAuthorised => Connack5::NotAuthorized,
+            ConnectRejection::Unavailable | ConnectRejection::Quarantined => Connack5::ServerUnavailable,
+            ConnectRejection::Draining => Connack5::UseAnotherServer,
+            ConnectRejection::Busy => Connack5::QuotaExceeded,
+            ConnectRejection::PacketTooLarge => Connack5::PacketTooLarge,
+            ConnectRejection::Malformed => Connack5::MalformedPacket,
+            ConnectRejection::BadAuthMethod => Connack5::BadAuthenticationMethod,
+            ConnectRejection::WillTopic => Connack5::TopicNameInvalid,
+            ConnectRejection::WillInvalid => Connack5::PayloadFormatInvalid,
+            ConnectRejection::WillQos => Connack5::QosNotSupported,
+            ConnectRejection::TooManyProperties => Connack5::ImplementationSpecificError,
         }
     }
 
     pub fn label(self) -> &'static str {
         match self {
-            NoEntry::UnsupportedProtocol => "unsupported_protocol",
-            NoEntry::BadClientId => "bad_client_id",
-            NoEntry::NotAuthorised => "not_authorised",
-            NoEntry::Unavailable => "unavailable",
-            NoEntry::Draining => "draining",
-            NoEntry::Busy => "busy",
-            NoEntry::PacketTooLarge => "packet_too_large",
-            NoEntry::Malformed => "malformed",
-            NoEntry::BadAuthMethod => "bad_auth_method",
-            NoEntry::WillTopic => "will_topic",
-            NoEntry::WillInvalid => "will_invalid",
-            NoEntry::WillQos => "will_qos",
-            NoEntry::TooManyProperties => "too_many_properties",
-            NoEntry::Quarantined => "quarantined",
+            ConnectRejection::UnsupportedProtocol => "unsupported_protocol",
+            ConnectRejection::BadClientId => "bad_client_id",
+            ConnectRejection::NotAuthorised => "not_authorised",
+            ConnectRejection::Unavailable => "unavailable",
+            ConnectRejection::Draining => "draining",
+            ConnectRejection::Busy => "busy",
+            ConnectRejection::PacketTooLarge => "packet_too_large",
+            ConnectRejection::Malformed => "malformed",
+            ConnectRejection::BadAuthMethod => "bad_auth_method",
+            ConnectRejection::WillTopic => "will_topic",
+            ConnectRejection::WillInvalid => "will_invalid",
+            ConnectRejection::WillQos => "will_qos",
+            ConnectRejection::TooManyProperties => "too_many_properties",
+            ConnectRejection::Quarantined => "quarantined",
         }
     }
 }
 
 /// What a failed `OpenSession` means: `None`, try again.
-pub fn no_entry(error: &CallError) -> Option<NoEntry> {
+pub fn connect_rejection(error: &CallError) -> Option<ConnectRejection> {
     match error {
         CallError::Refused(Refusal::NotRegistered | Refusal::Disabled | Refusal::NotProven) => {
-            Some(NoEntry::NotAuthorised)
+            Some(ConnectRejection::NotAuthorised)
         }
-        CallError::Refused(Refusal::IdReserved { .. }) => Some(NoEntry::BadClientId),
-        CallError::Refused(Refusal::Quarantined) => Some(NoEntry::Quarantined),
-        CallError::Refused(_) => Some(NoEntry::Unavailable),
+        CallError::Refused(Refusal::IdReserved { .. }) => Some(ConnectRejection::BadClientId),
+        CallError::Refused(Refusal::Quarantined) => Some(ConnectRejection::Quarantined),
+        CallError::Refused(_) => Some(ConnectRejection::Unavailable),
         // Even if the first attempt committed: the next one finds its session, by the CONNECT's id.
         CallError::NotLeader { .. } | CallError::Overloaded { .. } | CallError::Unknown => None,
     }

@@ -8,39 +8,39 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::wire::azure::{self, RegistrationAsk};
+use actors::wire::azure::{self, RegistrationRequestKind};
 use bytes::Buf as _;
-use node_base::provisioning::{Attempt, Registrant, Registrar, Unregistered};
+use node_base::provisioning::{Registrant, Registrar, RegistrationError, RegistrationOperation};
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason, UnsubscribeAckReason};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::connect::Request;
+use super::connect::MqttConnectRequest;
 use super::metrics;
-use super::proto::{Incoming, Outgoing, Protocol};
-use super::shared::Shared;
-use super::socket::{Front, Socket};
+use super::proto::{ClientPacket, MqttProtocol, OutgoingPublish};
+use super::shared::GatewayContext;
+use super::socket::{PacketFrame, Socket};
 
 /// How long a connection may last, and how long it may be silent.
-const LIFE: Duration = Duration::from_secs(300);
-const SILENCE: Duration = Duration::from_secs(90);
+const LIFETIME_MAX: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Requests of one connection.
 const REQUESTS_MAX: u32 = 64;
 /// Largest packet.
 const PACKET_BYTES_MAX: u32 = 16 * 1024;
 
 /// A client that wants to be registered.
-pub struct Registration {
-    pub protocol: Protocol,
+pub struct DpsConnection {
+    pub protocol: MqttProtocol,
     registrar: Arc<Registrar>,
     /// `None`: what it presented proves nothing, and it is told so in its own words.
     registrant: Option<Registrant>,
-    listens: bool,
+    is_subscribed: bool,
 }
 
 /// `{scope}/registrations/{id}/api-version=…`; `None`: it wants something else.
-fn named(username: &str) -> Option<(&str, &str)> {
+fn parse_username(username: &str) -> Option<(&str, &str)> {
     let (scope, rest) = username.split_once("/registrations/")?;
     let (id, query) = rest.split_once('/')?;
     let query = query.strip_prefix('?').unwrap_or(query);
@@ -49,22 +49,22 @@ fn named(username: &str) -> Option<(&str, &str)> {
 }
 
 /// Whether this CONNECT is of a client that wants to be registered.
-pub(super) fn is_meant(request: &Request) -> bool {
-    request.username.as_deref().and_then(named).is_some()
+pub(super) fn is_dps_request(request: &MqttConnectRequest) -> bool {
+    request.username.as_deref().and_then(parse_username).is_some()
 }
 
-impl Registration {
+impl DpsConnection {
     /// # Errors
     /// Nobody is registered here, or not under this name; the protocol to say so in.
     pub(super) fn new(
-        shared: &Shared,
-        protocol: Protocol,
-        request: &Request,
+        shared: &GatewayContext,
+        protocol: MqttProtocol,
+        request: &MqttConnectRequest,
         (peer, chain): (SocketAddr, &[CertificateDer<'static>]),
-    ) -> Result<Self, Protocol> {
-        let wanted = request.username.as_deref().and_then(named);
+    ) -> Result<Self, MqttProtocol> {
+        let parsed = request.username.as_deref().and_then(parse_username);
         let registrar = shared.registrar.as_ref();
-        let (Some((scope, id)), Some(registrar)) = (wanted, registrar) else {
+        let (Some((scope, id)), Some(registrar)) = (parsed, registrar) else {
             return Err(protocol);
         };
         let scope = registrar.scope(scope).filter(|_| *request.client_id == *id);
@@ -75,21 +75,21 @@ impl Registration {
         let token = std::str::from_utf8(password).unwrap_or_default();
         Ok(Self {
             protocol,
-            registrant: Registrant::new(scope, id, token, chain).map(|it| it.came(Some(peer), "DPS over MQTT")),
+            registrant: Registrant::new(scope, id, token, chain).map(|it| it.origin(Some(peer), "DPS over MQTT")),
             registrar: registrar.clone(),
-            listens: false,
+            is_subscribed: false,
         })
     }
 
     /// Serves until the client has what it came for.
     pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(mut self, socket: &mut Socket<S>) {
-        let served = tokio::time::timeout(LIFE, async {
+        let served = tokio::time::timeout(LIFETIME_MAX, async {
             // The CONNACK.
             if poll_fn(|cx| socket.poll_flush(cx)).await.is_err() {
                 return;
             }
             let mut requests = 0;
-            while requests < REQUESTS_MAX && self.one_more(socket).await {
+            while requests < REQUESTS_MAX && self.handle_packet(socket).await {
                 requests += 1;
             }
         });
@@ -98,18 +98,18 @@ impl Registration {
     }
 
     /// Answers one packet; `false`: it is over, as where the client takes no packets of the answer's size.
-    async fn one_more<S: AsyncRead + AsyncWrite + Unpin>(&mut self, socket: &mut Socket<S>) -> bool {
-        let whole = tokio::time::timeout(SILENCE, wait_for_packet(socket)).await;
-        if !matches!(whole, Ok(true)) {
+    async fn handle_packet<S: AsyncRead + AsyncWrite + Unpin>(&mut self, socket: &mut Socket<S>) -> bool {
+        let is_complete = tokio::time::timeout(IDLE_TIMEOUT, wait_for_packet(socket)).await;
+        if !matches!(is_complete, Ok(true)) {
             return false;
         }
-        if pass_over_ack(socket) {
+        if skip_puback(socket) {
             return true;
         }
-        let goes_on = match self.protocol.decode(&mut socket.input) {
-            Ok(Incoming::Subscribe(subscribe)) => {
+        let keep_open = match self.protocol.decode(&mut socket.input) {
+            Ok(ClientPacket::SubscribePacket(subscribe)) => {
                 let granted = |(filter, _): &(bytestring::ByteString, QoS)| **filter == *azure::REGISTRATION_FILTER;
-                self.listens |= subscribe.filters.iter().any(granted);
+                self.is_subscribed |= subscribe.filters.iter().any(granted);
                 let status = subscribe.filters.iter().map(|asked| match granted(asked) {
                     true => SubscribeAckReason::GrantedQos1,
                     false => SubscribeAckReason::NotAuthorized,
@@ -117,37 +117,41 @@ impl Registration {
                 let status = status.collect();
                 self.protocol.suback(&mut socket.output, subscribe.packet_id, status)
             }
-            Ok(Incoming::Unsubscribe { packet_id, filters }) => {
+            Ok(ClientPacket::Unsubscribe { packet_id, filters }) => {
                 let status = vec![UnsubscribeAckReason::Success; filters.len()];
                 self.protocol.unsuback(&mut socket.output, packet_id, status)
             }
-            Ok(Incoming::Publish(publish)) => self.asked(&publish, socket).await,
-            Ok(Incoming::Ping) => {
+            Ok(ClientPacket::Publish(publish)) => self.handle_publish(&publish, socket).await,
+            Ok(ClientPacket::Ping) => {
                 self.protocol.pong(&mut socket.output);
                 true
             }
-            Ok(Incoming::PubAck { .. }) => true,
-            Ok(Incoming::Disconnect { .. } | Incoming::Connect | Incoming::Unexpected) | Err(_) => false,
+            Ok(ClientPacket::PubAck { .. }) => true,
+            Ok(ClientPacket::Disconnect { .. } | ClientPacket::Connect | ClientPacket::Unexpected) | Err(_) => false,
         };
-        poll_fn(|cx| socket.poll_flush(cx)).await.is_ok() && goes_on
+        poll_fn(|cx| socket.poll_flush(cx)).await.is_ok() && keep_open
     }
 
-    async fn asked<S: AsyncRead + AsyncWrite + Unpin>(&mut self, publish: &Publish, socket: &mut Socket<S>) -> bool {
-        let Some((ask, rid)) = azure::parse_registration(&publish.topic) else {
+    async fn handle_publish<S: AsyncRead + AsyncWrite + Unpin>(
+        &mut self,
+        publish: &Publish,
+        socket: &mut Socket<S>,
+    ) -> bool {
+        let Some((request, rid)) = azure::parse_registration(&publish.topic) else {
             return false;
         };
         if publish.qos == QoS::ExactlyOnce {
             return false;
         }
         if let Some(packet_id) = publish.packet_id {
-            let yes = PublishAckReason::Success;
-            if !self.protocol.puback(&mut socket.output, packet_id, yes, Vec::new()) {
+            let reason = PublishAckReason::Success;
+            if !self.protocol.puback(&mut socket.output, packet_id, reason, Vec::new()) {
                 return false;
             }
         }
-        let (status, retry_after, body) = self.answer(ask, &publish.payload).await;
-        if self.listens {
-            let outgoing = Outgoing {
+        let (status, retry_after, body) = self.respond(request, &publish.payload).await;
+        if self.is_subscribed {
+            let outgoing = OutgoingPublish {
                 topic: azure::registration_response(status, &rid, retry_after),
                 payload: body.to_string().into_bytes(),
                 at_least_once: false,
@@ -159,31 +163,31 @@ impl Registration {
     }
 
     /// An operation is over when it is answered: asking for it tells what the device is by now.
-    async fn answer(&self, ask: RegistrationAsk, said: &[u8]) -> (u16, Option<u32>, serde_json::Value) {
-        let attempt = match ask {
-            RegistrationAsk::Register => Attempt::Register,
-            RegistrationAsk::Status => Attempt::Look,
+    async fn respond(&self, request: RegistrationRequestKind, payload: &[u8]) -> (u16, Option<u32>, serde_json::Value) {
+        let attempt = match request {
+            RegistrationRequestKind::Register => RegistrationOperation::Register,
+            RegistrationRequestKind::Status => RegistrationOperation::QueryStatus,
         };
-        let told = match &self.registrant {
+        let result = match &self.registrant {
             Some(registrant) => {
-                let registrant = registrant.clone().says(said);
+                let registrant = registrant.clone().with_payload(payload);
                 self.registrar.register(&registrant, attempt).await
             }
-            None => Err(Unregistered::NotProven),
+            None => Err(RegistrationError::Unauthenticated),
         };
-        metrics::registration(told.is_ok());
-        match told {
+        metrics::registration(result.is_ok());
+        match result {
             Ok(registered) => (200, None, registered.body()),
-            Err(why) => (why.status(), why.retry_after(), why.body()),
+            Err(error) => (error.status(), error.retry_after(), error.body()),
         }
     }
 }
 
 /// Azure's SDK for .NET acknowledges answers that ask for nothing, with a packet id that is none.
-fn pass_over_ack<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> bool {
+fn skip_puback<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> bool {
     const PUBACK: u8 = 0x40;
     let bytes = match socket.front() {
-        Front::Packet { header, remaining, .. } if socket.input.first() == Some(&PUBACK) => {
+        PacketFrame::Packet { header, remaining, .. } if socket.input.first() == Some(&PUBACK) => {
             header + usize::try_from(remaining).unwrap_or(usize::MAX)
         }
         _ => return false,
@@ -196,10 +200,10 @@ fn pass_over_ack<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> b
 async fn wait_for_packet<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> bool {
     loop {
         match socket.front() {
-            Front::Malformed => return false,
-            Front::Packet { remaining, .. } if remaining > PACKET_BYTES_MAX => return false,
-            Front::Packet { whole: true, .. } => return true,
-            Front::Packet { .. } | Front::Partial => {}
+            PacketFrame::Malformed => return false,
+            PacketFrame::Packet { remaining, .. } if remaining > PACKET_BYTES_MAX => return false,
+            PacketFrame::Packet { is_complete: true, .. } => return true,
+            PacketFrame::Packet { .. } | PacketFrame::Partial => {}
         }
         if poll_fn(|cx| socket.poll_fill(cx)).await == 0 {
             return false;
@@ -212,12 +216,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn user_names_of_clients_that_want_to_be_registered() {
+    fn parses_dps_user_names() {
         let username = "0ne00TEST01/registrations/reg1/api-version=2019-03-31&ClientVersion=azure-iot%2F1.9.1";
-        assert_eq!(named(username), Some(("0ne00TEST01", "reg1")));
-        assert_eq!(named("s/registrations/r/?api-version=1"), Some(("s", "r")));
+        assert_eq!(parse_username(username), Some(("0ne00TEST01", "reg1")));
+        assert_eq!(parse_username("s/registrations/r/?api-version=1"), Some(("s", "r")));
         assert_eq!(
-            named("s/registrations/r/ClientVersion=x&api-version=1"),
+            parse_username("s/registrations/r/ClientVersion=x&api-version=1"),
             Some(("s", "r"))
         );
         for other in [
@@ -227,7 +231,7 @@ mod tests {
             "lamp",
             "",
         ] {
-            assert_eq!(named(other), None, "{other}");
+            assert_eq!(parse_username(other), None, "{other}");
         }
     }
 }

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use actors::id::{DeviceKey, NodeId, TenantId};
 use actors::ports::Downlink;
 use cluster::api::{DownlinkSink, MethodCall, MethodReply};
-use node_base::identity::policy::Vouched;
+use node_base::identity::policy::VerifiedPolicyKey;
 use tokio::sync::watch;
 
-use super::mailbox::{Lane, Mailbox, Stop};
+use super::mailbox::{ConnectionMailbox, ConnectionStop, SessionChannel};
 use super::metrics;
 
 const STRIPES: usize = 64;
@@ -19,17 +19,17 @@ const STRIPES: usize = 64;
 /// is shown every note for its device and keeps those of its own generation.
 const OPENING: u64 = 0;
 
-struct Live {
+struct RegisteredConnection {
     generation: u64,
-    lane: Lane,
-    mailbox: Arc<Mailbox>,
+    worker: SessionChannel,
+    mailbox: Arc<ConnectionMailbox>,
     /// By whose key it was opened in the place of the device's own.
-    vouched: Option<Box<Vouched>>,
+    delegated_key: Option<Box<VerifiedPolicyKey>>,
 }
 
 /// Created before the cluster, which delivers into it; filled by the gateway.
 pub struct Registry {
-    stripes: Vec<Mutex<HashMap<DeviceKey, Vec<Live>>>>,
+    stripes: Vec<Mutex<HashMap<DeviceKey, Vec<RegisteredConnection>>>>,
     hasher: std::hash::RandomState,
     /// Nodes of which notes were lost; see [`DownlinkSink::missed`].
     missed: watch::Sender<BTreeSet<NodeId>>,
@@ -51,12 +51,12 @@ impl Registry {
         Arc::default()
     }
 
-    pub(super) fn opening(&self, key: &DeviceKey, mailbox: &Arc<Mailbox>, lane: Lane) {
-        let live = Live {
-            lane,
+    pub(super) fn opening(&self, key: &DeviceKey, mailbox: &Arc<ConnectionMailbox>, worker: SessionChannel) {
+        let live = RegisteredConnection {
+            worker,
             generation: OPENING,
             mailbox: mailbox.clone(),
-            vouched: None,
+            delegated_key: None,
         };
         let mut stripe = self.stripe(key);
         // Nearly every device has one connection.
@@ -64,16 +64,21 @@ impl Registry {
         all.push(live);
     }
 
-    pub(super) fn opened(&self, key: &DeviceKey, mailbox: &Arc<Mailbox>, generation: u64) {
+    pub(super) fn opened(&self, key: &DeviceKey, mailbox: &Arc<ConnectionMailbox>, generation: u64) {
         self.change(key, mailbox, |live| live.generation = generation);
     }
 
     /// The connection ends with this key.
-    pub(super) fn vouched(&self, key: &DeviceKey, mailbox: &Arc<Mailbox>, by: Vouched) {
-        self.change(key, mailbox, |live| live.vouched = Some(Box::new(by)));
+    pub(super) fn set_delegated_key(&self, key: &DeviceKey, mailbox: &Arc<ConnectionMailbox>, by: VerifiedPolicyKey) {
+        self.change(key, mailbox, |live| live.delegated_key = Some(Box::new(by)));
     }
 
-    fn change(&self, key: &DeviceKey, mailbox: &Arc<Mailbox>, change: impl FnOnce(&mut Live)) {
+    fn change(
+        &self,
+        key: &DeviceKey,
+        mailbox: &Arc<ConnectionMailbox>,
+        change: impl FnOnce(&mut RegisteredConnection),
+    ) {
         let mut stripe = self.stripe(key);
         let found = stripe
             .get_mut(key)
@@ -83,7 +88,7 @@ impl Registry {
         }
     }
 
-    pub(super) fn remove(&self, key: &DeviceKey, mailbox: &Arc<Mailbox>) {
+    pub(super) fn remove(&self, key: &DeviceKey, mailbox: &Arc<ConnectionMailbox>) {
         let mut stripe = self.stripe(key);
         if let Some(all) = stripe.get_mut(key) {
             all.retain(|live| !Arc::ptr_eq(&live.mailbox, mailbox));
@@ -97,14 +102,14 @@ impl Registry {
         for stripe in &self.stripes {
             for (key, all) in lock(stripe).iter() {
                 if changed(key) {
-                    all.iter().for_each(|live| live.mailbox.leader_changed(live.lane));
+                    all.iter().for_each(|live| live.mailbox.leader_changed(live.worker));
                 }
             }
         }
     }
 
     /// Tells of nodes in [`Self::take_missed`].
-    pub(super) fn misses(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+    pub(super) fn subscribe_missed(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.missed.subscribe()
     }
 
@@ -117,14 +122,14 @@ impl Registry {
         taken
     }
 
-    pub(super) fn stop(&self, stop: Stop) {
+    pub(super) fn stop(&self, stop: ConnectionStop) {
         for stripe in &self.stripes {
             lock(stripe).values().flatten().for_each(|live| live.mailbox.stop(stop));
         }
     }
 
     /// Stops the connections of some tenants.
-    pub(super) fn stop_of(&self, mut of: impl FnMut(TenantId) -> bool, stop: Stop) {
+    pub(super) fn stop_tenants(&self, mut of: impl FnMut(TenantId) -> bool, stop: ConnectionStop) {
         for stripe in &self.stripes {
             for (_, all) in lock(stripe).iter().filter(|(key, _)| of(key.tenant)) {
                 all.iter().for_each(|live| live.mailbox.stop(stop));
@@ -133,11 +138,13 @@ impl Registry {
     }
 
     /// Stops the connections whose key vouches for nobody any more.
-    pub(super) fn stop_unvouched(&self, lasts: impl Fn(TenantId, &Vouched) -> bool, stop: Stop) {
+    pub(super) fn stop_revoked(&self, is_valid: impl Fn(TenantId, &VerifiedPolicyKey) -> bool, stop: ConnectionStop) {
         for stripe in &self.stripes {
             for (key, all) in lock(stripe).iter() {
-                let over = |live: &&Live| live.vouched.as_ref().is_some_and(|by| !lasts(key.tenant, by));
-                all.iter().filter(over).for_each(|live| live.mailbox.stop(stop));
+                let is_revoked = |live: &&RegisteredConnection| {
+                    live.delegated_key.as_ref().is_some_and(|by| !is_valid(key.tenant, by))
+                };
+                all.iter().filter(is_revoked).for_each(|live| live.mailbox.stop(stop));
             }
         }
     }
@@ -156,24 +163,24 @@ impl Registry {
         self.len() == 0
     }
 
-    fn stripe(&self, key: &DeviceKey) -> MutexGuard<'_, HashMap<DeviceKey, Vec<Live>>> {
+    fn stripe(&self, key: &DeviceKey) -> MutexGuard<'_, HashMap<DeviceKey, Vec<RegisteredConnection>>> {
         let at = usize::try_from(self.hasher.hash_one(key) % STRIPES as u64).expect("a small remainder");
         lock(&self.stripes[at])
     }
 }
 
 impl DownlinkSink for Registry {
-    fn deliver(&self, note: Downlink) {
-        let stripe = self.stripe(&note.key);
-        for live in stripe.get(&note.key).into_iter().flatten() {
-            let meant = live.generation == note.generation || live.generation == OPENING;
-            if meant && !live.mailbox.deliver(note.clone()) {
+    fn deliver(&self, downlink: Downlink) {
+        let stripe = self.stripe(&downlink.key);
+        for live in stripe.get(&downlink.key).into_iter().flatten() {
+            let is_addressee = live.generation == downlink.generation || live.generation == OPENING;
+            if is_addressee && !live.mailbox.deliver(downlink.clone()) {
                 metrics::downlink_dropped("mailbox_full");
             }
         }
     }
 
-    fn missed(&self, from: NodeId) {
+    fn on_downlinks_lost(&self, from: NodeId) {
         self.missed.send_if_modified(|missed| missed.insert(from));
     }
 

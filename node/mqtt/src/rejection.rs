@@ -7,65 +7,66 @@ use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::connection::Connection;
-use super::inflight::{After, Outcome};
+use super::connection::MqttConnection;
+use super::inflight::{CompletionAction, InFlightOutcome};
 use super::metrics;
 use super::publish::FOREIGN;
 
 /// Entries in flight from which a rejected QoS 0 publish is only counted, so that it displaces no valid one.
 const QOS0_RECORDS_IN_FLIGHT_MAX: usize = 32;
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Rejects a publish permanently. MQTT 3.1.1 gets a normal PUBACK: it has no negative one, and a client without
     /// an answer would resend the publish indefinitely, ahead of all others.
-    pub(super) fn refuse(&mut self, publish: &Publish, reason: PublishAckReason, why: &'static str) {
-        let message = sample(publish).because(why, &self.explain(why));
-        self.reject(publish, (reason, why), message);
+    pub(super) fn refuse(&mut self, publish: &Publish, reason: PublishAckReason, label: &'static str) {
+        let message = sample(publish).with_reason(label, &self.explain(label));
+        self.reject(publish, (reason, label), message);
     }
 
     /// As [`Self::refuse`], with a record that the caller has prepared.
     pub(super) fn reject(
         &mut self,
         publish: &Publish,
-        (reason, why): (PublishAckReason, &'static str),
+        (reason, label): (PublishAckReason, &'static str),
         message: RejectedMessage,
     ) {
         let after = match publish.packet_id {
             Some(packet_id) => {
-                metrics::puback(why);
-                After::PubAck { packet_id }
+                metrics::puback(label);
+                CompletionAction::PubAck { packet_id }
             }
             None => {
-                metrics::publish_dropped(why);
-                After::Nothing
+                metrics::publish_dropped(label);
+                CompletionAction::Nothing
             }
         };
         // Bridges publish their state by default; it is no data of the device.
         let after = match topic::is_bridge_state(&publish.topic) {
             true => after,
             false => {
-                self.note_refused("MQTT PUBLISH", why, &publish.topic);
+                self.log_rejection("MQTT PUBLISH", label, &publish.topic);
                 self.recording(after, message)
             }
         };
-        if !matches!(after, After::Nothing) {
-            self.inflight.push_local(after, Outcome::Local(reason), self.now);
+        if !matches!(after, CompletionAction::Nothing) {
+            self.inflight
+                .push_local(after, InFlightOutcome::Local(reason), self.now);
         }
     }
 
     /// Records a message that this node has rejected before `after` is answered. The record is a write, so it counts
     /// towards the tenant's message rate.
-    pub(super) fn recording(&mut self, after: After, message: RejectedMessage) -> After {
+    pub(super) fn recording(&mut self, after: CompletionAction, message: RejectedMessage) -> CompletionAction {
         let is_crowded = !message.acknowledged && self.inflight.len() >= QOS0_RECORDS_IN_FLIGHT_MAX;
         if is_crowded || !self.records_rejections() {
             return after;
         }
-        self.charge_or_rest(message.payload_start.len());
+        self.charge_or_throttle(message.payload_start.len());
         after.or_rejected(message)
     }
 
     /// Records the publish before `after` is answered if its device rejects it.
-    pub(super) fn recording_if_rejected(&self, after: After, publish: &Publish) -> After {
+    pub(super) fn recording_if_rejected(&self, after: CompletionAction, publish: &Publish) -> CompletionAction {
         match self.records_rejections() {
             true => after.or_rejected(sample(publish)),
             false => after,
@@ -76,9 +77,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.shared.devices.level() >= Level::REJECTIONS
     }
 
-    pub(super) fn explain(&self, why: &str) -> String {
+    pub(super) fn explain(&self, label: &str) -> String {
         let limits = &self.shared.limits;
-        match why {
+        match label {
             "unknown_topic" => "devices cannot publish to this topic".into(),
             FOREIGN => "the topic belongs to another device".into(),
             "packet_too_large" => format!("a packet may have at most {} bytes", limits.packet_bytes_max),

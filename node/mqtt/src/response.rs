@@ -4,7 +4,7 @@
 use actors::id::DeviceId;
 use actors::wire::topic::{self, TopicError};
 use bytes::Bytes;
-use node_base::identity::dialect::To;
+use node_base::identity::dialect::ResponseTarget;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::{PublishAckReason, PublishProperties};
 
@@ -13,7 +13,7 @@ const CORRELATION_BYTES_MAX: usize = 4 * 1024;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct ResponseTo {
-    pub to: To,
+    pub to: ResponseTarget,
     pub correlation: Option<Bytes>,
 }
 
@@ -24,7 +24,7 @@ impl ResponseTo {
     /// The request does not say where to, or says what it may not; for the PUBACK, and to count.
     pub fn of(
         device: &DeviceId,
-        by_rid: Option<To>,
+        by_rid: Option<ResponseTarget>,
         publish: &Publish,
     ) -> Result<Self, (PublishAckReason, &'static str)> {
         let properties = publish.properties.as_ref();
@@ -32,14 +32,14 @@ impl ResponseTo {
         if correlation.is_some_and(|data| data.len() > CORRELATION_BYTES_MAX) {
             return Err((PublishAckReason::QuotaExceeded, "correlation_too_large"));
         }
-        let named = properties.and_then(|p| p.response_topic.as_ref());
-        let to = match (named, by_rid) {
-            (Some(named), _) => {
-                topic::check_below(device, named).map_err(|error| match error {
+        let response_topic = properties.and_then(|p| p.response_topic.as_ref());
+        let to = match (response_topic, by_rid) {
+            (Some(response_topic), _) => {
+                topic::check_own_topic(device, response_topic).map_err(|error| match error {
                     TopicError::Foreign => (PublishAckReason::NotAuthorized, "foreign_response_topic"),
                     _ => (PublishAckReason::TopicNameInvalid, "response_topic"),
                 })?;
-                To::Topic(named.to_string())
+                ResponseTarget::Topic(response_topic.to_string())
             }
             (None, Some(by_rid)) => by_rid,
             (None, None) => return Err((PublishAckReason::TopicNameInvalid, "no_response_topic")),

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use actors::budget::TenantBudget;
 use actors::device::CloseCause;
 use actors::id::{DeviceKey, ShardId};
-use cluster::quota::messages_in;
-use node_base::gate::Gate;
+use cluster::quota::billable_messages;
+use node_base::limiter::ConcurrencyLimiter;
 
-use super::buffered::Buffered;
+use super::buffered::ConnectionBufferUsage;
 use super::closer;
-use super::mailbox::Mailbox;
-use super::shared::Shared;
+use super::mailbox::ConnectionMailbox;
+use super::shared::GatewayContext;
 
 /// What a command costs the node beside what it carries.
 pub(super) const OVERHEAD_BYTES: usize = 512;
@@ -21,35 +21,40 @@ pub(super) const OVERHEAD_BYTES: usize = 512;
 /// What a connection holds on behalf of its session, given back however it ends: even a panic
 /// leaves no ghost.
 pub(super) struct SessionGuard {
-    shared: Arc<Shared>,
+    shared: Arc<GatewayContext>,
     key: DeviceKey,
     pub(super) generation: u64,
-    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) mailbox: Arc<ConnectionMailbox>,
     cause: Option<CloseCause>,
     /// The tenant's part of the node's bytes in flight.
     budget: Arc<TenantBudget>,
     /// Of that budget.
     bytes: usize,
     /// Bytes in this connection's own buffers.
-    pub(super) buffered: Buffered,
+    pub(super) buffered: ConnectionBufferUsage,
     /// Bytes of answers on their way to it, for which there is room.
     reserved: usize,
     shard: ShardId,
     /// Commands that went through the gate and are not answered.
-    inside: usize,
+    admitted: usize,
     /// Commands that may still go through in this turn.
     granted: usize,
     queued: bool,
     /// Answered in this turn: how many, and their latency all together.
-    answered: (usize, Duration),
+    completed: (usize, Duration),
     /// As how many messages of the tenant those count.
-    counted: u64,
+    completed_messages: u64,
     /// The connection is another device's, and goes on without this session.
     is_child: bool,
 }
 
 impl SessionGuard {
-    pub(super) fn new(shared: &Arc<Shared>, key: &DeviceKey, generation: u64, mailbox: Arc<Mailbox>) -> Self {
+    pub(super) fn new(
+        shared: &Arc<GatewayContext>,
+        key: &DeviceKey,
+        generation: u64,
+        mailbox: Arc<ConnectionMailbox>,
+    ) -> Self {
         Self {
             shared: shared.clone(),
             key: key.clone(),
@@ -58,39 +63,37 @@ impl SessionGuard {
             cause: Some(CloseCause::Abrupt),
             budget: shared.in_flight_budget(key.tenant),
             bytes: 0,
-            buffered: Buffered::new(shared),
+            buffered: ConnectionBufferUsage::new(shared),
             reserved: 0,
             shard: shared.devices.shard_of(key),
-            inside: 0,
+            admitted: 0,
             granted: 0,
             queued: false,
-            answered: (0, Duration::ZERO),
-            counted: 0,
+            completed: (0, Duration::ZERO),
+            completed_messages: 0,
             is_child: false,
         }
     }
 
     /// The session is that of a child, over the connection of its gateway.
-    pub(super) fn of_child(mut self) -> Self {
+    pub(super) fn into_child(mut self) -> Self {
         self.is_child = true;
         self
     }
 
     /// Reserves bytes for an answer, out of the bytes that connections may buffer. Returns whether there
     /// was enough.
-    pub(super) fn reserve_answer(&mut self, bytes: usize) -> bool {
+    pub(super) fn reserve_response(&mut self, bytes: usize) -> bool {
         let max = self.shared.limits.buffer_bytes_max;
-        let more = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= max);
+        let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= max);
         let buffered = &self.shared.buffered;
-        let there = buffered
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
-            .is_ok();
-        self.reserved += if there { bytes } else { 0 };
-        there
+        let is_reserved = buffered.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        self.reserved += if is_reserved { bytes } else { 0 };
+        is_reserved
     }
 
-    /// Releases the bytes of an answer that [`Self::reserve_answer`] reserved.
-    pub(super) fn release_answer(&mut self, bytes: usize) {
+    /// Releases the bytes of an answer that [`Self::reserve_response`] reserved.
+    pub(super) fn release_response(&mut self, bytes: usize) {
         self.reserved -= bytes;
         self.shared.buffered.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -100,8 +103,8 @@ impl SessionGuard {
         self.reserved
     }
 
-    pub(super) fn gate(&self) -> &Gate {
-        self.shared.gates.of(self.shard)
+    pub(super) fn limiter(&self) -> &ConcurrencyLimiter {
+        self.shared.limiters.for_shard(self.shard)
     }
 
     fn acquire(&self, bytes: usize) -> bool {
@@ -110,32 +113,32 @@ impl SessionGuard {
     }
 
     /// Takes a place at the gate and bytes of the node's budget for a command.
-    pub(super) fn take(&mut self, bytes: usize) -> Room {
+    pub(super) fn admit(&mut self, bytes: usize) -> CommandAdmission {
         if self.granted > 0 {
             self.granted -= 1;
-        } else if !self.gate().enter() {
-            return Room::Queue;
+        } else if !self.limiter().try_acquire() {
+            return CommandAdmission::Queue;
         }
         if !self.acquire(bytes) {
-            self.gate().leave(1);
-            return Room::None;
+            self.limiter().release(1);
+            return CommandAdmission::NoCapacity;
         }
-        self.inside += 1;
+        self.admitted += 1;
         self.bytes += bytes;
-        Room::Taken
+        CommandAdmission::Admitted
     }
 
     /// The answer to a command that took its place and bytes has come.
-    pub(super) fn give_back(&mut self, bytes: usize, latency: Duration) {
+    pub(super) fn complete(&mut self, bytes: usize, latency: Duration) {
         if bytes == 0 {
             return;
         }
         self.bytes -= bytes;
         self.budget.release(bytes);
-        self.inside -= 1;
-        self.answered.0 += 1;
-        self.answered.1 += latency;
-        self.counted += messages_in(bytes.saturating_sub(OVERHEAD_BYTES));
+        self.admitted -= 1;
+        self.completed.0 += 1;
+        self.completed.1 += latency;
+        self.completed_messages += billable_messages(bytes.saturating_sub(OVERHEAD_BYTES));
     }
 
     /// Takes from the node's budget for something on its way down; says whether there was room.
@@ -164,7 +167,7 @@ impl SessionGuard {
     pub(super) fn queue(&mut self) {
         if !self.queued {
             self.queued = true;
-            self.gate().wait(self.key.tenant, self.mailbox.clone());
+            self.limiter().enqueue(self.key.tenant, self.mailbox.clone());
         }
     }
 
@@ -181,19 +184,19 @@ impl SessionGuard {
 
     /// The turn ends: the gate learns what was answered, and gets back what was not used. Says as how
     /// many messages of the tenant that counts.
-    pub(super) fn settle(&mut self, now: Instant) -> u64 {
-        let (commands, latency) = std::mem::take(&mut self.answered);
+    pub(super) fn finish_turn(&mut self, now: Instant) -> u64 {
+        let (commands, latency) = std::mem::take(&mut self.completed);
         if commands > 0 {
-            self.gate().answered(commands, latency, now);
+            self.limiter().record_responses(commands, latency, now);
         }
         let unused = std::mem::take(&mut self.granted);
         if unused > 0 {
-            self.gate().leave(unused);
+            self.limiter().release(unused);
         }
-        std::mem::take(&mut self.counted)
+        std::mem::take(&mut self.completed_messages)
     }
 
-    /// How the session ends; `None` when it is no longer this connection's.
+    /// How the session ends; `NoCapacity` when it is no longer this connection's.
     pub(super) fn end(mut self, cause: Option<CloseCause>) {
         self.cause = cause;
     }
@@ -201,12 +204,12 @@ impl SessionGuard {
 
 /// Whether a command may be submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
-    Taken,
+pub(super) enum CommandAdmission {
+    Admitted,
     /// The shard has enough on its way; wait for a turn.
     Queue,
     /// The node, or the tenant, holds as many bytes as it may.
-    None,
+    NoCapacity,
 }
 
 impl Drop for SessionGuard {
@@ -214,10 +217,10 @@ impl Drop for SessionGuard {
         self.budget.release(self.bytes);
         self.shared.buffered.fetch_sub(self.reserved, Ordering::Relaxed);
         // A child's session may end while its gateway's connection goes on.
-        let unseen = if self.is_child { 0 } else { self.mailbox.close() };
-        let left = self.inside + self.answered.0 + self.granted + unseen;
-        if left > 0 {
-            self.gate().leave(left);
+        let unclaimed = if self.is_child { 0 } else { self.mailbox.close() };
+        let permits = self.admitted + self.completed.0 + self.granted + unclaimed;
+        if permits > 0 {
+            self.limiter().release(permits);
         }
         self.shared.registry.remove(&self.key, &self.mailbox);
         if let Some(cause) = self.cause.take() {

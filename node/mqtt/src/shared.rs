@@ -8,82 +8,86 @@ use actors::budget::{SharedBudget, TenantBudget};
 use actors::id::TenantId;
 use actors::shell::LivePolicy;
 use cluster::quota::{Resource, SlotPool, TenantPool};
-use node_base::audit::Desk;
-use node_base::gate::Gates;
+use node_base::audit::AuditBuffer;
+use node_base::consumer_auth::ConsumerAuthenticator;
 use node_base::identity::Authenticator;
-use node_base::pipe::Pipes;
+use node_base::limiter::ShardLimiters;
+use node_base::pipe::PipeAcceptor;
 use node_base::provisioning::Registrar;
-use node_base::readers::Door;
-use node_images::Handout;
+use node_images::ImageServer;
 
-use super::limits::Limits;
-use super::mailbox::Stop;
-use super::port::Devices;
+use super::limits::MqttLimits;
+use super::mailbox::ConnectionStop;
+use super::port::DevicePort;
 use super::readers::READERS_MAX;
 use super::registry::Registry;
 
-pub struct Shared {
-    pub limits: Limits,
+pub struct GatewayContext {
+    pub limits: MqttLimits,
     /// For the checks of twin writes that need no state.
     pub policy: LivePolicy,
-    pub devices: Arc<dyn Devices>,
+    pub devices: Arc<dyn DevicePort>,
     pub authenticator: Authenticator,
     /// Where devices register themselves, if they may.
     pub registrar: Option<Arc<Registrar>>,
     /// Hands images of firmware out; `None`: there are none.
-    pub images: Option<Arc<Handout>>,
+    pub images: Option<Arc<ImageServer>>,
     pub registry: Arc<Registry>,
     /// Who takes AMQP that comes over WebSocket, if anybody does.
-    pub amqp: OnceLock<Arc<dyn Pipes>>,
+    pub amqp: OnceLock<Arc<dyn PipeAcceptor>>,
     /// Whose pages may open a WebSocket, beside those of this machine.
     pub ws_origins: Vec<String>,
     /// Payload bytes in flight over all connections.
     pub in_flight_bytes: Arc<SharedBudget>,
     /// Each tenant's part of them. A session looks its tenant up once.
     tenant_bytes: Mutex<BTreeMap<TenantId, Arc<TenantBudget>>>,
-    /// Bytes that connections buffer; see [`super::buffered::Buffered`].
+    /// Bytes that connections buffer; see [`super::buffered::ConnectionBufferUsage`].
     pub buffered: AtomicUsize,
     /// What is let through to each shard.
-    pub gates: Arc<Gates>,
+    pub limiters: Arc<ShardLimiters>,
     /// Where refusals are noted.
-    pub desk: Arc<Desk>,
+    pub audit: Arc<AuditBuffer>,
     /// Lets in back ends that read feeds; `None`: there are none.
-    pub door: Option<Arc<Door>>,
+    pub consumer_authenticator: Option<Arc<ConsumerAuthenticator>>,
     pub readers: SlotPool,
-    pub connections: Budget,
+    pub connections: BoundedCounter,
     /// Clients whose CONNECT is being decided.
-    pub handshakes: Budget,
+    pub handshakes: BoundedCounter,
     pub handshake_shares: Arc<TenantPool>,
     /// Clients that are being told that there is no room.
-    pub turning_away: Budget,
+    pub rejecting: BoundedCounter,
     /// Ends of sessions that are not committed yet.
-    pub closes: Budget,
-    stopping: OnceLock<Stop>,
+    pub closes: BoundedCounter,
+    stopping: OnceLock<ConnectionStop>,
 }
 
-impl Shared {
+impl GatewayContext {
     pub fn new(
-        limits: Limits,
+        limits: MqttLimits,
         policy: LivePolicy,
-        devices: Arc<dyn Devices>,
-        (authenticator, registrar, door): (Authenticator, Option<Arc<Registrar>>, Option<Arc<Door>>),
+        devices: Arc<dyn DevicePort>,
+        (authenticator, registrar, consumer_authenticator): (
+            Authenticator,
+            Option<Arc<Registrar>>,
+            Option<Arc<ConsumerAuthenticator>>,
+        ),
         registry: Arc<Registry>,
         ws_origins: Vec<String>,
-        (gates, desk, images): (Arc<Gates>, Arc<Desk>, Option<Arc<Handout>>),
+        (limiters, audit, images): (Arc<ShardLimiters>, Arc<AuditBuffer>, Option<Arc<ImageServer>>),
     ) -> Self {
         Self {
             in_flight_bytes: SharedBudget::new(limits.node_in_flight_bytes_max),
             tenant_bytes: Mutex::default(),
             buffered: AtomicUsize::new(0),
-            gates,
-            desk,
-            door,
+            limiters,
+            audit,
+            consumer_authenticator,
             readers: SlotPool::new(Resource::ConsumerConnections, READERS_MAX, devices.tenants()),
-            connections: Budget::new(limits.connections_max),
-            handshakes: Budget::new(limits.handshakes_max),
+            connections: BoundedCounter::new(limits.connections_max),
+            handshakes: BoundedCounter::new(limits.handshakes_max),
             handshake_shares: TenantPool::new(Resource::PendingConnects, limits.handshakes_max, devices.tenants()),
-            turning_away: Budget::new(limits.turning_away_max),
-            closes: Budget::new(limits.closes_max),
+            rejecting: BoundedCounter::new(limits.busy_rejections_max),
+            closes: BoundedCounter::new(limits.closes_max),
             stopping: OnceLock::new(),
             limits,
             policy,
@@ -108,32 +112,32 @@ impl Shared {
     pub fn report_share_refusals(&self) {
         let budgets = self.tenant_bytes.lock().unwrap_or_else(PoisonError::into_inner);
         for (tenant, budget) in budgets.iter() {
-            if let Some(count) = budget.take_refusals() {
+            if let Some(count) = budget.take_rejections() {
                 Resource::InflightBytes.count_refusals(&self.devices.tenants().borrow(), *tenant, count);
             }
         }
     }
 
     /// Why no new connection is accepted any more.
-    pub fn stopping(&self) -> Option<Stop> {
-        let draining = || self.devices.draining().then_some(Stop::Draining);
+    pub fn stopping(&self) -> Option<ConnectionStop> {
+        let draining = || self.devices.draining().then_some(ConnectionStop::Draining);
         self.stopping.get().copied().or_else(draining)
     }
 
     pub fn stop_accepting(&self) {
         // The first call wins; there is one reason only.
-        let _ = self.stopping.set(Stop::ShuttingDown);
+        let _ = self.stopping.set(ConnectionStop::ShuttingDown);
     }
 }
 
 /// A count that never grows beyond its bound; the bound may be moved.
 #[derive(Debug)]
-pub struct Budget {
+pub struct BoundedCounter {
     used: AtomicUsize,
     max: AtomicUsize,
 }
 
-impl Budget {
+impl BoundedCounter {
     pub fn new(max: usize) -> Self {
         Self {
             used: AtomicUsize::new(0),
@@ -142,11 +146,11 @@ impl Budget {
     }
 
     /// Says whether there was room.
-    pub fn take(&self, amount: usize) -> bool {
+    pub fn try_acquire(&self, amount: usize) -> bool {
         let max = self.max.load(Ordering::Relaxed);
-        let more = |used: usize| used.checked_add(amount).filter(|sum| *sum <= max);
+        let add = |used: usize| used.checked_add(amount).filter(|sum| *sum <= max);
         self.used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .is_ok()
     }
 
@@ -159,11 +163,11 @@ impl Budget {
     }
 
     /// Takes one for as long as the returned value lives; `None`: there was no room.
-    pub fn hold(&self) -> Option<Hold<'_>> {
-        self.take(1).then(|| Hold(self))
+    pub fn try_guard(&self) -> Option<CounterGuard<'_>> {
+        self.try_acquire(1).then(|| CounterGuard(self))
     }
 
-    pub fn give_back(&self, amount: usize) {
+    pub fn release(&self, amount: usize) {
         self.used.fetch_sub(amount, Ordering::Relaxed);
     }
 
@@ -173,10 +177,10 @@ impl Budget {
 }
 
 /// One of a budget, given back however its holder ends.
-pub struct Hold<'a>(&'a Budget);
+pub struct CounterGuard<'a>(&'a BoundedCounter);
 
-impl Drop for Hold<'_> {
+impl Drop for CounterGuard<'_> {
     fn drop(&mut self) {
-        self.0.give_back(1);
+        self.0.release(1);
     }
 }

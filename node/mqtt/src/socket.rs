@@ -26,7 +26,7 @@ pub struct Socket<S> {
 
 /// What is at the front of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Front {
+pub enum PacketFrame {
     /// Not even a whole fixed header.
     Partial,
     /// A packet with this first byte; `whole` when all of it is here.
@@ -34,7 +34,7 @@ pub enum Front {
         first: u8,
         header: usize,
         remaining: u32,
-        whole: bool,
+        is_complete: bool,
     },
     /// A remaining length of more than four bytes.
     Malformed,
@@ -95,7 +95,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
     }
 
     /// Frees the input buffer when nothing is in it.
-    pub fn relax(&mut self) {
+    pub fn release_input_buffer(&mut self) {
         if self.input.is_empty() && self.input.capacity() > 0 {
             self.input = BytesMut::new();
         }
@@ -107,14 +107,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
     }
 
     /// Looks at the front of the input without consuming it.
-    pub fn front(&self) -> Front {
+    pub fn front(&self) -> PacketFrame {
         front(&self.input)
     }
 
     /// Flushes, says that nothing more comes, and waits briefly for the peer to do the same, reading what
     /// it still sends: a reset makes some SDKs give up for good.
-    pub async fn close_gently(mut self, linger: Duration) {
-        let goodbye = async {
+    pub async fn close_gracefully(mut self, linger: Duration) {
+        let shutdown = async {
             if poll_fn(|cx| self.poll_flush(cx)).await.is_err() {
                 return;
             }
@@ -133,31 +133,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
             }
         };
         // A peer that reads nothing, or never stops sending, is cut off.
-        let _ = tokio::time::timeout(linger, goodbye).await;
-        self.relax();
+        let _ = tokio::time::timeout(linger, shutdown).await;
+        self.release_input_buffer();
     }
 }
 
-pub fn front(input: &[u8]) -> Front {
+pub fn front(input: &[u8]) -> PacketFrame {
     let Some((&first, rest)) = input.split_first() else {
-        return Front::Partial;
+        return PacketFrame::Partial;
     };
     let mut remaining = 0u32;
     for (at, byte) in rest.iter().take(4).enumerate() {
         remaining |= u32::from(byte & 0x7f) << (7 * at);
         if byte & 0x80 == 0 {
             let header = at + 2;
-            return Front::Packet {
+            return PacketFrame::Packet {
                 first,
                 header,
                 remaining,
-                whole: input.len() - header >= remaining as usize,
+                is_complete: input.len() - header >= remaining as usize,
             };
         }
     }
     if rest.len() >= 4 {
-        Front::Malformed
+        PacketFrame::Malformed
     } else {
-        Front::Partial
+        PacketFrame::Partial
     }
 }

@@ -4,20 +4,20 @@ use std::io;
 use std::pin::Pin;
 use std::task::{ready, Context, Poll};
 
-use node_base::identity::Dialled;
+use node_base::identity::RequestedHosts;
 use node_base::pipe::Pipe;
 use node_base::tls::TlsStream;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::socket::{front, Front};
-use super::websocket::WebSocket;
+use super::socket::{front, PacketFrame};
+use super::websocket::WebSocketAdapter;
 
 /// What carries bytes as they are.
-pub enum Carrier {
+pub enum ClientTransport {
     Tcp(TcpStream),
-    Tls(Box<Tls>),
+    TlsTransport(Box<RecordSizedTls>),
     /// From whoever translates another protocol.
     Pipe(Box<Pipe>),
 }
@@ -28,20 +28,20 @@ const RECORD_BYTES_MAX: usize = 4 * 1024;
 /// packets has room for its records.
 const SHARED_BYTES_MAX: usize = 1024;
 
-pub struct Tls {
+pub struct RecordSizedTls {
     stream: TlsStream,
-    records: Records,
+    records: RecordSplitter,
     /// Bytes of the caller's buffer that TLS has and the kernel has not. They are reported as
     /// written once it has, so that what waits is counted where it is bounded.
     sending: usize,
 }
 
-impl Tls {
+impl RecordSizedTls {
     /// `record_max`: what the client has room for, if it says so; `is_bare`: what is written are MQTT packets.
     pub fn new(stream: TlsStream, record_max: Option<usize>, is_bare: bool) -> Self {
         Self {
             stream,
-            records: Records {
+            records: RecordSplitter {
                 bytes_max: record_max.unwrap_or(RECORD_BYTES_MAX).min(RECORD_BYTES_MAX),
                 is_bare,
                 left: 0,
@@ -51,13 +51,13 @@ impl Tls {
     }
 }
 
-impl AsyncRead for Tls {
+impl AsyncRead for RecordSizedTls {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().stream).poll_read(cx, into)
     }
 }
 
-impl AsyncWrite for Tls {
+impl AsyncWrite for RecordSizedTls {
     /// To be called with the same bytes at the front until they are written.
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
@@ -81,14 +81,14 @@ impl AsyncWrite for Tls {
 }
 
 /// Where records end.
-struct Records {
+struct RecordSplitter {
     bytes_max: usize,
     is_bare: bool,
     /// Bytes of the packet that was begun and is longer than a record.
     left: usize,
 }
 
-impl Records {
+impl RecordSplitter {
     /// How many of these bytes go into the next record.
     fn next(&mut self, bytes: &[u8]) -> usize {
         if self.left == 0 {
@@ -105,7 +105,9 @@ impl Records {
     fn packets(&self, bytes: &[u8]) -> usize {
         let shared_max = SHARED_BYTES_MAX.min(self.bytes_max);
         let mut end = 0;
-        while let Some(Front::Packet { header, remaining, .. }) = bytes.get(end..).map(front).filter(|_| self.is_bare) {
+        while let Some(PacketFrame::Packet { header, remaining, .. }) =
+            bytes.get(end..).map(front).filter(|_| self.is_bare)
+        {
             let next = end + header + remaining as usize;
             if end > 0 && next > shared_max {
                 break;
@@ -119,17 +121,17 @@ impl Records {
     }
 }
 
-pub enum Stream {
-    Bare(Carrier),
-    WebSocket(Box<WebSocket>),
+pub enum ClientStream {
+    Bare(ClientTransport),
+    WebSocket(Box<WebSocketAdapter>),
 }
 
-impl Carrier {
+impl ClientTransport {
     /// What the client proved to hold the key of, its own certificate first; empty without one.
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         match self {
             Self::Tcp(_) => &[],
-            Self::Tls(tls) => tls.stream.get_ref().1.peer_certificates().unwrap_or_default(),
+            Self::TlsTransport(tls) => tls.stream.get_ref().1.peer_certificates().unwrap_or_default(),
             Self::Pipe(pipe) => &pipe.certificates,
         }
     }
@@ -138,7 +140,7 @@ impl Carrier {
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(stream) => Some(stream),
-            Self::Tls(tls) => Some(tls.stream.get_ref().0),
+            Self::TlsTransport(tls) => Some(tls.stream.get_ref().0),
             Self::Pipe(_) => None,
         }
     }
@@ -147,36 +149,36 @@ impl Carrier {
     pub fn is_private(&self) -> bool {
         match self {
             Self::Tcp(_) => false,
-            Self::Tls(_) => true,
-            Self::Pipe(pipe) => pipe.is_private,
+            Self::TlsTransport(_) => true,
+            Self::Pipe(pipe) => pipe.is_encrypted,
         }
     }
 
     fn server_name(&self) -> Option<&str> {
         match self {
             Self::Tcp(_) => None,
-            Self::Tls(tls) => tls.stream.get_ref().1.server_name(),
+            Self::TlsTransport(tls) => tls.stream.get_ref().1.server_name(),
             Self::Pipe(pipe) => pipe.server_name.as_deref(),
         }
     }
 }
 
-impl Stream {
-    fn carrier(&self) -> &Carrier {
+impl ClientStream {
+    fn carrier(&self) -> &ClientTransport {
         match self {
             Self::Bare(carrier) => carrier,
-            Self::WebSocket(stream) => stream.carrier(),
+            Self::WebSocket(stream) => stream.transport(),
         }
     }
 
-    /// As [`Carrier::certificates`].
+    /// As [`ClientTransport::certificates`].
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         self.carrier().certificates()
     }
 
     /// The host names that the client used.
-    pub fn dialled(&self) -> Dialled<'_> {
-        Dialled {
+    pub fn dialled(&self) -> RequestedHosts<'_> {
+        RequestedHosts {
             server_name: self.carrier().server_name(),
             web_host: match self {
                 Self::Bare(_) => None,
@@ -190,7 +192,7 @@ impl Stream {
         self.carrier().tcp()
     }
 
-    /// As [`Carrier::is_private`].
+    /// As [`ClientTransport::is_private`].
     pub fn is_private(&self) -> bool {
         self.carrier().is_private()
     }
@@ -229,8 +231,8 @@ macro_rules! delegate {
     };
 }
 
-delegate!(Carrier: Tcp, Tls, Pipe);
-delegate!(Stream: Bare, WebSocket);
+delegate!(ClientTransport: Tcp, TlsTransport, Pipe);
+delegate!(ClientStream: Bare, WebSocket);
 
 #[cfg(test)]
 mod tests {
@@ -249,7 +251,7 @@ mod tests {
             bytes
         };
         let bytes: Vec<u8> = packets.iter().flat_map(packet).collect();
-        let mut records = Records {
+        let mut records = RecordSplitter {
             bytes_max,
             is_bare: true,
             left: 0,

@@ -5,69 +5,69 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
-use actors::device::{Command, Qos, Subscription};
+use actors::device::{Command, Qos, SessionSubscription};
 use actors::id::DeviceId;
 use actors::wire::topic::TopicError;
 use bytestring::ByteString;
-use cluster::quota::messages_in;
+use cluster::quota::billable_messages;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason, UnsubscribeAckReason};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::child_requests::{For, Gather, GatheredStatus, Part, PartFilters};
-use super::connection::Connection;
-use super::inflight::{After, Outcome};
-use super::proto::{Incoming, Subscribe};
+use super::child_requests::{CombinedAck, CombinedAckStatus, SubscriptionPart, SubscriptionPartFilters, TargetChild};
+use super::connection::MqttConnection;
+use super::inflight::{CompletionAction, InFlightOutcome};
+use super::proto::{ClientPacket, SubscribePacket};
 use super::publish::{refusal_of, FOREIGN};
-use super::reasons::{self, End, Violation};
-use super::session::{Room, OVERHEAD_BYTES};
-use super::waiting::Rest;
+use super::reasons::{self, DisconnectCause, ProtocolViolation};
+use super::session::{CommandAdmission, OVERHEAD_BYTES};
+use super::waiting::ReadThrottle;
 
 /// Filters that may be had, each with its place in the packet; and a code for each of the packet's.
-struct Sorted {
+struct ClassifiedFilters {
     status: Vec<SubscribeAckReason>,
-    own: Vec<(usize, Subscription)>,
-    of_children: BTreeMap<DeviceId, Vec<(usize, Subscription)>>,
+    own: Vec<(usize, SessionSubscription)>,
+    of_children: BTreeMap<DeviceId, Vec<(usize, SessionSubscription)>>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// # Errors
     /// Ends the connection: too many user properties.
-    pub(super) fn on_subscribe(&mut self, subscribe: Subscribe) -> Result<(), End> {
+    pub(super) fn on_subscribe(&mut self, subscribe: SubscribePacket) -> Result<(), DisconnectCause> {
         if subscribe.properties > self.shared.limits.user_properties_max {
-            return Err(self.offence(Violation::TooManyProperties));
+            return Err(self.protocol_violation(ProtocolViolation::TooManyProperties));
         }
         let packet_id = subscribe.packet_id;
-        let Sorted {
+        let ClassifiedFilters {
             status,
             own,
             of_children,
-        } = self.sort(&subscribe);
+        } = self.classify_filters(&subscribe);
         if own.is_empty() && of_children.is_empty() {
-            let after = After::SubAck {
+            let after = CompletionAction::SubAck {
                 packet_id,
                 status,
                 granted: Vec::new(),
             };
             self.inflight
-                .push_local(after, Outcome::Local(PublishAckReason::Success), self.now);
+                .push_local(after, InFlightOutcome::Local(PublishAckReason::Success), self.now);
             return Ok(());
         }
         let Some(bytes) = self.admit_filters(subscribe.filters.iter().map(|(filter, _)| filter)) else {
-            self.hold(Incoming::Subscribe(subscribe));
+            self.hold(ClientPacket::SubscribePacket(subscribe));
             return Ok(());
         };
         if !own.is_empty() && !self.wants_desired() {
             self.desired.subscribing();
         }
         if !of_children.is_empty() {
-            let parts = parts_of((own, Vec::new()), of_children, PartFilters::Subscribe);
-            self.gather((packet_id, bytes), GatheredStatus::Subscribe(status), parts);
+            let parts = parts_of((own, Vec::new()), of_children, SubscriptionPartFilters::Subscribe);
+            self.gather((packet_id, bytes), CombinedAckStatus::Subscribe(status), parts);
             return Ok(());
         }
-        let granted: Vec<Subscription> = own.into_iter().map(|(_, subscription)| subscription).collect();
+        let granted: Vec<SessionSubscription> = own.into_iter().map(|(_, subscription)| subscription).collect();
         let subscriptions = granted.clone();
-        let after = After::SubAck {
+        let after = CompletionAction::SubAck {
             packet_id,
             status,
             granted,
@@ -80,19 +80,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    fn sort(&mut self, subscribe: &Subscribe) -> Sorted {
+    fn classify_filters(&mut self, subscribe: &SubscribePacket) -> ClassifiedFilters {
         let mut status = Vec::with_capacity(subscribe.filters.len());
         let mut own = Vec::new();
-        let mut of_children: BTreeMap<DeviceId, Vec<(usize, Subscription)>> = BTreeMap::new();
+        let mut of_children: BTreeMap<DeviceId, Vec<(usize, SessionSubscription)>> = BTreeMap::new();
         for (at, (filter, qos)) in subscribe.filters.iter().enumerate() {
             let (code, qos) = grant(*qos);
-            let subscription = Subscription {
+            let subscription = SessionSubscription {
                 filter: filter.to_string(),
                 qos,
                 identifier: subscribe.identifier,
             };
             status.push(match self.subscriber(filter) {
-                Ok(device) if !self.makes_room_for(&device, of_children.len()) => SubscribeAckReason::QuotaExceeded,
+                Ok(device) if !self.ensure_capacity_for(&device, of_children.len()) => {
+                    SubscribeAckReason::QuotaExceeded
+                }
                 Ok(Some(child)) => {
                     of_children.entry(child).or_default().push((at, subscription));
                     code
@@ -103,13 +105,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Err(error) => {
                     if matches!(error, TopicError::Foreign | TopicError::Wildcard) {
-                        self.note_refused("MQTT SUBSCRIBE", FOREIGN, filter);
+                        self.log_rejection("MQTT SUBSCRIBE", FOREIGN, filter);
                     }
-                    refused(error)
+                    suback_reason(error)
                 }
             });
         }
-        Sorted {
+        ClassifiedFilters {
             status,
             own,
             of_children,
@@ -121,29 +123,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// refused a subscription seldom ask again. For the same reason it is let in where the tenant's quota
     /// is used up, and the socket rests at once.
     fn admit_filters<'f>(&mut self, filters: impl Iterator<Item = &'f ByteString>) -> Option<usize> {
-        let carried: usize = filters.map(|filter| filter.len()).sum();
-        let bytes = carried + OVERHEAD_BYTES;
-        match self.session.take(bytes) {
-            Room::Taken => {}
-            Room::Queue => {
+        let filter_bytes: usize = filters.map(|filter| filter.len()).sum();
+        let bytes = filter_bytes + OVERHEAD_BYTES;
+        match self.session.admit(bytes) {
+            CommandAdmission::Admitted => {}
+            CommandAdmission::Queue => {
                 self.session.queue();
                 return None;
             }
-            Room::None => return None,
+            CommandAdmission::NoCapacity => return None,
         }
-        self.charge_or_rest(carried);
+        self.charge_or_throttle(filter_bytes);
         Some(bytes)
     }
 
     /// Counts a packet that is accepted regardless of the tenant's quota. If the quota is used up, reading pauses.
-    pub(super) fn charge_or_rest(&mut self, bytes: usize) {
+    pub(super) fn charge_or_throttle(&mut self, bytes: usize) {
         let meter = self.slot.meter();
         if meter.wait(self.now).is_none() {
-            meter.take(messages_in(bytes), self.now);
+            meter.take(billable_messages(bytes), self.now);
         } else {
-            self.rest = Some(Rest {
+            self.quota_pause = Some(ReadThrottle {
                 since: self.now,
-                refuses_first: false,
+                rejects_buffered: false,
             });
         }
     }
@@ -152,7 +154,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut of_children: BTreeMap<DeviceId, Vec<(usize, String)>> = BTreeMap::new();
         for (at, filter) in filters.iter().enumerate() {
             let device = self.subscriber(filter).ok();
-            let device = device.filter(|device| self.has_room_for(device, of_children.len()));
+            let device = device.filter(|device| self.has_capacity_for(device, of_children.len()));
             if let Some(Some(child)) = device {
                 of_children.entry(child).or_default().push((at, filter.to_string()));
             }
@@ -163,21 +165,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             .map(|filter| is_own(filter).then(|| filter.to_string()))
             .collect();
         let own: Vec<String> = checked.iter().flatten().cloned().collect();
-        let after = After::UnsubAck {
+        let after = CompletionAction::UnsubAck {
             packet_id,
             filters: checked,
         };
         if own.is_empty() && of_children.is_empty() {
             self.inflight
-                .push_local(after, Outcome::Local(PublishAckReason::Success), self.now);
+                .push_local(after, InFlightOutcome::Local(PublishAckReason::Success), self.now);
             return;
         }
         let Some(bytes) = self.admit_filters(filters.iter()) else {
-            self.hold(Incoming::Unsubscribe { packet_id, filters });
+            self.hold(ClientPacket::Unsubscribe { packet_id, filters });
             return;
         };
         if !of_children.is_empty() {
-            return self.unsubscribe_of_several((packet_id, bytes), &filters, of_children);
+            return self.unsubscribe_with_children((packet_id, bytes), &filters, of_children);
         }
         self.inflight
             .push(after, 0, bytes, self.now, |fence| Command::Unsubscribe {
@@ -186,7 +188,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             });
     }
 
-    fn unsubscribe_of_several(
+    fn unsubscribe_with_children(
         &mut self,
         entry: (NonZeroU16, usize),
         filters: &[ByteString],
@@ -205,48 +207,58 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             });
         }
         let leaving = of_children.iter();
-        let marks = leaving.filter_map(|(child, filters)| self.mark_no_longer_needed(child, filters));
-        let parts = parts_of((own, marks.collect()), of_children, PartFilters::Unsubscribe);
-        self.gather(entry, GatheredStatus::Unsubscribe(status), parts);
+        let marks = leaving.filter_map(|(child, filters)| self.obsolete_marker(child, filters));
+        let parts = parts_of(
+            (own, marks.collect()),
+            of_children,
+            SubscriptionPartFilters::Unsubscribe,
+        );
+        self.gather(entry, CombinedAckStatus::Unsubscribe(status), parts);
     }
 
     /// Asks each device for its part; the own one first, because it has to be answered before. Of the
     /// packet: its id, and the bytes it was let in with.
-    fn gather(&mut self, (packet_id, bytes): (NonZeroU16, usize), status: GatheredStatus, parts: Vec<Part>) {
-        let left = parts.len();
+    fn gather(
+        &mut self,
+        (packet_id, bytes): (NonZeroU16, usize),
+        status: CombinedAckStatus,
+        parts: Vec<SubscriptionPart>,
+    ) {
+        let outstanding = parts.len();
         let has_own = parts.iter().any(|part| part.device.is_none());
-        let of = self.inflight.next_number() + u64::from(has_own);
-        let (own, others): (Vec<Part>, Vec<Part>) = parts.into_iter().partition(|part| part.device.is_none());
+        let entry = self.inflight.next_number() + u64::from(has_own);
+        let (own, others): (Vec<SubscriptionPart>, Vec<SubscriptionPart>) =
+            parts.into_iter().partition(|part| part.device.is_none());
         for part in own {
-            self.carry_out_part(Part { of, ..part });
+            self.enqueue_part(SubscriptionPart { entry, ..part });
         }
-        let gather = After::Gather(Box::new(Gather {
+        let gather = CompletionAction::CombinedAck(Box::new(CombinedAck {
             packet_id,
-            left,
+            outstanding,
             status,
             subscribed: Vec::new(),
         }));
-        self.inflight.push_elsewhere(gather, 0, bytes, self.now);
+        self.inflight.push_delegated(gather, 0, bytes, self.now);
         for part in others {
-            self.carry_out_part(Part { of, ..part });
+            self.enqueue_part(SubscriptionPart { entry, ..part });
         }
     }
 
     /// # Errors
     /// The client takes no packet of that size; so below.
-    pub(super) fn answer_subscribe(
+    pub(super) fn send_suback(
         &mut self,
         packet_id: NonZeroU16,
         mut status: Vec<SubscribeAckReason>,
-        granted: Vec<Subscription>,
-        outcome: &Outcome,
-    ) -> Result<(), End> {
+        granted: Vec<SessionSubscription>,
+        outcome: &InFlightOutcome,
+    ) -> Result<(), DisconnectCause> {
         if let Some(refusal) = refusal_of(outcome) {
-            let no = reasons::suback(refusal);
+            let reason = reasons::suback(refusal);
             status
                 .iter_mut()
                 .filter(|code| is_granted(**code))
-                .for_each(|code| *code = no);
+                .for_each(|code| *code = reason);
         } else {
             for new in granted {
                 self.subscriptions.retain(|old| old.filter != new.filter);
@@ -254,11 +266,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             self.messages.subscribed();
         }
-        let fits = self.is_mute() || self.protocol.suback(&mut self.socket.output, packet_id, status);
-        self.must_fit(fits)
+        let fits = self.is_client_disconnected() || self.protocol.suback(&mut self.socket.output, packet_id, status);
+        self.ensure_fits(fits)
     }
 
-    pub(super) fn answer_unsubscribe(&mut self, packet_id: NonZeroU16, filters: &[Option<String>]) -> Result<(), End> {
+    pub(super) fn send_unsuback(
+        &mut self,
+        packet_id: NonZeroU16,
+        filters: &[Option<String>],
+    ) -> Result<(), DisconnectCause> {
         let mut status = Vec::with_capacity(filters.len());
         for filter in filters {
             let before = self.subscriptions.len();
@@ -269,8 +285,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Some(_) => UnsubscribeAckReason::NoSubscriptionExisted,
             });
         }
-        let fits = self.is_mute() || self.protocol.unsuback(&mut self.socket.output, packet_id, status);
-        self.must_fit(fits)
+        let fits = self.is_client_disconnected() || self.protocol.unsuback(&mut self.socket.output, packet_id, status);
+        self.ensure_fits(fits)
     }
 }
 
@@ -279,27 +295,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 fn parts_of<T>(
     (own, marks): (Vec<(usize, T)>, Vec<T>),
     of_children: BTreeMap<DeviceId, Vec<(usize, T)>>,
-    filters: impl Fn(Vec<T>) -> PartFilters,
-) -> Vec<Part> {
-    let part = |(device, of_one): (For, Vec<(usize, T)>)| {
-        let (mut at, of_one): (Vec<usize>, Vec<T>) = of_one.into_iter().unzip();
-        at.retain(|at| *at != usize::MAX);
-        Part {
-            of: 0,
+    filters: impl Fn(Vec<T>) -> SubscriptionPartFilters,
+) -> Vec<SubscriptionPart> {
+    let part = |(device, device_filters): (TargetChild, Vec<(usize, T)>)| {
+        let (mut positions, device_filters): (Vec<usize>, Vec<T>) = device_filters.into_iter().unzip();
+        positions.retain(|positions| *positions != usize::MAX);
+        SubscriptionPart {
+            entry: 0,
             device,
-            at,
-            filters: filters(of_one),
+            positions,
+            filters: filters(device_filters),
         }
     };
-    let nowhere = marks.into_iter().map(|mark| (usize::MAX, mark));
-    let own: Vec<_> = own.into_iter().chain(nowhere).collect();
+    let unindexed = marks.into_iter().map(|mark| (usize::MAX, mark));
+    let own: Vec<_> = own.into_iter().chain(unindexed).collect();
     let own = (!own.is_empty()).then_some((None, own));
-    let children = of_children.into_iter().map(|(child, of_one)| (Some(child), of_one));
+    let children = of_children
+        .into_iter()
+        .map(|(child, device_filters)| (Some(child), device_filters));
     own.into_iter().chain(children).map(part).collect()
 }
 
-fn grant(asked: QoS) -> (SubscribeAckReason, Qos) {
-    match asked {
+fn grant(requested: QoS) -> (SubscribeAckReason, Qos) {
+    match requested {
         QoS::AtMostOnce => (SubscribeAckReason::GrantedQos0, Qos::AtMostOnce),
         QoS::AtLeastOnce | QoS::ExactlyOnce => (SubscribeAckReason::GrantedQos1, Qos::AtLeastOnce),
     }
@@ -309,7 +327,7 @@ fn is_granted(code: SubscribeAckReason) -> bool {
     matches!(code, SubscribeAckReason::GrantedQos0 | SubscribeAckReason::GrantedQos1)
 }
 
-fn refused(error: TopicError) -> SubscribeAckReason {
+fn suback_reason(error: TopicError) -> SubscribeAckReason {
     match error {
         TopicError::Shared => SubscribeAckReason::SharedSubscriptionNotSupported,
         TopicError::Invalid => SubscribeAckReason::TopicFilterInvalid,

@@ -6,18 +6,18 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use actors::audit::{bounded_text, By};
-use cluster::audit::{Kind, CLUSTER};
-use node_base::audit::Told;
+use actors::audit::{bounded_text, AuditOrigin};
+use cluster::audit::{AuditRecordKind, CLUSTER};
+use node_base::audit::AuditDetails;
 use node_base::clock::now;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::metrics;
-use super::shared::Shared;
-use super::stream::Carrier;
-use super::websocket::WebSocket;
+use super::shared::GatewayContext;
+use super::stream::ClientTransport;
+use super::websocket::WebSocketAdapter;
 
 /// Bytes of a request's head.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
@@ -29,128 +29,148 @@ const PROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 /// What Azure's SDKs call AMQP.
 const AMQP: &str = "AMQPWSB10";
 
-pub struct Upgraded {
-    pub stream: WebSocket,
+pub struct UpgradedStream {
+    pub stream: WebSocketAdapter,
     /// It carries AMQP, not MQTT.
     pub is_amqp: bool,
 }
 
 /// `head` is what was read of the request before. `None`: it was refused, told so, and is closed.
 pub async fn accept(
-    shared: &Arc<Shared>,
-    mut stream: Carrier,
+    shared: &Arc<GatewayContext>,
+    mut stream: ClientTransport,
     mut head: Vec<u8>,
     peer: SocketAddr,
-) -> Option<Upgraded> {
+) -> Option<UpgradedStream> {
     let limits = &shared.limits;
     let is_private = stream.is_private();
     let read = tokio::time::timeout(limits.connect_timeout, read_head(&mut stream, &mut head)).await;
-    let judged = match read {
+    let validated = match read {
         Ok(Ok(end)) => {
             let tenants = shared.devices.tenants();
-            let doorstep = Doorstep {
+            let policy = UpgradePolicy {
                 origins: &shared.ws_origins,
                 is_private,
                 has_amqp: shared.amqp.get().is_some(),
-                is_hub: &|host| shared.authenticator.hub.named(host, &tenants.borrow()).is_some(),
+                is_hub: &|host| {
+                    shared
+                        .authenticator
+                        .hub
+                        .tenant_for_configured_host(host, &tenants.borrow())
+                        .is_some()
+                },
             };
-            judge(&head[..end], &doorstep).map(|answer| (answer, end))
+            validate_request(&head[..end], &policy).map(|response| (response, end))
         }
-        Ok(Err(no)) => Err(no),
-        Err(_) if head.is_empty() => Err(No::Silently),
-        Err(_) => Err(No::told(408, "the request did not arrive in time")),
+        Ok(Err(rejection)) => Err(rejection),
+        Err(_) if head.is_empty() => Err(UpgradeRejection::Close),
+        Err(_) => Err(UpgradeRejection::new(408, "the request did not arrive in time")),
     };
-    match judged {
-        Ok((Yes { answer, host, is_amqp }, end)) => {
-            stream.write_all(answer.as_bytes()).await.ok()?;
+    match validated {
+        Ok((
+            UpgradeAccepted {
+                response,
+                host,
+                is_amqp,
+            },
+            end,
+        )) => {
+            stream.write_all(response.as_bytes()).await.ok()?;
             stream.flush().await.ok()?;
-            let stream = WebSocket::new(shared, stream, head.split_off(end), host).await;
-            Some(Upgraded { stream, is_amqp })
+            let stream = WebSocketAdapter::new(shared, stream, head.split_off(end), host).await;
+            Some(UpgradedStream { stream, is_amqp })
         }
-        Err(no) => {
+        Err(rejection) => {
             metrics::rejected("websocket_refused");
-            if let No::Told { status, why, .. } = &no {
-                tracing::debug!(%peer, status, why, "WebSocket refused");
+            if let UpgradeRejection::Respond { status, reason, .. } = &rejection {
+                tracing::debug!(%peer, status, why = reason, "WebSocket refused");
                 if *status == FORBIDDEN {
-                    note(shared, peer, why);
+                    audit_rejection(shared, peer, reason);
                 }
             }
-            let parting = no.say(&mut stream);
+            let sending = rejection.send(&mut stream);
             // A peer that reads nothing is cut off.
-            let _ = tokio::time::timeout(limits.linger, parting).await;
+            let _ = tokio::time::timeout(limits.linger, sending).await;
             None
         }
     }
 }
 
 /// For the audit log: a page that is not welcome, or a device whose hub has another name.
-fn note(shared: &Shared, peer: SocketAddr, why: &str) {
-    let by = By {
+fn audit_rejection(shared: &GatewayContext, peer: SocketAddr, reason: &str) {
+    let by = AuditOrigin {
         who: "nobody".into(),
         from: peer.ip().to_canonical().to_string(),
         node: shared.devices.gateway().node,
         what: "MQTT over WebSocket".into(),
-        ..By::default()
+        ..AuditOrigin::default()
     };
-    let told = Told {
-        after: bounded_text(&json!({ "refused": "origin", "why": why })),
-        ..Told::default()
+    let details = AuditDetails {
+        after: bounded_text(&json!({ "refused": "origin", "why": reason })),
+        ..AuditDetails::default()
     };
-    shared.desk.note((CLUSTER, Kind::Refused), by, told, now());
+    shared
+        .audit
+        .note((CLUSTER, AuditRecordKind::Refused), by, details, now());
 }
 
 /// Reads until the head is whole; says where it ends.
-async fn read_head(stream: &mut Carrier, head: &mut Vec<u8>) -> Result<usize, No> {
+async fn read_head(stream: &mut ClientTransport, head: &mut Vec<u8>) -> Result<usize, UpgradeRejection> {
     loop {
         if let Some(at) = head.windows(4).position(|four| four == b"\r\n\r\n") {
             return Ok(at + 4);
         }
         if head.len() >= HEAD_BYTES_MAX {
-            return Err(No::told(431, "the request's head is larger than 8 KiB"));
+            return Err(UpgradeRejection::new(431, "the request's head is larger than 8 KiB"));
         }
         let read = stream.read_buf(head).await;
         if !read.is_ok_and(|bytes| bytes > 0) {
-            return Err(No::Silently);
+            return Err(UpgradeRejection::Close);
         }
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum No {
+enum UpgradeRejection {
     /// There is nobody to tell.
-    Silently,
-    Told {
+    Close,
+    Respond {
         status: u16,
-        why: String,
+        reason: String,
         /// Whole lines.
         headers: &'static str,
     },
 }
 
-impl No {
-    fn told(status: u16, why: impl Into<String>) -> Self {
-        Self::with(status, why, "")
+impl UpgradeRejection {
+    fn new(status: u16, reason: impl Into<String>) -> Self {
+        Self::with_headers(status, reason, "")
     }
 
-    fn with(status: u16, why: impl Into<String>, headers: &'static str) -> Self {
-        No::Told {
+    fn with_headers(status: u16, reason: impl Into<String>, headers: &'static str) -> Self {
+        UpgradeRejection::Respond {
             status,
-            why: why.into(),
+            reason: reason.into(),
             headers,
         }
     }
 
-    async fn say(self, stream: &mut Carrier) {
-        let No::Told { status, why, headers } = self else {
+    async fn send(self, stream: &mut ClientTransport) {
+        let UpgradeRejection::Respond {
+            status,
+            reason,
+            headers,
+        } = self
+        else {
             return;
         };
-        let answer = format!(
+        let response = format!(
             "HTTP/1.1 {status} {}\r\n{headers}Content-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\n\
-             Connection: close\r\n\r\n{why}\n",
-            phrase(status),
-            why.len() + 1,
+             Connection: close\r\n\r\n{reason}\n",
+            reason_phrase(status),
+            reason.len() + 1,
         );
-        if stream.write_all(answer.as_bytes()).await.is_err() || stream.shutdown().await.is_err() {
+        if stream.write_all(response.as_bytes()).await.is_err() || stream.shutdown().await.is_err() {
             return;
         }
         // What the peer still sends is read, or it would meet a reset instead of our answer.
@@ -159,7 +179,7 @@ impl No {
     }
 }
 
-fn phrase(status: u16) -> &'static str {
+fn reason_phrase(status: u16) -> &'static str {
     match status {
         400 => "Bad Request",
         403 => "Forbidden",
@@ -174,16 +194,16 @@ fn phrase(status: u16) -> &'static str {
 const UPGRADE: &str = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
 
 #[derive(Debug)]
-struct Yes {
+struct UpgradeAccepted {
     /// Makes it a WebSocket.
-    answer: String,
+    response: String,
     /// The name that was dialled, without a port.
     host: Option<Box<str>>,
     is_amqp: bool,
 }
 
 /// Who may come in here, beside those that name no page.
-struct Doorstep<'a> {
+struct UpgradePolicy<'a> {
     /// As configured.
     origins: &'a [String],
     /// The connection is TLS: whoever dialled a name has seen a certificate for it.
@@ -196,57 +216,72 @@ struct Doorstep<'a> {
 
 const FORBIDDEN: u16 = 403;
 
-fn judge(head: &[u8], doorstep: &Doorstep<'_>) -> Result<Yes, No> {
+fn validate_request(head: &[u8], policy: &UpgradePolicy<'_>) -> Result<UpgradeAccepted, UpgradeRejection> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     match request.parse(head) {
         Ok(httparse::Status::Complete(_)) => {}
-        Err(httparse::Error::TooManyHeaders) => return Err(No::told(431, "more than 64 headers")),
-        _ => return Err(No::told(400, "this is no HTTP/1.1 request")),
+        Err(httparse::Error::TooManyHeaders) => return Err(UpgradeRejection::new(431, "more than 64 headers")),
+        _ => return Err(UpgradeRejection::new(400, "this is no HTTP/1.1 request")),
     }
     let path = request.path.unwrap_or_default();
     if request.method != Some("GET") {
-        return Err(No::with(405, "a WebSocket is opened with GET", "Allow: GET\r\n"));
+        return Err(UpgradeRejection::with_headers(
+            405,
+            "a WebSocket is opened with GET",
+            "Allow: GET\r\n",
+        ));
     }
     let bare = path.split_once('?').map_or(path, |(bare, _)| bare);
     if !PATHS.contains(&bare) {
-        return Err(No::told(404, "MQTT over WebSocket is at /mqtt"));
+        return Err(UpgradeRejection::new(404, "MQTT over WebSocket is at /mqtt"));
     }
     let headers = Headers(request.headers);
-    let wants = |name: &str, token: &str| headers.list(name).any(|item| item.eq_ignore_ascii_case(token));
-    if !wants("upgrade", "websocket") || !wants("connection", "upgrade") {
-        let why = "this port speaks MQTT over WebSocket; the operators' HTTP API is on another";
-        return Err(No::with(426, why, UPGRADE));
+    let has_token = |name: &str, token: &str| headers.list(name).any(|item| item.eq_ignore_ascii_case(token));
+    if !has_token("upgrade", "websocket") || !has_token("connection", "upgrade") {
+        let reason = "this port speaks MQTT over WebSocket; the operators' HTTP API is on another";
+        return Err(UpgradeRejection::with_headers(426, reason, UPGRADE));
     }
-    if !wants("sec-websocket-version", "13") {
-        return Err(No::with(426, "only WebSocket version 13 is spoken", UPGRADE));
+    if !has_token("sec-websocket-version", "13") {
+        return Err(UpgradeRejection::with_headers(
+            426,
+            "only WebSocket version 13 is spoken",
+            UPGRADE,
+        ));
     }
     let Some(key) = headers.one("sec-websocket-key").filter(|key| is_key(key)) else {
-        return Err(No::told(400, "Sec-WebSocket-Key is missing or not 16 bytes of base64"));
+        return Err(UpgradeRejection::new(
+            400,
+            "Sec-WebSocket-Key is missing or not 16 bytes of base64",
+        ));
     };
     if let Some(origin) = headers.one("origin") {
-        if !doorstep.welcomes(origin, headers.one("host")) {
-            let why = format!("pages of {origin} may not connect; listen.ws_origins names those that may");
-            return Err(No::told(FORBIDDEN, why));
+        if !policy.allows_origin(origin, headers.one("host")) {
+            let reason = format!("pages of {origin} may not connect; listen.ws_origins names those that may");
+            return Err(UpgradeRejection::new(FORBIDDEN, reason));
         }
     }
     let offered = |name: &&&str| headers.list("sec-websocket-protocol").any(|item| item == **name);
     let amqp = [AMQP];
-    let known = PROTOCOLS.iter().chain(amqp.iter().filter(|_| doorstep.has_amqp));
+    let known = PROTOCOLS.iter().chain(amqp.iter().filter(|_| policy.has_amqp));
     let Some(protocol) = known.into_iter().find(offered) else {
-        return Err(No::told(
+        return Err(UpgradeRejection::new(
             400,
             "offer the subprotocol mqtt (Sec-WebSocket-Protocol: mqtt)",
         ));
     };
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Accept: {}\r\nSec-WebSocket-Protocol: {protocol}\r\n\r\n",
         derive_accept_key(key.as_bytes()),
     );
     let host = headers.one("host").map(|host| host_of(host).into());
     let is_amqp = *protocol == AMQP;
-    Ok(Yes { answer, host, is_amqp })
+    Ok(UpgradeAccepted {
+        response,
+        host,
+        is_amqp,
+    })
 }
 
 fn is_key(text: &str) -> bool {
@@ -280,14 +315,14 @@ impl<'h> Headers<'h> {
     }
 }
 
-impl Doorstep<'_> {
+impl UpgradePolicy<'_> {
     /// Only browsers must tell where a page came from, and any page may try to connect. Welcome are
     /// pages of this machine, pages of the very address that was dialled (not of its name, which may
     /// be made to point here), and those the operator named.
     ///
     /// Azure's SDK for Python names the hub that it dials as if it were a page of it. A hub's own name is no
     /// stranger's, and over TLS no other name can be made to point here: the certificate would not fit.
-    fn welcomes(&self, origin: &str, host: Option<&str>) -> bool {
+    fn allows_origin(&self, origin: &str, host: Option<&str>) -> bool {
         let is_named = |one: &String| one == "*" || one.eq_ignore_ascii_case(origin);
         if self.origins.iter().any(is_named) {
             return true;
@@ -298,7 +333,7 @@ impl Doorstep<'_> {
         let from = host_of(authority);
         let is_dialled = host.is_some_and(|host| host_of(host).eq_ignore_ascii_case(from));
         let is_secure = scheme.eq_ignore_ascii_case("https");
-        is_this_machine(from)
+        is_localhost(from)
             || (is_dialled && from.parse::<IpAddr>().is_ok())
             || (is_secure && (is_dialled && self.is_private || (self.is_hub)(from)))
     }
@@ -323,7 +358,7 @@ fn host_of(authority: &str) -> &str {
     authority.split_once(':').map_or(authority, |(host, _)| host)
 }
 
-fn is_this_machine(host: &str) -> bool {
+fn is_localhost(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
@@ -335,8 +370,8 @@ mod tests {
         Connection: keep-alive, Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqttv3.1, mqtt\r\n";
 
-    fn doorstep(origins: &[String], is_private: bool) -> Doorstep<'_> {
-        Doorstep {
+    fn policy(origins: &[String], is_private: bool) -> UpgradePolicy<'_> {
+        UpgradePolicy {
             origins,
             is_private,
             has_amqp: false,
@@ -352,44 +387,47 @@ mod tests {
     fn status_over(old: &str, new: &str, is_private: bool) -> u16 {
         assert!(GOOD.contains(old), "{old}");
         let head = format!("{}\r\n", GOOD.replacen(old, new, 1));
-        match judge(
+        match validate_request(
             head.as_bytes(),
-            &doorstep(&["https://app.example".to_owned()], is_private),
+            &policy(&["https://app.example".to_owned()], is_private),
         ) {
             Ok(_) => 101,
-            Err(No::Told { status, .. }) => status,
-            Err(No::Silently) => 0,
+            Err(UpgradeRejection::Respond { status, .. }) => status,
+            Err(UpgradeRejection::Close) => 0,
         }
     }
 
     #[test]
-    fn an_upgrade_is_answered_as_the_rfc_says() {
-        let Yes { answer, host, is_amqp } =
-            judge(format!("{GOOD}\r\n").as_bytes(), &doorstep(&[], false)).expect("a good request");
+    fn upgrade_response_follows_rfc() {
+        let UpgradeAccepted {
+            response,
+            host,
+            is_amqp,
+        } = validate_request(format!("{GOOD}\r\n").as_bytes(), &policy(&[], false)).expect("a good request");
         assert_eq!((host.as_deref(), is_amqp), (Some("10.0.0.7"), false));
         assert!(
-            answer.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"),
-            "{answer}"
+            response.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"),
+            "{response}"
         );
-        assert!(answer.contains("Sec-WebSocket-Protocol: mqtt\r\n"), "{answer}");
+        assert!(response.contains("Sec-WebSocket-Protocol: mqtt\r\n"), "{response}");
     }
 
     #[test]
-    fn amqp_is_spoken_where_somebody_understands_it() {
+    fn amqp_is_accepted_only_if_enabled() {
         let head = format!("{}\r\n", GOOD.replace("mqttv3.1, mqtt", AMQP));
-        assert!(judge(head.as_bytes(), &doorstep(&[], false)).is_err());
-        let with_amqp = Doorstep {
+        assert!(validate_request(head.as_bytes(), &policy(&[], false)).is_err());
+        let with_amqp = UpgradePolicy {
             has_amqp: true,
-            ..doorstep(&[], false)
+            ..policy(&[], false)
         };
-        assert!(judge(head.as_bytes(), &with_amqp).is_ok_and(|yes| yes.is_amqp));
+        assert!(validate_request(head.as_bytes(), &with_amqp).is_ok_and(|accepted| accepted.is_amqp));
         // Who offers both gets what most here speak.
         let both = format!("{}\r\n", GOOD.replace("mqttv3.1, mqtt", "AMQPWSB10, mqtt"));
-        assert!(judge(both.as_bytes(), &with_amqp).is_ok_and(|yes| !yes.is_amqp));
+        assert!(validate_request(both.as_bytes(), &with_amqp).is_ok_and(|accepted| !accepted.is_amqp));
     }
 
     #[test]
-    fn whoever_asks_for_something_else_is_told() {
+    fn invalid_requests_get_error_status() {
         let check = |old, new, expected| assert_eq!(status(old, new), expected, "{old} -> {new}");
         check("GET /mqtt", "GET /", 101);
         check("GET /mqtt", "GET /$iothub/websocket?iothub-no-client-cert=true", 101);
@@ -409,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_strangers_are_kept_out() {
+    fn foreign_origins_are_rejected() {
         let check = |origin: &str, expected| {
             let line = format!("Origin: {origin}\r\nHost:");
             assert_eq!(status("Host:", &line), expected, "{origin}");
@@ -427,7 +465,7 @@ mod tests {
 
     /// As Azure's SDK for Python asks, with the name that it dialled.
     #[test]
-    fn a_device_may_name_the_hub_that_it_dials() {
+    fn hub_name_is_accepted_as_origin() {
         let check = |origin: &str, host: &str, is_private, expected| {
             let lines = format!("Origin: {origin}\r\nHost: {host}");
             let got = status_over("Host: 10.0.0.7:18833", &lines, is_private);

@@ -17,9 +17,9 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::WebSocketStream;
 
-use super::buffered::Buffered;
-use super::shared::Shared;
-use super::stream::Carrier;
+use super::buffered::ConnectionBufferUsage;
+use super::shared::GatewayContext;
+use super::stream::ClientTransport;
 
 /// Bytes one frame of ours carries at most.
 const FRAME_BYTES_OUT: usize = 16 * 1024;
@@ -32,28 +32,33 @@ const MESSAGE_SPARE_BYTES: usize = 64 * 1024;
 /// What a ping or a pong has beside its payload.
 const CONTROL_HEAD_BYTES: usize = 6;
 
-pub struct WebSocket {
-    frames: WebSocketStream<Inflow>,
-    buffered: Buffered,
+pub struct WebSocketAdapter {
+    frames: WebSocketStream<CountingTransport>,
+    buffered: ConnectionBufferUsage,
     /// Of the message that is being read.
     received: Bytes,
     /// Bytes of the caller's buffer that are in a frame which is not wholly written yet. They are
     /// reported as written once it is, so that what waits is counted where it is bounded.
     sending: usize,
-    farewell: Farewell,
+    close_state: CloseState,
     /// The name that the client dialled.
     host: Option<Box<str>>,
 }
 
 /// How far the closing has come.
-enum Farewell {
+enum CloseState {
     Open(CloseCode, &'static str),
-    Said,
+    Sent,
 }
 
-impl WebSocket {
+impl WebSocketAdapter {
     /// Takes over after the upgrade; `early` came behind the request's head.
-    pub async fn new(shared: &Arc<Shared>, carrier: Carrier, early: Vec<u8>, host: Option<Box<str>>) -> Self {
+    pub async fn new(
+        shared: &Arc<GatewayContext>,
+        transport: ClientTransport,
+        early: Vec<u8>,
+        host: Option<Box<str>>,
+    ) -> Self {
         let limits = &shared.limits;
         let message_bytes_max = limits.packet_bytes_max as usize + MESSAGE_SPARE_BYTES;
         let config = WebSocketConfig::default()
@@ -62,17 +67,17 @@ impl WebSocket {
             .max_write_buffer_size(WRITE_BUFFER_BYTES_MAX)
             .max_message_size(Some(message_bytes_max))
             .max_frame_size(Some(message_bytes_max));
-        let inflow = Inflow {
-            carrier,
-            held: 0,
-            held_max: limits.connect_bytes_max as usize + MESSAGE_SPARE_BYTES,
+        let counting = CountingTransport {
+            transport,
+            pending: 0,
+            pending_max: limits.connect_bytes_max as usize + MESSAGE_SPARE_BYTES,
         };
         Self {
-            frames: WebSocketStream::from_partially_read(inflow, early, Role::Server, Some(config)).await,
-            buffered: Buffered::new(shared),
+            frames: WebSocketStream::from_partially_read(counting, early, Role::Server, Some(config)).await,
+            buffered: ConnectionBufferUsage::new(shared),
             received: Bytes::new(),
             sending: 0,
-            farewell: Farewell::Open(CloseCode::Normal, ""),
+            close_state: CloseState::Open(CloseCode::Normal, ""),
             host,
         }
     }
@@ -82,24 +87,24 @@ impl WebSocket {
     }
 
     /// What carries the frames.
-    pub fn carrier(&self) -> &Carrier {
-        &self.frames.get_ref().carrier
+    pub fn transport(&self) -> &ClientTransport {
+        &self.frames.get_ref().transport
     }
 
     /// The stream ends here, for this reason.
-    fn fail(&mut self, code: CloseCode, why: &'static str) {
-        super::metrics::websocket_failed(why);
-        self.farewell = Farewell::Open(code, why);
+    fn fail(&mut self, code: CloseCode, label: &'static str) {
+        super::metrics::websocket_failed(label);
+        self.close_state = CloseState::Open(code, label);
     }
 
-    fn say_goodbye(&mut self, cx: &mut Context<'_>) {
-        let Farewell::Open(code, why) = self.farewell else {
+    fn send_close(&mut self, cx: &mut Context<'_>) {
+        let CloseState::Open(code, label) = self.close_state else {
             return;
         };
-        self.farewell = Farewell::Said;
+        self.close_state = CloseState::Sent;
         let frame = CloseFrame {
             code,
-            reason: why.into(),
+            reason: label.into(),
         };
         let mut frames = Pin::new(&mut self.frames);
         // A peer that closed first has its answer from the library already.
@@ -113,12 +118,12 @@ impl WebSocket {
         while self.received.is_empty() {
             match ready!(Pin::new(&mut self.frames).poll_next(cx)) {
                 Some(Ok(Message::Binary(bytes))) => {
-                    self.frames.get_mut().held = bytes.len();
+                    self.frames.get_mut().pending = bytes.len();
                     self.received = bytes;
                 }
                 Some(Ok(Message::Ping(bytes) | Message::Pong(bytes))) => {
-                    let held = &mut self.frames.get_mut().held;
-                    *held = held.saturating_sub(bytes.len() + CONTROL_HEAD_BYTES);
+                    let pending = &mut self.frames.get_mut().pending;
+                    *pending = pending.saturating_sub(bytes.len() + CONTROL_HEAD_BYTES);
                 }
                 Some(Ok(Message::Frame(_))) => {}
                 Some(Ok(Message::Text(_))) => {
@@ -126,8 +131,8 @@ impl WebSocket {
                     break;
                 }
                 Some(Err(error)) => {
-                    if let Some((code, why)) = fault(&error) {
-                        self.fail(code, why);
+                    if let Some((code, label)) = close_reason(&error) {
+                        self.fail(code, label);
                     }
                     break;
                 }
@@ -140,52 +145,52 @@ impl WebSocket {
 
 /// What the frames are read from. The library keeps what there is of a message to itself, so that it is
 /// counted on its way there.
-struct Inflow {
-    carrier: Carrier,
+struct CountingTransport {
+    transport: ClientTransport,
     /// Bytes read and not handed on.
-    held: usize,
+    pending: usize,
     /// Beyond, nothing more is read.
-    held_max: usize,
+    pending_max: usize,
 }
 
-impl AsyncRead for Inflow {
+impl AsyncRead for CountingTransport {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.held > this.held_max {
+        if this.pending > this.pending_max {
             return Poll::Ready(Err(io::ErrorKind::FileTooLarge.into()));
         }
         let before = into.filled().len();
-        ready!(Pin::new(&mut this.carrier).poll_read(cx, into))?;
-        this.held += into.filled().len() - before;
+        ready!(Pin::new(&mut this.transport).poll_read(cx, into))?;
+        this.pending += into.filled().len() - before;
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Inflow {
+impl AsyncWrite for CountingTransport {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().carrier).poll_write(cx, bytes)
+        Pin::new(&mut self.get_mut().transport).poll_write(cx, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().carrier).poll_flush(cx)
+        Pin::new(&mut self.get_mut().transport).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().carrier).poll_shutdown(cx)
+        Pin::new(&mut self.get_mut().transport).poll_shutdown(cx)
     }
 }
 
-impl AsyncRead for WebSocket {
+impl AsyncRead for WebSocketAdapter {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if matches!(this.farewell, Farewell::Said) {
+        if matches!(this.close_state, CloseState::Sent) {
             // Nobody wants it any more; left unread, it would make the end a reset.
-            return Pin::new(&mut this.frames.get_mut().carrier).poll_read(cx, into);
+            return Pin::new(&mut this.frames.get_mut().transport).poll_read(cx, into);
         }
         let polled = this.poll_message(cx);
-        let is_taken = polled.is_ready() && this.received.len() <= into.remaining();
-        let stays = if is_taken { 0 } else { this.frames.get_ref().held };
-        if !this.buffered.set(stays) {
+        let is_consumed = polled.is_ready() && this.received.len() <= into.remaining();
+        let retained = if is_consumed { 0 } else { this.frames.get_ref().pending };
+        if !this.buffered.set(retained) {
             this.fail(CloseCode::Again, "buffers_full");
             return Poll::Ready(Ok(()));
         }
@@ -195,18 +200,18 @@ impl AsyncRead for WebSocket {
         this.received.advance(count);
         if this.received.is_empty() {
             this.received = Bytes::new();
-            this.frames.get_mut().held = 0;
+            this.frames.get_mut().pending = 0;
         }
         Poll::Ready(Ok(()))
     }
 }
 
 /// What the peer did; `None` when the connection just ended.
-fn fault(error: &WsError) -> Option<(CloseCode, &'static str)> {
+fn close_reason(error: &WsError) -> Option<(CloseCode, &'static str)> {
     Some(match error {
         WsError::Capacity(CapacityError::MessageTooLong { .. }) => (CloseCode::Size, "message_too_large"),
         WsError::Capacity(_) => (CloseCode::Size, "too_large"),
-        // It is that of `Inflow`.
+        // It is that of `CountingTransport`.
         WsError::Io(error) if error.kind() == io::ErrorKind::FileTooLarge => (CloseCode::Size, "message_too_large"),
         WsError::Protocol(_) => (CloseCode::Protocol, "broken_frame"),
         WsError::Utf8(_) => (CloseCode::Unsupported, "text_message"),
@@ -214,13 +219,13 @@ fn fault(error: &WsError) -> Option<(CloseCode, &'static str)> {
     })
 }
 
-impl AsyncWrite for WebSocket {
+impl AsyncWrite for WebSocketAdapter {
     /// To be called with the same bytes at the front until they are written, as
     /// [`super::socket::Socket`] does.
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         // The first that is said is the answer to CONNECT: from now on the library's own bounds will do.
-        this.frames.get_mut().held_max = usize::MAX;
+        this.frames.get_mut().pending_max = usize::MAX;
         if this.sending == 0 {
             ready!(Pin::new(&mut this.frames).poll_ready(cx)).map_err(io::Error::other)?;
             let count = bytes.len().min(FRAME_BYTES_OUT);
@@ -240,7 +245,7 @@ impl AsyncWrite for WebSocket {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        this.say_goodbye(cx);
+        this.send_close(cx);
         // Whether the peer still hears it or not, nothing more is sent.
         let _ = ready!(Pin::new(&mut this.frames).poll_flush(cx));
         Pin::new(this.frames.get_mut()).poll_shutdown(cx)

@@ -4,9 +4,9 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::mqtt_support::{eventually, publish, publish5, with_gateway, Client3, Client5, Fault, Raw};
+use crate::mqtt_support::{eventually, publish, publish5, with_gateway, Client3, Client5, CommandFault, RawConnection};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use node_mqtt::Limits;
+use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5;
 use rmqtt_codec::v5::DisconnectReasonCode as Bye;
@@ -16,7 +16,7 @@ fn metrics() -> &'static PrometheusHandle {
     HANDLE.get_or_init(|| PrometheusBuilder::new().install_recorder().unwrap())
 }
 
-fn counted(line: &str) -> bool {
+fn has_metric(line: &str) -> bool {
     metrics()
         .render()
         .lines()
@@ -124,12 +124,12 @@ fn bad_first_packets() {
             b"\x20\x02\0\x05",
         ),
     ];
-    with_gateway(Limits::default(), |bench| async move {
-        for (what, sent, expected) in rows {
-            let mut raw = Raw::connect(&bench).await;
+    with_gateway(MqttLimits::default(), |bench| async move {
+        for (case, sent, expected) in rows {
+            let mut raw = RawConnection::connect(&bench).await;
             raw.send(sent).await;
-            let said = raw.until_gone().await;
-            assert_eq!(said, *expected, "{what}");
+            let received = raw.until_closed_or_reset().await;
+            assert_eq!(received, *expected, "{case}");
         }
         eventually("all are gone", || bench.gateway.connections() == 0).await;
         for reason in [
@@ -138,7 +138,10 @@ fn bad_first_packets() {
             "unsupported_protocol",
             "not_mqtt",
         ] {
-            assert!(counted(&format!("rejected_total{{reason=\"{reason}\"}}")), "{reason}");
+            assert!(
+                has_metric(&format!("rejected_total{{reason=\"{reason}\"}}")),
+                "{reason}"
+            );
         }
     });
 }
@@ -146,13 +149,13 @@ fn bad_first_packets() {
 /// Who says nothing, or not enough, is closed after the CONNECT time-out.
 #[test]
 fn half_a_connect_times_out() {
-    let limits = Limits {
+    let limits = MqttLimits {
         connect_timeout: Duration::from_millis(200),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         for sent in [&b""[..], b"\x10", b"\x10\x10\0\x04MQ"] {
-            let mut raw = Raw::connect(&bench).await;
+            let mut raw = RawConnection::connect(&bench).await;
             raw.send(sent).await;
             assert!(raw.until_closed().await.is_empty());
         }
@@ -315,18 +318,18 @@ fn violations_end_the_connection() {
             "protocol",
         ),
     ];
-    with_gateway(Limits::default(), |bench| async move {
-        for (what, sent, reason, label) in rows {
+    with_gateway(MqttLimits::default(), |bench| async move {
+        for (case, sent, reason, label) in rows {
             let mut lamp = Client5::connected(&bench, "lamp").await;
             lamp.raw.send(&sent).await;
-            assert_eq!(lamp.goodbye().await, reason, "{what}");
-            assert!(counted(&format!("violations_total{{reason=\"{label}\"}}")), "{what}");
+            assert_eq!(lamp.disconnect_reason().await, reason, "{case}");
+            assert!(has_metric(&format!("violations_total{{reason=\"{label}\"}}")), "{case}");
 
             // The same, byte for byte where it means the same, closes a 3.1.1 connection.
             if sent.first().is_some_and(|first| first >> 4 != 3 && first >> 4 != 14) {
                 let mut old = Client3::connected(&bench, "old").await;
                 old.raw.send(&sent).await;
-                assert!(old.raw.until_gone().await.is_empty(), "{what}");
+                assert!(old.raw.until_closed_or_reset().await.is_empty(), "{case}");
             }
         }
         assert!(bench.fake.bodies("lamp").is_empty());
@@ -345,11 +348,11 @@ fn violations_close_311() {
         ("not UTF-8", b"\x30\x05\0\x02\xc3\x28x"),
         ("a topic longer than its packet", b"\x30\x03\0\x09a"),
     ];
-    with_gateway(Limits::default(), |bench| async move {
-        for (what, sent) in rows {
+    with_gateway(MqttLimits::default(), |bench| async move {
+        for (case, sent) in rows {
             let mut lamp = Client3::connected(&bench, "lamp").await;
             lamp.raw.send(sent).await;
-            assert!(lamp.raw.until_closed().await.is_empty(), "{what}");
+            assert!(lamp.raw.until_closed().await.is_empty(), "{case}");
         }
         assert!(bench.fake.bodies("lamp").is_empty());
         assert!(bench.fake.bodies("x").is_empty());
@@ -358,9 +361,9 @@ fn violations_close_311() {
 
 /// A foreign or unknown topic is refused in its PUBACK, in turn, and the connection stays.
 #[test]
-fn foreign_topics_are_refused() {
+fn foreign_topics_are_rejected() {
     metrics();
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         lamp.publish(1, "devices/lamp/telemetry", "a").await;
         lamp.publish(2, "devices/other/telemetry", "b").await;
@@ -378,14 +381,14 @@ fn foreign_topics_are_refused() {
         }
         assert_eq!(bench.fake.bodies("lamp"), ["a", "d"]);
         assert!(bench.fake.bodies("other").is_empty());
-        assert!(counted("reason=\"foreign_topic\""));
+        assert!(has_metric("reason=\"foreign_topic\""));
     });
 }
 
 /// A packet id in use: the same packet again is answered once, another one waits.
 #[test]
 fn packet_id_reuse() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         bench.fake.hold();
         lamp.publish(1, "devices/lamp/telemetry", "a").await;
@@ -424,7 +427,7 @@ fn packet_id_reuse() {
 /// connection would end it again at the next try; so the rest is not read until there is room.
 #[test]
 fn receive_maximum_is_back_pressure() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         bench.fake.hold();
         for n in 1..=200u16 {
@@ -442,9 +445,9 @@ fn receive_maximum_is_back_pressure() {
 /// A 3.1.1 client knows no window: it is not read from, and everything is answered in the end.
 #[test]
 fn window_of_311_is_back_pressure() {
-    let limits = Limits {
+    let limits = MqttLimits {
         in_flight_max: 16,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client3::connected(&bench, "lamp").await;
@@ -465,9 +468,9 @@ fn window_of_311_is_back_pressure() {
 #[test]
 fn qos0_is_dropped_under_load() {
     metrics();
-    let limits = Limits {
+    let limits = MqttLimits {
         qos0_in_flight_max: 4,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
@@ -480,16 +483,16 @@ fn qos0_is_dropped_under_load() {
         bench.fake.release();
         assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
         assert_eq!(bench.fake.bodies("lamp"), ["zero", "zero", "zero", "zero", "one"]);
-        assert!(counted("publishes_dropped_total{reason=\"overload\"}"));
+        assert!(has_metric("publishes_dropped_total{reason=\"overload\"}"));
     });
 }
 
 /// With the node's budget used up, publishes wait, and pings are answered.
 #[test]
 fn a_full_node_loses_nothing() {
-    let limits = Limits {
+    let limits = MqttLimits {
         node_in_flight_bytes_max: 1500,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let body = "x".repeat(400);
@@ -513,10 +516,10 @@ fn a_full_node_loses_nothing() {
 
 /// A change of subscriptions is replicated as a publish is, and so it waits for room, with what is behind it.
 #[test]
-fn subscriptions_wait_for_room() {
-    let limits = Limits {
+fn subscriptions_wait_for_capacity() {
+    let limits = MqttLimits {
         node_in_flight_bytes_max: 1500,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
@@ -553,9 +556,9 @@ fn subscriptions_wait_for_room() {
 #[test]
 fn never_acknowledging_client_is_bounded() {
     metrics();
-    let limits = Limits {
+    let limits = MqttLimits {
         down_queue_max: 4,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |c| c.receive_max = 2.try_into().ok()).await;
@@ -581,17 +584,17 @@ fn never_acknowledging_client_is_bounded() {
         lamp.send(puback).await;
         let third = lamp.published().await;
         assert_eq!(&*third.topic, "devices/lamp/twin/res/3");
-        assert!(counted("downlinks_dropped_total{reason=\"queue_full\"}"));
+        assert!(has_metric("downlinks_dropped_total{reason=\"queue_full\"}"));
     });
 }
 
 /// With the node's buffers used up, a question is refused in its own words before anybody is asked.
 #[test]
-fn no_room_for_an_answer_is_said() {
-    let limits = Limits {
+fn twin_read_is_rejected_when_buffers_are_full() {
+    let limits = MqttLimits {
         buffer_bytes_max: 64 * 1024,
         admission_wait: Duration::from_millis(50),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
@@ -599,9 +602,9 @@ fn no_room_for_an_answer_is_said() {
         let before = bench.fake.submitted();
         lamp.publish(1, "devices/lamp/twin/get/1", "").await;
         assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::QuotaExceeded);
-        let told = lamp.published().await;
-        assert!(told.payload.starts_with(br#"{"error""#), "{told:?}");
-        assert!(told.payload.ends_with(br#""status":429}"#), "{told:?}");
+        let response = lamp.published().await;
+        assert!(response.payload.starts_with(br#"{"error""#), "{response:?}");
+        assert!(response.payload.ends_with(br#""status":429}"#), "{response:?}");
         let mut old = Client3::connected(&bench, "old").await;
         old.publish(1, "devices/old/twin/get/1", "").await;
         assert_eq!(old.puback().await, 1, "3.1.1 has no other word for it");
@@ -614,12 +617,12 @@ fn no_room_for_an_answer_is_said() {
 
 /// What a 3.1.1 client waits with takes from the same room, or many of them would take all memory there is.
 #[test]
-fn a_packet_that_waits_counts_as_buffered() {
-    let limits = Limits {
+fn waiting_packet_counts_as_buffered() {
+    let limits = MqttLimits {
         // The largest answer, and less than the packet beside it.
         buffer_bytes_max: 92 * 1024,
         admission_wait: Duration::from_millis(50),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
@@ -627,7 +630,7 @@ fn a_packet_that_waits_counts_as_buffered() {
         lamp.subscribe(&[("devices/lamp/twin/res/+", QoS::AtMostOnce)]).await;
         bench.fake.set_full(true);
         old.publish(1, "devices/old/telemetry", &"x".repeat(21_000)).await;
-        let mut ask = async |number: u16| {
+        let mut read_twin = async |number: u16| {
             let topic = format!("devices/lamp/twin/get/{number}");
             lamp.publish(number, &topic, "").await;
             let reason = lamp.puback().await.reason_code;
@@ -636,23 +639,23 @@ fn a_packet_that_waits_counts_as_buffered() {
         };
         let refused = async {
             let mut number = 1;
-            while ask(number).await != v5::PublishAckReason::QuotaExceeded {
+            while read_twin(number).await != v5::PublishAckReason::QuotaExceeded {
                 number += 1;
             }
         };
-        tokio::time::timeout(crate::mqtt_support::PATIENCE, refused)
+        tokio::time::timeout(crate::mqtt_support::WAIT_TIMEOUT, refused)
             .await
             .expect("there is no room beside the packet that waits");
         bench.fake.set_full(false);
         assert_eq!(old.puback().await, 1);
-        assert_eq!(ask(1).await, v5::PublishAckReason::Success);
+        assert_eq!(read_twin(1).await, v5::PublishAckReason::Success);
     });
 }
 
 /// What does not fit the client's maximum packet size is not sent to it.
 #[test]
-fn client_maximum_packet_size_is_kept() {
-    with_gateway(Limits::default(), |bench| async move {
+fn client_maximum_packet_size_is_respected() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |c| c.max_packet_size = 60.try_into().ok()).await;
         lamp.subscribe(&[("devices/lamp/twin/res/+", QoS::AtLeastOnce)]).await;
         lamp.publish(1, "devices/lamp/twin/get/1", "").await;
@@ -664,9 +667,9 @@ fn client_maximum_packet_size_is_kept() {
 
 /// A client whose packets are smaller than any CONNACK is not left waiting for one.
 #[test]
-fn a_client_that_no_connack_fits_is_closed() {
-    with_gateway(Limits::default(), |bench| async move {
-        let mut raw = Raw::connect(&bench).await;
+fn client_is_closed_if_connack_is_too_large() {
+    with_gateway(MqttLimits::default(), |bench| async move {
+        let mut raw = RawConnection::connect(&bench).await;
         // Maximum Packet Size 8.
         raw.send(b"\x10\x15\0\x04MQTT\x05\x02\0\x3c\x05\x27\0\0\0\x08\0\x03big")
             .await;
@@ -683,10 +686,10 @@ fn a_client_that_no_connack_fits_is_closed() {
 #[test]
 fn slow_reader_is_closed() {
     metrics();
-    let limits = Limits {
+    let limits = MqttLimits {
         slow_reader_timeout: Duration::from_millis(300),
         linger: Duration::from_millis(50),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
@@ -696,20 +699,20 @@ fn slow_reader_is_closed() {
             use tokio::io::AsyncWriteExt;
             while lamp.raw.stream.write_all(&pings).await.is_ok() {}
         };
-        tokio::time::timeout(crate::mqtt_support::PATIENCE, flood)
+        tokio::time::timeout(crate::mqtt_support::WAIT_TIMEOUT, flood)
             .await
             .expect("the server gives up");
         eventually("it is gone", || bench.gateway.connections() == 0).await;
-        assert!(counted("ends_total{reason=\"slow_reader\"}"));
+        assert!(has_metric("ends_total{reason=\"slow_reader\"}"));
     });
 }
 
 /// Silence for one and a half keep-alives ends the connection, so that half-open ones go away.
 #[test]
 fn silent_client_is_closed() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |connect| connect.keep_alive = 1).await;
-        assert_eq!(lamp.goodbye().await, Bye::KeepAliveTimeout);
+        assert_eq!(lamp.disconnect_reason().await, Bye::KeepAliveTimeout);
         eventually("offline", || bench.fake.state("lamp").connected_via().is_none()).await;
     });
 }
@@ -717,15 +720,15 @@ fn silent_client_is_closed() {
 /// One connection more than allowed is closed, the others stay.
 #[test]
 fn connections_are_bounded() {
-    let limits = Limits {
+    let limits = MqttLimits {
         connections_max: 2,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut a = Client5::connected(&bench, "a").await;
         let _b = Client5::connected(&bench, "b").await;
-        let mut c = Raw::connect(&bench).await;
-        assert!(c.until_gone().await.is_empty());
+        let mut c = RawConnection::connect(&bench).await;
+        assert!(c.until_closed_or_reset().await.is_empty());
         a.send(v5::Packet::PingRequest).await;
         assert!(matches!(a.next().await, Some(v5::Packet::PingResponse)));
         drop(a);
@@ -737,20 +740,20 @@ fn connections_are_bounded() {
 /// Truncated and bit-flipped packets of every type, on live connections: each ends cleanly or is
 /// understood, and the gateway goes on serving.
 #[test]
-fn mangled_packets_never_hurt_others() {
-    let limits = Limits {
+fn corrupt_packets_do_not_affect_other_clients() {
+    let limits = MqttLimits {
         connect_timeout: Duration::from_millis(100),
         linger: Duration::from_millis(20),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
-        let mut witness = Client5::connected(&bench, "witness").await;
+        let mut bystander = Client5::connected(&bench, "witness").await;
         for (n, bytes) in every_packet().into_iter().enumerate() {
             for at in 0..bytes.len() {
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << (n % 8);
                 for mangled in [&bytes[..at], &flipped[..]] {
-                    let mut raw = Raw::connect(&bench).await;
+                    let mut raw = RawConnection::connect(&bench).await;
                     let five = b"\x10\x11\0\x04MQTT\x05\x02\0\x3c\0\0\x04lamp";
                     raw.send(if n % 2 == 0 { &five[..] } else { CONNECT_311 }).await;
                     raw.send(mangled).await;
@@ -758,8 +761,8 @@ fn mangled_packets_never_hurt_others() {
                 }
             }
         }
-        witness.publish(1, "devices/witness/telemetry", "alive").await;
-        assert_eq!(witness.puback().await.reason_code, v5::PublishAckReason::Success);
+        bystander.publish(1, "devices/witness/telemetry", "alive").await;
+        assert_eq!(bystander.puback().await.reason_code, v5::PublishAckReason::Success);
         eventually("all others are gone", || bench.gateway.connections() == 1).await;
     });
 }
@@ -788,14 +791,14 @@ fn every_packet() -> Vec<Vec<u8>> {
 
 /// A refused write is told apart from a lost one: 5 gets the reason, the ordinal is used up.
 #[test]
-fn refusal_of_the_device_reaches_the_client() {
-    with_gateway(Limits::default(), |bench| async move {
+fn device_rejection_reaches_client() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         let filters: Vec<String> = (0..40).map(|n| format!("devices/lamp/x{n}")).collect();
         let filters: Vec<_> = filters.iter().map(|f| (f.as_str(), QoS::AtMostOnce)).collect();
         let codes = lamp.subscribe(&filters).await;
         assert!(codes.iter().all(|code| *code == v5::SubscribeAckReason::QuotaExceeded));
-        bench.fake.fail_next([Fault::UnknownCommitted]);
+        bench.fake.fail_next([CommandFault::UnknownCommitted]);
         lamp.publish(1, "devices/lamp/telemetry", "after").await;
         assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
         assert_eq!(bench.fake.bodies("lamp"), ["after"]);

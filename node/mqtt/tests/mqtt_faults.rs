@@ -1,25 +1,25 @@
 //! Devices that lose their connections while the cluster fails commands in every way it can.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
-use crate::mqtt_support::{eventually, publish5, with_gateway, Bench, Client5, Fault};
-use node_mqtt::Limits;
+use crate::mqtt_support::{eventually, publish5, with_gateway, Client5, CommandFault, GatewayFixture};
+use node_mqtt::MqttLimits;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rmqtt_codec::v5;
 
 const WINDOW: usize = 16;
 
-fn any_fault(random: &mut SmallRng) -> Fault {
+fn any_fault(random: &mut SmallRng) -> CommandFault {
     match random.random_range(0..12) {
-        0 => Fault::NotLeader,
-        1 => Fault::Overloaded,
-        2 => Fault::UnknownLost,
-        3 => Fault::UnknownCommitted,
-        _ => Fault::None,
+        0 => CommandFault::NotLeader,
+        1 => CommandFault::Overloaded,
+        2 => CommandFault::UnknownLost,
+        3 => CommandFault::UnknownCommitted,
+        _ => CommandFault::None,
     }
 }
 
-async fn reconnect(bench: &Bench, id: &str) -> Client5 {
+async fn reconnect(bench: &GatewayFixture, id: &str) -> Client5 {
     let (client, ack) = Client5::open(bench, id, |connect| {
         connect.clean_start = false;
         connect.session_expiry_interval_secs = 1000;
@@ -41,7 +41,7 @@ fn message(id: &str, n: usize, dup: bool) -> v5::Packet {
 
 /// Publishes `count` messages with a window, dropping the connection now and then, and sends again
 /// what was not acknowledged, as MQTT clients do.
-async fn story(bench: &Bench, id: &str, count: usize, random: &mut SmallRng) {
+async fn publish_with_faults(bench: &GatewayFixture, id: &str, count: usize, random: &mut SmallRng) {
     let mut client = reconnect(bench, id).await;
     let (mut acknowledged, mut sent, mut ever_sent) = (0, 0, 0);
     while acknowledged < count {
@@ -73,14 +73,14 @@ async fn story(bench: &Bench, id: &str, count: usize, random: &mut SmallRng) {
 /// Everything acknowledged is stored once, in order, whatever fails and however often the client
 /// comes back.
 #[test]
-fn failing_commands_and_connections_lose_and_repeat_nothing() {
+fn failures_cause_no_loss_or_duplicates() {
     let seed = std::env::var("SEED").map_or(11, |seed| seed.parse().unwrap());
     println!("replay with SEED={seed}");
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut random = SmallRng::seed_from_u64(seed);
         for device in 0..6 {
             let id = format!("lamp-{device}");
-            story(&bench, &id, 400, &mut random).await;
+            publish_with_faults(&bench, &id, 400, &mut random).await;
             let expected: Vec<String> = (0..400).map(|n| n.to_string()).collect();
             assert_eq!(bench.fake.bodies(&id), expected, "seed {seed}, {id}");
         }
@@ -90,8 +90,8 @@ fn failing_commands_and_connections_lose_and_repeat_nothing() {
 /// A publish that has to wait for room on the disk, and one behind it for which there is room: nothing that was
 /// sent later is stored before. Found by the drill *full-disk*.
 #[test]
-fn nothing_overtakes_a_publish_that_waits() {
-    with_gateway(Limits::default(), |bench| async move {
+fn waiting_publish_is_not_overtaken() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let topic = "devices/lamp/telemetry";
         let mut client = Client5::connected(&bench, "lamp").await;
         bench.fake.hold();

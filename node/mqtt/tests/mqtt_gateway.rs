@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::mqtt_support::fake::Fault;
-use crate::mqtt_support::{eventually, with_gateway, Bench, Client3, Client5};
-use actors::device::{Command, Message, OpenSession, Precondition, Status};
-use actors::id::{DeviceId, Gateway};
-use node_mqtt::Limits;
+use crate::mqtt_support::fake::CommandFault;
+use crate::mqtt_support::{eventually, with_gateway, Client3, Client5, GatewayFixture};
+use actors::device::{CloudToDeviceMessage, Command, OpenSession, Precondition, RegistrationStatus};
+use actors::id::{DeviceId, GatewayId};
+use node_mqtt::MqttLimits;
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{Packet, PublishAck, PublishAckReason, Subscribe, SubscribeAckReason, SubscriptionOptions};
 
@@ -17,10 +17,10 @@ fn device(id: &str) -> DeviceId {
 }
 
 /// Registers children of `hub`.
-fn register(bench: &Bench, children: &[&str]) {
+fn register(bench: &GatewayFixture, children: &[&str]) {
     for child in children {
         let put = Command::PutDevice {
-            status: Status::Enabled,
+            status: RegistrationStatus::Enabled,
             condition: Precondition::None,
             gateway: Some(device("hub")),
             credentials: None,
@@ -34,8 +34,8 @@ fn telemetry(child: &str) -> String {
 }
 
 #[test]
-fn pubacks_leave_in_the_order_of_the_publishes_across_children() {
-    with_gateway(Limits::default(), |bench| async move {
+fn pubacks_keep_publish_order_across_children() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, &["a", "b"]);
         let mut hub = Client5::connected(&bench, "hub").await;
         bench.fake.hold();
@@ -58,17 +58,17 @@ fn pubacks_leave_in_the_order_of_the_publishes_across_children() {
 }
 
 #[test]
-fn each_child_goes_back_by_itself_and_nothing_is_stored_twice() {
-    with_gateway(Limits::default(), |bench| async move {
+fn children_retry_independently_without_duplicates() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, &["a", "b", "c"]);
         let mut hub = Client3::connected(&bench, "hub").await;
         bench.fake.fail_next_open([
-            Fault::NotLeader,
-            Fault::UnknownCommitted,
-            Fault::UnknownLost,
-            Fault::None,
+            CommandFault::NotLeader,
+            CommandFault::UnknownCommitted,
+            CommandFault::UnknownLost,
+            CommandFault::None,
         ]);
-        use Fault::{None, NotLeader, Overloaded, UnknownCommitted, UnknownLost};
+        use CommandFault::{None, NotLeader, Overloaded, UnknownCommitted, UnknownLost};
         bench.fake.fail_next([
             None,
             UnknownCommitted,
@@ -94,30 +94,32 @@ fn each_child_goes_back_by_itself_and_nothing_is_stored_twice() {
 }
 
 #[test]
-fn what_was_in_flight_at_a_takeover_is_stored_once() {
-    let limits = Limits {
+fn in_flight_publishes_are_stored_once_after_takeover() {
+    let limits = MqttLimits {
         retry_min: Duration::from_secs(5),
         retry_max: Duration::from_secs(5),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         register(&bench, &["a"]);
         let mut hub = Client5::connected(&bench, "hub").await;
         hub.publish(1, &telemetry("a"), "1").await;
         hub.puback().await;
-        bench.fake.fail_next([Fault::UnknownCommitted, Fault::UnknownLost]);
+        bench
+            .fake
+            .fail_next([CommandFault::UnknownCommitted, CommandFault::UnknownLost]);
         hub.publish(2, &telemetry("a"), "2").await;
         hub.publish(3, &telemetry("a"), "3").await;
         eventually("one is stored and not answered", || bench.fake.bodies("a").len() == 2).await;
         let own = Command::OpenSession(Box::new(OpenSession {
-            gateway: Gateway { node: 9, boot: 9 },
+            gateway: GatewayId { node: 9, boot: 9 },
             clean_start: true,
             expiry_secs: 0,
             keep_alive_secs: 60,
             protocol: 5,
             will: None,
             via: None,
-            proof: actors::device::Proof::Nothing,
+            proof: actors::device::AuthProof::Nothing,
             connect_id: 0,
             model: None,
         }));
@@ -134,10 +136,10 @@ fn what_was_in_flight_at_a_takeover_is_stored_once() {
 }
 
 #[test]
-fn refused_children_leave_the_others_alone() {
-    let limits = Limits {
+fn rejected_children_do_not_affect_others() {
+    let limits = MqttLimits {
         children_max: 2,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         register(&bench, &["a", "b", "c"]);
@@ -178,8 +180,8 @@ fn refused_children_leave_the_others_alone() {
 }
 
 #[test]
-fn one_suback_answers_for_all_devices_of_a_subscribe() {
-    with_gateway(Limits::default(), |bench| async move {
+fn one_suback_covers_all_devices() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, &["a", "b"]);
         let mut hub = Client5::connected(&bench, "hub").await;
         let granted = hub
@@ -204,9 +206,9 @@ fn one_suback_answers_for_all_devices_of_a_subscribe() {
         assert_eq!(granted, expected);
         for child in ["a", "b", "hub"] {
             let write = Command::UpdateTwin {
-                origin: actors::device::Origin::Operator,
+                origin: actors::device::WriteOrigin::Operator,
                 writes: vec![actors::device::SectionWrite {
-                    section: actors::device::Section::Desired,
+                    section: actors::device::TwinSection::Desired,
                     mode: actors::device::WriteMode::Merge,
                     json: r#"{"on":true}"#.into(),
                 }],
@@ -220,22 +222,22 @@ fn one_suback_answers_for_all_devices_of_a_subscribe() {
     });
 }
 
-fn kept(bench: &Bench, id: &str) -> Vec<String> {
+fn stored_filters(bench: &GatewayFixture, id: &str) -> Vec<String> {
     let session = bench.fake.state(id).session;
-    let kept = session.iter().flat_map(|session| &session.subscriptions);
-    kept.map(|subscription| subscription.filter.clone()).collect()
+    let stored_filters = session.iter().flat_map(|session| &session.subscriptions);
+    stored_filters.map(|subscription| subscription.filter.clone()).collect()
 }
 
 /// What the SUBACK refuses is in nobody's session; of a child that took its filter the gateway's
 /// session keeps a mark, once.
 #[test]
-fn refused_filters_are_not_remembered() {
-    with_gateway(Limits::default(), |bench| async move {
+fn rejected_filters_are_not_stored() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, &["a"]);
         let mut hub = Client5::connected(&bench, "hub").await;
         let foreign = [("devices/stranger/#", QoS::AtLeastOnce)];
         assert_eq!(hub.subscribe(&foreign).await, [SubscribeAckReason::NotAuthorized]);
-        assert_eq!(kept(&bench, "hub"), [""; 0]);
+        assert_eq!(stored_filters(&bench, "hub"), [""; 0]);
         let filters = [
             ("devices/stranger/#", QoS::AtLeastOnce),
             ("devices/a/#", QoS::AtLeastOnce),
@@ -245,25 +247,25 @@ fn refused_filters_are_not_remembered() {
             let granted = hub.subscribe(&filters).await;
             use SubscribeAckReason::{GrantedQos0, GrantedQos1, NotAuthorized};
             assert_eq!(granted, [NotAuthorized, GrantedQos1, GrantedQos0]);
-            let mut own = kept(&bench, "hub");
+            let mut own = stored_filters(&bench, "hub");
             own.sort();
             assert_eq!(own, ["devices/a/", "devices/hub/#"]);
         }
-        assert_eq!(kept(&bench, "a"), ["devices/a/#"]);
-        assert_eq!(kept(&bench, "stranger"), [""; 0]);
+        assert_eq!(stored_filters(&bench, "a"), ["devices/a/#"]);
+        assert_eq!(stored_filters(&bench, "stranger"), [""; 0]);
     });
 }
 
 /// A child that was taken from the gateway while it was away is forgotten when it comes back.
 #[test]
-fn a_mark_for_no_child_is_dropped() {
-    with_gateway(Limits::default(), |bench| async move {
+fn marker_of_unassigned_child_is_dropped() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, &["a", "b"]);
-        let lasting = |c: &mut rmqtt_codec::v5::Connect| {
+        let persistent = |c: &mut rmqtt_codec::v5::Connect| {
             c.clean_start = false;
             c.session_expiry_interval_secs = 600;
         };
-        let (mut hub, _) = Client5::open(&bench, "hub", lasting).await;
+        let (mut hub, _) = Client5::open(&bench, "hub", persistent).await;
         for filter in ["devices/a/#", "devices/b/#"] {
             hub.subscribe(&[(filter, QoS::AtLeastOnce)]).await;
         }
@@ -276,17 +278,20 @@ fn a_mark_for_no_child_is_dropped() {
             credentials: None,
         };
         bench.fake.operate("a", unassign).unwrap();
-        let (_hub, _) = Client5::open(&bench, "hub", lasting).await;
-        eventually("only the child is remembered", || kept(&bench, "hub") == ["devices/b/"]).await;
+        let (_hub, _) = Client5::open(&bench, "hub", persistent).await;
+        eventually("only the child is remembered", || {
+            stored_filters(&bench, "hub") == ["devices/b/"]
+        })
+        .await;
         eventually("the child is back", || bench.fake.state("b").connected_via().is_some()).await;
     });
 }
 
-fn queue(bench: &Bench, child: &str, id: &str) {
-    let message = Message {
+fn queue(bench: &GatewayFixture, child: &str, id: &str) {
+    let message = CloudToDeviceMessage {
         id: id.to_owned(),
         body: id.as_bytes().to_vec(),
-        ..Message::default()
+        ..CloudToDeviceMessage::default()
     };
     let message = Box::new(message);
     let queue = Command::EnqueueMessage {
@@ -296,7 +301,7 @@ fn queue(bench: &Bench, child: &str, id: &str) {
     bench.fake.operate(child, queue).unwrap();
 }
 
-fn queued(bench: &Bench, child: &str) -> usize {
+fn queued(bench: &GatewayFixture, child: &str) -> usize {
     bench.fake.state(child).messages().queue.len()
 }
 
@@ -313,8 +318,8 @@ async fn acknowledge(hub: &mut Client5, publish: &Publish) {
 /// The children share the window of the one connection; each one's messages come in its order, and
 /// none is starved by another's.
 #[test]
-fn messages_of_children_come_in_order_within_the_window() {
-    with_gateway(Limits::default(), |bench| async move {
+fn child_messages_arrive_in_order_within_window() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, &["a", "b", "c"]);
         for child in ["a", "b", "c"] {
             for n in 0..10 {
@@ -383,9 +388,9 @@ fn subscribe(filter: &str) -> Packet {
 /// the gateway again, what it did not acknowledge included.
 #[test]
 fn messages_follow_the_session() {
-    let limits = Limits {
-        child_look_every: Duration::from_millis(50),
-        ..Limits::default()
+    let limits = MqttLimits {
+        child_check_interval: Duration::from_millis(50),
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         register(&bench, &["a"]);
@@ -424,16 +429,18 @@ fn messages_follow_the_session() {
 /// Questions and settlements that get lost cost nothing but time; a message is given again only to
 /// the next connection.
 #[test]
-fn messages_of_children_survive_what_gets_lost() {
-    with_gateway(Limits::default(), |bench| async move {
+fn child_messages_survive_lost_requests() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, &["a"]);
-        let lasting = |c: &mut rmqtt_codec::v5::Connect| {
+        let persistent = |c: &mut rmqtt_codec::v5::Connect| {
             c.clean_start = false;
             c.session_expiry_interval_secs = 600;
         };
-        let (mut hub, _) = Client5::open(&bench, "hub", lasting).await;
+        let (mut hub, _) = Client5::open(&bench, "hub", persistent).await;
         hub.subscribe(&[("devices/a/#", QoS::AtLeastOnce)]).await;
-        bench.fake.fail_next_take([Fault::UnknownCommitted, Fault::UnknownLost]);
+        bench
+            .fake
+            .fail_next_take([CommandFault::UnknownCommitted, CommandFault::UnknownLost]);
         queue(&bench, "a", "first");
         assert_eq!(hub.published().await.topic, "devices/a/messages/first");
         let deliveries = || bench.fake.state("a").messages().queue[0].deliveries;
@@ -441,7 +448,7 @@ fn messages_of_children_survive_what_gets_lost() {
         // It goes without having acknowledged anything.
         drop(hub);
         eventually("it is gone", || bench.fake.state("a").connected_via().is_none()).await;
-        let (mut hub, _) = Client5::open(&bench, "hub", lasting).await;
+        let (mut hub, _) = Client5::open(&bench, "hub", persistent).await;
         let again = hub.published().await;
         assert_eq!(again.topic, "devices/a/messages/first");
         assert_eq!(deliveries(), 2);
@@ -453,7 +460,7 @@ fn messages_of_children_survive_what_gets_lost() {
 /// Also when the gateway goes without a word.
 #[test]
 fn children_go_offline_with_their_gateway() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, &["a", "b"]);
         let mut hub = Client5::connected(&bench, "hub").await;
         for (packet_id, child) in [(1, "a"), (2, "b")] {

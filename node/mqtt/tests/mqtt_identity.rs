@@ -3,31 +3,31 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::mqtt_support::{eventually, publish, with_gateway, Bench, Client3};
-use actors::device::{Command, Credentials, Key, Precondition, Section, SectionWrite, WriteMode};
-use actors::device::{Origin, Status};
+use crate::mqtt_support::{eventually, publish, with_gateway, Client3, GatewayFixture};
+use actors::device::{Command, DeviceCredentials, Precondition, SecretKey, SectionWrite, TwinSection, WriteMode};
+use actors::device::{RegistrationStatus, WriteOrigin};
 use base64::Engine as _;
-use node_mqtt::Limits;
+use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v3;
 
 const HOST: &str = "hub.test";
 
-fn key() -> Key {
-    Key(vec![7; 32])
+fn key() -> SecretKey {
+    SecretKey(vec![7; 32])
 }
 
-fn register(bench: &Bench, id: &str) {
+fn register(bench: &GatewayFixture, id: &str) {
     let put = Command::PutDevice {
-        status: Status::Enabled,
+        status: RegistrationStatus::Enabled,
         condition: Precondition::None,
         gateway: None,
         credentials: None,
     };
     bench.fake.operate(id, put).unwrap();
-    let keys = Credentials::Keys {
+    let keys = DeviceCredentials::Keys {
         primary: key(),
-        secondary: Key(vec![8; 32]),
+        secondary: SecretKey(vec![8; 32]),
     };
     let set = Command::SetCredentials {
         credentials: Some(Box::new(keys)),
@@ -48,7 +48,7 @@ fn now_secs() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-async fn azure(bench: &Bench, id: &str, ends: u64) -> (Client3, v3::ConnectAck) {
+async fn azure(bench: &GatewayFixture, id: &str, ends: u64) -> (Client3, v3::ConnectAck) {
     Client3::open(bench, id, |connect| {
         connect.username = Some(format!("{HOST}/{id}/?api-version=2021-04-12").into());
         connect.password = Some(token(id, ends).into());
@@ -58,28 +58,28 @@ async fn azure(bench: &Bench, id: &str, ends: u64) -> (Client3, v3::ConnectAck) 
 
 /// A connection ends with the token it came with, after the tolerance for clocks.
 #[test]
-fn a_connection_lasts_as_long_as_its_token() {
-    with_gateway(Limits::default(), |bench| async move {
+fn connection_closes_when_token_expires() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, "lamp");
         // Within the tolerance of 300 s, and for two seconds of it only.
-        let (mut lamp, told) = azure(&bench, "lamp", now_secs() - 298).await;
-        assert_eq!(told.return_code, v3::ConnectAckReason::ConnectionAccepted);
+        let (mut lamp, connack) = azure(&bench, "lamp", now_secs() - 298).await;
+        assert_eq!(connack.return_code, v3::ConnectAckReason::ConnectionAccepted);
         assert!(lamp.next().await.is_none(), "closed without a word");
-        let is_there = || {
+        let is_connected = || {
             bench
                 .fake
                 .state("lamp")
                 .session
                 .is_some_and(|session| session.connected)
         };
-        eventually("its session ends", || !is_there()).await;
+        eventually("its session ends", || !is_connected()).await;
     });
 }
 
 /// The same twin, method and telemetry commands, in Azure's words.
 #[test]
-fn azure_topics_mean_the_same_commands() {
-    with_gateway(Limits::default(), |bench| async move {
+fn azure_topics_map_to_same_commands() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, "lamp");
         let (mut lamp, _) = azure(&bench, "lamp", now_secs() + 600).await;
         let filters = [
@@ -147,14 +147,14 @@ fn azure_clients_have_no_other_topics() {
         "$iothub/unknown",
         "$SYS/x",
     ] {
-        with_gateway(Limits::default(), |bench| async move {
+        with_gateway(MqttLimits::default(), |bench| async move {
             register(&bench, "lamp");
             let (mut lamp, _) = azure(&bench, "lamp", now_secs() + 600).await;
             lamp.send(v3::Packet::Publish(publish(1, topic, "{}"))).await;
-            let answered = lamp.next().await;
+            let response = lamp.next().await;
             assert!(
-                matches!(answered, Some(v3::Packet::PublishAck { .. })),
-                "{topic}: {answered:?}"
+                matches!(response, Some(v3::Packet::PublishAck { .. })),
+                "{topic}: {response:?}"
             );
             assert_eq!(bench.fake.rows("lamp").len(), 0);
             assert_eq!(bench.fake.rows("desk").len(), 0);
@@ -164,24 +164,24 @@ fn azure_clients_have_no_other_topics() {
 
 /// Native devices go on with theirs, whatever the operator's changes of `desired` are called elsewhere.
 #[test]
-fn a_native_device_knows_no_azure_topics() {
-    with_gateway(Limits::default(), |bench| async move {
+fn native_device_cannot_use_azure_topics() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut desk = Client3::connected(&bench, "desk").await;
         let write = SectionWrite {
-            section: Section::Desired,
+            section: TwinSection::Desired,
             mode: WriteMode::Merge,
             json: "{}".into(),
         };
         let update = Command::UpdateTwin {
-            origin: Origin::Operator,
+            origin: WriteOrigin::Operator,
             writes: vec![write],
             condition: None,
         };
         bench.fake.operate("desk", update).unwrap();
         desk.send(v3::Packet::Publish(publish(1, "$iothub/twin/GET/?$rid=1", "")))
             .await;
-        let answered = desk.next().await;
-        assert!(matches!(answered, Some(v3::Packet::PublishAck { .. })), "{answered:?}");
+        let response = desk.next().await;
+        assert!(matches!(response, Some(v3::Packet::PublishAck { .. })), "{response:?}");
     });
 }
 

@@ -3,48 +3,48 @@
 
 use std::sync::Arc;
 
-use crate::mqtt_support::{with_images, Bench, Client5};
+use crate::mqtt_support::{with_images, Client5, GatewayFixture};
 use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
-use cluster::catalog::{Image, Images, Tenants};
-use cluster::config::Secret;
+use cluster::catalog::{Image, ImageRegistry, Tenants};
+use cluster::config::ClusterSecret;
 use cluster::images::ImageStore;
 use node_base::config::Artifacts;
-use node_images::{Handout, LinkKey, Parts};
-use node_mqtt::Limits;
+use node_images::{ImageServer, ImageServerDeps, LinkKey};
+use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5;
 use serde_json::{json, Value};
 use tokio::sync::watch;
 
 /// A gateway that has one image, which belongs to `tenant`.
-struct World {
-    handout: Arc<Handout>,
-    named: watch::Sender<Arc<Images>>,
+struct ImageFixture {
+    handout: Arc<ImageServer>,
+    catalog: watch::Sender<Arc<ImageRegistry>>,
     _dir: tempfile::TempDir,
 }
 
-impl World {
+impl ImageFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (named, images) = watch::channel(Arc::default());
-        let parts = Parts {
-            store: Arc::new(ImageStore::alone(dir.path()).unwrap()),
+        let (catalog, images) = watch::channel(Arc::default());
+        let parts = ImageServerDeps {
+            store: Arc::new(ImageStore::standalone(dir.path()).unwrap()),
             images,
             tenants: watch::channel(Arc::new(Tenants::default())).1,
             jobs: watch::channel(Arc::default()).1,
-            key: LinkKey::derived_from(&Secret(b"of the tests".to_vec())),
+            key: LinkKey::derived_from(&ClusterSecret(b"of the tests".to_vec())),
         };
-        let handout = Handout::new(parts, &Artifacts::default());
+        let handout = ImageServer::new(parts, &Artifacts::default());
         Self {
             handout,
-            named,
+            catalog,
             _dir: dir,
         }
     }
 
     async fn add(&self, tenant: TenantId, bytes: &[u8]) -> ImageId {
-        let mut upload = self.handout.store().begin(None).await.unwrap();
+        let mut upload = self.handout.store().start_upload(None).await.unwrap();
         upload.write(bytes).await.unwrap();
         let (id, size) = upload.finish(None).await.unwrap();
         let image = Image {
@@ -53,81 +53,89 @@ impl World {
             added: Timestamp(0),
             added_by: String::new(),
         };
-        self.named
-            .send_modify(|named| drop(Arc::make_mut(named).by_id.insert((tenant, id), image)));
+        self.catalog
+            .send_modify(|catalog| drop(Arc::make_mut(catalog).by_id.insert((tenant, id), image)));
         id
     }
 }
 
-async fn lamp(bench: &Bench) -> Client5 {
+async fn lamp(bench: &GatewayFixture) -> Client5 {
     let mut lamp = Client5::connected(bench, "lamp").await;
     lamp.subscribe(&[("devices/lamp/artifacts/#", QoS::AtMostOnce)]).await;
     lamp
 }
 
-fn topic(id: ImageId, what: &str, rid: &str) -> String {
-    format!("devices/lamp/artifacts/{}/{what}/{rid}", id.digits())
+fn topic(id: ImageId, kind: &str, rid: &str) -> String {
+    format!("devices/lamp/artifacts/{}/{kind}/{rid}", id.digits())
 }
 
 /// What is said of a request that is refused.
-async fn refused(lamp: &mut Client5, id: ImageId, asked: &str) -> Value {
-    lamp.publish(0, &topic(id, "get", "x"), asked).await;
+async fn expect_error(lamp: &mut Client5, id: ImageId, request: &str) -> Value {
+    lamp.publish(0, &topic(id, "get", "x"), request).await;
     let error = lamp.published().await;
     assert_eq!(&*error.topic, topic(id, "error", "x"));
     serde_json::from_slice(&error.payload).unwrap()
 }
 
 #[test]
-fn a_device_fetches_an_image_piece_by_piece() {
-    let world = World::new();
-    with_images(Some(world.handout.clone()), Limits::default(), |bench| async move {
-        let all: Vec<u8> = (0..150_000u32).map(|at| (at / 3) as u8).collect();
-        let id = world.add(TenantId::DEFAULT, &all).await;
-        let mut lamp = lamp(&bench).await;
-        let mut got = Vec::new();
-        loop {
-            let rid = got.len().to_string();
-            let asked = json!({ "offset": got.len(), "length": 65_536 });
-            lamp.publish(7, &topic(id, "get", &rid), &asked.to_string()).await;
-            assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
-            let piece = lamp.published().await;
-            assert_eq!(&*piece.topic, topic(id, "piece", &rid));
-            if piece.payload.is_empty() {
-                break;
+fn device_downloads_image_in_chunks() {
+    let fixture = ImageFixture::new();
+    with_images(
+        Some(fixture.handout.clone()),
+        MqttLimits::default(),
+        |bench| async move {
+            let all: Vec<u8> = (0..150_000u32).map(|at| (at / 3) as u8).collect();
+            let id = fixture.add(TenantId::DEFAULT, &all).await;
+            let mut lamp = lamp(&bench).await;
+            let mut got = Vec::new();
+            loop {
+                let rid = got.len().to_string();
+                let request = json!({ "offset": got.len(), "length": 65_536 });
+                lamp.publish(7, &topic(id, "get", &rid), &request.to_string()).await;
+                assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
+                let piece = lamp.published().await;
+                assert_eq!(&*piece.topic, topic(id, "piece", &rid));
+                if piece.payload.is_empty() {
+                    break;
+                }
+                got.extend_from_slice(&piece.payload);
             }
-            got.extend_from_slice(&piece.payload);
-        }
-        assert!(got == all, "{} bytes", got.len());
+            assert!(got == all, "{} bytes", got.len());
 
-        assert_eq!(refused(&mut lamp, ImageId([7; 32]), "{}").await["status"], 404);
-        let others = world.add(TenantId(2), b"somebody else's").await;
-        assert_eq!(refused(&mut lamp, others, "{}").await["status"], 404);
-        assert_eq!(refused(&mut lamp, id, r#"{"length":65537}"#).await["status"], 400);
-    });
+            assert_eq!(expect_error(&mut lamp, ImageId([7; 32]), "{}").await["status"], 404);
+            let others = fixture.add(TenantId(2), b"somebody else's").await;
+            assert_eq!(expect_error(&mut lamp, others, "{}").await["status"], 404);
+            assert_eq!(expect_error(&mut lamp, id, r#"{"length":65537}"#).await["status"], 400);
+        },
+    );
 }
 
 /// A piece that has to wait for its turn keeps nothing else waiting, and no device waits for more than a few.
 #[test]
-fn pieces_on_their_way_hold_up_nothing_else() {
-    let world = World::new();
-    with_images(Some(world.handout.clone()), Limits::default(), |bench| async move {
-        let id = world.add(TenantId::DEFAULT, &[7; 100_000]).await;
-        // One a minute.
-        world.handout.set(&Artifacts {
-            bytes_per_sec: 1_000,
-            ..Artifacts::default()
-        });
-        let mut lamp = lamp(&bench).await;
-        for rid in ["1", "2", "3", "4", "5", "6"] {
-            lamp.publish(0, &topic(id, "get", rid), "").await;
-        }
-        // The fifth is refused as well, if the first is not there yet.
-        let mut told = Vec::new();
-        while !(told.contains(&topic(id, "piece", "1")) && told.contains(&topic(id, "error", "6"))) {
-            told.push(lamp.published().await.topic.to_string());
-        }
-        assert!(told.len() <= 3, "{told:?}");
-        lamp.publish(7, "devices/lamp/telemetry", "21").await;
-        assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
-    });
+fn pending_chunks_do_not_block_other_traffic() {
+    let fixture = ImageFixture::new();
+    with_images(
+        Some(fixture.handout.clone()),
+        MqttLimits::default(),
+        |bench| async move {
+            let id = fixture.add(TenantId::DEFAULT, &[7; 100_000]).await;
+            // One a minute.
+            fixture.handout.apply_settings(&Artifacts {
+                bytes_per_sec: 1_000,
+                ..Artifacts::default()
+            });
+            let mut lamp = lamp(&bench).await;
+            for rid in ["1", "2", "3", "4", "5", "6"] {
+                lamp.publish(0, &topic(id, "get", rid), "").await;
+            }
+            // The fifth is refused as well, if the first is not there yet.
+            let mut topics = Vec::new();
+            while !(topics.contains(&topic(id, "piece", "1")) && topics.contains(&topic(id, "error", "6"))) {
+                topics.push(lamp.published().await.topic.to_string());
+            }
+            assert!(topics.len() <= 3, "{topics:?}");
+            lamp.publish(7, "devices/lamp/telemetry", "21").await;
+            assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
+        },
+    );
 }

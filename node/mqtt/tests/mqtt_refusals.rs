@@ -2,10 +2,10 @@
 //! does not stop what stands behind it.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
-use crate::mqtt_support::{eventually, publish, with_gateway, Bench, Client3, Client5};
-use actors::device::{Command, Origin, Precondition, Section, SectionWrite, Status, WriteMode};
+use crate::mqtt_support::{eventually, publish, with_gateway, Client3, Client5, GatewayFixture};
+use actors::device::{Command, Precondition, RegistrationStatus, SectionWrite, TwinSection, WriteMode, WriteOrigin};
 use actors::id::DeviceId;
-use node_mqtt::Limits;
+use node_mqtt::MqttLimits;
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::{v3, v5};
 
@@ -13,8 +13,8 @@ const TOPIC: &str = "devices/lamp/telemetry";
 
 /// The node's disk is full for a while. Pings are answered all the time, and nothing is lost or changes its order.
 #[test]
-fn what_has_to_wait_stays_with_the_client_and_keeps_its_order() {
-    with_gateway(Limits::default(), |bench| async move {
+fn waiting_publishes_keep_their_order() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut old = Client3::connected(&bench, "lamp").await;
         let mut new = Client5::connected(&bench, "bulb").await;
         bench.fake.set_full(true);
@@ -46,8 +46,8 @@ fn what_has_to_wait_stays_with_the_client_and_keeps_its_order() {
 
 /// Some clients send again, on the same connection, what is not answered soon.
 #[test]
-fn what_is_sent_again_while_it_waits_is_stored_once() {
-    with_gateway(Limits::default(), |bench| async move {
+fn publish_resent_while_waiting_is_stored_once() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client3::connected(&bench, "lamp").await;
         bench.fake.set_full(true);
         lamp.publish(1, TOPIC, "a").await;
@@ -69,10 +69,10 @@ fn what_is_sent_again_while_it_waits_is_stored_once() {
 
 /// Whoever leaves while something waits has kept it; what it said last counts.
 #[test]
-fn a_goodbye_is_heard_while_a_publish_waits() {
-    let limits = Limits {
+fn disconnect_is_processed_while_publish_waits() {
+    let limits = MqttLimits {
         commit_timeout: std::time::Duration::from_millis(200),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let (mut lamp, _) = Client3::open(&bench, "lamp", |connect| {
@@ -97,10 +97,10 @@ fn a_goodbye_is_heard_while_a_publish_waits() {
 
 /// MQTT 3.1.1 has no word for a refusal. A client that gets no PUBACK sends the same again, first, for ever.
 #[test]
-fn what_is_refused_for_good_stops_nothing_behind_it() {
-    let limits = Limits {
+fn permanent_rejection_does_not_block_later_publishes() {
+    let limits = MqttLimits {
         packet_bytes_max: 2000,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     let large = "x".repeat(70_000);
     let rows = [
@@ -132,7 +132,7 @@ fn what_is_refused_for_good_stops_nothing_behind_it() {
     });
 }
 
-fn child_of_hub(bench: &Bench, child: &str, status: Status) {
+fn child_of_hub(bench: &GatewayFixture, child: &str, status: RegistrationStatus) {
     let put = Command::PutDevice {
         status,
         condition: Precondition::None,
@@ -144,12 +144,16 @@ fn child_of_hub(bench: &Bench, child: &str, status: Status) {
 
 #[test]
 fn a_disabled_child_does_not_stop_the_others() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut hub = Client3::connected(&bench, "hub").await;
         for child in ["a", "b"] {
-            child_of_hub(&bench, child, Status::Enabled);
+            child_of_hub(&bench, child, RegistrationStatus::Enabled);
         }
-        for (packet_id, status) in [(1, Status::Enabled), (3, Status::Disabled), (5, Status::Disabled)] {
+        for (packet_id, status) in [
+            (1, RegistrationStatus::Enabled),
+            (3, RegistrationStatus::Disabled),
+            (5, RegistrationStatus::Disabled),
+        ] {
             child_of_hub(&bench, "a", status);
             hub.publish(packet_id, "devices/a/telemetry", "1").await;
             hub.publish(packet_id + 1, "devices/b/telemetry", "1").await;
@@ -162,16 +166,16 @@ fn a_disabled_child_does_not_stop_the_others() {
 
 /// A gateway with more children than it may act for at a time.
 #[test]
-fn children_that_need_nothing_give_way_to_others() {
-    let limits = Limits {
+fn idle_children_are_evicted_for_others() {
+    let limits = MqttLimits {
         children_max: 2,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut hub = Client3::connected(&bench, "hub").await;
         let children = ["a", "b", "c", "d"];
         for child in children {
-            child_of_hub(&bench, child, Status::Enabled);
+            child_of_hub(&bench, child, RegistrationStatus::Enabled);
         }
         for round in 0..3u16 {
             for (at, child) in children.into_iter().enumerate() {
@@ -195,14 +199,14 @@ fn reading(dup: bool) -> v3::Packet {
 /// A sensor that wakes, sends the same value as before, and loses it on the way: the repetition is a new reading
 /// where it said goodbye after its last PUBACK, and else may be one that is stored.
 #[test]
-fn equal_readings_are_each_stored_after_a_goodbye() {
-    with_gateway(Limits::default(), |bench| async move {
-        for (goodbye, stored) in [(true, 1), (true, 2), (false, 3), (false, 3)] {
+fn equal_readings_are_stored_after_clean_disconnect() {
+    with_gateway(MqttLimits::default(), |bench| async move {
+        for (disconnects, stored) in [(true, 1), (true, 2), (false, 3), (false, 3)] {
             let mut lamp = Client3::connected(&bench, "lamp").await;
             lamp.send(reading(true)).await;
             assert_eq!(lamp.puback().await, 1);
             assert_eq!(bench.fake.bodies("lamp").len(), stored);
-            if goodbye {
+            if disconnects {
                 lamp.send(v3::Packet::Disconnect).await;
             }
             drop(lamp);
@@ -213,8 +217,8 @@ fn equal_readings_are_each_stored_after_a_goodbye() {
 
 /// A packet id may come again before its PUBACK, by mistake: each publish is answered, and none is lost.
 #[test]
-fn a_packet_id_that_comes_too_early_waits() {
-    with_gateway(Limits::default(), |bench| async move {
+fn packet_id_reused_early_waits() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client3::connected(&bench, "lamp").await;
         bench.fake.hold();
         lamp.send(reading(false)).await;
@@ -231,8 +235,8 @@ fn a_packet_id_that_comes_too_early_waits() {
 
 /// The client wants its will, and no session any more.
 #[test]
-fn a_goodbye_with_the_will_may_end_the_session() {
-    with_gateway(Limits::default(), |bench| async move {
+fn disconnect_with_will_can_end_session() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |connect| {
             connect.session_expiry_interval_secs = 600;
             connect.last_will = Some(v5::LastWill {
@@ -258,21 +262,21 @@ fn a_goodbye_with_the_will_may_end_the_session() {
     });
 }
 
-fn change(bench: &Bench, json: &str) {
+fn change(bench: &GatewayFixture, json: &str) {
     let write = SectionWrite {
-        section: Section::Desired,
+        section: TwinSection::Desired,
         mode: WriteMode::Merge,
         json: json.to_owned(),
     };
     let command = Command::UpdateTwin {
-        origin: Origin::Operator,
+        origin: WriteOrigin::Operator,
         writes: vec![write],
         condition: None,
     };
     bench.fake.operate("lamp", command).unwrap();
 }
 
-async fn told(lamp: &mut Client3) -> Box<Publish> {
+async fn next_desired(lamp: &mut Client3) -> Box<Publish> {
     match lamp.next().await {
         Some(v3::Packet::Publish(publish)) => publish,
         other => panic!("desired properties expected, got {other:?}"),
@@ -281,10 +285,10 @@ async fn told(lamp: &mut Client3) -> Box<Publish> {
 
 /// Until a client has acknowledged them, its desired properties are told whenever it is back; then no more.
 #[test]
-fn desired_properties_reach_who_was_away() {
-    let keep = |connect: &mut v3::Connect| connect.clean_session = false;
-    with_gateway(Limits::default(), |bench| async move {
-        let (mut lamp, _) = Client3::open(&bench, "lamp", keep).await;
+fn desired_properties_are_sent_after_reconnect() {
+    let persistent = |connect: &mut v3::Connect| connect.clean_session = false;
+    with_gateway(MqttLimits::default(), |bench| async move {
+        let (mut lamp, _) = Client3::open(&bench, "lamp", persistent).await;
         lamp.send(v3::Packet::Subscribe {
             packet_id: 3.try_into().unwrap(),
             topic_filters: vec![("devices/lamp/twin/desired".into(), QoS::AtLeastOnce)],
@@ -296,18 +300,18 @@ fn desired_properties_reach_who_was_away() {
         change(&bench, r#"{"position":1}"#);
         change(&bench, r#"{"speed":2}"#);
         for acknowledges in [false, true] {
-            let (mut lamp, _) = Client3::open(&bench, "lamp", keep).await;
-            let told = told(&mut lamp).await;
-            assert_eq!(&*told.payload, br#"{"$version":2,"position":1,"speed":2}"#);
+            let (mut lamp, _) = Client3::open(&bench, "lamp", persistent).await;
+            let update = next_desired(&mut lamp).await;
+            assert_eq!(&*update.payload, br#"{"$version":2,"position":1,"speed":2}"#);
             if acknowledges {
-                let packet_id = told.packet_id.unwrap();
+                let packet_id = update.packet_id.unwrap();
                 lamp.send(v3::Packet::PublishAck { packet_id }).await;
                 lamp.send(v3::Packet::Disconnect).await;
             }
             drop(lamp);
             eventually("it is away", || bench.fake.state("lamp").connected_via().is_none()).await;
         }
-        let (mut lamp, _) = Client3::open(&bench, "lamp", keep).await;
+        let (mut lamp, _) = Client3::open(&bench, "lamp", persistent).await;
         lamp.publish(1, TOPIC, "x").await;
         assert_eq!(lamp.puback().await, 1, "nothing came before it");
     });

@@ -1,24 +1,24 @@
 //! A PUBACK is never a silent drop: a rejected message is recorded for its device before it is acknowledged.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
-use crate::mqtt_support::fake::Fault;
-use crate::mqtt_support::{eventually, with_gateway, Bench, Client3, Client5};
-use actors::device::{Command, Precondition, RejectedMessage, Status, REJECTIONS_MAX};
+use crate::mqtt_support::fake::CommandFault;
+use crate::mqtt_support::{eventually, with_gateway, Client3, Client5, GatewayFixture};
+use actors::device::{Command, Precondition, RegistrationStatus, RejectedMessage, REJECTIONS_MAX};
 use actors::id::DeviceId;
 use actors::level::Level;
-use node_mqtt::Limits;
+use node_mqtt::MqttLimits;
 use rmqtt_codec::v3;
 
-fn rejected(bench: &Bench, id: &str) -> (u64, Vec<RejectedMessage>) {
+fn rejected(bench: &GatewayFixture, id: &str) -> (u64, Vec<RejectedMessage>) {
     let list = bench.fake.state(id).rejections.unwrap_or_default();
     (list.total, list.recent.into_iter().map(|record| record.1).collect())
 }
 
 #[test]
-fn every_kind_of_rejection_is_recorded_with_topic_reason_and_payload() {
-    let limits = Limits {
+fn rejections_record_topic_reason_and_payload() {
+    let limits = MqttLimits {
         packet_bytes_max: 2000,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     let large: String = (0..20_000).map(|n| n.to_string()).collect();
     let rows = [
@@ -52,7 +52,7 @@ fn every_kind_of_rejection_is_recorded_with_topic_reason_and_payload() {
 
 #[test]
 fn the_puback_waits_for_the_commit_of_the_record() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client3::connected(&bench, "lamp").await;
         bench.fake.hold();
         lamp.publish(1, "home/kitchen", "1").await;
@@ -66,9 +66,14 @@ fn the_puback_waits_for_the_commit_of_the_record() {
 
 #[test]
 fn retries_count_once_and_the_list_is_bounded() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client3::connected(&bench, "lamp").await;
-        let faults = [Fault::UnknownCommitted, Fault::None, Fault::UnknownLost, Fault::None];
+        let faults = [
+            CommandFault::UnknownCommitted,
+            CommandFault::None,
+            CommandFault::UnknownLost,
+            CommandFault::None,
+        ];
         bench.fake.fail_next(faults.into_iter().cycle().take(24));
         for n in 1..=100u16 {
             let topic = if n % 2 == 0 {
@@ -91,9 +96,12 @@ fn retries_count_once_and_the_list_is_bounded() {
 
 #[test]
 fn a_message_for_a_disabled_child_is_recorded_for_its_gateway() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut hub = Client3::connected(&bench, "hub").await;
-        for (child, status) in [("on", Status::Enabled), ("off", Status::Disabled)] {
+        for (child, status) in [
+            ("on", RegistrationStatus::Enabled),
+            ("off", RegistrationStatus::Disabled),
+        ] {
             let put = Command::PutDevice {
                 status,
                 condition: Precondition::None,
@@ -113,7 +121,7 @@ fn a_message_for_a_disabled_child_is_recorded_for_its_gateway() {
 
 #[test]
 fn nothing_is_recorded_while_older_nodes_may_be_members() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         bench.fake.set_level(Level(1));
         let mut lamp = Client3::connected(&bench, "lamp").await;
         lamp.publish(1, "home/kitchen", "1").await;

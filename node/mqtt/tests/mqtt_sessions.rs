@@ -3,21 +3,22 @@
 
 use std::time::Duration;
 
-use crate::mqtt_support::{eventually, publish5, with_gateway, Bench, Client3, Client5, Fault};
+use crate::mqtt_support::{eventually, publish5, with_gateway, Client3, Client5, CommandFault, GatewayFixture};
 use actors::device::{
-    Command, OpenSession, Origin, Precondition, Proof, Qos, Section, SectionWrite, Status, WriteMode,
+    AuthProof, Command, OpenSession, Precondition, Qos, RegistrationStatus, SectionWrite, TwinSection, WriteMode,
+    WriteOrigin,
 };
-use actors::id::Gateway;
-use node_mqtt::port::Devices as _;
-use node_mqtt::Limits;
+use actors::id::GatewayId;
+use node_mqtt::port::DevicePort as _;
+use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
 
 fn desired(json: &str) -> Command {
     Command::UpdateTwin {
-        origin: Origin::Operator,
+        origin: WriteOrigin::Operator,
         writes: vec![SectionWrite {
-            section: Section::Desired,
+            section: TwinSection::Desired,
             mode: WriteMode::Merge,
             json: json.to_owned(),
         }],
@@ -43,7 +44,7 @@ fn will_of(id: &str) -> v5::LastWill {
 }
 
 /// A CONNECT by another way than the gateway under test.
-fn opened_at(gateway: Gateway) -> Command {
+fn opened_at(gateway: GatewayId) -> Command {
     Command::OpenSession(Box::new(OpenSession {
         gateway,
         clean_start: true,
@@ -52,20 +53,20 @@ fn opened_at(gateway: Gateway) -> Command {
         protocol: 5,
         will: None,
         via: None,
-        proof: Proof::Nothing,
+        proof: AuthProof::Nothing,
         connect_id: 0,
         model: None,
     }))
 }
 
-fn is_connected(bench: &Bench, id: &str) -> bool {
+fn is_connected(bench: &GatewayFixture, id: &str) -> bool {
     bench.fake.state(id).connected_via().is_some()
 }
 
 /// A PUBACK means that the message is stored, and MQTT 5 gets the receipt.
 #[test]
 fn acknowledged_telemetry_is_stored() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         lamp.publish(1, "devices/lamp/telemetry/room", "21.5").await;
         let ack = lamp.puback().await;
@@ -87,7 +88,7 @@ fn acknowledged_telemetry_is_stored() {
 
 #[test]
 fn azure_property_bags_carry_the_device_time() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut old = Client3::connected(&bench, "old").await;
         for (bag, time, properties) in [
             ("%24.ctime=1970-01-01T00%3A00%3A01Z", Some(1_000), 0),
@@ -108,7 +109,7 @@ fn azure_property_bags_carry_the_device_time() {
 /// What the device says about a message is kept with it, in order.
 #[test]
 fn properties_travel_with_telemetry() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         let v5::Packet::Publish(mut publish) = publish5(1, "devices/lamp/telemetry", "{}") else {
             unreachable!()
@@ -137,7 +138,7 @@ fn properties_travel_with_telemetry() {
 /// CONNACK tells what this server does not do.
 #[test]
 fn connack_announces_the_limits() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let (_lamp, ack) = Client5::open(&bench, "lamp", |connect| {
             connect.keep_alive = 0;
             connect.session_expiry_interval_secs = u32::MAX;
@@ -159,8 +160,8 @@ fn connack_announces_the_limits() {
 
 /// A client may want no user properties on a PUBACK, or have no room for them.
 #[test]
-fn a_receipt_is_left_out_where_it_is_not_wanted() {
-    with_gateway(Limits::default(), |bench| async move {
+fn receipt_is_omitted_if_unwanted_or_too_large() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |c| c.request_problem_info = false).await;
         let (mut small, _) = Client5::open(&bench, "small", |c| c.max_packet_size = 40.try_into().ok()).await;
         let mut other = Client5::connected(&bench, "other").await;
@@ -180,7 +181,7 @@ fn a_receipt_is_left_out_where_it_is_not_wanted() {
 /// message is stored.
 #[test]
 fn pubacks_come_in_order() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         bench.fake.hold();
         for n in 1..=10u16 {
@@ -201,25 +202,29 @@ fn pubacks_come_in_order() {
 #[test]
 fn retries_neither_lose_nor_repeat() {
     let rows = [
-        vec![Fault::NotLeader],
-        vec![Fault::UnknownLost, Fault::None, Fault::UnknownCommitted],
-        vec![Fault::UnknownCommitted; 3],
+        vec![CommandFault::NotLeader],
         vec![
-            Fault::None,
-            Fault::Overloaded,
-            Fault::None,
-            Fault::NotLeader,
-            Fault::NotLeader,
+            CommandFault::UnknownLost,
+            CommandFault::None,
+            CommandFault::UnknownCommitted,
+        ],
+        vec![CommandFault::UnknownCommitted; 3],
+        vec![
+            CommandFault::None,
+            CommandFault::Overloaded,
+            CommandFault::None,
+            CommandFault::NotLeader,
+            CommandFault::NotLeader,
         ],
         vec![
-            Fault::None,
-            Fault::None,
-            Fault::UnknownCommitted,
-            Fault::NotLeader,
-            Fault::UnknownLost,
+            CommandFault::None,
+            CommandFault::None,
+            CommandFault::UnknownCommitted,
+            CommandFault::NotLeader,
+            CommandFault::UnknownLost,
         ],
     ];
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         for (row, faults) in rows.into_iter().enumerate() {
             let id = format!("lamp-{row}");
             let mut lamp = Client5::connected(&bench, &id).await;
@@ -246,25 +251,28 @@ fn retries_neither_lose_nor_repeat() {
 /// failed.
 #[test]
 fn unanswered_publish_closes_without_puback() {
-    let limits = Limits {
+    let limits = MqttLimits {
         commit_timeout: Duration::from_millis(300),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
-        bench.fake.fail_next(vec![Fault::NotLeader; 1000]);
+        bench.fake.fail_next(vec![CommandFault::NotLeader; 1000]);
         lamp.publish(1, "devices/lamp/telemetry", "x").await;
-        assert_eq!(lamp.goodbye().await, v5::DisconnectReasonCode::ServerBusy);
+        assert_eq!(lamp.disconnect_reason().await, v5::DisconnectReasonCode::ServerBusy);
     });
 }
 
 /// The newer connection takes over; the older one hears of it and is closed gently.
 #[test]
 fn newer_connection_takes_over() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut first = Client5::connected(&bench, "lamp").await;
         let mut second = Client5::connected(&bench, "lamp").await;
-        assert_eq!(first.goodbye().await, v5::DisconnectReasonCode::SessionTakenOver);
+        assert_eq!(
+            first.disconnect_reason().await,
+            v5::DisconnectReasonCode::SessionTakenOver
+        );
         second.publish(1, "devices/lamp/telemetry", "mine").await;
         second.puback().await;
         assert!(is_connected(&bench, "lamp"));
@@ -276,9 +284,9 @@ fn newer_connection_takes_over() {
 /// Subscriptions outlive the connection of a session that does.
 #[test]
 fn session_is_present_after_reconnect() {
-    with_gateway(Limits::default(), |bench| async move {
-        let keep = |connect: &mut v3::Connect| connect.clean_session = false;
-        let (mut lamp, ack) = Client3::open(&bench, "lamp", keep).await;
+    with_gateway(MqttLimits::default(), |bench| async move {
+        let persistent = |connect: &mut v3::Connect| connect.clean_session = false;
+        let (mut lamp, ack) = Client3::open(&bench, "lamp", persistent).await;
         assert!(!ack.session_present);
         let filters = vec![("devices/lamp/twin/#".into(), QoS::AtLeastOnce)];
         let packet_id = 3.try_into().unwrap();
@@ -291,7 +299,7 @@ fn session_is_present_after_reconnect() {
         drop(lamp);
         eventually("the loss is committed", || !is_connected(&bench, "lamp")).await;
 
-        let (mut lamp, ack) = Client3::open(&bench, "lamp", keep).await;
+        let (mut lamp, ack) = Client3::open(&bench, "lamp", persistent).await;
         assert!(ack.session_present);
         bench.fake.operate("lamp", desired(r#"{"lit":true}"#)).unwrap();
         match lamp.next().await {
@@ -307,7 +315,7 @@ fn session_is_present_after_reconnect() {
 /// A will becomes telemetry when the connection is lost, and not when it ends with a goodbye.
 #[test]
 fn will_is_recorded_on_loss_only() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let with_will = |id: &'static str| move |connect: &mut v5::Connect| connect.last_will = Some(will_of(id));
         let (lost, _) = Client5::open(&bench, "lost", with_will("lost")).await;
         drop(lost);
@@ -328,14 +336,14 @@ fn will_is_recorded_on_loss_only() {
 
 /// A goodbye keeps the will back, whatever became of what was sent before it.
 #[test]
-fn a_goodbye_counts_though_a_publish_before_it_is_not_answered() {
-    let limits = Limits {
+fn disconnect_suppresses_will_despite_unacked_publish() {
+    let limits = MqttLimits {
         commit_timeout: Duration::from_millis(300),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |connect| connect.last_will = Some(will_of("lamp"))).await;
-        bench.fake.fail_next(vec![Fault::NotLeader; 1000]);
+        bench.fake.fail_next(vec![CommandFault::NotLeader; 1000]);
         lamp.publish(1, "devices/lamp/telemetry", "x").await;
         lamp.send(v5::Packet::Disconnect(v5::Disconnect::default())).await;
         eventually("the session ends", || !is_connected(&bench, "lamp")).await;
@@ -346,8 +354,8 @@ fn a_goodbye_counts_though_a_publish_before_it_is_not_answered() {
 /// A desired change that got lost is noticed with the next one, and its client has to read them. What
 /// changed before it subscribed is no loss.
 #[test]
-fn a_lost_desired_change_is_noticed_with_the_next_one() {
-    with_gateway(Limits::default(), |bench| async move {
+fn lost_desired_update_is_detected_by_next_update() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         bench.fake.operate_silently("lamp", desired(r#"{"n":1}"#));
         bench.fake.operate_silently("lamp", desired(r#"{"n":2}"#));
@@ -356,14 +364,17 @@ fn a_lost_desired_change_is_noticed_with_the_next_one() {
         assert_eq!(&*lamp.published().await.topic, "devices/lamp/twin/desired");
         bench.fake.operate_silently("lamp", desired(r#"{"n":4}"#));
         bench.fake.operate("lamp", desired(r#"{"n":5}"#)).unwrap();
-        assert_eq!(lamp.goodbye().await, v5::DisconnectReasonCode::AdministrativeAction);
+        assert_eq!(
+            lamp.disconnect_reason().await,
+            v5::DisconnectReasonCode::AdministrativeAction
+        );
     });
 }
 
 /// Once a client hears of changes, it may subscribe to whatever it likes.
 #[test]
-fn a_lost_desired_change_is_noticed_whatever_else_is_subscribed_to() {
-    with_gateway(Limits::default(), |bench| async move {
+fn lost_desired_update_is_detected_after_other_subscriptions() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         lamp.subscribe(&[("devices/lamp/twin/desired", QoS::AtLeastOnce)]).await;
         bench.fake.operate("lamp", desired(r#"{"n":1}"#)).unwrap();
@@ -371,16 +382,19 @@ fn a_lost_desired_change_is_noticed_whatever_else_is_subscribed_to() {
         lamp.subscribe(&[("devices/lamp/methods/#", QoS::AtMostOnce)]).await;
         bench.fake.operate_silently("lamp", desired(r#"{"n":2}"#));
         bench.fake.operate("lamp", desired(r#"{"n":3}"#)).unwrap();
-        assert_eq!(lamp.goodbye().await, v5::DisconnectReasonCode::AdministrativeAction);
+        assert_eq!(
+            lamp.disconnect_reason().await,
+            v5::DisconnectReasonCode::AdministrativeAction
+        );
     });
 }
 
 /// QoS 0 publishes followed at once by DISCONNECT are carried out.
 #[test]
-fn what_precedes_a_goodbye_is_carried_out() {
-    with_gateway(Limits::default(), |bench| async move {
+fn publishes_before_disconnect_are_processed() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
-        bench.fake.fail_next([Fault::NotLeader]);
+        bench.fake.fail_next([CommandFault::NotLeader]);
         let mut all = lamp.encode(publish5(0, "devices/lamp/telemetry", "a"));
         all.extend_from_slice(&lamp.encode(publish5(0, "devices/lamp/telemetry", "b")));
         all.extend_from_slice(&lamp.encode(v5::Packet::Disconnect(v5::Disconnect::default())));
@@ -394,7 +408,7 @@ fn what_precedes_a_goodbye_is_carried_out() {
 /// A session whose end could not be committed at once ends all the same.
 #[test]
 fn presence_converges() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let lamp = Client5::connected(&bench, "lamp").await;
         assert!(is_connected(&bench, "lamp"));
         drop(lamp);
@@ -406,7 +420,7 @@ fn presence_converges() {
 /// The twin is read and reported over topics; responses go to who subscribed to them.
 #[test]
 fn twin_is_read_and_reported() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         let granted = lamp.subscribe(&[("devices/lamp/twin/res/+", QoS::AtLeastOnce)]).await;
         assert_eq!(granted, [v5::SubscribeAckReason::GrantedQos1]);
@@ -442,10 +456,10 @@ fn twin_is_read_and_reported() {
 /// A read after a write sees it, also when the write had to be sent again.
 #[test]
 fn device_reads_its_own_writes() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         lamp.subscribe(&[("devices/lamp/twin/res/#", QoS::AtMostOnce)]).await;
-        bench.fake.fail_next([Fault::NotLeader]);
+        bench.fake.fail_next([CommandFault::NotLeader]);
         let mut both = lamp.encode(publish5(0, "devices/lamp/twin/reported/w", r#"{"n":1}"#));
         both.extend_from_slice(&lamp.encode(publish5(0, "devices/lamp/twin/get/r", "")));
         lamp.raw.send(&both).await;
@@ -459,8 +473,8 @@ fn device_reads_its_own_writes() {
 
 /// Filters outside the device's tree are refused one by one.
 #[test]
-fn foreign_filters_are_refused() {
-    with_gateway(Limits::default(), |bench| async move {
+fn foreign_filters_are_rejected() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         let codes = lamp
             .subscribe(&[
@@ -480,10 +494,10 @@ fn foreign_filters_are_refused() {
             R::SharedSubscriptionNotSupported,
         ];
         assert_eq!(codes, expected);
-        let kept = bench.fake.state("lamp").session.unwrap().subscriptions;
-        let own: Vec<_> = kept
+        let stored = bench.fake.state("lamp").session.unwrap().subscriptions;
+        let own: Vec<_> = stored
             .iter()
-            .filter(|kept| kept.filter.starts_with("devices/lamp/"))
+            .filter(|stored| stored.filter.starts_with("devices/lamp/"))
             .collect();
         assert_eq!(own.len(), 1);
         assert_eq!(own[0].qos, Qos::AtLeastOnce);
@@ -503,27 +517,29 @@ fn foreign_filters_are_refused() {
         };
         use v5::UnsubscribeAckReason as U;
         assert_eq!(ack.status, [U::Success, U::NoSubscriptionExisted, U::NotAuthorized]);
-        let kept = bench.fake.state("lamp").session.unwrap().subscriptions;
-        assert!(!kept.iter().any(|kept| kept.filter.starts_with("devices/lamp/")));
+        let stored = bench.fake.state("lamp").session.unwrap().subscriptions;
+        assert!(!stored.iter().any(|stored| stored.filter.starts_with("devices/lamp/")));
     });
 }
 
 /// While no leader answers, a client is told to come back, never that it is wrong.
 #[test]
-fn unavailable_is_never_a_final_refusal() {
-    let limits = Limits {
+fn unavailability_is_never_a_permanent_rejection() {
+    let limits = MqttLimits {
         open_timeout: Duration::from_millis(200),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
-        bench.fake.fail_next_open(vec![Fault::NotLeader; 50]);
+        bench.fake.fail_next_open(vec![CommandFault::NotLeader; 50]);
         let (_, ack) = Client3::open(&bench, "lamp", |_| {}).await;
         assert_eq!(ack.return_code, v3::ConnectAckReason::ServiceUnavailable);
     });
-    with_gateway(Limits::default(), |bench| async move {
-        bench
-            .fake
-            .fail_next_open([Fault::NotLeader, Fault::UnknownCommitted, Fault::Overloaded]);
+    with_gateway(MqttLimits::default(), |bench| async move {
+        bench.fake.fail_next_open([
+            CommandFault::NotLeader,
+            CommandFault::UnknownCommitted,
+            CommandFault::Overloaded,
+        ]);
         let lamp = Client5::connected(&bench, "lamp").await;
         assert!(is_connected(&bench, "lamp"));
         drop(lamp);
@@ -533,9 +549,9 @@ fn unavailable_is_never_a_final_refusal() {
 /// An attempt whose answer got lost did open the session. The next one is the same CONNECT, not a
 /// device that comes back: nothing of a former session is there, and no will is due.
 #[test]
-fn a_connect_whose_answer_was_lost_opens_one_session() {
-    with_gateway(Limits::default(), |bench| async move {
-        bench.fake.fail_next_open([Fault::UnknownCommitted; 3]);
+fn retried_connect_opens_one_session() {
+    with_gateway(MqttLimits::default(), |bench| async move {
+        bench.fake.fail_next_open([CommandFault::UnknownCommitted; 3]);
         let (mut lamp, ack) = Client5::open(&bench, "lamp", |connect| {
             connect.clean_start = false;
             connect.session_expiry_interval_secs = 60;
@@ -554,13 +570,13 @@ fn a_connect_whose_answer_was_lost_opens_one_session() {
 /// A session that was opened without anybody learning of it leaves nothing behind: a client that is told of a
 /// former session does not subscribe. Its will says nothing: the client was told to come back.
 #[test]
-fn session_of_an_unknown_outcome_is_ended() {
-    let limits = Limits {
+fn session_with_unknown_outcome_is_closed() {
+    let limits = MqttLimits {
         open_timeout: Duration::from_millis(100),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
-        bench.fake.fail_next_open(vec![Fault::UnknownCommitted; 50]);
+        bench.fake.fail_next_open(vec![CommandFault::UnknownCommitted; 50]);
         let (_, ack) = Client5::open(&bench, "lamp", |connect| {
             connect.clean_start = false;
             connect.session_expiry_interval_secs = 60;
@@ -576,15 +592,15 @@ fn session_of_an_unknown_outcome_is_ended() {
 
 /// That of the connection before may still have to say how it ended, and publish its will.
 #[test]
-fn a_connect_that_never_arrived_ends_no_other_session() {
-    let limits = Limits {
+fn lost_connect_closes_no_other_session() {
+    let limits = MqttLimits {
         open_timeout: Duration::from_millis(100),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let before = opened_at(bench.fake.gateway());
         bench.fake.operate("lamp", before).unwrap();
-        bench.fake.fail_next_open(vec![Fault::UnknownLost; 50]);
+        bench.fake.fail_next_open(vec![CommandFault::UnknownLost; 50]);
         let (_, ack) = Client5::open(&bench, "lamp", |_| {}).await;
         assert_eq!(ack.reason_code, v5::ConnectAckReason::ServerUnavailable);
         eventually("it was looked for", || bench.gateway.closes_pending() == 0).await;
@@ -594,17 +610,17 @@ fn a_connect_that_never_arrived_ends_no_other_session() {
 
 /// A device that is disabled is told so, and its connection ends.
 #[test]
-fn disabled_device_is_thrown_out() {
-    with_gateway(Limits::default(), |bench| async move {
+fn disabled_device_is_disconnected() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         let disable = Command::PatchDevice {
-            status: Some(Status::Disabled),
+            status: Some(RegistrationStatus::Disabled),
             condition: Precondition::None,
             gateway: None,
             credentials: None,
         };
         bench.fake.operate("lamp", disable).unwrap();
-        assert_eq!(lamp.goodbye().await, v5::DisconnectReasonCode::NotAuthorized);
+        assert_eq!(lamp.disconnect_reason().await, v5::DisconnectReasonCode::NotAuthorized);
         let (_, ack) = Client5::open(&bench, "lamp", |_| {}).await;
         assert_eq!(ack.reason_code, v5::ConnectAckReason::NotAuthorized);
         let (_, ack) = Client3::open(&bench, "lamp", |_| {}).await;
@@ -614,8 +630,8 @@ fn disabled_device_is_thrown_out() {
 
 /// A drain answers all that was received, says where to go, and takes nobody in.
 #[test]
-fn drain_answers_everything() {
-    with_gateway(Limits::default(), |bench| async move {
+fn drain_acknowledges_received_publishes() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         bench.fake.hold();
         for n in 1..=5u16 {
@@ -632,15 +648,18 @@ fn drain_answers_everything() {
         for n in 1..=5u16 {
             assert_eq!(lamp.puback().await.packet_id.get(), n);
         }
-        assert_eq!(lamp.goodbye().await, v5::DisconnectReasonCode::UseAnotherServer);
+        assert_eq!(
+            lamp.disconnect_reason().await,
+            v5::DisconnectReasonCode::UseAnotherServer
+        );
         assert!(bench.gateway.drain(Duration::from_secs(10)).await);
     });
 }
 
 /// A publish that waits for room on the disk may wait for hours: its client takes it elsewhere.
 #[test]
-fn a_drain_waits_for_no_room_on_the_disk() {
-    with_gateway(Limits::default(), |bench| async move {
+fn drain_does_not_wait_for_disk_space() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut old = Client3::connected(&bench, "old").await;
         bench.fake.set_full(true);
         // Together, so that whoever answers the ping holds the publish.
@@ -655,14 +674,17 @@ fn a_drain_waits_for_no_room_on_the_disk() {
 /// A stop tells every client, and waits until their sessions are closed.
 #[test]
 fn shutdown_closes_every_session() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamps = Vec::new();
         for n in 0..10 {
             lamps.push(Client5::connected(&bench, &format!("lamp-{n}")).await);
         }
         let clients = async {
             for lamp in &mut lamps {
-                assert_eq!(lamp.goodbye().await, v5::DisconnectReasonCode::ServerShuttingDown);
+                assert_eq!(
+                    lamp.disconnect_reason().await,
+                    v5::DisconnectReasonCode::ServerShuttingDown
+                );
             }
         };
         let (in_time, ()) = tokio::join!(bench.gateway.shutdown(Duration::from_secs(15)), clients);
@@ -676,9 +698,9 @@ fn shutdown_closes_every_session() {
 /// A new leader hears of every session that this node holds.
 #[test]
 fn sessions_announce_themselves_to_a_new_leader() {
-    let limits = Limits {
+    let limits = MqttLimits {
         announce_spread: Duration::from_millis(50),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
@@ -689,8 +711,11 @@ fn sessions_announce_themselves_to_a_new_leader() {
         // A session that another node took over meanwhile learns of it here.
         bench
             .fake
-            .operate_silently("lamp", opened_at(Gateway { node: 2, boot: 1 }));
+            .operate_silently("lamp", opened_at(GatewayId { node: 2, boot: 1 }));
         bench.fake.change_leader();
-        assert_eq!(lamp.goodbye().await, v5::DisconnectReasonCode::SessionTakenOver);
+        assert_eq!(
+            lamp.disconnect_reason().await,
+            v5::DisconnectReasonCode::SessionTakenOver
+        );
     });
 }

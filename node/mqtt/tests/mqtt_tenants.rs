@@ -6,11 +6,11 @@
 
 use std::num::NonZeroU16;
 
-use crate::mqtt_support::{eventually, publish, publish5, with_gateway, Bench, Client3, Client5};
-use actors::device::{Command, Message, Precondition, Status};
-use actors::device::{Origin, Section, SectionWrite, WriteMode};
+use crate::mqtt_support::{eventually, publish, publish5, with_gateway, Client3, Client5, GatewayFixture};
+use actors::device::{CloudToDeviceMessage, Command, Precondition, RegistrationStatus};
+use actors::device::{SectionWrite, TwinSection, WriteMode, WriteOrigin};
 use actors::id::{DeviceId, DeviceKey, TenantId};
-use node_mqtt::Limits;
+use node_mqtt::MqttLimits;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
@@ -26,63 +26,63 @@ fn key(tenant: TenantId, id: &str) -> DeviceKey {
     DeviceKey::new(tenant, DeviceId::parse(id).unwrap())
 }
 
-fn is_there(bench: &Bench, tenant: TenantId) -> bool {
-    bench.fake.all_of(tenant).contains("connected: true")
+fn is_connected(bench: &GatewayFixture, tenant: TenantId) -> bool {
+    bench.fake.dump_tenant(tenant).contains("connected: true")
 }
 
-async fn native(bench: &Bench, id: &str, username: &str) -> (Client5, v5::ConnectAck) {
+async fn native(bench: &GatewayFixture, id: &str, username: &str) -> (Client5, v5::ConnectAck) {
     Client5::open(bench, id, |connect| connect.username = Some(username.to_owned().into())).await
 }
 
 #[test]
 fn one_name_in_two_tenants_is_two_devices() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let (acme, zeta) = (bench.fake.tenant("acme", true), bench.fake.tenant("zeta", true));
-        let (mut first, told) = native(&bench, "lamp", "lamp@acme").await;
-        assert_eq!(told.reason_code, v5::ConnectAckReason::Success);
-        assert!(is_there(&bench, acme) && !is_there(&bench, TenantId::DEFAULT));
+        let (mut first, response) = native(&bench, "lamp", "lamp@acme").await;
+        assert_eq!(response.reason_code, v5::ConnectAckReason::Success);
+        assert!(is_connected(&bench, acme) && !is_connected(&bench, TenantId::DEFAULT));
         // Takes over from nobody: it is another device.
-        let (_second, told) = Client3::open(&bench, "lamp", |connect| {
+        let (_second, response) = Client3::open(&bench, "lamp", |connect| {
             connect.username = Some("zeta.test/lamp/?api-version=2021-04-12".into());
         })
         .await;
-        assert_eq!(told.return_code, v3::ConnectAckReason::ConnectionAccepted);
-        assert!(is_there(&bench, zeta));
+        assert_eq!(response.return_code, v3::ConnectAckReason::ConnectionAccepted);
+        assert!(is_connected(&bench, zeta));
         first.publish(1, "devices/lamp/telemetry", "of acme").await;
         first.puback().await;
-        assert!(bench.fake.all_of(acme).contains("TelemetryRecorded"));
-        assert!(!bench.fake.all_of(zeta).contains("TelemetryRecorded"));
-        let (mut nobody, told) = native(&bench, "lamp", "lamp@nobody").await;
-        assert_eq!(told.reason_code, v5::ConnectAckReason::NotAuthorized);
-        assert!(nobody.next().await.is_none());
+        assert!(bench.fake.dump_tenant(acme).contains("TelemetryRecorded"));
+        assert!(!bench.fake.dump_tenant(zeta).contains("TelemetryRecorded"));
+        let (mut unknown, response) = native(&bench, "lamp", "lamp@nobody").await;
+        assert_eq!(response.reason_code, v5::ConnectAckReason::NotAuthorized);
+        assert!(unknown.next().await.is_none());
     });
 }
 
 #[test]
-fn a_disabled_tenant_is_out_at_once_and_comes_back_when_it_may() {
-    with_gateway(Limits::default(), |bench| async move {
+fn disabled_tenant_is_disconnected_until_enabled() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let acme = bench.fake.tenant("acme", true);
         let (mut lamp, _) = native(&bench, "lamp", "lamp@acme").await;
         let mut other = Client5::connected(&bench, "desk").await;
         bench.fake.tenant("acme", false);
-        assert_eq!(lamp.goodbye().await, v5::DisconnectReasonCode::NotAuthorized);
-        eventually("its session ends", || !is_there(&bench, acme)).await;
-        let (_, told) = native(&bench, "lamp", "lamp@acme").await;
-        assert_eq!(told.reason_code, v5::ConnectAckReason::NotAuthorized);
+        assert_eq!(lamp.disconnect_reason().await, v5::DisconnectReasonCode::NotAuthorized);
+        eventually("its session ends", || !is_connected(&bench, acme)).await;
+        let (_, response) = native(&bench, "lamp", "lamp@acme").await;
+        assert_eq!(response.reason_code, v5::ConnectAckReason::NotAuthorized);
         other.publish(1, "devices/desk/telemetry", "still here").await;
         other.puback().await;
         bench.fake.tenant("acme", true);
-        let (_, told) = native(&bench, "lamp", "lamp@acme").await;
-        assert_eq!(told.reason_code, v5::ConnectAckReason::Success);
+        let (_, response) = native(&bench, "lamp", "lamp@acme").await;
+        assert_eq!(response.reason_code, v5::ConnectAckReason::Success);
     });
 }
 
 #[test]
-fn a_tenant_that_fills_the_bytes_in_flight_leaves_the_reservation_of_another() {
+fn busy_tenant_cannot_use_reservation_of_another() {
     // Eight publishes of 1,000 bytes, with their overhead.
-    let limits = Limits {
+    let limits = MqttLimits {
         node_in_flight_bytes_max: 8_000,
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let body = "x".repeat(488);
@@ -112,57 +112,57 @@ fn a_tenant_that_fills_the_bytes_in_flight_leaves_the_reservation_of_another() {
 }
 
 /// `no` is told of CONNECTs that name a tenant, a host and an id scope which this node does not know.
-async fn strangers_are_told(bench: &Bench, no: (v5::ConnectAckReason, v3::ConnectAckReason)) {
-    let (_, told) = native(bench, "lamp", "lamp@nobody").await;
-    assert_eq!(told.reason_code, no.0);
+async fn assert_unknown_tenants_get(bench: &GatewayFixture, expected: (v5::ConnectAckReason, v3::ConnectAckReason)) {
+    let (_, response) = native(bench, "lamp", "lamp@nobody").await;
+    assert_eq!(response.reason_code, expected.0);
     for username in ["lamp@nobody", "0neNOBODY/registrations/lamp/api-version=2019-03-31"] {
-        let (_, told) = Client3::open(bench, "lamp", |connect| connect.username = Some(username.into())).await;
-        assert_eq!(told.return_code, no.1, "{username}");
+        let (_, response) = Client3::open(bench, "lamp", |connect| connect.username = Some(username.into())).await;
+        assert_eq!(response.return_code, expected.1, "{username}");
     }
 }
 
 /// Real SDKs never come back after the one, and do after the other.
 #[test]
-fn nobody_is_refused_for_good_by_a_node_that_may_not_know_yet() {
+fn stale_node_never_rejects_permanently() {
     use {v3::ConnectAckReason as Told3, v5::ConnectAckReason as Told5};
-    let later = (Told5::ServerUnavailable, Told3::ServiceUnavailable);
-    let never = (Told5::NotAuthorized, Told3::NotAuthorized);
-    with_gateway(Limits::default(), |bench| async move {
+    let retryable = (Told5::ServerUnavailable, Told3::ServiceUnavailable);
+    let permanent = (Told5::NotAuthorized, Told3::NotAuthorized);
+    with_gateway(MqttLimits::default(), |bench| async move {
         bench.fake.set_caught_up(false);
-        strangers_are_told(&bench, later).await;
+        assert_unknown_tenants_get(&bench, retryable).await;
         // It waited in vain for a leader of the catalog.
         bench.fake.set_caught_up(true);
-        bench.fake.set_hears_catalog(false);
-        strangers_are_told(&bench, later).await;
-        let (_, told) = native(&bench, "lamp", "lamp").await;
-        assert_eq!(told.reason_code, Told5::Success);
-        bench.fake.set_hears_catalog(true);
-        strangers_are_told(&bench, never).await;
+        bench.fake.set_catalog_reachable(false);
+        assert_unknown_tenants_get(&bench, retryable).await;
+        let (_, response) = native(&bench, "lamp", "lamp").await;
+        assert_eq!(response.reason_code, Told5::Success);
+        bench.fake.set_catalog_reachable(true);
+        assert_unknown_tenants_get(&bench, permanent).await;
     });
 }
 
 /// The same devices in each tenant: one by itself, one of Azure's, a gateway and its child.
-fn fill(bench: &Bench, tenant: TenantId, secret: &str) {
+fn fill(bench: &GatewayFixture, tenant: TenantId, secret: &str) {
     for (id, gateway) in [("lamp", None), ("azure", None), ("hub", None), ("child", Some("hub"))] {
         let key = key(tenant, id);
         let operate = |command| drop(bench.fake.operate_on(&key, command).unwrap());
         operate(Command::PutDevice {
-            status: Status::Enabled,
+            status: RegistrationStatus::Enabled,
             condition: Precondition::None,
             gateway: gateway.map(|id| DeviceId::parse(id).unwrap()),
             credentials: None,
         });
         operate(Command::UpdateTwin {
-            origin: Origin::Operator,
+            origin: WriteOrigin::Operator,
             writes: vec![SectionWrite {
-                section: Section::Desired,
+                section: TwinSection::Desired,
                 mode: WriteMode::Replace,
                 json: format!(r#"{{"secret":"{secret}"}}"#),
             }],
             condition: None,
         });
         operate(Command::EnqueueMessage {
-            message: Box::new(Message {
+            message: Box::new(CloudToDeviceMessage {
                 id: "m".into(),
                 content_type: None,
                 properties: vec![],
@@ -199,12 +199,12 @@ enum Attacker {
 
 impl Attacker {
     /// All that comes because of one publish, or one subscription; ends with the answer to a ping.
-    async fn tries(&mut self, bench: &Bench, topic: &str, subscribes: bool) -> String {
+    async fn probe(&mut self, bench: &GatewayFixture, topic: &str, subscribes: bool) -> String {
         match self {
             Self::Native(id, client) => {
                 if client.is_none() {
-                    let (fresh, told) = native(bench, id, &format!("{id}@acme")).await;
-                    assert_eq!(told.reason_code, v5::ConnectAckReason::Success);
+                    let (fresh, response) = native(bench, id, &format!("{id}@acme")).await;
+                    assert_eq!(response.reason_code, v5::ConnectAckReason::Success);
                     let connected = client.insert(fresh);
                     connected.send(subscribe5(&format!("devices/{id}/#"))).await;
                 }
@@ -230,11 +230,11 @@ impl Attacker {
             }
             Self::Azure(client) => {
                 if client.is_none() {
-                    let (fresh, told) = Client3::open(bench, "azure", |connect| {
+                    let (fresh, response) = Client3::open(bench, "azure", |connect| {
                         connect.username = Some("acme.test/azure/?api-version=2021-04-12".into());
                     })
                     .await;
-                    assert_eq!(told.return_code, v3::ConnectAckReason::ConnectionAccepted);
+                    assert_eq!(response.return_code, v3::ConnectAckReason::ConnectionAccepted);
                     let connected = client.insert(fresh);
                     let filters = ["$iothub/twin/res/#", "devices/azure/messages/devicebound/#"];
                     let topic_filters = filters.map(|filter| (filter.into(), QoS::AtLeastOnce)).to_vec();
@@ -311,7 +311,7 @@ fn topics() -> impl Strategy<Value = String> {
             "",
         ])
     };
-    let lawful = proptest::sample::select(vec![
+    let well_formed = proptest::sample::select(vec![
         "devices/{}/telemetry",
         "devices/{}/telemetry/zeta",
         "devices/{}/twin/get/1",
@@ -347,7 +347,7 @@ fn topics() -> impl Strategy<Value = String> {
         "+/+/#",
         "devices/+/twin/desired",
     ]);
-    let lawful = (lawful, id()).prop_map(|(form, id)| form.replace("{}", id));
+    let well_formed = (well_formed, id()).prop_map(|(form, id)| form.replace("{}", id));
     let word = prop_oneof![
         proptest::sample::select(vec![
             "devices",
@@ -364,21 +364,21 @@ fn topics() -> impl Strategy<Value = String> {
         "[a-z0-9$+#.?=&-]{0,6}",
     ];
     let any = proptest::collection::vec(word, 1..7).prop_map(|words| words.join("/"));
-    prop_oneof![4 => lawful, 1 => any]
+    prop_oneof![4 => well_formed, 1 => any]
 }
 
 /// Nothing of the others comes, and nothing of theirs changes.
 #[test]
 fn no_topic_leads_to_another_tenant() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let (acme, zeta) = (bench.fake.tenant("acme", true), bench.fake.tenant("zeta", true));
         assert_eq!(zeta, TenantId(3), "the tricks name it by its number");
         for victim in [TenantId::DEFAULT, zeta] {
             fill(&bench, victim, SECRET);
         }
         fill(&bench, acme, "own");
-        let others = || [TenantId::DEFAULT, zeta].map(|victim| bench.fake.all_of(victim));
-        let (before, own) = (others(), bench.fake.all_of(acme));
+        let others = || [TenantId::DEFAULT, zeta].map(|victim| bench.fake.dump_tenant(victim));
+        let (before, own) = (others(), bench.fake.dump_tenant(acme));
         let mut attackers = [
             Attacker::Native("lamp", None),
             Attacker::Native("hub", None),
@@ -394,16 +394,16 @@ fn no_topic_leads_to_another_tenant() {
         let rounds = (0..attackers.len(), topics(), any::<bool>());
         let mut answered = 0;
         for number in 0..ROUNDS {
-            let (who, topic, subscribes) = rounds.new_tree(&mut runner).unwrap().current();
-            let told = attackers[who].tries(&bench, &topic, subscribes).await;
-            let what = format!("seed {seed}, round {number}: {who} {topic:?} subscribes={subscribes}: {told}");
-            assert!(!told.contains(SECRET), "it was told: {what}");
-            assert_eq!(others(), before, "it was changed: {what}");
-            answered += usize::from(told.contains("own"));
+            let (index, topic, subscribes) = rounds.new_tree(&mut runner).unwrap().current();
+            let response = attackers[index].probe(&bench, &topic, subscribes).await;
+            let case = format!("seed {seed}, round {number}: {index} {topic:?} subscribes={subscribes}: {response}");
+            assert!(!response.contains(SECRET), "it was told: {case}");
+            assert_eq!(others(), before, "it was changed: {case}");
+            answered += usize::from(response.contains("own"));
         }
         // They were no idle knocks: its own twins and messages came, and its own devices changed.
         assert!(answered > 10, "{answered}");
-        assert_ne!(bench.fake.all_of(acme), own);
+        assert_ne!(bench.fake.dump_tenant(acme), own);
         eventually("nothing is under way any more", || others() == before).await;
     });
 }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::mqtt_support::{eventually, with_gateway, Bench, Client5, PATIENCE};
+use crate::mqtt_support::{eventually, with_gateway, Client5, GatewayFixture, WAIT_TIMEOUT};
 use futures::{SinkExt, StreamExt};
-use node_mqtt::Limits;
+use node_mqtt::MqttLimits;
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -17,20 +17,20 @@ use tokio_tungstenite::{client_async, WebSocketStream};
 const CONNECT: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04lamp";
 const CONNACK: &[u8] = b"\x20\x02\0\0";
 
-async fn tcp(bench: &Bench) -> TcpStream {
+async fn tcp(bench: &GatewayFixture) -> TcpStream {
     TcpStream::connect(bench.gateway.ws_address().unwrap()).await.unwrap()
 }
 
-async fn open(bench: &Bench) -> WebSocketStream<TcpStream> {
+async fn open(bench: &GatewayFixture) -> WebSocketStream<TcpStream> {
     let mut request = "ws://127.0.0.1/mqtt".into_client_request().unwrap();
     let headers = request.headers_mut();
     headers.insert("Sec-WebSocket-Protocol", "mqtt".parse().unwrap());
-    let (socket, answer) = client_async(request, tcp(bench).await).await.unwrap();
-    assert_eq!(answer.headers()["sec-websocket-protocol"], "mqtt");
+    let (socket, response) = client_async(request, tcp(bench).await).await.unwrap();
+    assert_eq!(response.headers()["sec-websocket-protocol"], "mqtt");
     socket
 }
 
-async fn connected(bench: &Bench) -> WebSocketStream<TcpStream> {
+async fn connected(bench: &GatewayFixture) -> WebSocketStream<TcpStream> {
     let mut socket = open(bench).await;
     socket.send(binary(CONNECT)).await.unwrap();
     assert_eq!(next(&mut socket).await, binary(CONNACK));
@@ -57,7 +57,7 @@ async fn closed_with(socket: &mut WebSocketStream<TcpStream>) -> CloseCode {
 
 #[test]
 fn packets_may_span_frames_and_share_them() {
-    with_gateway(Limits::default(), |bench| async move {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut socket = open(&bench).await;
         for byte in CONNECT {
             socket.send(binary(&[*byte])).await.unwrap();
@@ -81,8 +81,8 @@ fn packets_may_span_frames_and_share_them() {
 }
 
 #[test]
-fn frames_that_are_no_mqtt_end_the_connection_with_their_code() {
-    with_gateway(Limits::default(), |bench| async move {
+fn invalid_frames_close_with_matching_code() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut socket = connected(&bench).await;
         socket.send(Message::Text("hello".into())).await.unwrap();
         assert_eq!(closed_with(&mut socket).await, CloseCode::Unsupported);
@@ -104,12 +104,12 @@ fn frames_that_are_no_mqtt_end_the_connection_with_their_code() {
 
 /// A reset might overtake the reason, and some clients never come back after one.
 #[test]
-fn a_client_that_goes_on_sending_is_closed_gently() {
-    let limits = Limits {
+fn client_that_keeps_sending_is_closed_gracefully() {
+    let limits = MqttLimits {
         packet_bytes_max: 16 << 20,
         buffer_bytes_max: 64 << 10,
-        linger: PATIENCE,
-        ..Limits::default()
+        linger: WAIT_TIMEOUT,
+        ..MqttLimits::default()
     };
     let rows: [(&str, &[u8], CloseCode); 3] = [
         ("a text", b"\x81\x80\0\0\0\0", CloseCode::Unsupported),
@@ -123,11 +123,11 @@ fn a_client_that_goes_on_sending_is_closed_gently() {
     // More than fits between the two, so that it is known whether it was read.
     let more = vec![0; 8 << 20];
     with_gateway(limits, |bench| async move {
-        for (what, head, code) in rows {
+        for (case, head, code) in rows {
             let mut socket = connected(&bench).await;
             let sent = socket.get_mut().write_all(&[head, &more[..]].concat()).await;
-            assert!(sent.is_ok(), "{what}: {sent:?}");
-            assert_eq!(closed_with(&mut socket).await, code, "{what}");
+            assert!(sent.is_ok(), "{case}: {sent:?}");
+            assert_eq!(closed_with(&mut socket).await, code, "{case}");
         }
     });
 }
@@ -140,8 +140,8 @@ fn half_a_message() -> Vec<u8> {
 
 /// Before anybody knows who it is, a client may not make the node keep as much as later.
 #[test]
-fn little_is_kept_of_a_message_before_connect() {
-    with_gateway(Limits::default(), |bench| async move {
+fn message_size_is_limited_before_connect() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         let mut socket = open(&bench).await;
         let _ = socket.get_mut().write_all(&half_a_message()).await;
         assert_eq!(closed_with(&mut socket).await, CloseCode::Size);
@@ -149,7 +149,7 @@ fn little_is_kept_of_a_message_before_connect() {
 }
 
 /// What a device is told that asks for its twin.
-async fn ask(other: &mut Client5) -> PublishAckReason {
+async fn read_twin(other: &mut Client5) -> PublishAckReason {
     other.publish(1, "devices/other/twin/get/1", "").await;
     other.puback().await.reason_code
 }
@@ -157,28 +157,28 @@ async fn ask(other: &mut Client5) -> PublishAckReason {
 /// What there is of a message takes room that answers need.
 #[test]
 fn half_a_message_counts_as_buffered() {
-    let limits = Limits {
+    let limits = MqttLimits {
         buffer_bytes_max: 256 << 10,
         admission_wait: Duration::from_millis(50),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut other = Client5::connected(&bench, "other").await;
         let mut socket = connected(&bench).await;
-        assert_eq!(ask(&mut other).await, PublishAckReason::Success);
+        assert_eq!(read_twin(&mut other).await, PublishAckReason::Success);
         socket.get_mut().write_all(&half_a_message()).await.unwrap();
-        let refused = async { while ask(&mut other).await != PublishAckReason::QuotaExceeded {} };
-        let refused = tokio::time::timeout(PATIENCE, refused).await;
+        let refused = async { while read_twin(&mut other).await != PublishAckReason::QuotaExceeded {} };
+        let refused = tokio::time::timeout(WAIT_TIMEOUT, refused).await;
         refused.expect("there is no room for an answer");
         drop(socket);
         eventually("its session has ended", || bench.gateway.connections() == 1).await;
-        assert_eq!(ask(&mut other).await, PublishAckReason::Success);
+        assert_eq!(read_twin(&mut other).await, PublishAckReason::Success);
     });
 }
 
 #[test]
-fn other_requests_are_refused_in_words() {
-    with_gateway(Limits::default(), |bench| async move {
+fn invalid_requests_get_http_errors() {
+    with_gateway(MqttLimits::default(), |bench| async move {
         for (request, status) in [
             ("GET / HTTP/1.1\r\nHost: x\r\n\r\n", "426 Upgrade Required"),
             ("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n", "404 Not Found"),
@@ -190,36 +190,36 @@ fn other_requests_are_refused_in_words() {
         ] {
             let mut stream = tcp(&bench).await;
             stream.write_all(request.as_bytes()).await.unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await.unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
             assert!(
-                answer.starts_with(&format!("HTTP/1.1 {status}\r\n")),
-                "{request}: {answer}"
+                response.starts_with(&format!("HTTP/1.1 {status}\r\n")),
+                "{request}: {response}"
             );
-            assert!(answer.contains("\r\nConnection: close\r\n"), "{answer}");
+            assert!(response.contains("\r\nConnection: close\r\n"), "{response}");
         }
         let mut stream = tcp(&bench).await;
         let _ = stream.write_all(&[b'x'; 9000]).await;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
     });
 }
 
 /// Neither a request nor a CONNECT may be waited for.
 #[test]
 fn the_handshake_has_a_deadline() {
-    let limits = Limits {
+    let limits = MqttLimits {
         connect_timeout: Duration::from_secs(1),
-        ..Limits::default()
+        ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
         let mut silent = tcp(&bench).await;
         let mut slow = tcp(&bench).await;
         slow.write_all(b"GET /mqtt HTTP/1.1\r\n").await.unwrap();
-        let mut answer = String::new();
-        slow.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
+        let mut response = String::new();
+        slow.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 408 "), "{response}");
         assert_eq!(silent.read(&mut [0]).await.unwrap(), 0);
         let mut upgraded = open(&bench).await;
         assert_eq!(closed_with(&mut upgraded).await, CloseCode::Normal);

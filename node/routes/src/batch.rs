@@ -4,32 +4,32 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use actors::expr::Expr;
-use actors::feed::Record;
+use actors::feed::DecodedFeedRecord;
 use cluster::api::FeedPage;
-use node_kafka::records::Source;
-use node_live::record::told;
+use node_kafka::records::RecordOrigin;
+use node_live::record::to_json;
 
 /// Bytes that are sent at once, unless one record has more.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
-pub struct Item {
+pub struct RouteRecord {
     pub number: u64,
-    pub record: Record,
+    pub record: DecodedFeedRecord,
     pub kind: &'static str,
     /// The record as JSON; there for changes, and for whoever wants it of telemetry.
     pub text: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
-pub struct Batch {
-    pub source: Source,
+pub struct RouteBatch {
+    pub source: RecordOrigin,
     /// At least one unless nothing is wanted, in order.
-    pub items: Vec<Item>,
+    pub items: Vec<RouteRecord>,
     /// Where to go on behind them.
     pub next: u64,
     /// Numbers of those that the destination has, also of earlier attempts.
-    pub taken: BTreeSet<u64>,
+    pub acknowledged: BTreeSet<u64>,
     /// Records before `next` that are left out because they are corrupt.
     pub corrupt: u64,
     /// Records before `next` that are left out because the condition could not be evaluated.
@@ -38,21 +38,21 @@ pub struct Batch {
 
 /// Which records are wanted, and as what.
 #[derive(Clone, Copy)]
-pub struct Wanted<'a> {
-    pub source: Source,
+pub struct RecordSelection<'a> {
+    pub source: RecordOrigin,
     pub condition: Option<&'a Expr>,
     pub as_json: bool,
 }
 
 /// Keeps a batch that is tried again the same, or makes it smaller.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct RouteBatchLimits {
     /// The last record that may be in it.
     pub last: u64,
     pub count: usize,
 }
 
-impl Default for Bounds {
+impl Default for RouteBatchLimits {
     fn default() -> Self {
         Self {
             last: u64::MAX,
@@ -61,18 +61,23 @@ impl Default for Bounds {
     }
 }
 
-impl Batch {
+impl RouteBatch {
     /// Leaves out what the destination has `taken` already.
-    pub fn of(page: &FeedPage, wanted: Wanted<'_>, bounds: Bounds, taken: BTreeSet<u64>) -> Self {
+    pub fn build(
+        page: &FeedPage,
+        selection: RecordSelection<'_>,
+        limits: RouteBatchLimits,
+        acknowledged: BTreeSet<u64>,
+    ) -> Self {
         let (mut items, mut bytes, mut next) = (Vec::new(), 0, page.next());
-        let Wanted { source, condition, .. } = wanted;
+        let RecordSelection { source, condition, .. } = selection;
         let (mut corrupt, mut unevaluated) = (0, 0);
         for (number, stored) in page.records() {
-            if number > bounds.last {
+            if number > limits.last {
                 next = number;
                 break;
             }
-            let record = match Record::read(source.topic, stored) {
+            let record = match DecodedFeedRecord::decode(source.topic, stored) {
                 Ok(record) => record,
                 // It was erased.
                 Err(_) if stored.is_empty() => continue,
@@ -82,24 +87,24 @@ impl Batch {
                     continue;
                 }
             };
-            let needs_json = wanted.as_json || condition.is_some() || matches!(record, Record::Changed(_));
-            let json = needs_json.then(|| told(source.shard, source.tenant, &record));
-            let is_wanted = condition.is_none_or(|condition| {
+            let needs_json = selection.as_json || condition.is_some() || matches!(record, DecodedFeedRecord::Change(_));
+            let json = needs_json.then(|| to_json(source.shard, source.tenant, &record));
+            let is_selected = condition.is_none_or(|condition| {
                 let json = json.as_ref().and_then(|(_, text)| serde_json::from_str(text).ok());
                 let result = condition.evaluate_event(&json.unwrap_or_default());
                 unevaluated += u64::from(result.is_none());
                 result == Some(true)
             });
-            if !is_wanted || taken.contains(&number) {
+            if !is_selected || acknowledged.contains(&number) {
                 continue;
             }
             let (kind, text) = json.map_or(("telemetry", None), |(kind, text)| (kind, Some(text)));
             bytes += text.as_ref().map_or(0, |text| text.len()).max(stored.len());
-            if !items.is_empty() && (bytes > BATCH_BYTES_MAX || items.len() >= bounds.count) {
+            if !items.is_empty() && (bytes > BATCH_BYTES_MAX || items.len() >= limits.count) {
                 next = number;
                 break;
             }
-            items.push(Item {
+            items.push(RouteRecord {
                 number,
                 record,
                 kind,
@@ -110,34 +115,36 @@ impl Batch {
             source,
             items,
             next,
-            taken,
+            acknowledged,
             corrupt,
             unevaluated,
         }
     }
 
     /// One record, sent outside the order of the feed.
-    pub fn single(source: Source, item: Item) -> Self {
+    pub fn single(source: RecordOrigin, item: RouteRecord) -> Self {
         Self {
             source,
             next: item.number + 1,
             items: vec![item],
-            taken: BTreeSet::new(),
+            acknowledged: BTreeSet::new(),
             corrupt: 0,
             unevaluated: 0,
         }
     }
 
     /// Those that the destination has not got yet.
-    pub fn waiting(&self) -> impl Iterator<Item = &Item> {
-        self.items.iter().filter(|item| !self.taken.contains(&item.number))
+    pub fn pending(&self) -> impl Iterator<Item = &RouteRecord> {
+        self.items
+            .iter()
+            .filter(|item| !self.acknowledged.contains(&item.number))
     }
 }
 
 #[cfg(test)]
 pub mod testing {
-    use actors::device::Telemetry;
-    use actors::feed::{Sent, Topic};
+    use actors::device::TelemetryMessage;
+    use actors::feed::{FeedTopic, TelemetryRecord};
     use actors::id::{DeviceId, ShardId, TenantId};
     use actors::time::Timestamp;
     use actors::wire::codec;
@@ -145,9 +152,9 @@ pub mod testing {
 
     use super::*;
 
-    pub const SOURCE: Source = Source {
+    pub const SOURCE: RecordOrigin = RecordOrigin {
         tenant: TenantId::DEFAULT,
-        topic: Topic::Telemetry,
+        topic: FeedTopic::Telemetry,
         shard: ShardId(3),
     };
 
@@ -155,17 +162,17 @@ pub mod testing {
     pub fn page(sent: &[(&str, &str)]) -> FeedPage {
         let mut records = Vec::new();
         for (seq, (device, body)) in (1..).zip(sent) {
-            let sent = Sent {
+            let sent = TelemetryRecord {
                 device: DeviceId::parse(device).expect("an id"),
                 seq,
                 at: Timestamp(1_000 + seq),
                 term: 1,
                 index: seq,
                 will: false,
-                telemetry: Telemetry {
+                telemetry: TelemetryMessage {
                     body: body.as_bytes().to_vec(),
                     properties: vec![("room".into(), "4".into())],
-                    ..Telemetry::default()
+                    ..TelemetryMessage::default()
                 },
             };
             actors::feed::append(&mut records, |out| codec::encode_into(out, &sent));
@@ -177,55 +184,58 @@ pub mod testing {
         }
     }
 
-    pub fn batch(sent: &[(&str, &str)]) -> Batch {
-        let wanted = Wanted {
+    pub fn batch(sent: &[(&str, &str)]) -> RouteBatch {
+        let selection = RecordSelection {
             source: SOURCE,
             condition: None,
             as_json: true,
         };
-        Batch::of(&page(sent), wanted, Bounds::default(), BTreeSet::new())
+        RouteBatch::build(&page(sent), selection, RouteBatchLimits::default(), BTreeSet::new())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use actors::expr::Words;
+    use actors::expr::ExprDialect;
 
     use super::testing::{page, SOURCE};
     use super::*;
 
     /// Numbers of what goes out, and where it goes on.
-    fn of(condition: &str, bounds: Bounds, taken: &[u64]) -> (Vec<u64>, u64) {
-        let condition = Expr::parse(condition, Words::Event).expect("a condition");
-        let wanted = Wanted {
+    fn build(condition: &str, limits: RouteBatchLimits, acknowledged: &[u64]) -> (Vec<u64>, u64) {
+        let condition = Expr::parse(condition, ExprDialect::Event).expect("a condition");
+        let selection = RecordSelection {
             source: SOURCE,
             condition: Some(&condition),
             as_json: false,
         };
         let page = page(&[("a", "1"), ("b", "5"), ("a", "7"), ("c", "9"), ("a", "2")]);
-        let batch = Batch::of(&page, wanted, bounds, taken.iter().copied().collect());
+        let batch = RouteBatch::build(&page, selection, limits, acknowledged.iter().copied().collect());
         (batch.items.iter().map(|item| item.number).collect(), batch.next)
     }
 
     #[test]
-    fn a_batch_has_what_is_wanted_and_goes_on_behind_it() {
-        let all = Bounds::default();
-        assert_eq!(of("body > 4", all, &[]), (vec![71, 72, 73], 75));
+    fn batch_contains_selected_records_and_next_offset() {
+        let all = RouteBatchLimits::default();
+        assert_eq!(build("body > 4", all, &[]), (vec![71, 72, 73], 75));
         assert_eq!(
-            of("device = 'a' AND properties.room = '4'", all, &[72]),
+            build("device = 'a' AND properties.room = '4'", all, &[72]),
             (vec![70, 74], 75)
         );
-        assert_eq!(of("body > 9", all, &[]), (vec![], 75));
-        let count = Bounds { count: 2, ..all };
-        assert_eq!(of("body > 4", count, &[]), (vec![71, 72], 73));
-        assert_eq!(of("body > 4", count, &[71]), (vec![72, 73], 75));
-        assert_eq!(of("body > 0", Bounds { last: 71, ..all }, &[]), (vec![70, 71], 72));
+        assert_eq!(build("body > 9", all, &[]), (vec![], 75));
+        let count = RouteBatchLimits { count: 2, ..all };
+        assert_eq!(build("body > 4", count, &[]), (vec![71, 72], 73));
+        assert_eq!(build("body > 4", count, &[71]), (vec![72, 73], 75));
+        assert_eq!(
+            build("body > 0", RouteBatchLimits { last: 71, ..all }, &[]),
+            (vec![70, 71], 72)
+        );
     }
 
     #[test]
     fn a_wrong_type_is_counted_and_a_missing_value_is_not() {
-        let condition = Expr::parse("body.t > 80", Words::Event).expect("a condition");
-        let wanted = Wanted {
+        let condition = Expr::parse("body.t > 80", ExprDialect::Event).expect("a condition");
+        let selection = RecordSelection {
             source: SOURCE,
             condition: Some(&condition),
             as_json: false,
@@ -239,25 +249,25 @@ mod tests {
         ];
         let page = page(&bodies.map(|body| ("a", body)));
         for (last, unevaluated) in [(73, 1), (74, 2)] {
-            let bounds = Bounds {
+            let limits = RouteBatchLimits {
                 last,
                 count: usize::MAX,
             };
-            let batch = Batch::of(&page, wanted, bounds, BTreeSet::new());
+            let batch = RouteBatch::build(&page, selection, limits, BTreeSet::new());
             assert_eq!((batch.items.len(), batch.unevaluated), (1, unevaluated));
         }
     }
 
     #[test]
-    fn a_batch_is_bounded_and_never_empty_for_that() {
+    fn batch_is_size_limited_but_not_empty() {
         let long = "x".repeat(BATCH_BYTES_MAX * 2 / 3);
-        let wanted = Wanted {
+        let selection = RecordSelection {
             source: SOURCE,
             condition: None,
             as_json: true,
         };
         let page = page(&[("a", &long), ("b", &long)]);
-        let batch = Batch::of(&page, wanted, Bounds::default(), BTreeSet::new());
+        let batch = RouteBatch::build(&page, selection, RouteBatchLimits::default(), BTreeSet::new());
         assert_eq!((batch.items.len(), batch.next), (1, 71));
     }
 }

@@ -7,28 +7,28 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::feed::Record;
+use actors::feed::DecodedFeedRecord;
 use actors::id::ShardId;
 use actors::level::Level;
 use actors::ports::CallError;
 use actors::wire::codec;
-use cluster::api::{DeadLetter, DeadLetterChange, DeadLetterHeader, DeadLetterQuery, RouteKey};
+use cluster::aligned_tick;
+use cluster::api::{DeadLetterChange, DeadLetterHeader, DeadLetterQuery, DeadLetterRecord, RouteKey};
 use cluster::catalog::DefinitionKind;
-use cluster::grid;
 use cluster::requests::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
-use cluster::requests::Request;
+use cluster::requests::NodeRequest;
 use metrics::Gauge;
 use node_base::backend::Backend;
 use node_base::clock::now;
 use node_base::observe::metrics::names;
-use node_base::route::shortened;
-use node_kafka::records::Source;
-use node_live::record::told;
+use node_base::route::truncate_error;
+use node_kafka::records::RecordOrigin;
+use node_live::record::to_json;
 use tracing::{debug, warn};
 
-use super::batch::{Batch, Item};
-use super::outlet::Failure;
-use super::route::Route;
+use super::batch::{RouteBatch, RouteRecord};
+use super::route::ActiveRoute;
+use super::sink::SinkError;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Between two checks of the lists.
@@ -44,9 +44,9 @@ const REPLAY_PAGE: u32 = 32;
 pub type PendingReplays = Rc<RefCell<BTreeMap<RouteKey, Vec<ShardId>>>>;
 
 /// Routes run on the shard's leader, so every request is for this node.
-async fn local<R: Request>(backend: &dyn Backend, request: R) -> Result<R::Answer, CallError> {
-    let answer = backend.ask(backend.node(), request.into(), DEADLINE).await?;
-    answer.try_into().map_err(|_| CallError::Unknown)
+async fn local<R: NodeRequest>(backend: &dyn Backend, request: R) -> Result<R::Response, CallError> {
+    let response = backend.ask(backend.node(), request.into(), DEADLINE).await?;
+    response.try_into().map_err(|_| CallError::Unknown)
 }
 
 /// Returns whether the change had an effect.
@@ -65,25 +65,30 @@ async fn commit(
 ///
 /// # Errors
 /// The record may not be stored, and must not be skipped.
-pub async fn store(route: &Route, shard: ShardId, item: &Item, reason: &str) -> Result<&'static str, CallError> {
+pub async fn store(
+    route: &ActiveRoute,
+    shard: ShardId,
+    item: &RouteRecord,
+    reason: &str,
+) -> Result<&'static str, CallError> {
     if route.backend.level() < Level::DEAD_LETTERS {
-        route.figures.unstored.increment(1);
+        route.metrics.unstored.increment(1);
         return Ok("it is only in the feed, because dead letters need `holdfast cluster upgrade --finish`");
     }
     let record = match &item.record {
-        Record::Sent(sent) => codec::encode(&**sent),
-        Record::Changed(changed) => codec::encode(&**changed),
+        DecodedFeedRecord::Telemetry(sent) => codec::encode(&**sent),
+        DecodedFeedRecord::Change(changed) => codec::encode(&**changed),
     };
     let header = DeadLetterHeader {
         device: item.record.device().clone(),
         stored_at: item.record.at(),
         rejected_at: now(),
-        reason: shortened(reason.to_owned()),
+        reason: truncate_error(reason.to_owned()),
         bytes: record.len() as u64,
         is_replaying: false,
     };
     let (id, revision) = ((route.topic, item.number), route.revision);
-    let letter = DeadLetter { id, header, record };
+    let letter = DeadLetterRecord { id, header, record };
     if commit(
         &*route.backend,
         shard,
@@ -94,12 +99,12 @@ pub async fn store(route: &Route, shard: ShardId, item: &Item, reason: &str) -> 
     {
         return Ok("`holdfast route dead-letters list` shows it");
     }
-    route.figures.unstored.increment(1);
+    route.metrics.unstored.increment(1);
     Ok("it is only in the feed, because its device is deleted")
 }
 
 /// Sends the dead letters that are marked for replay, one at a time and in feed order. After a failure they stay marked.
-pub async fn replay(route: Rc<Route>, shards: Vec<ShardId>) {
+pub async fn replay(route: Rc<ActiveRoute>, shards: Vec<ShardId>) {
     for shard in shards {
         if let Err(error) = replay_shard(&route, shard).await {
             debug!(route = route.name, %shard, %error, "failed to replay dead letters; retrying");
@@ -107,7 +112,7 @@ pub async fn replay(route: Rc<Route>, shards: Vec<ShardId>) {
     }
 }
 
-async fn replay_shard(route: &Route, shard: ShardId) -> Result<(), CallError> {
+async fn replay_shard(route: &ActiveRoute, shard: ShardId) -> Result<(), CallError> {
     let query = DeadLetterQuery {
         route: route.key(),
         from: None,
@@ -116,7 +121,7 @@ async fn replay_shard(route: &Route, shard: ShardId) -> Result<(), CallError> {
         limit: REPLAY_PAGE,
     };
     loop {
-        let turn = route.turns.next().await;
+        let turn = route.limiter.acquire().await;
         // After the wait for a turn, which can be long: what was purged or erased meanwhile is not sent.
         let query = query.clone();
         let letters = local(&*route.backend, ListDeadLetters { shard, query }).await?.0;
@@ -126,16 +131,16 @@ async fn replay_shard(route: &Route, shard: ShardId) -> Result<(), CallError> {
         for letter in letters {
             let sent = match batch_of(route, shard, &letter) {
                 Some(mut batch) => route.deliver(shard, &mut batch).await,
-                None => Err(Failure::Refused("failed to decode the record".to_owned())),
+                None => Err(SinkError::Rejected("failed to decode the record".to_owned())),
             };
             let change = match sent {
                 Ok(()) => DeadLetterChange::Purge(Some(letter.id)),
-                Err(Failure::Refused(reason) | Failure::Lost(reason)) => DeadLetterChange::ReplayFailed {
+                Err(SinkError::Rejected(reason) | SinkError::Ambiguous(reason)) => DeadLetterChange::ReplayFailed {
                     id: letter.id,
                     at: now(),
-                    reason: shortened(reason),
+                    reason: truncate_error(reason),
                 },
-                Err(Failure::Away(reason, retry_after)) => {
+                Err(SinkError::Unavailable(reason, retry_after)) => {
                     route.failed(&turn, &reason, retry_after);
                     set_replay_error(route, shard, Some(&reason));
                     return Ok(());
@@ -147,27 +152,27 @@ async fn replay_shard(route: &Route, shard: ShardId) -> Result<(), CallError> {
 }
 
 /// Shows why a replay waits as the route's last error, or clears that. An error of regular delivery stays.
-pub fn set_replay_error(route: &Route, shard: ShardId, reason: Option<&str>) {
-    let error = reason.map(|reason| shortened(format!("{REPLAY_ERROR}: {reason}")));
-    route.change(shard, |place| {
-        let current = place.told.error.as_deref();
-        if current.is_none_or(|current| current.starts_with(REPLAY_ERROR)) && place.told.error != error {
-            (place.told.error, place.is_changed) = (error, true);
+pub fn set_replay_error(route: &ActiveRoute, shard: ShardId, reason: Option<&str>) {
+    let error = reason.map(|reason| truncate_error(format!("{REPLAY_ERROR}: {reason}")));
+    route.update(shard, |progress| {
+        let current = progress.status.error.as_deref();
+        if current.is_none_or(|current| current.starts_with(REPLAY_ERROR)) && progress.status.error != error {
+            (progress.status.error, progress.is_dirty) = (error, true);
         }
     });
 }
 
-fn batch_of(route: &Route, shard: ShardId, letter: &DeadLetter) -> Option<Batch> {
+fn batch_of(route: &ActiveRoute, shard: ShardId, letter: &DeadLetterRecord) -> Option<RouteBatch> {
     let ((topic, number), tenant) = (letter.id, route.tenant);
-    let record = Record::read(topic, &letter.record).ok()?;
-    let (kind, text) = told(shard, tenant, &record);
-    let item = Item {
+    let record = DecodedFeedRecord::decode(topic, &letter.record).ok()?;
+    let (kind, text) = to_json(shard, tenant, &record);
+    let item = RouteRecord {
         number,
         record,
         kind,
         text: Some(text),
     };
-    Some(Batch::single(Source { tenant, topic, shard }, item))
+    Some(RouteBatch::single(RecordOrigin { tenant, topic, shard }, item))
 }
 
 /// Watches the lists in the shards that this node leads: updates the metrics, finds requested replays, and removes the
@@ -176,7 +181,7 @@ pub async fn monitor(backend: Arc<dyn Backend>, replays: PendingReplays) {
     let mut exported = BTreeMap::new();
     loop {
         let is_idle = backend.definitions().all(DefinitionKind::Route).next().is_none();
-        grid::sleep(if is_idle { IDLE_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
+        aligned_tick::sleep(if is_idle { IDLE_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
         if backend.level() < Level::DEAD_LETTERS || backend.quarantine().is_some() {
             continue;
         }

@@ -20,7 +20,7 @@ const SCAN_DEVICES_MAX: usize = 10_000;
 
 /// What to do with a record that was rejected when it was sent alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RejectionAction {
     Skip,
     /// Send it again after a short pause.
     Retry,
@@ -29,7 +29,7 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Default)]
-pub struct Rejections {
+pub struct RecordRejections {
     /// When a batch was first rejected, and the number of its last record.
     first: Option<(Instant, u64)>,
     ambiguous_failures: u32,
@@ -43,7 +43,7 @@ pub struct Rejections {
     pub probes: Option<Probes>,
 }
 
-impl Rejections {
+impl RecordRejections {
     /// `accepted_at`: when the route started the latest request that was accepted.
     pub fn others_were_accepted(&self, accepted_at: Option<Instant>) -> bool {
         self.first.zip(accepted_at).is_some_and(|((first, _), at)| at > first)
@@ -71,14 +71,14 @@ impl Rejections {
         (number, device): (u64, &DeviceId),
         others_accepted: bool,
         is_ambiguous: bool,
-    ) -> Verdict {
+    ) -> RejectionAction {
         if !others_accepted && number >= self.skip_before {
-            return Verdict::Probe;
+            return RejectionAction::Probe;
         }
         self.confirmations += 1;
         match is_ambiguous && !self.is_suspect(device) && self.confirmations < CONFIRMATIONS {
-            true => Verdict::Retry,
-            false => Verdict::Skip,
+            true => RejectionAction::Retry,
+            false => RejectionAction::Skip,
         }
     }
 
@@ -112,17 +112,17 @@ pub struct Probes {
     /// Rounds that found none.
     pub rounds: u32,
     /// The first pending record of each other device. These overtake no record of their own device.
-    pub devices: Scan,
+    pub devices: ProbeScan,
     /// Every record once, in order. These overtake only records that were rejected.
-    pub records: Scan,
+    pub records: ProbeScan,
     /// Every record again, one per round: the destination may have been down for its first probe.
-    pub retries: Scan,
+    pub retries: ProbeScan,
 }
 
 impl Probes {
     /// Behind record `number` of `device`.
-    pub fn behind(number: u64, device: &DeviceId) -> Self {
-        let scan = |blocked| Scan {
+    pub fn after(number: u64, device: &DeviceId) -> Self {
+        let scan = |blocked| ProbeScan {
             start: number + 1,
             next: number + 1,
             blocked,
@@ -138,7 +138,7 @@ impl Probes {
 
     /// Requests in this round for `devices`, `records` and `retries`. They shrink, so a long outage causes few.
     pub fn budgets(&self, is_ambiguous: bool) -> [usize; 3] {
-        let halved = |first: usize, least: usize| (first >> self.rounds.min(16)).max(least);
+        let halved = |first: usize, min: usize| (first >> self.rounds.min(16)).max(min);
         match (is_ambiguous, self.rounds) {
             // Most of these are short outages, in which no record should overtake another of its device.
             (true, 0..=2) => [4, 0, 0],
@@ -156,7 +156,7 @@ impl Probes {
 
 /// A position in the feed that moves on with every round of probes.
 #[derive(Debug)]
-pub struct Scan {
+pub struct ProbeScan {
     start: u64,
     pub next: u64,
     /// If set, the scan selects only the first record of each device other than this one.
@@ -164,7 +164,7 @@ pub struct Scan {
     seen: BTreeSet<DeviceId>,
 }
 
-impl Scan {
+impl ProbeScan {
     /// Moves past a record. Returns whether to send it.
     pub fn selects(&mut self, number: u64, device: &DeviceId) -> bool {
         self.next = number + 1;
@@ -193,15 +193,15 @@ mod tests {
 
     #[test]
     fn nothing_is_skipped_until_another_record_is_accepted() {
-        let (mut state, pump, before) = (Rejections::default(), id("pump"), Instant::now());
+        let (mut state, pump, before) = (RecordRejections::default(), id("pump"), Instant::now());
         let at = |secs| before + Duration::from_secs(secs);
         for second in 1..100 {
             let others = state.others_were_accepted(Some(before));
             state.rejected(7, at(second));
-            assert_eq!(state.verdict((7, &pump), others, false), Verdict::Probe);
+            assert_eq!(state.verdict((7, &pump), others, false), RejectionAction::Probe);
         }
         assert!(state.others_were_accepted(Some(at(2))));
-        assert_eq!(state.verdict((7, &pump), true, false), Verdict::Skip);
+        assert_eq!(state.verdict((7, &pump), true, false), RejectionAction::Skip);
         state.skipped(pump.clone());
         state.rejected(8, at(100));
         assert!(!state.others_were_accepted(Some(at(2))), "evidence is used once");
@@ -209,31 +209,31 @@ mod tests {
 
     #[test]
     fn one_accepted_probe_covers_a_run_of_bad_records() {
-        let (mut state, pump) = (Rejections::default(), id("pump"));
+        let (mut state, pump) = (RecordRejections::default(), id("pump"));
         state.accepted_later(10);
         for number in 0..5 {
-            assert_eq!(state.verdict((number, &pump), false, false), Verdict::Skip);
+            assert_eq!(state.verdict((number, &pump), false, false), RejectionAction::Skip);
             state.skipped(pump.clone());
         }
-        assert_eq!(state.verdict((11, &pump), false, false), Verdict::Probe);
+        assert_eq!(state.verdict((11, &pump), false, false), RejectionAction::Probe);
         state.accepted(6);
-        assert_eq!(state.verdict((6, &pump), false, false), Verdict::Probe);
+        assert_eq!(state.verdict((6, &pump), false, false), RejectionAction::Probe);
     }
 
     #[test]
     fn ambiguous_failures_need_confirmation() {
-        let (mut state, pump) = (Rejections::default(), id("pump"));
+        let (mut state, pump) = (RecordRejections::default(), id("pump"));
         let suspected = [(); 3].map(|()| state.ambiguous([&pump].into_iter()));
         assert_eq!(suspected, [false, false, true]);
         for _ in 1..CONFIRMATIONS {
-            assert_eq!(state.verdict((7, &pump), true, true), Verdict::Retry);
+            assert_eq!(state.verdict((7, &pump), true, true), RejectionAction::Retry);
         }
-        assert_eq!(state.verdict((7, &pump), true, true), Verdict::Skip);
+        assert_eq!(state.verdict((7, &pump), true, true), RejectionAction::Skip);
     }
 
     #[test]
     fn the_device_scan_keeps_the_order_of_every_device() {
-        let mut scan = Probes::behind(0, &id("a")).devices;
+        let mut scan = Probes::after(0, &id("a")).devices;
         let names = (1..).zip(["a", "b", "b", "c", "a"]);
         let selected: Vec<_> = names
             .filter(|(number, name)| scan.selects(*number, &id(name)))

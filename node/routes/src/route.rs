@@ -6,42 +6,42 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::expr::Expr;
-use actors::feed::{FeedId, Topic};
+use actors::feed::{FeedId, FeedTopic};
 use actors::id::{ShardId, TenantId};
-use cluster::api::{FeedFrom, FeedGroupKey, RouteKey};
+use cluster::api::{FeedGroupKey, FeedStart, RouteKey};
 use metrics::{Counter, Gauge};
 use node_base::backend::Backend;
 use node_base::clock;
 use node_base::observe::metrics::names;
-use node_base::route::{Begin, Told};
+use node_base::route::{RouteDeliveryStats, RouteStartOffset};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::batch::Batch;
+use super::batch::RouteBatch;
 use super::dead_letters::PendingReplays;
-use super::outlet::{Failure, Outlet, Way};
-use super::turn::{Turn, Turns};
+use super::limiter::{RouteLimiter, RouteSendPermit};
+use super::sink::{Sink, SinkError, SinkFactory};
 
 /// Connections that are kept for the next batch.
 const IDLE_MAX: usize = 4;
 
-pub struct Route {
+pub struct ActiveRoute {
     pub tenant: TenantId,
     pub name: String,
     /// Of its definition.
     pub revision: u64,
-    pub topic: Topic,
+    pub topic: FeedTopic,
     pub condition: Option<Expr>,
-    pub begin: Begin,
+    pub start_at: RouteStartOffset,
     /// The destination's name.
     pub to: String,
-    pub way: Way,
-    pub turns: Turns,
+    pub sink_factory: SinkFactory,
+    pub limiter: RouteLimiter,
     pub backend: Arc<dyn Backend>,
-    pub figures: Figures,
+    pub metrics: RouteMetrics,
     /// Those that this node looks after.
-    pub places: RefCell<BTreeMap<ShardId, Place>>,
-    pub idle: RefCell<Vec<Outlet>>,
+    pub offsets: RefCell<BTreeMap<ShardId, RouteOffset>>,
+    pub idle: RefCell<Vec<Sink>>,
     /// When the latest request that the destination accepted was started.
     pub accepted_at: Cell<Option<Instant>>,
     /// The destination rejects every record, and this was logged.
@@ -51,19 +51,19 @@ pub struct Route {
 
 /// How far one shard's records have come.
 #[derive(Clone, Debug, Default)]
-pub struct Place {
+pub struct RouteOffset {
     /// The record that comes next.
     pub next: u64,
     /// Where the feed ended when somebody last looked.
     pub end: u64,
     /// Offsets before `end` that restores have skipped, as last measured.
     pub gaps: u64,
-    pub told: Told,
+    pub status: RouteDeliveryStats,
     /// The group says something else.
-    pub is_changed: bool,
+    pub is_dirty: bool,
 }
 
-impl Place {
+impl RouteOffset {
     /// Records that the route has not read. Gaps that no longer fit before the end have been passed.
     fn lag(&self) -> u64 {
         let distance = self.end.saturating_sub(self.next);
@@ -71,19 +71,19 @@ impl Place {
     }
 }
 
-pub struct Figures {
+pub struct RouteMetrics {
     pub sent: Counter,
     pub missed: Counter,
-    pub refused: Counter,
+    pub rejected: Counter,
     pub unevaluated: Counter,
     pub unstored: Counter,
     pub failures: Counter,
     pub blocked: Gauge,
-    pub behind: Gauge,
+    pub lag: Gauge,
 }
 
-impl Figures {
-    pub fn of(tenant: &str, route: &str) -> Self {
+impl RouteMetrics {
+    pub fn new(tenant: &str, route: &str) -> Self {
         let labels = [("tenant", tenant.to_owned()), ("route", route.to_owned())];
         let records = |outcome: &'static str| {
             let [tenant, route] = labels.clone();
@@ -92,17 +92,17 @@ impl Figures {
         Self {
             sent: records("sent"),
             missed: records("missed"),
-            refused: records("refused"),
+            rejected: records("refused"),
             unevaluated: records("unevaluated"),
             unstored: metrics::counter!(names::ROUTE_DEAD_LETTERS_UNSTORED, &labels),
             blocked: metrics::gauge!(names::ROUTE_BLOCKED_SHARDS, &labels),
             failures: metrics::counter!(names::ROUTE_FAILURES, &labels),
-            behind: metrics::gauge!(names::ROUTE_BEHIND, &labels),
+            lag: metrics::gauge!(names::ROUTE_BEHIND, &labels),
         }
     }
 }
 
-impl Route {
+impl ActiveRoute {
     pub fn group(&self) -> FeedGroupKey {
         node_base::route::group(self.tenant, &self.name)
     }
@@ -117,50 +117,50 @@ impl Route {
     }
 
     /// Where a shard begins of which the group knows nothing.
-    pub fn from(&self) -> FeedFrom {
-        match self.begin {
-            Begin::End => FeedFrom::End,
-            Begin::Oldest => FeedFrom::Oldest,
+    pub fn start_position(&self) -> FeedStart {
+        match self.start_at {
+            RouteStartOffset::End => FeedStart::End,
+            RouteStartOffset::Oldest => FeedStart::Oldest,
         }
     }
 
     /// Changes what is known of a shard, if this node looks after it.
-    pub fn change(&self, shard: ShardId, change: impl FnOnce(&mut Place)) {
-        if let Some(place) = self.places.borrow_mut().get_mut(&shard) {
-            change(place);
+    pub fn update(&self, shard: ShardId, update: impl FnOnce(&mut RouteOffset)) {
+        if let Some(progress) = self.offsets.borrow_mut().get_mut(&shard) {
+            update(progress);
         }
     }
 
     pub fn next(&self, shard: ShardId) -> u64 {
-        self.places.borrow().get(&shard).map_or(0, |place| place.next)
+        self.offsets.borrow().get(&shard).map_or(0, |progress| progress.next)
     }
 
     /// Where the shard's feed ended at the last read.
     pub fn end(&self, shard: ShardId) -> u64 {
-        self.places.borrow().get(&shard).map_or(0, |place| place.end)
+        self.offsets.borrow().get(&shard).map_or(0, |progress| progress.end)
     }
 
     /// Sends a batch and counts the records that the destination accepts.
     ///
     /// # Errors
-    /// As [`Outlet::send`].
-    pub async fn deliver(&self, shard: ShardId, batch: &mut Batch) -> Result<(), Failure> {
-        let (started, pending, mut outlet) = (Instant::now(), batch.waiting().count(), self.outlet());
-        let sent = outlet.send(batch).await;
-        let left = if sent.is_ok() { 0 } else { batch.waiting().count() };
+    /// As [`Sink::send`].
+    pub async fn deliver(&self, shard: ShardId, batch: &mut RouteBatch) -> Result<(), SinkError> {
+        let (started, pending, mut sink) = (Instant::now(), batch.pending().count(), self.take_sink());
+        let sent = sink.send(batch).await;
+        let left = if sent.is_ok() { 0 } else { batch.pending().count() };
         let count = (pending - left) as u64;
         if count > 0 {
             self.accepted_at.set(self.accepted_at.get().max(Some(started)));
-            self.figures.sent.increment(count);
-            self.change(shard, |place| {
-                place.told.took(count, clock::now());
-                place.is_changed = true;
+            self.metrics.sent.increment(count);
+            self.update(shard, |progress| {
+                progress.status.record_delivery(count, clock::now());
+                progress.is_dirty = true;
             });
         }
-        if matches!(sent, Ok(()) | Err(Failure::Refused(_))) {
-            self.keep(outlet);
+        if matches!(sent, Ok(()) | Err(SinkError::Rejected(_))) {
+            self.recycle(sink);
             // A destination that rejects is reachable, so other shards do not wait for it.
-            let was_unavailable = self.turns.is_well();
+            let was_unavailable = self.limiter.clear_backoff();
             if count > 0 && (self.is_rejecting.take() || was_unavailable) {
                 info!(
                     route = self.name,
@@ -174,9 +174,9 @@ impl Route {
     }
 
     /// The destination is unavailable: all shards of this route back off.
-    pub fn failed(&self, turn: &Turn, reason: &str, retry_after: Option<Duration>) {
-        self.figures.failures.increment(1);
-        if self.turns.failed(turn, retry_after) {
+    pub fn failed(&self, permit: &RouteSendPermit, reason: &str, retry_after: Option<Duration>) {
+        self.metrics.failures.increment(1);
+        if self.limiter.failed(permit, retry_after) {
             warn!(
                 route = self.name,
                 tenant = self.tenant.0,
@@ -188,30 +188,30 @@ impl Route {
     }
 
     pub fn close_idle_connections(&self) {
-        self.idle.borrow_mut().iter_mut().for_each(Outlet::close_idle);
+        self.idle.borrow_mut().iter_mut().for_each(Sink::close_idle);
     }
 
-    fn outlet(&self) -> Outlet {
+    fn take_sink(&self) -> Sink {
         let idle = self.idle.borrow_mut().pop();
-        idle.unwrap_or_else(|| self.way.outlet())
+        idle.unwrap_or_else(|| self.sink_factory.create_sink())
     }
 
     /// For the next batch.
-    fn keep(&self, outlet: Outlet) {
+    fn recycle(&self, sink: Sink) {
         let mut idle = self.idle.borrow_mut();
         if idle.len() < IDLE_MAX {
-            idle.push(outlet);
+            idle.push(sink);
         }
     }
 
     /// Tells the metrics how many records are still to be looked at.
-    pub fn tell_behind(&self) {
-        let places = self.places.borrow();
-        let behind: u64 = places.values().map(Place::lag).sum();
-        self.figures.behind.set(behind as f64);
-        let blocked = places
+    pub fn report_lag(&self) {
+        let offsets = self.offsets.borrow();
+        let lag: u64 = offsets.values().map(RouteOffset::lag).sum();
+        self.metrics.lag.set(lag as f64);
+        let blocked = offsets
             .values()
-            .filter(|place| place.told.error.is_some() && place.next < place.end);
-        self.figures.blocked.set(blocked.count() as f64);
+            .filter(|progress| progress.status.error.is_some() && progress.next < progress.end);
+        self.metrics.blocked.set(blocked.count() as f64);
     }
 }

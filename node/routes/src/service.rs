@@ -8,44 +8,44 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use actors::id::{ShardId, TenantId};
+use cluster::aligned_tick;
 use cluster::catalog::{DefinitionKey, DefinitionKind, Tenants};
-use cluster::grid;
 use node_base::backend::Backend;
 use node_base::destinations::{Destination, Destinations};
-use node_base::route::{Carrier as Me, Route as Defined, ROUTES_MAX};
+use node_base::route::{RouteDefinition as Defined, RouteOwner as Me, ROUTES_MAX};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::courier::{self, Led};
 use super::dead_letters::{self, PendingReplays};
-use super::notices;
-use super::outlet::{Naming, Way};
-use super::route::{Figures, Route};
-use super::turn::{Room, Turns};
+use super::limiter::{RouteCapacity, RouteLimiter};
+use super::notifications;
+use super::route::{ActiveRoute, RouteMetrics};
+use super::sink::{RouteIdentity, SinkFactory};
+use super::worker::{self, LedShards};
 
 /// Whoever is written to waits for devices.
 const NICE: i32 = 10;
 /// Between looks at what is defined and who leads.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The same while there is no route.
-const IDLE_LOOK: Duration = Duration::from_millis(500);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct RoutesConfig {
     /// Tells this cluster's requests from another one's.
     pub cluster_id: String,
     pub backend: Arc<dyn Backend>,
     /// For firmware that rules have installed.
-    pub links: notices::Links,
+    pub links: notifications::ImageLinkFactory,
 }
 
 /// All routes of this node. End them with [`Self::stop`].
 pub struct Routes {
     arbiter: Arbiter,
     stop: CancellationToken,
-    ended: Mutex<Option<oneshot::Receiver<()>>>,
+    finished: Mutex<Option<oneshot::Receiver<()>>>,
     destinations: watch::Sender<Arc<Destinations>>,
 }
 
@@ -53,28 +53,28 @@ impl Routes {
     pub fn start(config: RoutesConfig) -> Self {
         let (stop, arbiter) = (CancellationToken::new(), Arbiter::new());
         let (destinations, known) = watch::channel(Arc::default());
-        let (end, ended) = oneshot::channel();
+        let (end, finished) = oneshot::channel();
         let stopped = stop.clone();
-        let desk = notices::Desk {
+        let scheduler = notifications::NotificationScheduler {
             backend: config.backend.clone(),
             destinations: known.clone(),
             links: config.links.clone(),
         };
-        let told = stop.clone();
+        let scheduler_stop = stop.clone();
         arbiter.spawn(async move {
             // Of this thread.
             if let Err(error) = rustix::process::nice(NICE) {
                 warn!(%error, "routes run at the priority of everything else");
             }
-            let notices = actix_rt::spawn(notices::run(desk, told));
-            let _ = actix_rt::spawn(follow(config, known, stopped)).await;
+            let notices = actix_rt::spawn(notifications::run(scheduler, scheduler_stop));
+            let _ = actix_rt::spawn(supervise(config, known, stopped)).await;
             let _ = notices.await;
             let _ = end.send(());
         });
         Self {
             arbiter,
             stop,
-            ended: Mutex::new(Some(ended)),
+            finished: Mutex::new(Some(finished)),
             destinations,
         }
     }
@@ -87,9 +87,9 @@ impl Routes {
     /// Lets what is on its way arrive, and notes how far each route has come.
     pub async fn stop(&self, deadline: Duration) {
         self.stop.cancel();
-        let ended = self.ended.lock().expect("no holder of this lock panics").take();
-        if let Some(ended) = ended {
-            let _ = timeout(deadline, ended).await;
+        let finished = self.finished.lock().expect("no holder of this lock panics").take();
+        if let Some(finished) = finished {
+            let _ = timeout(deadline, finished).await;
         }
         self.arbiter.stop();
     }
@@ -97,61 +97,61 @@ impl Routes {
 
 /// What a courier was started with.
 #[derive(PartialEq)]
-struct Plan {
+struct RouteWorkerSpec {
     revision: u64,
     /// Or why there is none.
     destination: Result<Arc<Destination>, String>,
 }
 
-struct Running {
-    plan: Plan,
+struct RunningRoute {
+    spec: RouteWorkerSpec,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-struct Office {
+struct RouteSupervisor {
     config: RoutesConfig,
     me: Me,
-    room: Room,
+    capacity: RouteCapacity,
     replays: PendingReplays,
-    led: watch::Sender<Led>,
-    running: BTreeMap<DefinitionKey, Running>,
+    led: watch::Sender<LedShards>,
+    running: BTreeMap<DefinitionKey, RunningRoute>,
     /// What the couriers were started by, once all of them go by it.
-    settled: Option<(u64, Arc<Tenants>, Arc<Destinations>)>,
+    converged: Option<(u64, Arc<Tenants>, Arc<Destinations>)>,
 }
 
-async fn follow(config: RoutesConfig, destinations: watch::Receiver<Arc<Destinations>>, stop: CancellationToken) {
-    let mut office = Office {
+async fn supervise(config: RoutesConfig, destinations: watch::Receiver<Arc<Destinations>>, stop: CancellationToken) {
+    let mut supervisor = RouteSupervisor {
         me: Me {
             node: config.backend.node(),
             run: rand::random(),
         },
-        room: Room::new(&config.backend.tenants()),
+        capacity: RouteCapacity::new(&config.backend.tenants()),
         replays: PendingReplays::default(),
-        led: watch::channel(Led::default()).0,
+        led: watch::channel(LedShards::default()).0,
         running: BTreeMap::new(),
-        settled: None,
+        converged: None,
         config,
     };
-    let monitor = dead_letters::monitor(office.config.backend.clone(), office.replays.clone());
+    let monitor = dead_letters::monitor(supervisor.config.backend.clone(), supervisor.replays.clone());
     let monitor = tokio::task::spawn_local(monitor);
     loop {
-        office.look(&destinations.borrow().clone());
+        supervisor.reconcile(&destinations.borrow().clone());
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            () = grid::sleep(if office.running.is_empty() { IDLE_LOOK } else { LOOK }) => {}
+            () = aligned_tick::sleep(if supervisor.running.is_empty() { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
         }
     }
     monitor.abort();
-    office.running.values().for_each(|running| running.stop.cancel());
-    for (_, running) in office.running {
+    supervisor.running.values().for_each(|running| running.stop.cancel());
+    for (_, running) in supervisor.running {
         let _ = running.task.await;
     }
 }
 
-impl Office {
-    fn look(&mut self, destinations: &Arc<Destinations>) {
+impl RouteSupervisor {
+    fn reconcile(&mut self, destinations: &Arc<Destinations>) {
         let backend = self.config.backend.clone();
         // Before that a route may be known here that was deleted long ago.
         if !backend.serves_devices() || !backend.has_feeds() || backend.quarantine().is_some() {
@@ -163,78 +163,78 @@ impl Office {
             return;
         }
         let (definitions, tenants) = (backend.definitions(), backend.tenants().borrow().clone());
-        let is_settled = self.settled.as_ref().is_some_and(|(version, former, known)| {
+        let is_converged = self.converged.as_ref().is_some_and(|(version, former, known)| {
             *version == definitions.version && Arc::ptr_eq(former, &tenants) && Arc::ptr_eq(known, destinations)
         });
-        if is_settled && self.running.is_empty() {
+        if is_converged && self.running.is_empty() {
             return;
         }
         let me = Some(backend.node());
         let shards = (0..backend.shard_count()).map(ShardId);
         let led: BTreeSet<ShardId> = shards.filter(|shard| backend.leader(*shard) == me).collect();
         self.led.send_if_modified(|known| {
-            let is_news = **known != led;
-            if is_news {
+            let has_changed = **known != led;
+            if has_changed {
                 *known = Rc::new(led);
             }
-            is_news
+            has_changed
         });
-        if is_settled {
+        if is_converged {
             return;
         }
-        let mut wanted = BTreeMap::new();
+        let mut desired = BTreeMap::new();
         let all = definitions.all(DefinitionKind::Route).take(ROUTES_MAX);
         for (key, definition) in all.filter(|(key, _)| tenants.is_enabled(key.0)) {
             // Another version may write what this one does not understand.
             let Ok(route) = serde_json::from_str::<Defined>(&definition.text) else {
                 continue;
             };
-            let plan = Plan {
+            let spec = RouteWorkerSpec {
                 revision: definition.revision,
                 destination: destination(&route.to, name_of(&tenants, key.0), destinations, &self.me),
             };
-            wanted.insert(key.clone(), (plan, route));
+            desired.insert(key.clone(), (spec, route));
         }
         for (key, running) in &self.running {
-            if wanted.get(key).is_none_or(|(plan, _)| *plan != running.plan) {
+            if desired.get(key).is_none_or(|(spec, _)| *spec != running.spec) {
                 running.stop.cancel();
             }
         }
         self.running.retain(|_, running| !running.task.is_finished());
-        let is_ending = self.running.values().any(|running| running.stop.is_cancelled());
-        self.settled = (!is_ending).then(|| (definitions.version, tenants.clone(), destinations.clone()));
-        for (key, (plan, route)) in wanted {
+        let is_stopping = self.running.values().any(|running| running.stop.is_cancelled());
+        self.converged = (!is_stopping).then(|| (definitions.version, tenants.clone(), destinations.clone()));
+        for (key, (spec, route)) in desired {
             if !self.running.contains_key(&key) {
-                self.start(key, plan, &route, &tenants);
+                self.start(key, spec, &route, &tenants);
             }
         }
     }
 
-    fn start(&mut self, key: DefinitionKey, plan: Plan, defined: &Defined, tenants: &Tenants) {
+    fn start(&mut self, key: DefinitionKey, spec: RouteWorkerSpec, defined: &Defined, tenants: &Tenants) {
         let Ok(read) = defined.read() else { return };
         let (tenant, _, name) = key.clone();
-        let naming = Naming {
+        let identity = RouteIdentity {
             cluster: self.config.cluster_id.clone(),
             route: name.clone(),
-            revision: plan.revision,
+            revision: spec.revision,
         };
         let backend = self.config.backend.clone();
-        let route = Route {
+        let route = ActiveRoute {
             tenant,
-            figures: Figures::of(name_of(tenants, tenant), &name),
+            metrics: RouteMetrics::new(name_of(tenants, tenant), &name),
             name,
-            revision: plan.revision,
+            revision: spec.revision,
             topic: read.topic,
             condition: read.condition,
-            begin: defined.from,
+            start_at: defined.from,
             to: defined.to.clone(),
-            way: match &plan.destination {
-                Ok(destination) => Way::to(destination.clone(), naming).with_body(defined.body.as_deref()),
-                Err(why) => Way::Nowhere(why.clone()),
+            sink_factory: match &spec.destination {
+                Ok(destination) => SinkFactory::new(destination.clone(), identity).with_body(defined.body.as_deref()),
+                Err(reason) => SinkFactory::Invalid(reason.clone()),
             },
-            turns: Turns::new(self.room.clone(), tenant),
+            limiter: RouteLimiter::new(self.capacity.clone(), tenant),
             backend: backend.clone(),
-            places: Default::default(),
+            offsets: Default::default(),
             idle: Default::default(),
             accepted_at: Default::default(),
             is_rejecting: Default::default(),
@@ -242,9 +242,9 @@ impl Office {
         };
         let (stop, at) = (CancellationToken::new(), key.clone());
         let is_defined = Box::new(move || backend.definitions().get(&at).is_some());
-        let run = courier::run(Rc::new(route), self.me, self.led.subscribe(), stop.clone(), is_defined);
+        let run = worker::run(Rc::new(route), self.me, self.led.subscribe(), stop.clone(), is_defined);
         let task = tokio::task::spawn_local(run);
-        self.running.insert(key, Running { plan, stop, task });
+        self.running.insert(key, RunningRoute { spec, stop, task });
     }
 }
 
@@ -255,7 +255,7 @@ fn name_of(tenants: &Tenants, tenant: TenantId) -> &str {
 fn destination(name: &str, tenant: &str, all: &Destinations, me: &Me) -> Result<Arc<Destination>, String> {
     let found = all.get(name);
     let found = found.ok_or_else(|| format!("the configuration of node {} names no destination {name}", me.node))?;
-    match found.is_for(tenant) {
+    match found.allows_tenant(tenant) {
         true => Ok(found.clone()),
         false => Err(format!(
             "on node {} the destination {name} is not for this tenant",

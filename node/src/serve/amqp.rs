@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use node_amqp::{AmqpConfig, AmqpServer};
-use node_base::audit::Desk;
+use node_base::audit::AuditBuffer;
+use node_base::consumer_auth::ConsumerAuthenticator;
 use node_base::control::Control;
-use node_base::pipe::Pipes;
-use node_base::readers::Door;
+use node_base::pipe::PipeAcceptor;
 use node_base::tls::ServerTls;
 
 use super::ServeError;
@@ -18,8 +18,8 @@ use super::ServeError;
 pub fn start(
     control: &Control,
     tls: Option<&Arc<ServerTls>>,
-    (desk, door): (Arc<Desk>, Arc<Door>),
-    pipes: Arc<dyn Pipes>,
+    (audit, authenticator): (Arc<AuditBuffer>, Arc<ConsumerAuthenticator>),
+    pipes: Arc<dyn PipeAcceptor>,
 ) -> Result<Option<AmqpServer>, ServeError> {
     let config = control.start();
     let listen = &config.listen;
@@ -31,8 +31,8 @@ pub fn start(
         listen_tls: listen.amqps.filter(|_| tls.is_some()),
         tls: tls.cloned(),
         handshake_timeout: config.limits.tls_handshake_timeout,
-        door,
-        desk,
+        authenticator,
+        audit,
         pipes,
     };
     AmqpServer::start(amqp).map_err(|source| ServeError::Listen {

@@ -3,41 +3,43 @@
 use std::sync::Arc;
 
 use cluster::Cluster;
-use node_backup::keeper::{Groups, Live};
-use node_backup::origin::Origin;
-use node_backup::{configured, Service};
+use node_backup::export::BackupExporter;
+use node_backup::writer::{BackupShardSource, NodeBackupSource};
+use node_backup::{configured, BackupService};
 use node_base::config::NodeConfig;
 
 use super::{restore_drill, root_key};
 
-fn groups(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<dyn Groups>> {
-    let takes_part = cluster.quarantine().is_none();
-    takes_part.then(|| Arc::new(Live::new(cluster.clone(), config.cluster.id.clone())) as Arc<dyn Groups>)
+fn groups(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<dyn BackupShardSource>> {
+    let is_active = cluster.quarantine().is_none();
+    is_active.then(|| {
+        Arc::new(NodeBackupSource::new(cluster.clone(), config.cluster.id.clone())) as Arc<dyn BackupShardSource>
+    })
 }
 
 /// `None`: no backups are made.
-pub fn start(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<Service>> {
-    let depot = configured::depot(config)?;
-    let keeper = configured::keeper(config);
-    let service = Arc::new(Service::new(&depot, &keeper, cluster.faults()));
+pub fn start(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<BackupService>> {
+    let store_settings = configured::store_settings(config)?;
+    let writer_settings = configured::writer_settings(config);
+    let service = Arc::new(BackupService::new(&store_settings, &writer_settings, cluster.faults()));
     if let Some(groups) = groups(config, cluster) {
         let started = service.clone();
-        let keeps = groups.clone();
-        actix_rt::spawn(async move { started.start(keeps, depot, keeper).await });
+        let backup_groups = groups.clone();
+        actix_rt::spawn(async move { started.start(backup_groups, store_settings, writer_settings).await });
         restore_drill::start(config, &service, groups);
     }
     Some(service)
 }
 
 /// For backups that a command writes itself.
-pub fn origin(config: &NodeConfig, cluster: &Cluster) -> Option<Origin> {
+pub fn origin(config: &NodeConfig, cluster: &Cluster) -> Option<BackupExporter> {
     let key_file = root_key::file(config, cluster.gateway().node);
     let ancestors = configured::ancestors(config);
-    groups(config, cluster).map(|groups| Origin::new(groups, key_file, ancestors))
+    groups(config, cluster).map(|groups| BackupExporter::new(groups, key_file, ancestors))
 }
 
 /// Before the shards go: what was acknowledged last shall be in the backup.
-pub async fn stop(service: Option<Arc<Service>>) {
+pub async fn stop(service: Option<Arc<BackupService>>) {
     let Some(service) = service else { return };
     // It waits for its thread.
     let _ = tokio::task::spawn_blocking(move || service.stop()).await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster::{Cluster, ConsumerLag};
-use node_base::observe::metrics::{names, Metrics, Sample};
+use node_base::observe::metrics::{names, GaugeSample, MetricsExporter};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// After a slow measurement, as of long backlogs in a restored cluster, the pause is this many times its duration.
@@ -15,17 +15,17 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const SERIES_MAX: usize = 2_000;
 
 /// Runs for as long as the node does.
-pub fn export(cluster: Cluster, metrics: Metrics) {
+pub fn export(cluster: Cluster, metrics: MetricsExporter) {
     actix_rt::spawn(async move {
         loop {
-            cluster::grid::sleep(INTERVAL).await;
+            cluster::aligned_tick::sleep(INTERVAL).await;
             let started = tokio::time::Instant::now();
             let lags = limit(cluster.consumer_lag().await, SERIES_MAX);
             let tenants = cluster.tenants().borrow().clone();
-            let samples = |value: fn(&ConsumerLag) -> u64| -> Vec<Sample> {
+            let samples = |value: fn(&ConsumerLag) -> u64| -> Vec<GaugeSample> {
                 let sample = |lag: &ConsumerLag| {
                     let tenant = tenants.get(lag.group.tenant)?.name.clone();
-                    Some(Sample {
+                    Some(GaugeSample {
                         labels: vec![tenant, lag.group.name.clone(), lag.topic.name().to_owned()],
                         value: value(lag) as f64,
                     })
@@ -58,7 +58,7 @@ fn limit(mut lags: Vec<ConsumerLag>, series_max: usize) -> Vec<ConsumerLag> {
 
 #[cfg(test)]
 mod tests {
-    use actors::feed::Topic;
+    use actors::feed::FeedTopic;
     use actors::id::TenantId;
     use cluster::api::FeedGroupKey;
 
@@ -71,7 +71,7 @@ mod tests {
                 tenant: TenantId(tenant),
                 name: records.to_string(),
             },
-            topic: Topic::Telemetry,
+            topic: FeedTopic::Telemetry,
             records,
             expired: 0,
         };

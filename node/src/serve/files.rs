@@ -9,29 +9,29 @@ use super::ServeError;
 /// Fewer than this do not carry a node.
 const FILES_MIN: u64 = 192;
 /// What a node with many descriptors keeps for itself: tables, segments, peers, event loops.
-const KEPT_MAX: u64 = 976;
+const RESERVED_MAX: u64 = 976;
 /// What every node opens, before the first connection.
-const KEPT_MIN: u64 = 96;
+const RESERVED_MIN: u64 = 96;
 
 /// Connections that there are descriptors for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Share {
+pub struct DescriptorBudget {
     pub mqtt: usize,
     pub http: usize,
     /// Descriptors that stay free for the node itself.
-    pub kept: u64,
+    pub reserved: u64,
 }
 
-impl Share {
+impl DescriptorBudget {
     /// Of so many descriptors, where so many connections are wanted.
-    pub fn of(files: u64, mqtt: usize, http: usize) -> Self {
-        let kept = KEPT_MAX.min(KEPT_MIN + files / 4);
-        let room = usize::try_from(files.saturating_sub(kept)).unwrap_or(usize::MAX);
-        let http = http.min((room / 8).max(8));
+    pub fn new(files: u64, mqtt: usize, http: usize) -> Self {
+        let reserved = RESERVED_MAX.min(RESERVED_MIN + files / 4);
+        let available = usize::try_from(files.saturating_sub(reserved)).unwrap_or(usize::MAX);
+        let http = http.min((available / 8).max(8));
         Self {
-            mqtt: mqtt.min(room.saturating_sub(http)).max(1),
+            mqtt: mqtt.min(available.saturating_sub(http)).max(1),
             http,
-            kept,
+            reserved,
         }
     }
 }
@@ -42,9 +42,9 @@ pub fn allowed() -> u64 {
 }
 
 /// What the limits of the configuration come to.
-pub fn share(config: &NodeConfig) -> Share {
+pub fn budget(config: &NodeConfig) -> DescriptorBudget {
     let limits = &config.limits;
-    Share::of(allowed(), limits.connections_max, limits.http_connections_max)
+    DescriptorBudget::new(allowed(), limits.connections_max, limits.http_connections_max)
 }
 
 /// # Errors
@@ -54,8 +54,9 @@ pub fn check() -> Result<(), ServeError> {
     if files >= FILES_MIN {
         return Ok(());
     }
-    let why = format!("this process may open {files} files, and a node needs {FILES_MIN} at least; raise `ulimit -n`");
-    Err(ServeError::TooFewFiles(why))
+    let message =
+        format!("this process may open {files} files, and a node needs {FILES_MIN} at least; raise `ulimit -n`");
+    Err(ServeError::TooFewFiles(message))
 }
 
 #[cfg(test)]
@@ -63,19 +64,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_never_take_what_the_node_needs_itself() {
-        let wanted = (18_000, 1_024);
-        let plenty = Share::of(20_000, wanted.0, wanted.1);
-        assert_eq!((plenty.mqtt, plenty.http), wanted);
+    fn connections_never_use_reserved_descriptors() {
+        let configured = (18_000, 1_024);
+        let plenty = DescriptorBudget::new(20_000, configured.0, configured.1);
+        assert_eq!((plenty.mqtt, plenty.http), configured);
         for files in [FILES_MIN, 256, 1_024, 4_096, 19_000, 20_000, u64::MAX] {
-            let share = Share::of(files, wanted.0, wanted.1);
-            let all = (share.mqtt + share.http) as u64 + share.kept;
+            let budget = DescriptorBudget::new(files, configured.0, configured.1);
+            let all = (budget.mqtt + budget.http) as u64 + budget.reserved;
             assert!(
-                all <= files && share.mqtt >= 32 && share.http >= 8,
-                "{files}: {share:?}"
+                all <= files && budget.mqtt >= 32 && budget.http >= 8,
+                "{files}: {budget:?}"
             );
         }
-        let small = Share::of(20_000, 7, 8);
+        let small = DescriptorBudget::new(20_000, 7, 8);
         assert_eq!((small.mqtt, small.http), (7, 8));
     }
 }

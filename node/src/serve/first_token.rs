@@ -6,39 +6,39 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::time::Timestamp;
-use cluster::admin::{AddFirstApiToken, AdminDone};
+use cluster::admin::{AddFirstApiToken, AnyAdminResponse};
 use cluster::catalog::access::{self, ApiToken};
 use cluster::Cluster;
-use node_base::chance;
 use node_base::config::NodeConfig;
-use node_base::identity::Mode;
-use node_base::stamp;
-use node_http::Role;
+use node_base::identity::SecurityMode;
+use node_base::random;
+use node_base::rfc3339;
+use node_http::AccessRole;
 use tracing::{debug, error, info, warn};
 
 /// Long enough to make others with it.
-const LIFE_MS: u64 = 24 * 3_600_000;
+const LIFETIME_MS: u64 = 24 * 3_600_000;
 const NAME: &str = "first-start";
-const ASK_DEADLINE: Duration = Duration::from_secs(5);
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Whether a node of this configuration could be without anybody who may ask it anything.
-fn is_wanted(config: &NodeConfig) -> bool {
-    config.security.mode == Mode::Production && config.security.operator_token.is_none()
+fn is_needed(config: &NodeConfig) -> bool {
+    config.security.mode == SecurityMode::Production && config.security.operator_token.is_none()
 }
 
 /// Makes the first token, unless there is one or ever was.
-pub fn make_if_there_is_none(config: &NodeConfig, cluster: &Cluster) {
-    if is_wanted(config) && cluster.quarantine().is_none() {
-        actix_rt::spawn(make(cluster.clone()));
+pub fn create_if_missing(config: &NodeConfig, cluster: &Cluster) {
+    if is_needed(config) && cluster.quarantine().is_none() {
+        actix_rt::spawn(create(cluster.clone()));
     }
 }
 
-async fn make(cluster: Cluster) {
+async fn create(cluster: Cluster) {
     let node = cluster.gateway().node;
-    let (id, secret) = match (chance::hex(access::ID_BYTES), chance::hex(access::SECRET_BYTES)) {
+    let (id, secret) = match (random::hex(access::ID_BYTES), random::hex(access::SECRET_BYTES)) {
         (Ok(id), Ok(secret)) => (id, secret),
         (Err(error), _) | (_, Err(error)) => return error!(%error, "no first token"),
     };
@@ -46,14 +46,14 @@ async fn make(cluster: Cluster) {
         hash: access::hash(&secret),
         name: NAME.to_owned(),
         tenant: None,
-        role: Role::Owner.name().to_owned(),
+        role: AccessRole::Owner.name().to_owned(),
         scopes: Vec::new(),
         // Both are the leader's to say.
         created: Timestamp(0),
         expires: Timestamp(0),
         created_by: format!("node-{node}"),
     };
-    let by = By {
+    let by = AuditOrigin {
         who: format!("node-{node}"),
         name: NAME.to_owned(),
         from: String::new(),
@@ -61,28 +61,28 @@ async fn make(cluster: Cluster) {
         what: "first start".to_owned(),
         detail: String::new(),
     };
-    let known = cluster.access();
+    let access_state = cluster.access();
     // The same id and secret each time: what was written and not answered is answered next time.
-    while known.borrow().version == 0 || known.borrow().tokens.contains_key(&id) {
-        let ask = AddFirstApiToken {
+    while access_state.borrow().version == 0 || access_state.borrow().tokens.contains_key(&id) {
+        let request = AddFirstApiToken {
             id: id.clone(),
-            life_ms: LIFE_MS,
+            life_ms: LIFETIME_MS,
             token: token.clone(),
         };
-        match cluster.admin(Some(by.clone()), ask.into(), ASK_DEADLINE).await {
-            Ok(Ok(AdminDone::ApiTokenAdded(added))) => {
+        match cluster.admin(Some(by.clone()), request.into(), REQUEST_TIMEOUT).await {
+            Ok(Ok(AnyAdminResponse::ApiTokenAdded(added))) => {
                 return show(&id, &access::compose(&id, &secret), added.token.expires);
             }
             Ok(Ok(other)) => return error!(?other, "no first token: an answer that makes no sense"),
             Ok(Err(denied)) => return debug!(reason = denied.reason, "no first token is needed"),
             Err(error) => debug!(%error, "no first token yet"),
         }
-        actix_rt::time::sleep(ASK_AGAIN).await;
+        actix_rt::time::sleep(RETRY_DELAY).await;
     }
 }
 
 fn show(id: &str, token: &str, expires: Timestamp) {
-    let until = stamp::text(expires);
+    let until = rfc3339::text(expires);
     let text = format!(
         "\nThe first operator token of this cluster, an owner's, valid until {until}.\nIt is shown this once:\n\n    \
          {token}\n\nMake tokens of your own with it (`holdfast token create`), then revoke it (`holdfast token revoke \

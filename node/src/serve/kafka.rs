@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use cluster::api::Doors;
-use cluster::{Address, Cluster};
-use node_base::audit::Desk;
+use cluster::api::ListenerAddresses;
+use cluster::{Cluster, NodeAddress};
+use node_base::audit::AuditBuffer;
 use node_base::config::NodeConfig;
+use node_base::consumer_auth::ConsumerAuthenticator;
 use node_base::control::Control;
-use node_base::readers::Door;
 use node_base::tls::ServerTls;
 use node_kafka::{KafkaConfig, KafkaServer};
 use tracing::warn;
@@ -24,11 +24,11 @@ pub fn start(
     control: &Control,
     cluster: &Cluster,
     tls: Option<&Arc<ServerTls>>,
-    (desk, door): (Arc<Desk>, Arc<Door>),
+    (audit, authenticator): (Arc<AuditBuffer>, Arc<ConsumerAuthenticator>),
 ) -> Result<Option<KafkaServer>, ServeError> {
     let config = control.start();
     let listen = &config.listen;
-    cluster.set_doors(doors(config));
+    cluster.set_listener_addresses(advertised_addresses(config));
     let Some(address) = listen.kafka.or(listen.kafkas) else {
         return Ok(None);
     };
@@ -42,10 +42,10 @@ pub fn start(
         tls: tls.cloned(),
         handshake_timeout: config.limits.tls_handshake_timeout,
         retention: config.feed,
-        door,
-        desk,
+        authenticator,
+        audit,
     };
-    let backend = kafka.door.backend.clone();
+    let backend = kafka.authenticator.backend.clone();
     KafkaServer::start(kafka, backend).map_err(|source| ServeError::Listen {
         what: "Kafka's protocol",
         addr: address,
@@ -54,26 +54,26 @@ pub fn start(
 }
 
 /// Where clients find these listeners: as the configuration says, or else at the host by which other nodes find this one.
-fn doors(config: &NodeConfig) -> Doors {
-    let peer = config.announced(config.listen.peer, |member| &member.peer);
+fn advertised_addresses(config: &NodeConfig) -> ListenerAddresses {
+    let peer = config.advertised_address(config.listen.peer, |member| &member.peer);
     let has_both = config.listen.kafka.is_some() && config.listen.kafkas.is_some();
-    let at = |name: &str, listened: SocketAddr| {
+    let at = |name: &str, bound: SocketAddr| {
         let host = peer.host();
         let is_name = host.parse::<IpAddr>().is_err();
         match &config.listen.kafka_advertised {
             // Of two, the port is that of the one for other machines.
-            Some(advertised) if has_both && name == "kafka" => Address::new(&advertised.host(), listened.port()),
+            Some(advertised) if has_both && name == "kafka" => NodeAddress::new(&advertised.host(), bound.port()),
             Some(advertised) => advertised.clone(),
             // A name is what certificates have.
-            None if !listened.ip().is_loopback() && (is_name || listened.ip().is_unspecified()) => {
-                Address::new(&host, listened.port())
+            None if !bound.ip().is_loopback() && (is_name || bound.ip().is_unspecified()) => {
+                NodeAddress::new(&host, bound.port())
             }
-            None => Address::from(listened),
+            None => NodeAddress::from(bound),
         }
     };
     let listeners = [("kafka", config.listen.kafka), ("kafkas", config.listen.kafkas)];
-    let doors = listeners
+    let advertised_addresses = listeners
         .into_iter()
         .filter_map(|(name, address)| Some((name.to_owned(), at(name, address?).to_string())));
-    Doors(doors.collect::<BTreeMap<_, _>>())
+    ListenerAddresses(advertised_addresses.collect::<BTreeMap<_, _>>())
 }

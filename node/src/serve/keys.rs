@@ -5,22 +5,22 @@ use std::time::Duration;
 use actors::device::RootId;
 use cluster::Cluster;
 use node_base::config::NodeConfig;
-use node_base::identity::Mode;
+use node_base::identity::SecurityMode;
 use node_base::keys::Keyring;
 use tracing::{debug, error, info, warn};
 
 use super::ServeError;
 
-const ASK_DEADLINE: Duration = Duration::from_secs(5);
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often a node that starts looks whether it has caught up.
-const LOOK: Duration = Duration::from_secs(10);
+const READY_WAIT: Duration = Duration::from_secs(10);
 
 /// The state on disk may be older than a rotation that is only in the log, so a mismatch counts once the node has
-/// caught up. Without a quorum the node starts, and [`unfit`] decides later.
+/// caught up. Without a quorum the node starts, and [`watch_root_key`] decides later.
 ///
 /// # Errors
-/// `Unfit`: keys that this node holds were wrapped by a root that it does not have.
+/// `ConfigMismatch`: keys that this node holds were wrapped by a root that it does not have.
 pub async fn check_at_start(config: &NodeConfig, cluster: &Cluster) -> Result<(), ServeError> {
     let Err(error) = check(config, cluster) else {
         return Ok(());
@@ -28,7 +28,7 @@ pub async fn check_at_start(config: &NodeConfig, cluster: &Cluster) -> Result<()
     if config.security.keyring.is_none() {
         return Err(error);
     }
-    cluster.wait_ready(LOOK).await;
+    cluster.wait_ready(READY_WAIT).await;
     if cluster.caught_up() {
         return check(config, cluster);
     }
@@ -39,15 +39,15 @@ pub async fn check_at_start(config: &NodeConfig, cluster: &Cluster) -> Result<()
 fn check(config: &NodeConfig, cluster: &Cluster) -> Result<(), ServeError> {
     let known = *cluster.root().borrow();
     match known {
-        Some(root) if !has(config, root) => Err(ServeError::Unfit(missing(config, root))),
+        Some(root) if !has(config, root) => Err(ServeError::ConfigMismatch(missing(config, root))),
         _ => Ok(()),
     }
 }
 
 /// Comes back with the reason when a node that has just started turns out to lack the root; one that
 /// has served goes on and says so, because others must not be able to end it.
-pub async fn unfit(config: NodeConfig, cluster: Cluster) -> String {
-    while !cluster.wait_ready(LOOK).await {}
+pub async fn watch_root_key(config: NodeConfig, cluster: Cluster) -> String {
+    while !cluster.wait_ready(READY_WAIT).await {}
     if let Err(error) = check(&config, &cluster) {
         return error.to_string();
     }
@@ -95,25 +95,25 @@ fn missing(config: &NodeConfig, root: RootId) -> String {
 
 /// The root that is first here wraps from now on.
 async fn announce(keyring: &Keyring, cluster: &Cluster) {
-    use actors::device::Wrapper as _;
-    let mine = keyring.root();
+    use actors::device::KeyWrapper as _;
+    let own_root = keyring.root();
     let known = cluster.root();
-    while *known.borrow() != Some(mine) {
-        match cluster.use_root(mine, ASK_DEADLINE).await {
-            Ok(()) => return info!(root = %mine, "new keys are wrapped by this root key"),
+    while *known.borrow() != Some(own_root) {
+        match cluster.use_root(own_root, REQUEST_TIMEOUT).await {
+            Ok(()) => return info!(root = %own_root, "new keys are wrapped by this root key"),
             Err(error) => debug!(%error, "the root key is not announced yet"),
         }
-        actix_rt::time::sleep(ASK_AGAIN).await;
+        actix_rt::time::sleep(RETRY_DELAY).await;
     }
 }
 
-pub fn tell(config: &NodeConfig) {
+pub fn log_protection(config: &NodeConfig) {
     match (&config.security.keyring, config.security.mode) {
         (Some(keyring), _) => info!(roots = ?keyring.ids(), "keys of devices and groups are wrapped at rest"),
-        (None, Mode::Production) => {
+        (None, SecurityMode::Production) => {
             warn!("security.keys_at_rest is \"plain\": whoever reads this disk has devices' keys")
         }
-        (None, Mode::Development) => {
+        (None, SecurityMode::Development) => {
             warn!("no security.root_key_file: whoever reads this disk has devices' keys");
         }
     }

@@ -14,7 +14,7 @@ use node_base::lock::{self, DataLock, LockError};
 use super::ServeError;
 
 /// How long the former process of this directory may take to disappear.
-const DYING_PATIENCE: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
 /// More descriptors than this are not asked for.
@@ -34,7 +34,7 @@ pub fn claim(data_dir: &Path) -> Result<DataLock, ServeError> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && data_dir.is_dir() => {}
         Err(error) => return Err(disk("cannot make the data directory", error)),
     }
-    take_patiently(data_dir).map_err(|error| match error {
+    lock_with_retry(data_dir).map_err(|error| match error {
         LockError::Held { pid } => ServeError::InUse {
             dir: data_dir.to_owned(),
             pid,
@@ -44,12 +44,12 @@ pub fn claim(data_dir: &Path) -> Result<DataLock, ServeError> {
 }
 
 /// A process that was killed holds its lock until the kernel has cleaned up after it.
-fn take_patiently(data_dir: &Path) -> Result<DataLock, LockError> {
-    let deadline = Instant::now() + DYING_PATIENCE;
+fn lock_with_retry(data_dir: &Path) -> Result<DataLock, LockError> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        match lock::take(data_dir) {
+        match lock::acquire(data_dir) {
             Err(LockError::Held { .. }) if Instant::now() < deadline => std::thread::sleep(LOCK_POLL),
-            taken => return taken,
+            result => return result,
         }
     }
 }
@@ -73,9 +73,9 @@ pub fn check_ports(listen: &Listen) -> Result<(), ServeError> {
 /// The system's reason; the old limit stays.
 pub fn raise_open_files() -> nix::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    let wanted = hard.min(OPEN_FILES_MAX).max(soft);
-    if wanted > soft {
-        setrlimit(Resource::RLIMIT_NOFILE, wanted, hard)?;
+    let target = hard.min(OPEN_FILES_MAX).max(soft);
+    if target > soft {
+        setrlimit(Resource::RLIMIT_NOFILE, target, hard)?;
     }
-    Ok(wanted)
+    Ok(target)
 }

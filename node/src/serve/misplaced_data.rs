@@ -4,9 +4,9 @@
 
 use std::path::Path;
 
-use cluster::storage::identity::{Identity, UNFINISHED};
-use node_backup::library::histories;
-use node_backup::{configured, Depot};
+use cluster::storage::identity::{DirIdentity, RESTORE_IN_PROGRESS};
+use node_backup::inventory::histories;
+use node_backup::{configured, BlobStore};
 use node_base::config::NodeConfig;
 use node_cli::environment::load_without_data_dir_override;
 use node_cli::systemd;
@@ -35,13 +35,13 @@ pub fn check(config: &NodeConfig) -> Result<(), ServeError> {
 
 /// For a founder that starts empty. It cannot be refused: it may be a late founder, or share its id with another cluster.
 pub fn warn_if_backups_exist(config: &NodeConfig) {
-    let Some(settings) = configured::depot(config) else {
+    let Some(settings) = configured::store_settings(config) else {
         return;
     };
     let cluster_id = config.cluster.id.clone();
     actix_rt::spawn(async move {
         // The backup service reports a store that fails.
-        let Ok(Ok(store)) = tokio::task::spawn_blocking(move || Depot::open(&settings)).await else {
+        let Ok(Ok(store)) = tokio::task::spawn_blocking(move || BlobStore::open(&settings)).await else {
             return;
         };
         let backups = histories(&store, Some(&cluster_id)).await.unwrap_or_default();
@@ -56,9 +56,9 @@ pub fn warn_if_backups_exist(config: &NodeConfig) {
 }
 
 fn holds_data_of(dir: &Path, config: &NodeConfig) -> bool {
-    match Identity::read(dir) {
+    match DirIdentity::read(dir) {
         Ok(Some(found)) => found.cluster_id == config.cluster.id && Some(found.node_id) == config.node.id,
-        Ok(None) => dir.join(UNFINISHED).exists(),
+        Ok(None) => dir.join(RESTORE_IN_PROGRESS).exists(),
         // Root's files are unreadable for the service. Starting empty would be a guess.
         Err(_) => dir.is_dir(),
     }

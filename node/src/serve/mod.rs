@@ -6,16 +6,16 @@
 
 mod amqp;
 mod backup;
-mod begin;
+mod bootstrap;
 mod consumer_lag;
-mod edges;
 mod files;
 mod first_token;
-mod fit;
+mod health_monitor;
+mod history_sampler;
 mod join;
 mod kafka;
 mod keys;
-mod looking_back;
+mod listeners;
 mod machine;
 mod misplaced_data;
 mod notify;
@@ -31,11 +31,11 @@ mod tls;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cluster::api::StartError;
-use cluster::fatal::Fatal;
+use cluster::api::ClusterStartError;
+use cluster::fatal::FatalError;
 
 pub use machine::OPEN_FILES_MAX;
-pub use run::{run, Events};
+pub use run::{run, LifecycleHooks};
 
 /// Exit code of a node that a second signal ended before its stop was done.
 pub const EXIT_FORCED: i32 = 70;
@@ -54,25 +54,25 @@ pub enum ServeError {
         source: std::io::Error,
     },
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(#[from] ClusterStartError),
     /// A part failed that a node cannot go on without (a failed fsync, a replica that has stopped).
     #[error("{0}")]
-    Fatal(Fatal),
+    Fatal(FatalError),
     /// The configuration does not fit the cluster, as it turns out.
     #[error("{0}")]
-    Unfit(String),
+    ConfigMismatch(String),
     /// Damage was met and written down; the process restarts, and the start repairs what it can.
     #[error("{0}")]
-    BeginAnew(String),
+    RestartRequired(String),
     /// The process may not open enough files to begin with.
     #[error("{0}")]
     TooFewFiles(String),
     /// A founder without data that has begun its cluster before.
     #[error("{} is empty, and this node has begun its cluster before: {} is gone", dir.display(), file.display())]
-    Begun { dir: PathBuf, file: PathBuf },
+    AlreadyBootstrapped { dir: PathBuf, file: PathBuf },
     /// A founder that may begin its cluster, and could do so again whenever its data is not there.
     #[error("{} lets this node begin its cluster once, and it cannot remove the file afterwards: {source}", file.display())]
-    BeginsForEver { file: PathBuf, source: std::io::Error },
+    BootstrapFileNotRemovable { file: PathBuf, source: std::io::Error },
     /// A founder would start empty although its data is on this machine.
     #[error("the data directory {} is empty, but {} holds this node's data", dir.display(), found.display())]
     MisplacedData { dir: PathBuf, found: PathBuf },

@@ -5,23 +5,23 @@ use tracing::debug;
 
 /// The doors are open.
 pub fn ready() {
-    tell(&[NotifyState::Ready, NotifyState::Status("serving")]);
+    send(&[NotifyState::Ready, NotifyState::Status("serving")]);
 }
 
 /// The configuration is being read again; [`ready`] ends it.
 pub fn reloading() {
     // systemd compares the time with its own clock; without one it would not know which reload.
     match NotifyState::monotonic_usec_now() {
-        Ok(now) => tell(&[NotifyState::Reloading, now]),
+        Ok(now) => send(&[NotifyState::Reloading, now]),
         Err(error) => debug!(%error, "no monotonic clock"),
     }
 }
 
 pub fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+    send(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn send(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         debug!(%error, "systemd was not told");
     }

@@ -9,7 +9,7 @@ use tracing::warn;
 use super::notify;
 
 /// Follows SIGHUP for as long as the node runs. Must be called inside a runtime.
-pub fn follow(control: Arc<Control>) {
+pub fn handle_sighup(control: Arc<Control>) {
     match signal(SignalKind::hangup()) {
         Ok(mut hangups) => {
             tokio::spawn(async move {

@@ -6,7 +6,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use cluster::fatal::Fatal;
+use cluster::fatal::FatalError;
 use node_base::program;
 
 use super::ServeError;
@@ -19,10 +19,10 @@ use super::ServeError;
 pub fn exec(reason: &str) -> ServeError {
     tracing::warn!(reason, "restarting this process");
     let mut arguments = std::env::args_os();
-    let mut command = Command::new(program::this());
+    let mut command = Command::new(program::current_binary());
     command.arg0(arguments.next().unwrap_or_else(|| "holdfast".into()));
     let error = command.args(arguments).exec();
-    ServeError::Fatal(Fatal::passing(format!(
+    ServeError::Fatal(FatalError::transient(format!(
         "{reason}; and this program cannot be started again: {error}"
     )))
 }

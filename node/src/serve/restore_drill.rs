@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use actors::id::ShardId;
 use node_backup::drills::DrillReport;
-use node_backup::keeper::Groups;
-use node_backup::{drill_monitor, Service};
+use node_backup::writer::BackupShardSource;
+use node_backup::{drill_monitor, BackupService};
 use node_base::config::NodeConfig;
 use node_base::{clock, program};
 use tokio::time::{sleep, timeout};
@@ -21,19 +21,19 @@ const DRILL_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
 const NICE: &str = "10";
 const ERROR_CHARS_MAX: usize = 2_000;
 
-pub fn start(config: &NodeConfig, service: &Arc<Service>, groups: Arc<dyn Groups>) {
+pub fn start(config: &NodeConfig, service: &Arc<BackupService>, groups: Arc<dyn BackupShardSource>) {
     let (monitored, data_dir) = (service.clone(), config.node.data_dir.clone());
-    let schedule = (config.backup.drill.every(), config.backup.interval);
+    let schedule = (config.backup.drill.interval(), config.backup.interval);
     actix_rt::spawn(async move { drill_monitor::run(&monitored, &data_dir, schedule).await });
     let (service, file) = (service.clone(), config.file.clone());
     actix_rt::spawn(async move { run_when_due(&service, &*groups, &file).await });
 }
 
-async fn run_when_due(service: &Service, groups: &dyn Groups, config: &Path) {
+async fn run_when_due(service: &BackupService, groups: &dyn BackupShardSource, config: &Path) {
     let mut was_leader = false;
     loop {
         sleep(CHECK_INTERVAL).await;
-        let is_leader = groups.led().contains(&ShardId::CATALOG);
+        let is_leader = groups.led_shards().contains(&ShardId::CATALOG);
         let is_due = service.drills.status().next_at().is_some_and(|due| due <= clock::now());
         if let Some(history) = groups.history().filter(|_| is_due && is_leader && was_leader) {
             run_and_record(service, config, &history.folder).await;
@@ -44,7 +44,7 @@ async fn run_when_due(service: &Service, groups: &dyn Groups, config: &Path) {
 
 /// The child process stores its own report. If it could not (it failed early, was killed, or the store refused the
 /// report), the node records the result.
-async fn run_and_record(service: &Service, config: &Path, name: &str) {
+async fn run_and_record(service: &BackupService, config: &Path, name: &str) {
     info!(backup = name, "restore drill started");
     let (at, started, previous) = (clock::now(), Instant::now(), service.drills.status().last);
     let result = timeout(DRILL_TIMEOUT, run_process(config, name)).await;
@@ -85,7 +85,7 @@ async fn run_process(config: &Path, name: &str) -> Result<(), String> {
 
 /// This program, also after an upgrade has replaced its file. To `nice`, `/proc/self` would mean `nice`.
 fn executable() -> PathBuf {
-    let program = program::this();
+    let program = program::current_binary();
     match program.starts_with("/proc/self") {
         true => PathBuf::from(format!("/proc/{}/exe", std::process::id())),
         false => program,
@@ -95,7 +95,7 @@ fn executable() -> PathBuf {
 #[cfg(test)]
 mod tests {
     use cluster::faults::Faults;
-    use node_backup::{DepotSettings, KeeperSettings};
+    use node_backup::{BackupWriterSettings, BlobStoreSettings};
     use node_base::clock::SystemClock;
 
     use super::*;
@@ -103,10 +103,10 @@ mod tests {
     /// The test program rejects the drill's arguments, and the store was never opened.
     #[actix_rt::test]
     async fn a_drill_that_fails_before_it_reaches_the_store_is_recorded() {
-        let keeper = KeeperSettings::new(PathBuf::from("unused"));
-        let service = Service::new(
-            &DepotSettings::default(),
-            &keeper,
+        let writer_settings = BackupWriterSettings::new(PathBuf::from("unused"));
+        let service = BackupService::new(
+            &BlobStoreSettings::default(),
+            &writer_settings,
             Faults::new(1, false, Arc::new(SystemClock::new())),
         );
         run_and_record(&service, Path::new("node.toml"), "plant-0a1b2c3d").await;

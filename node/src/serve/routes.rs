@@ -5,16 +5,16 @@ use std::sync::Arc;
 use cluster::Cluster;
 use node_base::backend::KeyWrapping;
 use node_base::control::Control;
-use node_images::Handout;
+use node_images::ImageServer;
 use node_routes::{Routes, RoutesConfig};
 
-pub fn start(control: &Control, cluster: &Cluster, images: Arc<Handout>) -> Arc<Routes> {
+pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>) -> Arc<Routes> {
     let routes = Arc::new(Routes::start(RoutesConfig {
         cluster_id: control.start().cluster.id.clone(),
         backend: Arc::new(KeyWrapping(cluster.clone())),
-        links: Arc::new(move |image, until| images.unasked_link(image, until)),
+        links: Arc::new(move |image, until| images.link_from_config(image, until)),
     }));
-    let taken = routes.clone();
-    control.on_reload(move |config| taken.set(&config.destinations));
+    let reloaded = routes.clone();
+    control.on_reload(move |config| reloaded.set(&config.destinations));
     routes
 }

@@ -6,51 +6,51 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::api::StartError;
-use cluster::fitness::Reason;
+use cluster::api::ClusterStartError;
+use cluster::fitness::UnhealthyReason;
 use cluster::Cluster;
 use node_amqp::AmqpServer;
-use node_backup::Service;
-use node_base::audit::Desk;
+use node_backup::BackupService;
+use node_base::audit::AuditBuffer;
 use node_base::backend::KeyWrapping;
 use node_base::clock::{self, SystemClock};
 use node_base::config::{ListenRemote, NodeConfig};
 use node_base::control::Control;
-use node_base::gate::Gates;
-use node_base::identity::Mode;
+use node_base::identity::SecurityMode;
+use node_base::limiter::ShardLimiters;
 use node_base::observe::logs;
-use node_base::observe::metrics::{names, Metrics};
+use node_base::observe::metrics::{names, MetricsExporter};
 use node_base::signals;
-use node_base::tls::{Authority, ServerTls};
+use node_base::tls::{DeviceTrustStore, ServerTls};
 use node_http::{HttpConfig, HttpServer};
-use node_images::Handout;
+use node_images::ImageServer;
 use node_kafka::KafkaServer;
-use node_mqtt::{Gateway, Registry};
+use node_mqtt::{MqttGateway, Registry};
 use node_routes::Routes;
 use tracing::{error, info, warn};
 
-use super::edges::Doors;
+use super::listeners::ListenerDependencies;
 use super::{
-    amqp, backup, begin, edges, files, first_token, fit, join, kafka, keys, looking_back, machine, notify, reload,
-    restart, root_key, routes, tls, ServeError,
+    amqp, backup, bootstrap, files, first_token, health_monitor, history_sampler, join, kafka, keys, listeners,
+    machine, notify, reload, restart, root_key, routes, tls, ServeError,
 };
 
 /// How much longer than its deadline a stop may take before the process just ends.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// How long devices get to hear that a node restarts.
-const ANEW_GRACE: Duration = Duration::from_secs(1);
+const RESTART_GRACE: Duration = Duration::from_secs(1);
 
 /// How long a new node may take to have a leader for every shard before it says that it serves.
 const SERVING_DEADLINE: Duration = Duration::from_secs(10);
 
-pub type Serving = Box<dyn FnOnce(&NodeConfig)>;
+pub type ServingCallback = Box<dyn FnOnce(&NodeConfig)>;
 
 /// What the caller wants to hear of.
 #[derive(Default)]
-pub struct Events {
+pub struct LifecycleHooks {
     /// Called once, when the node serves.
-    pub serving: Option<Serving>,
+    pub serving: Option<ServingCallback>,
 }
 
 /// Runs the node until it is asked to stop (SIGTERM, SIGINT). Blocks; owns the actix `System`, the
@@ -58,7 +58,7 @@ pub struct Events {
 ///
 /// # Errors
 /// It did not start, or a part failed that it cannot go on without.
-pub fn run(config: NodeConfig, events: Events) -> Result<(), ServeError> {
+pub fn run(config: NodeConfig, events: LifecycleHooks) -> Result<(), ServeError> {
     let log = logs::LogConfig {
         format: config.log.format,
         filter: config.log.filter.clone(),
@@ -66,28 +66,29 @@ pub fn run(config: NodeConfig, events: Events) -> Result<(), ServeError> {
     };
     let log = logs::init(&log).map_err(|error| ServeError::internal("the log cannot be set up", error))?;
     log_panics();
-    let ended = catch_unwind(AssertUnwindSafe(|| run_logged(config, log, events)))
+    let result = catch_unwind(AssertUnwindSafe(|| run_logged(config, log, events)))
         .unwrap_or_else(|panic| Err(ServeError::internal("a part of the node panicked", message(&*panic))));
-    let ended = match ended {
-        Err(ServeError::BeginAnew(reason) | ServeError::Start(StartError::BeginAnew(reason))) => {
+    let result = match result {
+        Err(ServeError::RestartRequired(reason) | ServeError::Start(ClusterStartError::RestartRequired(reason))) => {
             Err(restart::exec(&reason))
         }
-        ended => ended,
+        result => result,
     };
-    if let Err(error) = &ended {
+    if let Err(error) = &result {
         error!("{} {error}", logs::FATAL_MARK);
     }
-    ended
+    result
 }
 
-fn run_logged(config: NodeConfig, log: logs::LogHandle, events: Events) -> Result<(), ServeError> {
-    let metrics = Metrics::install().map_err(|error| ServeError::internal("metrics cannot be set up", error))?;
+fn run_logged(config: NodeConfig, log: logs::LogHandle, events: LifecycleHooks) -> Result<(), ServeError> {
+    let metrics =
+        MetricsExporter::install().map_err(|error| ServeError::internal("metrics cannot be set up", error))?;
     // Held until the kernel has closed everything: the stores keep locks of their own, and are let go
     // of with the last thread only.
     std::mem::forget(machine::claim(&config.node.data_dir)?);
     machine::check_ports(&config.listen)?;
     match machine::raise_open_files() {
-        Ok(_) => tell_of_files(&config),
+        Ok(_) => log_file_limit(&config),
         Err(error) => warn!(%error, "the limit of open files stays as it is"),
     }
     files::check()?;
@@ -96,27 +97,32 @@ fn run_logged(config: NodeConfig, log: logs::LogHandle, events: Events) -> Resul
     }
     let control = Control::new(&config, log);
     actix_rt::System::new().block_on(async {
-        reload::follow(control.clone());
-        super::time_zones::follow();
+        reload::handle_sighup(control.clone());
+        super::time_zones::watch();
         serve(config, metrics, &control, events).await
     })
 }
 
-async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, events: Events) -> Result<(), ServeError> {
+async fn serve(
+    config: NodeConfig,
+    metrics: MetricsExporter,
+    control: &Arc<Control>,
+    events: LifecycleHooks,
+) -> Result<(), ServeError> {
     let mut stop = std::pin::pin!(signals::stop_requested());
     let registry = Registry::new();
     let clock = Arc::new(SystemClock::new());
     let starting = async {
-        let who = join::who(&config).await?;
-        let peers = tls::peers(control, who.id)?;
-        Ok::<_, ServeError>(Cluster::start(config.cluster_config(who, peers), clock, registry.clone()).await?)
+        let identity = join::resolve_identity(&config).await?;
+        let peers = tls::peers(control, identity.id)?;
+        Ok::<_, ServeError>(Cluster::start(config.cluster_config(identity, peers), clock, registry.clone()).await?)
     };
     let cluster = tokio::select! {
         started = starting => started?,
         () = &mut stop => return Ok(()),
     };
-    clock::go_by(cluster.clock());
-    begin::done(&config);
+    clock::set_cluster_clock(cluster.clock());
+    bootstrap::complete(&config);
     cluster.set_trace_source(Arc::new(|| {
         node_base::observe::trace::current().map(|t| t.to_traceparent())
     }));
@@ -136,9 +142,9 @@ async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, eve
     }
     let authority = tls::authority(control);
     let backups = backup::start(&config, &cluster);
-    root_key::tell(&config, &cluster);
-    let images = edges::images(&config, &cluster);
-    let doors = tls::start(control).and_then(|tls| {
+    root_key::record_location(&config, &cluster);
+    let images = listeners::images(&config, &cluster);
+    let listeners = tls::start(control).and_then(|tls| {
         edges(
             control,
             &cluster,
@@ -147,42 +153,42 @@ async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, eve
             (tls.as_ref(), authority, images.clone()),
         )
     });
-    let (gateway, http, back_ends) = match doors {
-        Ok((gateway, http, back_ends)) => (Arc::new(gateway), Arc::new(http), back_ends),
+    let (gateway, http, servers) = match listeners {
+        Ok((gateway, http, servers)) => (Arc::new(gateway), Arc::new(http), servers),
         Err(error) => {
             cluster.shutdown(config.node.stop_deadline).await;
             return Err(error);
         }
     };
-    take_over(control, &cluster, &gateway, &http);
+    register_reload_handlers(control, &cluster, &gateway, &http);
     super::consumer_lag::export(cluster.clone(), metrics.clone());
-    looking_back::keep(cluster.clone(), metrics, http.clone());
+    history_sampler::start(cluster.clone(), metrics, http.clone());
     let routes = routes::start(control, &cluster, images.clone());
-    control.on_reload(move |config| images.set(&config.artifacts));
-    fit::watch(control, &cluster, &gateway);
-    announce(&config, &cluster);
-    first_token::make_if_there_is_none(&config, &cluster);
-    keys::tell(&config);
+    control.on_reload(move |config| images.apply_settings(&config.artifacts));
+    health_monitor::watch(control, &cluster, &gateway);
+    log_listeners(&config, &cluster);
+    first_token::create_if_missing(&config, &cluster);
+    keys::log_protection(&config);
     notify::ready();
-    actix_rt::spawn(say_when_serving(cluster.clone()));
-    let unfit = keys::unfit(config.clone(), cluster.clone());
+    actix_rt::spawn(log_when_serving(cluster.clone()));
+    let key_mismatch = keys::watch_root_key(config.clone(), cluster.clone());
     tokio::select! {
         biased;
         // First: what damage breaks is broken because of it.
         reason = cluster.must_restart() => {
-            gateway.shutdown(ANEW_GRACE).await;
-            return Err(ServeError::BeginAnew(reason));
+            gateway.shutdown(RESTART_GRACE).await;
+            return Err(ServeError::RestartRequired(reason));
         }
         reason = cluster.fatal() => return Err(ServeError::Fatal(reason)),
-        reason = unfit => return Err(ServeError::Unfit(reason)),
-        () = stopped(stop, &cluster, &config, events) => {}
+        reason = key_mismatch => return Err(ServeError::ConfigMismatch(reason)),
+        () = wait_for_stop(stop, &cluster, &config, events) => {}
     }
     notify::stopping();
-    back_ends.stop();
+    servers.stop();
     let deadline = config.node.stop_deadline;
     info!(?deadline, "stopping; a second signal ends at once");
     tokio::select! {
-        () = end(&cluster, &gateway, &http, (backups, routes, deadline)) => info!("stopped"),
+        () = shut_down(&cluster, &gateway, &http, (backups, routes, deadline)) => info!("stopped"),
         () = tokio::time::sleep(deadline + STOP_GRACE) => warn!("not everything stopped in time; ending anyway"),
         reason = cluster.fatal() => return Err(ServeError::Fatal(reason)),
         () = signals::stop_requested() => {
@@ -194,40 +200,40 @@ async fn serve(config: NodeConfig, metrics: Metrics, control: &Arc<Control>, eve
 }
 
 /// How often the resident memory is looked at.
-const MEMORY_LOOK: Duration = Duration::from_millis(200);
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The same while less than an eighth is used.
-const AMPLE_MEMORY_LOOK: Duration = Duration::from_secs(1);
+const LOW_USAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Looks at the resident memory for as long as the node runs. At seven eighths of what it may be,
 /// idle devices leave memory; at fifteen sixteenths new telemetry is refused until it is less.
 fn watch_memory(cluster: Cluster, control: &Control) {
-    let bound = Arc::new(AtomicU64::new(u64::MAX));
-    let taken = bound.clone();
+    let limit = Arc::new(AtomicU64::new(u64::MAX));
+    let reloaded_limit = limit.clone();
     control.on_reload(move |config| {
         let bytes_max = config.limits.memory_bytes_max;
-        taken.store(bytes_max, Ordering::Relaxed);
+        reloaded_limit.store(bytes_max, Ordering::Relaxed);
         metrics::gauge!(names::MEMORY_LIMIT).set(bytes_max as f64);
     });
     actix_rt::spawn(async move {
-        let mut pause = MEMORY_LOOK;
+        let mut pause = MEMORY_CHECK_INTERVAL;
         loop {
-            cluster::grid::sleep(pause).await;
+            cluster::aligned_tick::sleep(pause).await;
             let (bytes_max, resident) = (
-                bound.load(Ordering::Relaxed),
+                limit.load(Ordering::Relaxed),
                 node_base::observe::process::resident_bytes(),
             );
             cluster.set_memory_pressure(resident > bytes_max / 8 * 7, resident > bytes_max / 16 * 15);
             pause = if resident < bytes_max / 8 {
-                AMPLE_MEMORY_LOOK
+                LOW_USAGE_CHECK_INTERVAL
             } else {
-                MEMORY_LOOK
+                MEMORY_CHECK_INTERVAL
             };
         }
     });
 }
 
 /// Tells of a node that serves, then waits until it is to stop.
-async fn stopped(stop: impl Future<Output = ()>, cluster: &Cluster, config: &NodeConfig, events: Events) {
+async fn wait_for_stop(stop: impl Future<Output = ()>, cluster: &Cluster, config: &NodeConfig, events: LifecycleHooks) {
     let mut stop = std::pin::pin!(stop);
     if let Some(serving) = events.serving {
         tokio::select! {
@@ -244,12 +250,12 @@ async fn stopped(stop: impl Future<Output = ()>, cluster: &Cluster, config: &Nod
 }
 
 /// What other protocols than MQTT and HTTP are spoken by.
-struct BackEnds {
+struct ProtocolServers {
     kafka: Option<KafkaServer>,
     amqp: Option<AmqpServer>,
 }
 
-impl BackEnds {
+impl ProtocolServers {
     /// Their clients go on at other nodes.
     fn stop(self) {
         if let Some(kafka) = self.kafka {
@@ -266,63 +272,68 @@ fn edges(
     control: &Control,
     cluster: &Cluster,
     registry: Arc<Registry>,
-    (metrics, backups): (Metrics, Option<Arc<Service>>),
-    (tls, authority, images): (Option<&Arc<ServerTls>>, Authority, Arc<Handout>),
-) -> Result<(Gateway, HttpServer, BackEnds), ServeError> {
+    (metrics, backups): (MetricsExporter, Option<Arc<BackupService>>),
+    (tls, authority, images): (Option<&Arc<ServerTls>>, DeviceTrustStore, Arc<ImageServer>),
+) -> Result<(MqttGateway, HttpServer, ProtocolServers), ServeError> {
     let config = control.start();
     let listen = |what, addr| move |source| ServeError::Listen { what, addr, source };
-    let gates = Gates::new(config.cluster.shards);
-    let desk = Desk::new();
-    tokio::spawn(desk.clone().keep_writing(Arc::new(cluster.clone())));
-    let registrar = Some(edges::registrar(config, cluster, desk.clone()));
-    let doors = Doors {
+    let limiters = ShardLimiters::new(config.cluster.shards);
+    let audit = AuditBuffer::new();
+    tokio::spawn(audit.clone().run_flush_loop(Arc::new(cluster.clone())));
+    let registrar = Some(listeners::registrar(config, cluster, audit.clone()));
+    let dependencies = ListenerDependencies {
         tls,
         registrar: registrar.clone(),
         authority,
     };
-    let door = edges::readers(control, cluster);
-    let mqtt = edges::gateway_config(
+    let authenticator = listeners::consumer_authenticator(control, cluster);
+    let mqtt = listeners::gateway_config(
         config,
         cluster.policy(),
         registry,
-        (gates.clone(), desk.clone(), images.clone(), door.clone()),
-        doors,
+        (limiters.clone(), audit.clone(), images.clone(), authenticator.clone()),
+        dependencies,
     );
-    let gateway = Gateway::start(mqtt, Arc::new(cluster.clone()), cluster.arbiters())
+    let gateway = MqttGateway::start(mqtt, Arc::new(cluster.clone()), cluster.arbiters())
         .map_err(listen("MQTT", config.listen.mqtt))?;
-    let back_ends = BackEnds {
-        kafka: kafka::start(control, cluster, tls, (desk.clone(), door.clone()))?,
-        amqp: amqp::start(control, tls, (desk.clone(), door), gateway.pipes())?,
+    let servers = ProtocolServers {
+        kafka: kafka::start(control, cluster, tls, (audit.clone(), authenticator.clone()))?,
+        amqp: amqp::start(control, tls, (audit.clone(), authenticator), gateway.pipes())?,
     };
-    if let Some(amqp) = &back_ends.amqp {
+    if let Some(amqp) = &servers.amqp {
         gateway.pass_amqp_to(amqp.pipes());
     }
     let settings = HttpConfig {
-        gates,
-        desk,
+        limiters,
+        audit,
         registrar,
         origin: backup::origin(config, cluster),
         backups,
         images: Some(images),
-        tls: edges::http_tls(config, tls, gateway.websockets()),
-        ..edges::http_config(config)?
+        tls: listeners::http_tls(config, tls, gateway.websockets()),
+        ..listeners::http_config(config)?
     };
     let (backend, source) = (Arc::new(KeyWrapping(cluster.clone())), Arc::new(cluster.clone()));
     let http = node_http::serve(settings, backend, source, metrics).map_err(listen("HTTP", config.listen.http))?;
-    Ok((gateway, http, back_ends))
+    Ok((gateway, http, servers))
 }
 
 /// What each part takes from a configuration that is read again; see `config::settings::RELOADABLE`.
-fn take_over(control: &Arc<Control>, cluster: &Cluster, gateway: &Arc<Gateway>, http: &Arc<HttpServer>) {
+fn register_reload_handlers(
+    control: &Arc<Control>,
+    cluster: &Cluster,
+    gateway: &Arc<MqttGateway>,
+    http: &Arc<HttpServer>,
+) {
     let policy = cluster.policy();
     let start = policy.get();
     control.on_reload(move |config| policy.set(config.reloaded_policy(&start)));
     let mqtt = gateway.clone();
     control.on_reload(move |config| {
-        mqtt.set_bounds(files::share(config).mqtt, config.limits.inflight_bytes_max);
+        mqtt.set_limits(files::budget(config).mqtt, config.limits.inflight_bytes_max);
     });
     let server = http.clone();
-    control.on_reload(move |config| match edges::http_config(config) {
+    control.on_reload(move |config| match listeners::http_config(config) {
         Ok(config) => server.reconfigure(&config),
         Err(error) => warn!(%error, "the HTTP server goes on with its former settings"),
     });
@@ -331,17 +342,21 @@ fn take_over(control: &Arc<Control>, cluster: &Cluster, gateway: &Arc<Gateway>, 
 
 /// From the outside in: whoever was let in is answered before the shards go. The doors get the
 /// larger part of the time, because everything that waits there was promised an answer.
-async fn end(
+async fn shut_down(
     cluster: &Cluster,
-    gateway: &Gateway,
+    gateway: &MqttGateway,
     http: &HttpServer,
-    (backups, routes, deadline): (Option<Arc<Service>>, Arc<Routes>, Duration),
+    (backups, routes, deadline): (Option<Arc<BackupService>>, Arc<Routes>, Duration),
 ) {
     let until = Instant::now() + deadline;
     http.announce_stop();
-    cluster.fitness().note(Reason::Stopping, Some(String::new()));
-    let doors = deadline * 6 / 10;
-    let (gateway_done, http_done, ()) = tokio::join!(gateway.shutdown(doors), http.stop(doors), routes.stop(doors));
+    cluster.health().report(UnhealthyReason::Stopping, Some(String::new()));
+    let listener_timeout = deadline * 6 / 10;
+    let (gateway_done, http_done, ()) = tokio::join!(
+        gateway.shutdown(listener_timeout),
+        http.stop(listener_timeout),
+        routes.stop(listener_timeout)
+    );
     if !(gateway_done && http_done) {
         warn!(gateway_done, http_done, "connections were cut at the deadline");
     }
@@ -353,14 +368,14 @@ async fn end(
 
 /// An empty disk that must be confirmed, or too few nodes: between listening and serving a lot may
 /// happen, so that it is not called the same.
-async fn say_when_serving(cluster: Cluster) {
+async fn log_when_serving(cluster: Cluster) {
     while !cluster.wait_ready(SERVING_DEADLINE).await {
         info!("waiting until every shard has a leader");
     }
     info!("serving");
 }
 
-fn announce(config: &NodeConfig, cluster: &Cluster) {
+fn log_listeners(config: &NodeConfig, cluster: &Cluster) {
     if let Some(reason) = cluster.quarantine() {
         let node = cluster.gateway().node;
         let repair = format!("holdfast cluster repair {node}");
@@ -389,14 +404,14 @@ fn announce(config: &NodeConfig, cluster: &Cluster) {
             warn!(listener = name, %address, "others can reach this listener and read along: listen.remote is \"all\"");
         }
     }
-    if config.security.mode == Mode::Development {
+    if config.security.mode == SecurityMode::Development {
         warn!("development mode: devices connect without credentials, from this machine only");
     }
 }
 
-fn tell_of_files(config: &NodeConfig) {
-    let (files, share) = (files::allowed(), files::share(config));
-    let (mqtt, http) = (share.mqtt, share.http);
+fn log_file_limit(config: &NodeConfig) {
+    let (files, budget) = (files::allowed(), files::budget(config));
+    let (mqtt, http) = (budget.mqtt, budget.http);
     if (mqtt, http) == (config.limits.connections_max, config.limits.http_connections_max) {
         return info!(files, "open files allowed");
     }

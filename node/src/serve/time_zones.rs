@@ -15,7 +15,7 @@ const ENTRIES_MAX: usize = 5_000;
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// Loads the rules now, and again whenever the files change.
-pub fn follow() {
+pub fn watch() {
     let named = std::env::var_os("TZDIR").filter(|directory| !directory.is_empty());
     let mut source = ZoneSource {
         is_explicit: named.is_some(),
@@ -25,7 +25,7 @@ pub fn follow() {
     source.refresh();
     actix_rt::spawn(async move {
         loop {
-            cluster::grid::sleep(CHECK_INTERVAL).await;
+            cluster::aligned_tick::sleep(CHECK_INTERVAL).await;
             let refreshed = tokio::task::spawn_blocking(move || {
                 source.refresh();
                 source

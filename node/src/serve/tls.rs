@@ -8,15 +8,15 @@ use actors::id::NodeId;
 use cluster::transport::tls::{PeerMode, PeerTls};
 use node_base::control::Control;
 use node_base::observe::metrics::names;
-use node_base::tls::{Authority, Facts, ServerTls};
+use node_base::tls::{CertificateInfo, DeviceTrustStore, ServerTls};
 use tracing::{info, warn};
 
 use super::ServeError;
 
 /// How often the days left are set.
-const LOOK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// From here on a start and a reload warn.
-pub const SOON_DAYS: f64 = 14.0;
+pub const EXPIRY_WARNING_DAYS: f64 = 14.0;
 
 /// `None`: the configuration names no certificate.
 ///
@@ -28,11 +28,11 @@ pub fn start(control: &Arc<Control>) -> Result<Option<Arc<ServerTls>>, ServeErro
     };
     let tls = ServerTls::new(identity).map_err(|error| ServeError::internal("TLS cannot be set up", error))?;
     let tls = Arc::new(tls);
-    let taken = tls.clone();
+    let reloaded = tls.clone();
     control.on_reload(move |config| {
         if let Some(identity) = &config.tls.identity {
-            taken.replace(identity.clone());
-            tell(LISTENERS, &identity.facts);
+            reloaded.replace(identity.clone());
+            log_certificate(LISTENERS, &identity.facts);
         }
     });
     let watched = tls.clone();
@@ -41,11 +41,11 @@ pub fn start(control: &Arc<Control>) -> Result<Option<Arc<ServerTls>>, ServeErro
 }
 
 /// Who issues certificates for devices, as the configuration says now.
-pub fn authority(control: &Arc<Control>) -> Authority {
-    let authority = Authority::default();
-    let kept = authority.clone();
+pub fn authority(control: &Arc<Control>) -> DeviceTrustStore {
+    let authority = DeviceTrustStore::default();
+    let reloaded = authority.clone();
     authority.replace(&control.start().tls.device_roots);
-    control.on_reload(move |config| kept.replace(&config.tls.device_roots));
+    control.on_reload(move |config| reloaded.replace(&config.tls.device_roots));
     authority
 }
 
@@ -69,15 +69,15 @@ pub fn peers(control: &Arc<Control>, id: NodeId) -> Result<Option<Arc<PeerTls>>,
             ))
         })?;
     let tls = Arc::new(tls);
-    let (taken, shown) = (tls.clone(), Arc::new(Mutex::new(peers.facts)));
-    let watched = shown.clone();
+    let (reloaded, current_facts) = (tls.clone(), Arc::new(Mutex::new(peers.facts)));
+    let watched = current_facts.clone();
     control.on_reload(move |config| {
         let Some(peers) = &config.tls.peers else { return };
-        match taken.replace(id, peers.identity.clone()) {
-            Ok(()) => *shown.lock().unwrap_or_else(PoisonError::into_inner) = peers.facts.clone(),
+        match reloaded.replace(id, peers.identity.clone()) {
+            Ok(()) => *current_facts.lock().unwrap_or_else(PoisonError::into_inner) = peers.facts.clone(),
             Err(error) => return warn!(%error, "nodes go on with the former certificate"),
         }
-        tell(PEERS, &peers.facts);
+        log_certificate(PEERS, &peers.facts);
     });
     watch(PEERS, move || {
         watched.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -89,22 +89,22 @@ const LISTENERS: &str = "listeners";
 const PEERS: &str = "peers";
 
 /// Sets the days left of a certificate now and then.
-fn watch(role: &'static str, facts: impl Fn() -> Facts + 'static) {
+fn watch(role: &'static str, facts: impl Fn() -> CertificateInfo + 'static) {
     actix_rt::spawn(async move {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             measure(role, &facts());
         }
     });
 }
 
-fn measure(role: &'static str, facts: &Facts) -> f64 {
+fn measure(role: &'static str, facts: &CertificateInfo) -> f64 {
     let days = facts.days_left(SystemTime::now());
     metrics::gauge!(names::CERTIFICATE_EXPIRY, "role" => role).set(days);
     days
 }
 
-fn tell(role: &'static str, facts: &Facts) {
+fn log_certificate(role: &'static str, facts: &CertificateInfo) {
     let days = measure(role, facts).floor();
     let (subject, until, sha1) = (&facts.subject, facts.not_after_text(), &facts.sha1);
     if days <= 0.0 {
@@ -112,7 +112,7 @@ fn tell(role: &'static str, facts: &Facts) {
             role,
             subject, until, sha1, "the certificate has EXPIRED: it will be refused"
         );
-    } else if days <= SOON_DAYS {
+    } else if days <= EXPIRY_WARNING_DAYS {
         warn!(role, subject, until, days, sha1, "the certificate expires soon");
     } else {
         info!(role, subject, until, days, sha1, "certificate in force");

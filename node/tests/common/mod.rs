@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-pub struct Ended {
+pub struct CliRunResult {
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
@@ -23,23 +23,23 @@ pub fn holdfast() -> Command {
     command
 }
 
-pub fn run(command: &mut Command) -> Ended {
+pub fn run(command: &mut Command) -> CliRunResult {
     let Output { status, stdout, stderr } = command.output().expect("the program starts");
-    Ended {
+    CliRunResult {
         code: status.code().expect("it ends by itself"),
         stdout: String::from_utf8_lossy(&stdout).into_owned(),
         stderr: String::from_utf8_lossy(&stderr).into_owned(),
     }
 }
 
-pub fn holdfast_with(arguments: &[&str]) -> Ended {
+pub fn holdfast_with(arguments: &[&str]) -> CliRunResult {
     run(holdfast().args(arguments))
 }
 
-impl Ended {
+impl CliRunResult {
     /// Asserts the exit code and that stderr says each of `words`.
     #[track_caller]
-    pub fn with(self, code: i32, words: &[&str]) -> Self {
+    pub fn assert_exit(self, code: i32, words: &[&str]) -> Self {
         assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.stdout, self.stderr);
         for word in words {
             assert!(self.stderr.contains(word), "{word:?} is missing in: {}", self.stderr);
@@ -65,8 +65,8 @@ pub fn free_base_port(ports: u16) -> (u16, Vec<TcpListener>) {
         let block: Result<Vec<_>, _> = (base..base + ports)
             .map(|port| TcpListener::bind(("127.0.0.1", port)))
             .collect();
-        if let Ok(held) = block {
-            return (base, held);
+        if let Ok(listeners) = block {
+            return (base, listeners);
         }
     }
     panic!("no {ports} free ports in a row from {first}, nor 5000 and 10000 above");

@@ -6,15 +6,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::restored::Lost;
+use super::restored::RestoreLoss;
 
 /// Violations told in full; the counts are always complete.
-pub const TOLD_MAX: usize = 1_000;
+pub const REPORTED_VIOLATIONS_MAX: usize = 1_000;
 
 /// What must be true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fact {
+pub enum AuditInvariant {
     /// Each acknowledged message is stored.
     AckedSurvive,
     /// No message is stored twice.
@@ -49,8 +49,8 @@ pub enum Fact {
     EveryShareEnds,
 }
 
-impl Fact {
-    pub const ALL: [Fact; 16] = [
+impl AuditInvariant {
+    pub const ALL: [AuditInvariant; 16] = [
         Self::AckedSurvive,
         Self::StoredOnce,
         Self::InOrder,
@@ -70,12 +70,12 @@ impl Fact {
     ];
 
     /// Whether it speaks of jobs, which not every run has.
-    pub fn is_of_jobs(self) -> bool {
+    pub fn is_job_invariant(self) -> bool {
         matches!(self, Self::CountsAddUp | Self::AtMostOnce | Self::EveryShareEnds)
     }
 
     /// For a table that people read.
-    pub fn sentence(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Self::AckedSurvive => "every acknowledged message is stored",
             Self::StoredOnce => "no message is stored twice",
@@ -97,7 +97,7 @@ impl Fact {
     }
 }
 
-impl fmt::Display for Fact {
+impl fmt::Display for AuditInvariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = serde_json::to_value(self).ok();
         f.write_str(name.as_ref().and_then(serde_json::Value::as_str).unwrap_or("fact"))
@@ -106,8 +106,8 @@ impl fmt::Display for Fact {
 
 /// One thing that should not be.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Violation {
-    pub fact: Fact,
+pub struct AuditViolation {
+    pub fact: AuditInvariant,
     pub device: String,
     /// Number of the message, the report or the operator's mark; 0 where there is none.
     pub n: u64,
@@ -119,7 +119,7 @@ pub struct Violation {
     pub what: String,
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for AuditViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}: {}", self.fact, self.device, self.what)?;
         if self.at_us > 0 {
@@ -135,7 +135,7 @@ impl fmt::Display for Violation {
 
 /// The result of an audit, or of a sample of one.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Findings {
+pub struct AuditFindings {
     pub subjects: u64,
     /// Operations of the history that were judged.
     pub operations: u64,
@@ -162,42 +162,42 @@ pub struct Findings {
     pub expired: u64,
     /// What went with a former cluster, where this one was restored from a backup; no violation.
     #[serde(default)]
-    pub lost: Lost,
+    pub lost: RestoreLoss,
     pub twin_operations: u64,
     /// Devices of jobs, each counted with each of its jobs.
     #[serde(default)]
     pub shares: u64,
-    pub counts: BTreeMap<Fact, u64>,
-    pub violations: Vec<Violation>,
+    pub counts: BTreeMap<AuditInvariant, u64>,
+    pub violations: Vec<AuditViolation>,
     /// Why something was not judged, if so.
     #[serde(default)]
     pub remarks: Vec<String>,
 }
 
-impl Findings {
-    pub fn violate(&mut self, violation: Violation) {
+impl AuditFindings {
+    pub fn record_violation(&mut self, violation: AuditViolation) {
         *self.counts.entry(violation.fact).or_default() += 1;
-        if self.violations.len() < TOLD_MAX {
+        if self.violations.len() < REPORTED_VIOLATIONS_MAX {
             self.violations.push(violation);
         }
     }
 
-    pub fn count(&self, fact: Fact) -> u64 {
+    pub fn count(&self, fact: AuditInvariant) -> u64 {
         self.counts.get(&fact).copied().unwrap_or(0)
     }
 
     /// What was judged, of all there is.
-    pub fn judged(&self) -> impl Iterator<Item = Fact> + '_ {
+    pub fn checked_invariants(&self) -> impl Iterator<Item = AuditInvariant> + '_ {
         let had_jobs = self.shares > 0;
-        let all = Fact::ALL.into_iter();
-        all.filter(move |fact| had_jobs || !fact.is_of_jobs() || self.count(*fact) > 0)
+        let all = AuditInvariant::ALL.into_iter();
+        all.filter(move |fact| had_jobs || !fact.is_job_invariant() || self.count(*fact) > 0)
     }
 
     pub fn is_clean(&self) -> bool {
         self.counts.is_empty()
     }
 
-    pub fn add(&mut self, other: Findings) {
+    pub fn add(&mut self, other: AuditFindings) {
         self.subjects += other.subjects;
         self.operations += other.operations;
         self.acked += other.acked;
@@ -208,7 +208,7 @@ impl Findings {
         self.others += other.others;
         self.meanwhile += other.meanwhile;
         self.deleted.extend(other.deleted);
-        self.deleted.truncate(TOLD_MAX);
+        self.deleted.truncate(REPORTED_VIOLATIONS_MAX);
         self.unrecorded += other.unrecorded;
         self.expired += other.expired;
         self.lost.add(other.lost);
@@ -218,7 +218,7 @@ impl Findings {
             *self.counts.entry(fact).or_default() += count;
         }
         self.violations.extend(other.violations);
-        self.violations.truncate(TOLD_MAX);
+        self.violations.truncate(REPORTED_VIOLATIONS_MAX);
         for remark in other.remarks {
             if !self.remarks.contains(&remark) {
                 self.remarks.push(remark);

@@ -1,18 +1,20 @@
 //! What the history says of one subject, in the form that the checkers want.
 
-use crate::history::{Kind, Note, NoteKind, Op, Outcome, Place, Record};
+use crate::history::{
+    ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, ReceiptPosition, SimOpKind, SimOpOutcome,
+};
 
 pub const ACKED: u8 = 1;
 pub const UNKNOWN: u8 = 2;
 pub const REFUSED: u8 = 4;
 pub const HAS_ID: u8 = 8;
 pub const RESENT: u8 = 16;
-pub const DISORDERED: u8 = 32;
+pub const ACKED_OUT_OF_ORDER: u8 = 32;
 pub const NEVER_SENT: u8 = 64;
 
 /// A telemetry message, 56 bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Message {
+pub struct LedgerMessage {
     pub n: u64,
     pub run: u32,
     pub digest: u32,
@@ -27,8 +29,8 @@ pub struct Message {
     pub flags: u8,
 }
 
-impl Message {
-    pub fn is(&self, flag: u8) -> bool {
+impl LedgerMessage {
+    pub fn has_flag(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
@@ -40,19 +42,19 @@ impl Message {
 /// Something that named a version of a section.
 #[derive(Clone, Copy, Debug)]
 pub struct TwinOp {
-    pub kind: Kind,
+    pub kind: SimOpKind,
     pub n: u64,
     pub run: u32,
     pub begin_us: u64,
     pub end_us: u64,
-    pub outcome: Outcome,
+    pub outcome: SimOpOutcome,
     pub version: u64,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub struct SubjectLedger {
     /// By run and number.
-    pub messages: Vec<Message>,
+    pub messages: Vec<LedgerMessage>,
     pub desired: Vec<TwinOp>,
     pub reported: Vec<TwinOp>,
     /// The highest desired version the device saw, and the highest mark of the operator's.
@@ -62,72 +64,72 @@ pub struct Ledger {
     pub operations: u64,
 }
 
-impl Ledger {
-    pub fn add(&mut self, record: &Record, run: u32) {
+impl SubjectLedger {
+    pub fn add(&mut self, record: &HistoryRecord, run: u32) {
         match record {
-            Record::Note(note) => self.note(note),
-            Record::Op(op) => {
+            HistoryRecord::ConnectionEventRecord(note) => self.note(note),
+            HistoryRecord::HistoryOp(op) => {
                 self.operations += 1;
                 self.op(op, run);
             }
         }
     }
 
-    fn note(&mut self, note: &Note) {
+    fn note(&mut self, note: &ConnectionEventRecord) {
         self.connected_since_us = match note.kind {
-            NoteKind::Connected => Some(note.at_us),
-            NoteKind::Lost | NoteKind::Left | NoteKind::ConnectFailed => None,
-            NoteKind::RivalAsked | NoteKind::RivalConnected => return,
+            ConnectionEventKind::Connected => Some(note.at_us),
+            ConnectionEventKind::Lost | ConnectionEventKind::Left | ConnectionEventKind::ConnectFailed => None,
+            ConnectionEventKind::RivalAsked | ConnectionEventKind::RivalConnected => return,
         };
     }
 
-    fn op(&mut self, op: &Op, run: u32) {
+    fn op(&mut self, op: &HistoryOp, run: u32) {
         match op.kind {
-            Kind::Telemetry | Kind::Repeat => self.messages.push(message(op, run)),
-            Kind::Report => self.reported.push(twin(op, run, op.version)),
-            Kind::DesiredWrite => self.desired.push(twin(op, run, op.version)),
-            Kind::DeviceRead | Kind::OperatorRead => {
-                if op.outcome == Outcome::Ok {
+            SimOpKind::Telemetry | SimOpKind::Repeat => self.messages.push(message(op, run)),
+            SimOpKind::Report => self.reported.push(twin(op, run, op.version)),
+            SimOpKind::DesiredWrite => self.desired.push(twin(op, run, op.version)),
+            SimOpKind::DeviceRead | SimOpKind::OperatorRead => {
+                if op.outcome == SimOpOutcome::Ok {
                     self.desired.push(twin(op, run, op.version));
                     self.reported.push(twin(op, run, op.other));
                 }
             }
-            Kind::DesiredSeen => self.seen_version = self.seen_version.max(op.version),
-            Kind::Method | Kind::Message | Kind::Called => {}
+            SimOpKind::DesiredSeen => self.seen_version = self.seen_version.max(op.version),
+            SimOpKind::Method | SimOpKind::Message | SimOpKind::Called => {}
         }
     }
 
     /// The lowest sequence number that was acknowledged; `None` where one is not known, as over MQTT
     /// 3.1.1, which has no receipts.
     pub fn first_seq(&self) -> Option<u64> {
-        let acked = self.messages.iter().filter(|message| message.is(ACKED));
+        let acked = self.messages.iter().filter(|message| message.has_flag(ACKED));
         acked.map(|message| message.seq).min().filter(|seq| *seq > 0)
     }
 
     /// Puts messages in order and joins what belongs together: a repeat that was acknowledged says
     /// as much as its first send.
-    pub fn settle(&mut self) {
+    pub fn sort_and_merge(&mut self) {
         self.messages.sort_by_key(|message| (message.run, message.n));
-        let mut joined: Vec<Message> = Vec::with_capacity(self.messages.len());
+        let mut merged: Vec<LedgerMessage> = Vec::with_capacity(self.messages.len());
         for message in self.messages.drain(..) {
-            match joined.last_mut() {
-                Some(last) if last.run == message.run && last.n == message.n => join(last, &message),
-                _ => joined.push(message),
+            match merged.last_mut() {
+                Some(last) if last.run == message.run && last.n == message.n => merge(last, &message),
+                _ => merged.push(message),
             }
         }
-        self.messages = joined;
+        self.messages = merged;
     }
 }
 
-fn join(into: &mut Message, other: &Message) {
-    let refused_both = into.is(REFUSED) && other.is(REFUSED);
-    if other.is(ACKED) && !into.is(ACKED) {
+fn merge(into: &mut LedgerMessage, other: &LedgerMessage) {
+    let refused_both = into.has_flag(REFUSED) && other.has_flag(REFUSED);
+    if other.has_flag(ACKED) && !into.has_flag(ACKED) {
         let flags = into.flags;
         *into = *other;
         into.flags |= flags;
     }
     into.flags |= other.flags | RESENT;
-    if into.is(ACKED) {
+    if into.has_flag(ACKED) {
         into.flags &= !(UNKNOWN | REFUSED);
     } else if !refused_both {
         // One of the two may have been stored.
@@ -135,16 +137,16 @@ fn join(into: &mut Message, other: &Message) {
     }
 }
 
-fn message(op: &Op, run: u32) -> Message {
-    let Place { shard, term, index } = op.place.unwrap_or_default();
+fn message(op: &HistoryOp, run: u32) -> LedgerMessage {
+    let ReceiptPosition { shard, term, index } = op.position.unwrap_or_default();
     let (outcome, code) = match op.outcome {
-        Outcome::Ok => (ACKED, 0),
-        Outcome::Refused(code) => (REFUSED, code),
-        Outcome::Unknown => (UNKNOWN, 0),
-        Outcome::Dropped => (NEVER_SENT, 0),
+        SimOpOutcome::Ok => (ACKED, 0),
+        SimOpOutcome::Refused(code) => (REFUSED, code),
+        SimOpOutcome::Unknown => (UNKNOWN, 0),
+        SimOpOutcome::Dropped => (NEVER_SENT, 0),
     };
     let flag = |is: bool, flag: u8| if is { flag } else { 0 };
-    Message {
+    LedgerMessage {
         n: op.n,
         run,
         digest: op.digest,
@@ -154,11 +156,14 @@ fn message(op: &Op, run: u32) -> Message {
         term: u32::try_from(term).unwrap_or(u32::MAX),
         shard,
         code,
-        flags: outcome | flag(op.has_id, HAS_ID) | flag(op.sends > 1, RESENT) | flag(op.disordered, DISORDERED),
+        flags: outcome
+            | flag(op.has_id, HAS_ID)
+            | flag(op.sends > 1, RESENT)
+            | flag(op.acked_out_of_order, ACKED_OUT_OF_ORDER),
     }
 }
 
-fn twin(op: &Op, run: u32, version: u64) -> TwinOp {
+fn twin(op: &HistoryOp, run: u32, version: u64) -> TwinOp {
     TwinOp {
         kind: op.kind,
         n: op.n,

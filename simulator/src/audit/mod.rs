@@ -5,20 +5,20 @@
 //! read is not called lost: that is a failure of the audit. Memory: the history's operations of
 //! up to two million messages at a time, and a page of each reader.
 
+mod anonymous;
 mod findings;
 mod jobs;
 mod ledger;
-mod nameless;
-mod reading;
 mod restored;
+mod runner;
 mod source;
 mod telemetry;
 mod twin;
 
-pub use findings::{Fact, Findings, Violation, TOLD_MAX};
+pub use findings::{AuditFindings, AuditInvariant, AuditViolation, REPORTED_VIOLATIONS_MAX};
 pub use jobs::jobs;
-pub use reading::{audit, sample, AuditError, Claims};
-pub use restored::{Lost, Restored};
-pub use source::{HttpSource, Registration, Source, Twins, Whom};
-pub use telemetry::Stored;
-pub use twin::Final;
+pub use restored::{RestoreEvent, RestoreLoss};
+pub use runner::{audit, sample, AuditError, AuditInput};
+pub use source::{AuditSource, AuditedDevice, AuditedRegistration, FinalTwin, HttpAuditSource};
+pub use telemetry::ReadBackMessage;
+pub use twin::FinalSection;

@@ -3,21 +3,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::findings::{Fact, Findings, Violation};
+use super::findings::{AuditFindings, AuditInvariant, AuditViolation};
 use super::ledger::TwinOp;
-use super::twin::{is_write, Final};
-use crate::history::Outcome;
+use super::twin::{is_write, FinalSection};
+use crate::history::SimOpOutcome;
 
 /// A restored cluster continues with sequence numbers above this …
 const ERA: u64 = 1 << 40;
 /// … at a multiple of this, plus one.
 const STEP: u64 = 1 << 24;
 /// The clock of the run and those of the nodes may differ by this. Unit: µs.
-const CLOCKS_US: u64 = 10_000;
+const CLOCK_SKEW_US: u64 = 10_000;
 
 /// One return to a former moment. Real µs since the run began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restored {
+pub struct RestoreEvent {
     /// Everything that was acknowledged until then is there.
     pub moment_us: u64,
     /// When the former cluster died …
@@ -28,7 +28,7 @@ pub struct Restored {
 
 /// What was acknowledged and went with a former cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lost {
+pub struct RestoreLoss {
     pub messages: u64,
     /// Of twin sections that were not written again after the restore.
     pub twin_writes: u64,
@@ -36,7 +36,7 @@ pub struct Lost {
     pub oldest_us: u64,
 }
 
-impl Lost {
+impl RestoreLoss {
     pub(super) fn add(&mut self, other: Self) {
         self.messages += other.messages;
         self.twin_writes += other.twin_writes;
@@ -44,36 +44,36 @@ impl Lost {
     }
 }
 
-impl Restored {
+impl RestoreEvent {
     /// How old something acknowledged at `acked_us` was when the cluster died; `None`: it has to be there.
     pub(super) fn age_of_lost(&self, acked_us: u64) -> Option<u64> {
-        let may_lack = acked_us + CLOCKS_US > self.moment_us && acked_us < self.began_us;
-        may_lack.then(|| self.died_us.saturating_sub(acked_us))
+        let may_be_lost = acked_us + CLOCK_SKEW_US > self.moment_us && acked_us < self.began_us;
+        may_be_lost.then(|| self.died_us.saturating_sub(acked_us))
     }
 }
 
-pub(super) fn age_of_lost(all: &[Restored], acked_us: u64) -> Option<u64> {
-    all.iter().find_map(|restored| restored.age_of_lost(acked_us))
+pub(super) fn age_of_lost(restores: &[RestoreEvent], acked_us: u64) -> Option<u64> {
+    restores.iter().find_map(|restored| restored.age_of_lost(acked_us))
 }
 
 /// Sequence numbers of one device over all lives of its cluster.
 #[derive(Debug, Default)]
-pub(super) struct Eras {
+pub(super) struct SequenceEras {
     /// The stored numbers of each.
     stored: Vec<std::ops::RangeInclusive<u64>>,
     /// The number before the first one of the present life.
     base: u64,
 }
 
-impl Eras {
+impl SequenceEras {
     /// Whether `seq` is where a device goes on after a restore that had `last`.
-    pub fn begins(&mut self, seq: u64, last: u64, restores: usize) -> bool {
-        let begins = self.stored.len() < restores && seq > last.max(ERA) && seq % STEP == 1;
-        if begins {
+    pub fn try_start(&mut self, seq: u64, last: u64, restores: usize) -> bool {
+        let is_new_era = self.stored.len() < restores && seq > last.max(ERA) && seq % STEP == 1;
+        if is_new_era {
             self.end(last);
             self.base = seq - 1;
         }
-        begins
+        is_new_era
     }
 
     pub fn end(&mut self, last: u64) {
@@ -81,7 +81,7 @@ impl Eras {
     }
 
     /// Whether a stored message has this number.
-    pub fn has(&self, seq: u64) -> bool {
+    pub fn contains(&self, seq: u64) -> bool {
         self.stored.iter().any(|numbers| numbers.contains(&seq))
     }
 }
@@ -91,39 +91,39 @@ impl Eras {
 pub(super) fn check(
     (device, section): (&str, &str),
     ops: &[TwinOp],
-    last: Option<Final>,
-    all: &[Restored],
-    findings: &mut Findings,
+    last: Option<FinalSection>,
+    restores: &[RestoreEvent],
+    findings: &mut AuditFindings,
 ) {
-    let (Some(last), Some(restored_us)) = (last, all.iter().map(|restored| restored.began_us).max()) else {
+    let (Some(last), Some(restored_us)) = (last, restores.iter().map(|restored| restored.began_us).max()) else {
         return;
     };
     let acknowledged = || {
         ops.iter()
-            .filter(|op| is_write(op.kind) && op.outcome == Outcome::Ok && op.version != 0)
+            .filter(|op| is_write(op.kind) && op.outcome == SimOpOutcome::Ok && op.version != 0)
     };
-    let kept = match acknowledged().find(|write| last.mark == Some((write.run, write.n))) {
+    let surviving = match acknowledged().find(|write| last.mark == Some((write.run, write.n))) {
         Some(write) => write.version,
         None if last.mark.is_none() => 0,
         // The version of an unanswered write is unknown.
         None => return,
     };
-    for write in acknowledged().filter(|write| write.version > kept && write.end_us < restored_us) {
-        match age_of_lost(all, write.end_us) {
-            Some(age_us) => findings.lost.add(Lost {
+    for write in acknowledged().filter(|write| write.version > surviving && write.end_us < restored_us) {
+        match age_of_lost(restores, write.end_us) {
+            Some(age_us) => findings.lost.add(RestoreLoss {
                 twin_writes: 1,
                 oldest_us: age_us,
-                ..Lost::default()
+                ..RestoreLoss::default()
             }),
-            None => findings.violate(Violation {
-                fact: Fact::TwinWritesSurvive,
+            None => findings.record_violation(AuditViolation {
+                fact: AuditInvariant::TwinWritesSurvive,
                 device: device.to_owned(),
                 n: write.n,
                 seq: write.version,
                 at_us: write.end_us,
                 receipt: None,
                 what: format!(
-                    "{section}: version {} was acknowledged before the moment that was restored, which has version {kept}",
+                    "{section}: version {} was acknowledged before the moment that was restored, which has version {surviving}",
                     write.version
                 ),
             }),
@@ -134,16 +134,16 @@ pub(super) fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Kind;
+    use crate::history::SimOpKind;
 
-    const RESTORED: Restored = Restored {
+    const RESTORED: RestoreEvent = RestoreEvent {
         moment_us: 5_000_000,
         died_us: 9_000_000,
         began_us: 15_000_000,
     };
 
     #[test]
-    fn only_what_came_after_the_moment_may_be_gone() {
+    fn only_writes_after_restore_point_may_be_lost() {
         for (acked_us, age_us) in [
             (4_900_000, None),
             (5_000_000, Some(4_000_000)),
@@ -158,27 +158,27 @@ mod tests {
     }
 
     #[test]
-    fn a_device_goes_on_in_the_next_era_once_for_each_restore() {
+    fn each_restore_starts_one_new_era() {
         let era = ERA + 5 * STEP;
-        let mut eras = Eras::default();
-        assert!(!eras.begins(era + 1, 7, 0), "nothing was restored");
-        assert!(!eras.begins(9, 7, 1), "a gap");
-        assert!(eras.begins(era + 1, 7, 1));
-        assert!(!eras.begins(2 * era + 1, era + 3, 1), "it was restored once");
+        let mut eras = SequenceEras::default();
+        assert!(!eras.try_start(era + 1, 7, 0), "nothing was restored");
+        assert!(!eras.try_start(9, 7, 1), "a gap");
+        assert!(eras.try_start(era + 1, 7, 1));
+        assert!(!eras.try_start(2 * era + 1, era + 3, 1), "it was restored once");
         eras.end(era + 3);
-        for (seq, is_there) in [(7, true), (8, false), (era + 3, true), (era + 4, false)] {
-            assert_eq!(eras.has(seq), is_there, "{seq}");
+        for (seq, is_stored) in [(7, true), (8, false), (era + 3, true), (era + 4, false)] {
+            assert_eq!(eras.contains(seq), is_stored, "{seq}");
         }
     }
 
     fn write(version: u64, end_us: u64) -> TwinOp {
         TwinOp {
-            kind: Kind::DesiredWrite,
+            kind: SimOpKind::DesiredWrite,
             n: version,
             run: 1,
             begin_us: end_us - 1_000,
             end_us,
-            outcome: Outcome::Ok,
+            outcome: SimOpOutcome::Ok,
             version,
         }
     }
@@ -186,21 +186,27 @@ mod tests {
     /// Rows: the write that a section holds in the end, and how many of the writes 1 (at 3 s), 2 (at 4 s) and 3 (at 8 s)
     /// are lost, and how many are violations.
     #[test]
-    fn the_final_mark_shows_which_writes_are_gone() {
+    fn final_marker_identifies_lost_writes() {
         const RENUMBERED: u64 = 260_000_000;
         let ops = [write(1, 3_000_000), write(2, 4_000_000), write(3, 8_000_000)];
-        let holding = |kept: u64| Final {
+        let holding = |surviving: u64| FinalSection {
             version: RENUMBERED,
-            mark: (kept > 0).then_some((1, kept)),
+            mark: (surviving > 0).then_some((1, surviving)),
         };
-        for (kept, lost, missed) in [(3, 0, 0), (2, 1, 0), (1, 1, 1), (0, 1, 2)] {
-            let mut findings = Findings::default();
-            check(("d", "desired"), &ops, Some(holding(kept)), &[RESTORED], &mut findings);
-            assert_eq!(findings.lost.twin_writes, lost, "{kept}");
-            assert_eq!(findings.count(Fact::TwinWritesSurvive), missed, "{kept}");
+        for (surviving, lost, missed) in [(3, 0, 0), (2, 1, 0), (1, 1, 1), (0, 1, 2)] {
+            let mut findings = AuditFindings::default();
+            check(
+                ("d", "desired"),
+                &ops,
+                Some(holding(surviving)),
+                &[RESTORED],
+                &mut findings,
+            );
+            assert_eq!(findings.lost.twin_writes, lost, "{surviving}");
+            assert_eq!(findings.count(AuditInvariant::TwinWritesSurvive), missed, "{surviving}");
         }
         let again = [write(1, 3_000_000), write(RENUMBERED, 20_000_000)];
-        let mut findings = Findings::default();
+        let mut findings = AuditFindings::default();
         check(
             ("d", "desired"),
             &again,
@@ -209,6 +215,6 @@ mod tests {
             &mut findings,
         );
         assert!(findings.is_clean());
-        assert_eq!(findings.lost, Lost::default());
+        assert_eq!(findings.lost, RestoreLoss::default());
     }
 }

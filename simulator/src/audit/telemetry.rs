@@ -1,13 +1,13 @@
 //! One subject's telemetry: what it sent against what is stored, page by page.
 
-use super::findings::{Fact, Findings, Violation};
-use super::ledger::{Ledger, Message, ACKED, DISORDERED, NEVER_SENT, REFUSED, RESENT, UNKNOWN};
-use super::nameless::{Nameless, Whose};
-use super::restored::{age_of_lost, Eras, Lost, Restored};
+use super::anonymous::{AnonymousMatcher, StoredMessageOrigin};
+use super::findings::{AuditFindings, AuditInvariant, AuditViolation};
+use super::ledger::{LedgerMessage, SubjectLedger, ACKED, ACKED_OUT_OF_ORDER, NEVER_SENT, REFUSED, RESENT, UNKNOWN};
+use super::restored::{age_of_lost, RestoreEvent, RestoreLoss, SequenceEras};
 
 /// One stored message, as read back.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Stored {
+pub struct ReadBackMessage {
     pub seq: u64,
     pub message_id: Option<String>,
     /// [`crate::history::digest`] of the body.
@@ -15,161 +15,201 @@ pub struct Stored {
     /// It was stored before the run began, by the clock of a node. `false` also where that is not known.
     pub is_earlier: bool,
     /// It was certainly stored while the run went on.
-    pub is_meanwhile: bool,
+    pub is_during_run: bool,
 }
 
 /// Compares one subject. Feed it what is stored in the order of `seq`, then `finish`.
-pub struct Comparison<'a> {
+pub struct TelemetryChecker<'a> {
     device: &'a str,
-    ledger: &'a Ledger,
+    ledger: &'a SubjectLedger,
     /// Runs of this history; messages of others are not judged.
     runs: &'a [u32],
     /// The history was closed in order, so it knows everything that was sent.
     is_complete: bool,
     /// Seq of each message of the ledger; 0: not seen.
-    places: Vec<u64>,
-    nameless: Nameless,
+    stored_seqs: Vec<u64>,
+    anonymous: AnonymousMatcher,
     /// Highest place in the ledger that was stored so far.
     highest: Option<usize>,
     next_seq: u64,
     first_seq: u64,
     /// Something of the run was found: what follows in `seq` is no older, whatever a node's clock says.
-    has_begun: bool,
+    found_run_message: bool,
     /// Something from before the run is kept, so that retention removed nothing of the run.
-    reaches_back: bool,
-    restored: &'a [Restored],
-    eras: Eras,
-    pub findings: Findings,
+    retains_earlier_message: bool,
+    restored: &'a [RestoreEvent],
+    eras: SequenceEras,
+    pub findings: AuditFindings,
 }
 
-impl<'a> Comparison<'a> {
+impl<'a> TelemetryChecker<'a> {
     /// `first_seq`: what the device's registration says; retention removed what is before.
-    pub fn new(device: &'a str, ledger: &'a Ledger, runs: &'a [u32], is_complete: bool, first_seq: u64) -> Self {
+    pub fn new(device: &'a str, ledger: &'a SubjectLedger, runs: &'a [u32], is_complete: bool, first_seq: u64) -> Self {
         Self {
             device,
             ledger,
             runs,
             is_complete,
-            places: vec![0; ledger.messages.len()],
-            nameless: Nameless::new(&ledger.messages),
+            stored_seqs: vec![0; ledger.messages.len()],
+            anonymous: AnonymousMatcher::new(&ledger.messages),
             highest: None,
             next_seq: first_seq,
             first_seq,
-            has_begun: false,
-            reaches_back: false,
+            found_run_message: false,
+            retains_earlier_message: false,
             restored: &[],
-            eras: Eras::default(),
-            findings: Findings::default(),
+            eras: SequenceEras::default(),
+            findings: AuditFindings::default(),
         }
     }
 
     /// The cluster returned to former moments meanwhile.
-    pub fn restored(mut self, restored: &'a [Restored]) -> Self {
+    pub fn restored(mut self, restored: &'a [RestoreEvent]) -> Self {
         self.restored = restored;
         self
     }
 
-    pub fn stored(&mut self, stored: &Stored) {
+    pub fn stored(&mut self, stored: &ReadBackMessage) {
         self.findings.stored += 1;
         let last = self.next_seq - 1;
-        if stored.seq != self.next_seq && !self.eras.begins(stored.seq, last, self.restored.len()) {
-            let what = format!("seq {} where {} belongs", stored.seq, self.next_seq);
-            self.violate(Fact::SeqGapFree, 0, stored.seq, None, what);
+        if stored.seq != self.next_seq && !self.eras.try_start(stored.seq, last, self.restored.len()) {
+            let description = format!("seq {} where {} belongs", stored.seq, self.next_seq);
+            self.record_violation(AuditInvariant::SeqGapFree, 0, stored.seq, None, description);
         }
         self.next_seq = stored.seq + 1;
-        let is_earlier = stored.is_earlier && !self.has_begun;
+        let is_earlier = stored.is_earlier && !self.found_run_message;
         match stored.message_id.as_deref().and_then(parse_id) {
-            Some((run, n)) if self.runs.contains(&run) => self.ours(stored, run, n),
-            Some(_) => self.other(is_earlier, stored),
-            None => match self.nameless.take(stored.seq, stored.digest, is_earlier) {
-                Whose::Sent(at) => {
-                    self.places[at] = stored.seq;
-                    self.has_begun = true;
+            Some((run, n)) if self.runs.contains(&run) => self.check_own_message(stored, run, n),
+            Some(_) => self.count_foreign_message(is_earlier, stored),
+            None => match self.anonymous.take(stored.seq, stored.digest, is_earlier) {
+                StoredMessageOrigin::Sent(index) => {
+                    self.stored_seqs[index] = stored.seq;
+                    self.found_run_message = true;
                 }
-                Whose::Again => self.findings.duplicates_without_ids += 1,
-                Whose::Other => self.other(is_earlier, stored),
+                StoredMessageOrigin::Duplicate => self.findings.duplicates_without_ids += 1,
+                StoredMessageOrigin::Other => self.count_foreign_message(is_earlier, stored),
             },
         }
     }
 
-    fn other(&mut self, is_earlier: bool, stored: &Stored) {
+    fn count_foreign_message(&mut self, is_earlier: bool, stored: &ReadBackMessage) {
         self.findings.others += 1;
-        self.findings.meanwhile += u64::from(stored.is_meanwhile);
-        self.reaches_back |= is_earlier;
+        self.findings.meanwhile += u64::from(stored.is_during_run);
+        self.retains_earlier_message |= is_earlier;
     }
 
-    fn ours(&mut self, stored: &Stored, run: u32, n: u64) {
-        self.has_begun = true;
+    fn check_own_message(&mut self, stored: &ReadBackMessage, run: u32, n: u64) {
+        self.found_run_message = true;
         let found = self
             .ledger
             .messages
             .binary_search_by_key(&(run, n), |message| (message.run, message.n));
-        let Ok(at) = found else {
+        let Ok(index) = found else {
             if self.is_complete {
-                let what = format!("message {n} is stored with seq {} and was never sent", stored.seq);
-                self.violate(Fact::NothingInvented, n, stored.seq, None, what);
+                let description = format!("message {n} is stored with seq {} and was never sent", stored.seq);
+                self.record_violation(AuditInvariant::NothingInvented, n, stored.seq, None, description);
             } else {
                 self.findings.unrecorded += 1;
             }
             return;
         };
-        let message = self.ledger.messages[at];
-        if message.is(NEVER_SENT) {
-            let what = format!(
+        let message = self.ledger.messages[index];
+        if message.has_flag(NEVER_SENT) {
+            let description = format!(
                 "message {n} is stored with seq {} and was dropped before it was sent",
                 stored.seq
             );
-            self.violate(Fact::NothingInvented, n, stored.seq, Some(&message), what);
+            self.record_violation(
+                AuditInvariant::NothingInvented,
+                n,
+                stored.seq,
+                Some(&message),
+                description,
+            );
         }
         if message.digest != stored.digest {
-            let what = format!("message {n} was altered (seq {})", stored.seq);
-            self.violate(Fact::PayloadIntact, n, stored.seq, Some(&message), what);
+            let description = format!("message {n} was altered (seq {})", stored.seq);
+            self.record_violation(
+                AuditInvariant::PayloadIntact,
+                n,
+                stored.seq,
+                Some(&message),
+                description,
+            );
         }
-        self.place(at, stored, &message);
+        self.check_position(index, stored, &message);
     }
 
-    fn place(&mut self, at: usize, stored: &Stored, message: &Message) {
-        let place = self.places[at];
-        if place != 0 {
-            let what = format!("message {} has seq {place} and {}", message.n, stored.seq);
-            self.violate(Fact::StoredOnce, message.n, stored.seq, Some(message), what);
+    fn check_position(&mut self, index: usize, stored: &ReadBackMessage, message: &LedgerMessage) {
+        let stored_seq = self.stored_seqs[index];
+        if stored_seq != 0 {
+            let description = format!("message {} has seq {stored_seq} and {}", message.n, stored.seq);
+            self.record_violation(
+                AuditInvariant::StoredOnce,
+                message.n,
+                stored.seq,
+                Some(message),
+                description,
+            );
             return; // a duplicate is told as that, not as disorder as well
         }
-        self.places[at] = stored.seq;
+        self.stored_seqs[index] = stored.seq;
         match self.highest {
-            Some(highest) if at < highest => {
+            Some(highest) if index < highest => {
                 let later = self.ledger.messages[highest];
-                let what = format!("message {} is stored after {} (seq {})", message.n, later.n, stored.seq);
-                self.violate(Fact::InOrder, message.n, stored.seq, Some(message), what);
+                let description = format!("message {} is stored after {} (seq {})", message.n, later.n, stored.seq);
+                self.record_violation(
+                    AuditInvariant::InOrder,
+                    message.n,
+                    stored.seq,
+                    Some(message),
+                    description,
+                );
             }
-            _ => self.highest = Some(at),
+            _ => self.highest = Some(index),
         }
     }
 
     /// Everything stored was fed; what is missing now is missing.
-    pub fn finish(mut self) -> Findings {
+    pub fn finish(mut self) -> AuditFindings {
         self.eras.end(self.next_seq - 1);
-        let first_found = self.places.iter().position(|place| *place != 0);
-        for at in 0..self.ledger.messages.len() {
-            let message = self.ledger.messages[at];
-            let place = self.places[at];
-            if message.is(ACKED) {
-                self.acked(&message, place, first_found.is_none_or(|first| at < first));
-            } else if message.is(UNKNOWN) {
-                match place {
+        let first_found = self.stored_seqs.iter().position(|stored_seq| *stored_seq != 0);
+        for index in 0..self.ledger.messages.len() {
+            let message = self.ledger.messages[index];
+            let stored_seq = self.stored_seqs[index];
+            if message.has_flag(ACKED) {
+                self.check_acked(&message, stored_seq, first_found.is_none_or(|first| index < first));
+            } else if message.has_flag(UNKNOWN) {
+                match stored_seq {
                     0 => self.findings.unknown_absent += 1,
                     _ => self.findings.unknown_stored += 1,
                 }
-            } else if message.is(REFUSED) && !message.is(RESENT) && place != 0 && promises_absence(message.code) {
-                let what = format!(
-                    "message {} was refused with {:#04x} and has seq {place}",
+            } else if message.has_flag(REFUSED)
+                && !message.has_flag(RESENT)
+                && stored_seq != 0
+                && guarantees_not_stored(message.code)
+            {
+                let description = format!(
+                    "message {} was refused with {:#04x} and has seq {stored_seq}",
                     message.n, message.code
                 );
-                self.violate(Fact::RefusedAbsent, message.n, place, Some(&message), what);
+                self.record_violation(
+                    AuditInvariant::RefusedAbsent,
+                    message.n,
+                    stored_seq,
+                    Some(&message),
+                    description,
+                );
             }
-            if message.is(DISORDERED) {
-                let what = format!("the acknowledgement of message {} overtook an earlier one", message.n);
-                self.violate(Fact::AcksInOrder, message.n, message.seq, Some(&message), what);
+            if message.has_flag(ACKED_OUT_OF_ORDER) {
+                let description = format!("the acknowledgement of message {} overtook an earlier one", message.n);
+                self.record_violation(
+                    AuditInvariant::AcksInOrder,
+                    message.n,
+                    message.seq,
+                    Some(&message),
+                    description,
+                );
             }
         }
         self.findings.subjects = 1;
@@ -178,17 +218,17 @@ impl<'a> Comparison<'a> {
     }
 
     /// `is_before`: nothing that was sent up to it is stored.
-    fn acked(&mut self, message: &Message, place: u64, is_before: bool) {
+    fn check_acked(&mut self, message: &LedgerMessage, stored_seq: u64, is_before: bool) {
         self.findings.acked += 1;
-        if place == 0 {
+        if stored_seq == 0 {
             if let Some(age_us) = age_of_lost(self.restored, message.at_us) {
-                return self.lost(message, age_us);
+                return self.count_lost(message, age_us);
             }
             let has_expired = match message.seq {
                 // Numbers begin anew with a restore, and retention has had no time.
                 _ if !self.restored.is_empty() => false,
                 // Without a receipt: the oldest expire first, and no more of them than were removed.
-                0 => is_before && !self.reaches_back && self.findings.expired < self.first_seq - 1,
+                0 => is_before && !self.retains_earlier_message && self.findings.expired < self.first_seq - 1,
                 seq => seq < self.first_seq,
             };
             if has_expired {
@@ -199,42 +239,67 @@ impl<'a> Comparison<'a> {
                 0 => String::new(),
                 seq => format!(" (seq {seq})"),
             };
-            let what = format!("message {}{seq} was acknowledged and is not stored", message.n);
-            self.violate(Fact::AckedSurvive, message.n, message.seq, Some(message), what);
-        } else if message.seq != 0 && message.seq != place {
-            let what = format!(
-                "message {} has seq {place}, its receipt says {}",
+            let description = format!("message {}{seq} was acknowledged and is not stored", message.n);
+            self.record_violation(
+                AuditInvariant::AckedSurvive,
+                message.n,
+                message.seq,
+                Some(message),
+                description,
+            );
+        } else if message.seq != 0 && message.seq != stored_seq {
+            let description = format!(
+                "message {} has seq {stored_seq}, its receipt says {}",
                 message.n, message.seq
             );
-            self.violate(Fact::ReceiptsTrue, message.n, place, Some(message), what);
+            self.record_violation(
+                AuditInvariant::ReceiptsTrue,
+                message.n,
+                stored_seq,
+                Some(message),
+                description,
+            );
         }
     }
 
     /// It went with the former cluster. Its number must not come back with another message.
-    fn lost(&mut self, message: &Message, age_us: u64) {
-        if message.seq != 0 && self.eras.has(message.seq) {
-            let what = format!(
+    fn count_lost(&mut self, message: &LedgerMessage, age_us: u64) {
+        if message.seq != 0 && self.eras.contains(message.seq) {
+            let description = format!(
                 "message {} went with the former cluster, and seq {} of its receipt names another one",
                 message.n, message.seq
             );
-            return self.violate(Fact::ReceiptsTrue, message.n, message.seq, Some(message), what);
+            return self.record_violation(
+                AuditInvariant::ReceiptsTrue,
+                message.n,
+                message.seq,
+                Some(message),
+                description,
+            );
         }
-        self.findings.lost.add(Lost {
+        self.findings.lost.add(RestoreLoss {
             messages: 1,
             oldest_us: age_us,
-            ..Lost::default()
+            ..RestoreLoss::default()
         });
     }
 
-    fn violate(&mut self, fact: Fact, n: u64, seq: u64, message: Option<&Message>, what: String) {
-        self.findings.violate(Violation {
+    fn record_violation(
+        &mut self,
+        fact: AuditInvariant,
+        n: u64,
+        seq: u64,
+        message: Option<&LedgerMessage>,
+        description: String,
+    ) {
+        self.findings.record_violation(AuditViolation {
             fact,
             device: self.device.to_owned(),
             n,
             seq,
             at_us: message.map_or(0, |message| message.at_us),
-            receipt: message.and_then(Message::receipt),
-            what,
+            receipt: message.and_then(LedgerMessage::receipt),
+            what: description,
         });
     }
 }
@@ -246,6 +311,6 @@ fn parse_id(id: &str) -> Option<(u32, u64)> {
 }
 
 /// Answers that promise that nothing was stored.
-fn promises_absence(code: u16) -> bool {
+fn guarantees_not_stored(code: u16) -> bool {
     matches!(code, 0x97 | 429 | 503)
 }

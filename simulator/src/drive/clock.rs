@@ -3,37 +3,37 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
-    begin: Instant,
+pub struct RunClock {
+    start: Instant,
     begin_unix_us: u64,
     compression: f64,
 }
 
-impl Clock {
+impl RunClock {
     /// A run that begins (or began) at `begin_unix_us`, µs since 1970.
     pub fn new(begin_unix_us: u64, compression: f64) -> Self {
         let (now, unix) = (Instant::now(), unix_us());
-        let begin = match begin_unix_us.checked_sub(unix) {
+        let start = match begin_unix_us.checked_sub(unix) {
             Some(ahead) => now + Duration::from_micros(ahead),
             None => now
                 .checked_sub(Duration::from_micros(unix - begin_unix_us))
                 .unwrap_or(now),
         };
         Self {
-            begin,
+            start,
             begin_unix_us,
             compression,
         }
     }
 
     /// The start of the run, in ms since 1970.
-    pub fn begin_unix_ms(&self) -> i64 {
+    pub fn start_unix_ms(&self) -> i64 {
         i64::try_from(self.begin_unix_us / 1_000).unwrap_or(i64::MAX)
     }
 
     /// 0 before the beginning.
     pub fn now_us(&self) -> u64 {
-        u64::try_from(self.begin.elapsed().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Scenario time of a real one.

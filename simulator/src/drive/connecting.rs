@@ -1,60 +1,67 @@
 //! Connections of a device: opened, refused, lost, given up, and tried again with full jitter.
 
-use super::cipher::{Cipher, Handshake};
 use super::clock::unix_us;
-use super::context::{Context, Mode};
-use super::device::{Device, State};
+use super::context::{DriveContext, DriveMode};
+use super::device::{SimDevice, SimDeviceState};
 use super::endpoints::Endpoint;
-use super::errors::{Fault, TAKEN_OVER, TAKEN_OVER_TEXT, TLS_FAILED, UNTRUSTED};
-use super::flight::What;
-use super::framing::Framing;
-use super::sending::unknown;
-use super::wire::Wire;
-use crate::history::{NoteKind, HOW_FULL, HOW_RESUMED};
+use super::errors::{SimConnectionError, TAKEN_OVER, TAKEN_OVER_TEXT, TLS_FAILED, UNTRUSTED};
+use super::framing::MqttFraming;
+use super::in_flight::SimPublishKind;
+use super::sending::record_unknown;
+use super::socket::DeviceSocket;
+use super::tls_session::{TlsHandshakeKind, TlsSession};
+use crate::history::{ConnectionEventKind, HANDSHAKE_FULL, HANDSHAKE_RESUMED};
 use crate::payloads::SeededRng;
-use crate::protocol::{Codec, Opening, Version};
-use crate::scenario::Protocol;
+use crate::protocol::{SimConnectOptions, SimMqttCodec, SimMqttVersion};
+use crate::scenario::DeviceProtocol;
 
 /// A CONNECT that was given up may be taken up so much later. µs.
-const OWN_GHOST_US: u64 = 120_000_000;
+const ABANDONED_CONNECT_WINDOW_US: u64 = 120_000_000;
 
-impl Device {
-    pub fn connect(&mut self, cx: &mut Context) {
-        if cx.mode != Mode::Run && self.flights.is_empty() && (cx.mode == Mode::Stop || self.due.is_empty()) {
+impl SimDevice {
+    pub fn connect(&mut self, cx: &mut DriveContext) {
+        if cx.mode != DriveMode::Run && self.in_flight.is_empty() && (cx.mode == DriveMode::Stop || self.due.is_empty())
+        {
             return self.finish(cx);
         }
         let Some(endpoint) = self.endpoint(cx) else {
             return self.finish(cx);
         };
-        let cipher = match self.cipher(&endpoint, cx) {
-            Ok(cipher) => cipher,
-            Err(fault) => return self.lost(fault, cx),
+        let tls_session = match self.tls_session(&endpoint, cx) {
+            Ok(tls_session) => tls_session,
+            Err(error) => return self.on_connection_lost(error, cx),
         };
         let source = cx.sources.of(self.plan.device);
         let framing = match self.plan.protocol.is_ws() {
-            true => Framing::ws(SeededRng::fork(
+            true => MqttFraming::ws(SeededRng::fork(
                 u64::from(cx.run),
                 &[u64::from(self.plan.device), cx.now_us],
             )),
-            false => Framing::Plain,
+            false => MqttFraming::Plain,
         };
         let version = if self.plan.protocol.is_v5() {
-            Version::V5
+            SimMqttVersion::V5
         } else {
-            Version::V311
+            SimMqttVersion::V311
         };
-        self.codec = Codec::new(version);
-        match Wire::connect(endpoint.address, source, (framing, cipher), &cx.registry, self.token) {
+        self.codec = SimMqttCodec::new(version);
+        match DeviceSocket::connect(
+            endpoint.address,
+            source,
+            (framing, tls_session),
+            &cx.registry,
+            self.token,
+        ) {
             Ok(wire) => {
-                self.wire = Some(wire);
-                self.enter(State::Connecting { since_us: cx.now_us }, cx);
+                self.socket = Some(wire);
+                self.enter(SimDeviceState::Connecting { since_us: cx.now_us }, cx);
             }
-            Err(fault) => self.lost(fault, cx),
+            Err(error) => self.on_connection_lost(error, cx),
         }
     }
 
     /// Its own endpoint of those the fleet may use; another one after each failure.
-    fn endpoint(&self, cx: &Context) -> Option<Endpoint> {
+    fn endpoint(&self, cx: &DriveContext) -> Option<Endpoint> {
         let all = cx.endpoints.of(self.plan.protocol);
         let chosen = &self.fleet.spec.endpoints;
         let at = match chosen.len() {
@@ -65,73 +72,78 @@ impl Device {
     }
 
     /// TLS as this device speaks it; `None` where the endpoint does without.
-    fn cipher(&mut self, endpoint: &Endpoint, cx: &Context) -> Result<Option<Cipher>, Fault> {
+    fn tls_session(
+        &mut self,
+        endpoint: &Endpoint,
+        cx: &DriveContext,
+    ) -> Result<Option<TlsSession>, SimConnectionError> {
         let (Some(name), Some(trust)) = (&endpoint.tls, &cx.trust) else {
             return Ok(None);
         };
-        let config = match &self.secure {
+        let config = match &self.tls_config {
             Some((address, config)) if *address == endpoint.address => config.clone(),
             _ => {
                 let credentials = self.fleet.credentials.as_ref();
-                let shown = credentials.map(|with| with.certificate(&self.plan.id)).transpose();
-                let shown = shown.map_err(|_| Fault::Identity("no certificate of the device's own can be read"))?;
-                trust.device(shown.flatten())?
+                let identity = credentials.map(|with| with.certificate(&self.plan.id)).transpose();
+                let identity = identity
+                    .map_err(|_| SimConnectionError::Identity("no certificate of the device's own can be read"))?;
+                trust.device(identity.flatten())?
             }
         };
-        self.secure = Some((endpoint.address, config.clone()));
-        Cipher::new(config, name).map(Some)
+        self.tls_config = Some((endpoint.address, config.clone()));
+        TlsSession::new(config, name).map(Some)
     }
 
-    pub fn tcp_connected(&mut self, cx: &mut Context) {
-        let State::Connecting { since_us } = self.state else {
+    pub fn on_tcp_connected(&mut self, cx: &mut DriveContext) {
+        let SimDeviceState::Connecting { since_us } = self.state else {
             return;
         };
-        let Some(wire) = &mut self.wire else { return };
+        let Some(wire) = &mut self.socket else { return };
         match wire.finish_connect() {
             Ok(false) => {}
-            Err(fault) => self.lost(fault, cx),
+            Err(error) => self.on_connection_lost(error, cx),
             Ok(true) => {
-                if self.plan.protocol == Protocol::Http {
-                    self.enter(State::Opening { since_us }, cx);
+                if self.plan.protocol == DeviceProtocol::Http {
+                    self.enter(SimDeviceState::Opening { since_us }, cx);
                     self.write(cx);
-                    self.greet(cx);
+                    self.open_if_http(cx);
                     return;
                 }
-                match self.say_hello() {
+                match self.send_connect() {
                     Ok(()) => {
                         if self.is_rival {
-                            cx.note(self.plan.subject, NoteKind::RivalAsked, 0);
+                            cx.note(self.plan.subject, ConnectionEventKind::RivalAsked, 0);
                         }
-                        self.enter(State::Opening { since_us }, cx);
+                        self.enter(SimDeviceState::Opening { since_us }, cx);
                         self.write(cx);
                     }
-                    Err(fault) => self.lost(fault, cx),
+                    Err(error) => self.on_connection_lost(error, cx),
                 }
             }
         }
     }
 
     /// HTTP has no CONNECT: a connection that stands is open.
-    pub fn greet(&mut self, cx: &mut Context) {
-        let is_opening = matches!(self.state, State::Opening { .. });
-        let is_open = self.wire.as_ref().is_some_and(Wire::is_open);
-        if self.plan.protocol == Protocol::Http && is_opening && is_open {
-            self.opened(false, u16::MAX, cx);
+    pub fn open_if_http(&mut self, cx: &mut DriveContext) {
+        let is_opening = matches!(self.state, SimDeviceState::Opening { .. });
+        let is_open = self.socket.as_ref().is_some_and(DeviceSocket::is_open);
+        if self.plan.protocol == DeviceProtocol::Http && is_opening && is_open {
+            self.on_opened(false, u16::MAX, cx);
         }
     }
 
-    fn say_hello(&mut self) -> Result<(), Fault> {
+    fn send_connect(&mut self) -> Result<(), SimConnectionError> {
         let spec = &self.fleet.spec;
-        let named = |text: &Option<String>| text.as_ref().map(|text| text.replace("${device}", &self.plan.id));
+        let expand = |text: &Option<String>| text.as_ref().map(|text| text.replace("${device}", &self.plan.id));
         let credentials = self.fleet.credentials.as_ref();
-        let proof = credentials.and_then(|with| with.password(&self.plan.id, unix_us() / 1_000_000));
-        let password = proof.or_else(|| named(&spec.password));
+        let credential = credentials.and_then(|with| with.password(&self.plan.id, unix_us() / 1_000_000));
+        let password = credential.or_else(|| expand(&spec.password));
         let of_tenant = || Some(format!("{}@{}", self.plan.id, self.fleet.tenant.as_ref()?));
         // MQTT 3.1.1 knows no password without a user name.
-        let username = named(&spec.username)
+        let username = expand(&spec.username)
             .or_else(of_tenant)
             .or_else(|| password.as_ref().map(|_| self.plan.id.clone()));
-        let opening = Opening {
+        let opening = SimConnectOptions {
             client_id: &self.plan.id,
             clean_start: false,
             keep_alive_secs: spec.keep_alive.0.as_secs().min(65_535) as u16,
@@ -139,7 +151,7 @@ impl Device {
             username: username.as_deref(),
             password: password.as_deref(),
         };
-        let wire = self.wire.as_mut().expect("a connection was just made");
+        let wire = self.socket.as_mut().expect("a connection was just made");
         let mut out = bytes::BytesMut::new();
         self.codec.connect(&opening, &mut out)?;
         wire.out.extend_from_slice(&out);
@@ -147,27 +159,27 @@ impl Device {
     }
 
     /// CONNACK was positive: from now on the device may send.
-    pub fn opened(&mut self, session_present: bool, receive_maximum: u16, cx: &mut Context) {
-        let State::Opening { since_us } = self.state else {
+    pub fn on_opened(&mut self, session_present: bool, receive_maximum: u16, cx: &mut DriveContext) {
+        let SimDeviceState::Opening { since_us } = self.state else {
             return;
         };
-        let how = match self.wire.as_ref().and_then(Wire::handshake) {
+        let handshake_code = match self.socket.as_ref().and_then(DeviceSocket::handshake) {
             None => 0,
-            Some(Handshake::Full) => HOW_FULL,
-            Some(Handshake::Resumed) => HOW_RESUMED,
+            Some(TlsHandshakeKind::Full) => HANDSHAKE_FULL,
+            Some(TlsHandshakeKind::Resumed) => HANDSHAKE_RESUMED,
         };
         if !self.is_rival {
             let _ = cx.tally.connect_time.record((cx.now_us - since_us).max(1));
             cx.tally.counts.connects += 1;
-            cx.tally.counts.tls_full += u64::from(how == HOW_FULL);
-            cx.tally.counts.tls_resumed += u64::from(how == HOW_RESUMED);
+            cx.tally.counts.tls_full += u64::from(handshake_code == HANDSHAKE_FULL);
+            cx.tally.counts.tls_resumed += u64::from(handshake_code == HANDSHAKE_RESUMED);
         }
         let kind = match self.is_rival {
-            true => NoteKind::RivalConnected,
-            false => NoteKind::Connected,
+            true => ConnectionEventKind::RivalConnected,
+            false => ConnectionEventKind::Connected,
         };
-        cx.note(self.plan.subject, kind, how);
-        self.enter(State::Live { since_us: cx.now_us }, cx);
+        cx.note(self.plan.subject, kind, handshake_code);
+        self.enter(SimDeviceState::Live { since_us: cx.now_us }, cx);
         let has_twin = self.fleet.profile.twin.is_some() && !self.is_rival;
         // A report and a question need room beside a full window of telemetry.
         let reserved = if has_twin { 2 } else { 0 };
@@ -178,154 +190,164 @@ impl Device {
                 .min(receive_maximum.saturating_sub(reserved))
                 .max(1),
         );
-        if self.plan.protocol == Protocol::Http {
+        if self.plan.protocol == DeviceProtocol::Http {
             self.window = 1;
         }
         (self.ready_us, self.written_us, self.ping_us) = (cx.now_us, cx.now_us, None);
         self.backlog = None;
-        self.flights.drop_gets();
+        self.in_flight.drop_gets();
         self.resend(cx);
-        if !self.is_rival && self.plan.protocol != Protocol::Http && cx.is_holdfast() {
+        if !self.is_rival && self.plan.protocol != DeviceProtocol::Http && cx.is_holdfast() {
             self.subscribe(session_present && self.was_connected, cx);
         }
         self.waiting_us = self.is_awaiting().then_some(cx.now_us);
         self.was_connected = true;
-        self.machines
-            .connected(&self.plan.habits, cx.scenario_now_us(), &mut self.rng);
+        self.behaviors
+            .on_connected(&self.plan.habits, cx.scenario_now_us(), &mut self.rng);
     }
 
-    pub fn check_opening(&mut self, since_us: u64, cx: &mut Context) {
+    pub fn check_opening(&mut self, since_us: u64, cx: &mut DriveContext) {
         if cx.now_us >= since_us + cx.plan.loaded.scenario.run.connect_timeout.micros() {
-            self.lost(Fault::ConnectTimeout, cx);
+            self.on_connection_lost(SimConnectionError::ConnectTimeout, cx);
         }
     }
 
     /// The connection is gone, or never came to be. Tries again after a while.
-    pub fn lost(&mut self, fault: Fault, cx: &mut Context) {
+    pub fn on_connection_lost(&mut self, error: SimConnectionError, cx: &mut DriveContext) {
         let was_live = self.is_live();
-        let is_idle = self.plan.protocol == Protocol::Http && self.flights.is_empty();
-        if was_live && is_idle && matches!(fault, Fault::Closed | Fault::Reset) {
-            return self.rest(cx);
+        let is_idle = self.plan.protocol == DeviceProtocol::Http && self.in_flight.is_empty();
+        if was_live && is_idle && matches!(error, SimConnectionError::Closed | SimConnectionError::Reset) {
+            return self.close_idle(cx);
         }
-        self.drop_wire(cx);
-        let is_tls = !was_live && matches!(fault.code(), UNTRUSTED | TLS_FAILED);
-        if is_tls || fault.is_final() {
+        self.close_socket(cx);
+        let is_tls = !was_live && matches!(error.code(), UNTRUSTED | TLS_FAILED);
+        if is_tls || error.is_final() {
             // Its certificate may have been renewed meanwhile.
-            self.secure = None;
+            self.tls_config = None;
         }
         // Whoever has a stolen id is no device of the fleet.
         if !self.is_rival {
-            let (kind, count, place) = match was_live {
-                true => (NoteKind::Lost, &mut cx.tally.counts.lost, "lost"),
-                false => (NoteKind::ConnectFailed, &mut cx.tally.counts.connects_failed, "connect"),
+            let (kind, count, stage) = match was_live {
+                true => (ConnectionEventKind::Lost, &mut cx.tally.counts.lost, "lost"),
+                false => (
+                    ConnectionEventKind::ConnectFailed,
+                    &mut cx.tally.counts.connects_failed,
+                    "connect",
+                ),
             };
             *count += 1;
             cx.tally.counts.tls_failed += u64::from(is_tls);
-            match fault {
-                Fault::Disconnected(TAKEN_OVER) if self.is_somebody_else(cx) => {
+            match error {
+                SimConnectionError::Disconnected(TAKEN_OVER) if self.is_external_takeover(cx) => {
                     cx.tally.error(TAKEN_OVER_TEXT.to_owned());
                 }
-                _ => cx.tally.error(format!("{place}: {fault}")),
+                _ => cx.tally.error(format!("{stage}: {error}")),
             }
-            cx.note(self.plan.subject, kind, fault.code());
+            cx.note(self.plan.subject, kind, error.code());
         }
-        if matches!(fault, Fault::Silent | Fault::ConnectTimeout) {
+        if matches!(
+            error,
+            SimConnectionError::AckTimeout | SimConnectionError::ConnectTimeout
+        ) {
             self.abandoned_us = Some(cx.now_us);
         }
         self.endpoint = self.endpoint.wrapping_add(1);
-        let wait = self.backoff(&fault, cx);
+        let wait = self.backoff(&error, cx);
         self.enter(
-            State::BackingOff {
+            SimDeviceState::BackingOff {
                 until_us: cx.now_us + wait,
             },
             cx,
         );
-        self.begin_backlog(cx);
+        self.start_backlog(cx);
     }
 
     /// Whether it was another client that took the session: no rival of the scenario's, and no connection of its own.
-    fn is_somebody_else(&self, cx: &Context) -> bool {
-        let is_own = self.abandoned_us.is_some_and(|at| cx.now_us < at + OWN_GHOST_US);
+    fn is_external_takeover(&self, cx: &DriveContext) -> bool {
+        let is_own = self
+            .abandoned_us
+            .is_some_and(|at| cx.now_us < at + ABANDONED_CONNECT_WINDOW_US);
         !self.plan.habits.has_rival && !is_own
     }
 
     /// Servers close HTTP connections on which nothing happens; the next message opens another one.
-    fn rest(&mut self, cx: &mut Context) {
-        self.drop_wire(cx);
+    fn close_idle(&mut self, cx: &mut DriveContext) {
+        self.close_socket(cx);
         let next_us = self.due.peek().map_or(u64::MAX, |(at, ..)| cx.clock.real_us(at));
-        self.enter(State::Resting { until_us: next_us }, cx);
+        self.enter(SimDeviceState::Idle { until_us: next_us }, cx);
     }
 
     /// Full jitter: any wait from nothing to the bound, which doubles, so that a fleet does not
     /// return as one. A refusal that is final for real devices waits as long as it may.
-    fn backoff(&mut self, fault: &Fault, cx: &Context) -> u64 {
+    fn backoff(&mut self, error: &SimConnectionError, cx: &DriveContext) -> u64 {
         let run = &cx.plan.loaded.scenario.run;
-        let most = run.backoff_max.micros();
+        let max_us = run.backoff_max.micros();
         self.failures = self.failures.saturating_add(1);
-        let bound = match fault.is_final() {
-            true => most,
+        let limit_us = match error.is_final() {
+            true => max_us,
             false => run
                 .backoff
                 .micros()
                 .saturating_mul(1 << (self.failures - 1).min(20))
-                .min(most),
+                .min(max_us),
         };
-        (bound as f64 * self.rng.unit()) as u64
+        (limit_us as f64 * self.rng.unit()) as u64
     }
 
     /// Gives the connection up on purpose, until a scenario time.
-    pub fn leave(&mut self, until_us: u64, graceful: bool, cx: &mut Context) {
+    pub fn go_offline(&mut self, until_us: u64, graceful: bool, cx: &mut DriveContext) {
         if graceful {
-            self.write_farewell();
+            self.write_disconnect();
         } else {
             self.abandoned_us = Some(cx.now_us);
         }
-        if self.wire.is_some() && !self.is_rival {
+        if self.socket.is_some() && !self.is_rival {
             cx.tally.counts.left += 1;
-            cx.note(self.plan.subject, NoteKind::Left, 0);
+            cx.note(self.plan.subject, ConnectionEventKind::Left, 0);
         }
-        self.drop_wire(cx);
+        self.close_socket(cx);
         if until_us != u64::MAX {
-            let back_us = cx.clock.real_us(until_us);
-            self.absences.begin(cx.now_us, back_us);
+            let resume_us = cx.clock.real_us(until_us);
+            self.offline_periods.start(cx.now_us, resume_us);
             // Nobody hears an answer in a tunnel: what is outstanding waits so much longer, by the
             // device's own doing.
-            let absence_us = back_us.saturating_sub(cx.now_us);
-            self.move_flights(|intended_us| intended_us + absence_us);
+            let offline_us = resume_us.saturating_sub(cx.now_us);
+            self.shift_intended_times(|intended_us| intended_us + offline_us);
         }
-        self.enter(State::Away { until_us }, cx);
-        self.begin_backlog(cx);
+        self.enter(SimDeviceState::Offline { until_us }, cx);
+        self.start_backlog(cx);
     }
 
     /// Changes when what is outstanding was meant to be sent.
-    fn move_flights(&mut self, moved: impl Fn(u64) -> u64) {
-        for flight in self.flights.iter_mut() {
-            flight.intended_us = moved(flight.intended_us);
+    fn shift_intended_times(&mut self, shift: impl Fn(u64) -> u64) {
+        for flight in self.in_flight.iter_mut() {
+            flight.intended_us = shift(flight.intended_us);
         }
         if let Some(report) = &mut self.twin.flight {
-            report.intended_us = moved(report.intended_us);
+            report.intended_us = shift(report.intended_us);
         }
     }
 
-    pub fn return_from_away(&mut self, cx: &mut Context) {
-        self.act_while_away(cx);
-        if matches!(self.state, State::Away { until_us } if cx.mode != Mode::Run || cx.scenario_now_us() >= until_us) {
+    pub fn resume_from_offline(&mut self, cx: &mut DriveContext) {
+        self.run_offline_behaviors(cx);
+        if matches!(self.state, SimDeviceState::Offline { until_us } if cx.mode != DriveMode::Run || cx.scenario_now_us() >= until_us)
+        {
             // It is called back early when the run ends.
-            let left_us = self.absences.end(cx.now_us);
-            self.move_flights(|intended_us| intended_us.saturating_sub(left_us));
+            let remaining_us = self.offline_periods.end(cx.now_us);
+            self.shift_intended_times(|intended_us| intended_us.saturating_sub(remaining_us));
             self.connect(cx);
         }
     }
 
     /// Nothing is left to do: DISCONNECT, and out.
-    pub fn say_goodbye(&mut self, cx: &mut Context) {
-        self.write_farewell();
+    pub fn disconnect_and_finish(&mut self, cx: &mut DriveContext) {
+        self.write_disconnect();
         self.finish(cx);
     }
 
-    fn write_farewell(&mut self) {
-        let Some(wire) = &mut self.wire else { return };
-        if self.plan.protocol != Protocol::Http {
+    fn write_disconnect(&mut self) {
+        let Some(wire) = &mut self.socket else { return };
+        if self.plan.protocol != DeviceProtocol::Http {
             let mut out = bytes::BytesMut::new();
             if self.codec.disconnect(&mut out).is_ok() {
                 wire.out.extend_from_slice(&out);
@@ -336,35 +358,35 @@ impl Device {
     }
 
     /// Ends the device: what has no answer is unknown, what was due and never sent is dropped.
-    pub fn finish(&mut self, cx: &mut Context) {
-        if self.state == State::Done {
+    pub fn finish(&mut self, cx: &mut DriveContext) {
+        if self.state == SimDeviceState::Done {
             return;
         }
         // Who is told to leave while it could send has waited for nobody.
         let could_send = match self.state {
-            State::Live { .. } => self.has_room() && cx.now_us >= self.pause_until_us,
-            State::Away { .. } | State::Resting { .. } | State::Waiting => true,
+            SimDeviceState::Live { .. } => self.has_capacity() && cx.now_us >= self.pause_until_us,
+            SimDeviceState::Offline { .. } | SimDeviceState::Idle { .. } | SimDeviceState::Waiting => true,
             _ => false,
         };
-        self.drop_wire(cx);
-        let flights: Vec<_> = self.flights.drain().collect();
+        self.close_socket(cx);
+        let flights: Vec<_> = self.in_flight.drain().collect();
         for flight in flights {
             cx.states.outstanding = cx.states.outstanding.saturating_sub(1);
-            if flight.what != What::Get {
-                unknown(&flight, &self.subjects, cx);
+            if flight.kind != SimPublishKind::Get {
+                record_unknown(&flight, &self.subjects, cx);
             }
         }
         self.finish_report(cx);
         self.drop_unsent(!could_send, cx);
-        self.enter(State::Done, cx);
+        self.enter(SimDeviceState::Done, cx);
         self.wake_us = u64::MAX;
     }
 
-    fn drop_wire(&mut self, cx: &mut Context) {
-        if let Some(wire) = self.wire.take() {
+    fn close_socket(&mut self, cx: &mut DriveContext) {
+        if let Some(wire) = self.socket.take() {
             wire.close(&cx.registry);
         }
-        (self.waiting_us, self.ping_us, self.twin.asked_us) = (None, None, None);
-        self.subscribing = 0;
+        (self.waiting_us, self.ping_us, self.twin.read_sent_us) = (None, None, None);
+        self.pending_subscriptions = 0;
     }
 }

@@ -5,23 +5,23 @@ use std::sync::Arc;
 
 use mio::Registry;
 
-use super::clock::Clock;
+use super::clock::RunClock;
+use super::download::{DownloadHandle, ImageDownloader};
 use super::endpoints::Endpoints;
-use super::fetching::{Fetch, Fetcher};
-use super::sources::Sources;
-use super::tally::{States, Tally};
-use super::tls::Trust;
-use crate::credentials::Credentials;
-use crate::history::{Kind, Note, NoteKind, Op, Record, Writer};
+use super::sources::SourceAddresses;
+use super::stats::{DeviceStateCounts, LoadStats};
+use super::tls::TlsClientFactory;
+use crate::credentials::FleetCredentials;
+use crate::history::{ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, HistoryWriter, SimOpKind};
 use crate::plan::stream::StreamPlan;
-use crate::plan::Plan;
-use crate::profiles::Profile;
-use crate::scenario::{Fleet, LoopMode, TargetKind};
+use crate::plan::LoadPlan;
+use crate::profiles::DeviceProfile;
+use crate::scenario::{LoopMode, ScenarioFleet, TargetKind};
 
 /// What the whole run is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Mode {
+pub enum DriveMode {
     Run = 0,
     /// The plan is over: what was due is still sent, what is outstanding awaited.
     Drain = 1,
@@ -31,7 +31,7 @@ pub enum Mode {
     Abort = 3,
 }
 
-impl Mode {
+impl DriveMode {
     pub fn from_u8(value: u8) -> Self {
         match value {
             0 => Self::Run,
@@ -44,18 +44,18 @@ impl Mode {
 
 /// What the devices of one fleet share.
 pub struct FleetContext {
-    pub spec: Fleet,
-    pub profile: Profile,
+    pub spec: ScenarioFleet,
+    pub profile: DeviceProfile,
     pub streams: Arc<[StreamPlan]>,
     pub qos: u8,
     pub message_ids: bool,
     pub offline_queue: u32,
-    pub credentials: Option<Credentials>,
+    pub credentials: Option<FleetCredentials>,
     pub tenant: Option<String>,
 }
 
 impl FleetContext {
-    pub fn new(plan: &Plan, at: usize) -> Rc<Self> {
+    pub fn new(plan: &LoadPlan, at: usize) -> Rc<Self> {
         let spec = plan.loaded.scenario.fleet[at].clone();
         let profile = plan.loaded.profile(at).clone();
         Rc::new(Self {
@@ -72,24 +72,24 @@ impl FleetContext {
 }
 
 /// Everything a device needs from its thread.
-pub struct Context {
-    pub plan: Plan,
-    pub clock: Clock,
+pub struct DriveContext {
+    pub plan: LoadPlan,
+    pub clock: RunClock,
     /// Real µs since the run began; refreshed with every turn of the loop.
     pub now_us: u64,
-    pub mode: Mode,
+    pub mode: DriveMode,
     pub endpoints: Arc<Endpoints>,
     /// `None`: no endpoint speaks TLS.
-    pub trust: Option<Arc<Trust>>,
+    pub trust: Option<Arc<TlsClientFactory>>,
     /// `None`: no device has downloaded anything yet.
-    pub fetcher: Option<Fetcher>,
-    pub sources: Sources,
+    pub fetcher: Option<ImageDownloader>,
+    pub sources: SourceAddresses,
     /// Names this run in message ids; another run on the same devices has another.
     pub run: u32,
     pub registry: Registry,
-    pub history: Writer,
-    pub tally: Tally,
-    pub states: States,
+    pub history: HistoryWriter,
+    pub tally: LoadStats,
+    pub states: DeviceStateCounts,
     /// The read buffer of all sockets.
     pub scratch: Vec<u8>,
     pub payload: Vec<u8>,
@@ -97,7 +97,7 @@ pub struct Context {
     pub topic: Vec<u8>,
 }
 
-impl Context {
+impl DriveContext {
     pub fn is_closed_loop(&self) -> bool {
         self.plan.loaded.scenario.run.mode == LoopMode::Closed
     }
@@ -111,33 +111,34 @@ impl Context {
     }
 
     /// Begins a download; `None`: nobody can do it.
-    pub fn fetch(&mut self, url: &str, bytes: u32) -> Option<Fetch> {
+    pub fn fetch(&mut self, url: &str, bytes: u32) -> Option<DownloadHandle> {
         if self.fetcher.is_none() {
-            self.fetcher = Fetcher::start(&self.endpoints).ok();
+            self.fetcher = ImageDownloader::start(&self.endpoints).ok();
         }
         Some(self.fetcher.as_ref()?.fetch(url, bytes))
     }
 
-    pub fn record(&mut self, op: Op) {
-        self.history.record(&Record::Op(op));
+    pub fn record(&mut self, op: HistoryOp) {
+        self.history.record(&HistoryRecord::HistoryOp(op));
     }
 
     /// Records a message that is given up: never sent, or without an answer. One that did not wait for the server
     /// is in no latency.
-    pub fn give_up(&mut self, op: Op) {
+    pub fn record_abandoned(&mut self, op: HistoryOp) {
         let waited_us = op.done_us.saturating_sub(op.intended_us);
-        if op.kind == Kind::Telemetry && waited_us > 0 {
+        if op.kind == SimOpKind::Telemetry && waited_us > 0 {
             self.tally.waited.saturating_record(waited_us);
         }
         self.record(op);
     }
 
-    pub fn note(&mut self, subject: u32, kind: NoteKind, code: u16) {
-        self.history.record(&Record::Note(Note {
-            subject,
-            kind,
-            at_us: self.now_us,
-            code,
-        }));
+    pub fn note(&mut self, subject: u32, kind: ConnectionEventKind, code: u16) {
+        self.history
+            .record(&HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+                subject,
+                kind,
+                at_us: self.now_us,
+                code,
+            }));
     }
 }

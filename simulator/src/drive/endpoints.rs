@@ -6,14 +6,14 @@ use std::net::{Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use actors::wire::cluster::{self, ClusterFile, NodeEntry};
+use actors::wire::cluster::{self, LocalClusterFile, NodeEntry};
 use serde::{Deserialize, Serialize};
 
-use super::tls::{BadTrust, TlsSpec, Trust, TryError};
-use crate::scenario::{Loaded, Protocol, Target, TargetKind};
+use super::tls::{EndpointProbeError, TlsClientFactory, TlsSpec, TlsTrustError};
+use crate::scenario::{DeviceProtocol, LoadedScenario, ScenarioTarget, TargetKind};
 
 /// How long one endpoint may take to answer before a run.
-const PATIENCE: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One address to connect to. As text `127.0.0.1:1883`, or `127.0.0.1:8883 tls NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -72,30 +72,30 @@ pub struct Endpoints {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum BadEndpoints {
-    #[error("{path}: {why}")]
-    Cluster { path: PathBuf, why: String },
-    #[error("{endpoint} cannot be resolved: {why}")]
-    Resolve { endpoint: String, why: String },
+pub enum EndpointsError {
+    #[error("{path}: {reason}")]
+    Cluster { path: PathBuf, reason: String },
+    #[error("{endpoint} cannot be resolved: {reason}")]
+    Resolve { endpoint: String, reason: String },
     #[error("the fleet {fleet:?} speaks {protocol}, and the target names no {list} endpoint")]
     Missing {
         fleet: String,
         protocol: &'static str,
         list: &'static str,
     },
-    #[error("the fleet {fleet:?} is placed at endpoint {place}, and the target's list {list} ends with {last}")]
-    Place {
+    #[error("the fleet {fleet:?} is placed at endpoint {index}, and the target's list {list} ends with {last}")]
+    IndexOutOfRange {
         fleet: String,
-        place: usize,
+        index: usize,
         list: &'static str,
         last: usize,
     },
     #[error("the fleet {fleet:?} shows certificates, and {endpoint} is no TLS endpoint")]
-    Plain { fleet: String, endpoint: SocketAddr },
+    TlsRequired { fleet: String, endpoint: SocketAddr },
     #[error("the environment variable {0}, which should hold the token, is not set")]
     Token(String),
     #[error(transparent)]
-    Trust(#[from] BadTrust),
+    Trust(#[from] TlsTrustError),
     #[error("none of the endpoints answers: {0}")]
     Unreachable(String),
     #[error("none of the endpoints can be trusted: {0}")]
@@ -111,7 +111,7 @@ const SCHEMES: [(&str, [&str; 2]); 3] = [
 
 /// An endpoint as somebody wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written<'a> {
+pub struct ParsedEndpoint<'a> {
     pub host: &'a str,
     pub port: u16,
     /// What its scheme says; `None` without one.
@@ -122,7 +122,7 @@ pub struct Written<'a> {
 ///
 /// # Errors
 /// It is none; as text after the key.
-pub fn read<'a>(list: &str, text: &'a str) -> Result<Written<'a>, String> {
+pub fn parse_endpoint<'a>(list: &str, text: &'a str) -> Result<ParsedEndpoint<'a>, String> {
     let schemes = SCHEMES
         .iter()
         .find(|(name, _)| *name == list)
@@ -171,15 +171,17 @@ pub fn read<'a>(list: &str, text: &'a str) -> Result<Written<'a>, String> {
     let split = rest.rsplit_once(':');
     let parsed = split.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     match parsed {
-        Some((host, port)) if !host.is_empty() && port != 0 && !host.contains('/') => Ok(Written { host, port, tls }),
+        Some((host, port)) if !host.is_empty() && port != 0 && !host.contains('/') => {
+            Ok(ParsedEndpoint { host, port, tls })
+        }
         _ => Err(format!("{text:?} is no host:port")),
     }
 }
 
 impl Endpoints {
-    pub fn of(&self, protocol: Protocol) -> &[Endpoint] {
+    pub fn of(&self, protocol: DeviceProtocol) -> &[Endpoint] {
         match protocol {
-            Protocol::Http => &self.http,
+            DeviceProtocol::Http => &self.http,
             protocol if protocol.is_ws() => &self.ws,
             _ => &self.mqtt,
         }
@@ -187,12 +189,12 @@ impl Endpoints {
 
     /// # Errors
     /// A file, a name or a token is not there, or a fleet has nowhere to go.
-    pub fn resolve(loaded: &Loaded) -> Result<Self, BadEndpoints> {
+    pub fn resolve(loaded: &LoadedScenario) -> Result<Self, EndpointsError> {
         let spec = &loaded.scenario.target;
-        let mut endpoints = filled(spec, &loaded.path)?;
+        let mut endpoints = from_cluster_file(spec, &loaded.path)?;
         endpoints.token = match (&spec.token, &spec.token_env) {
             (Some(token), _) => Some(token.clone()),
-            (None, Some(name)) => Some(std::env::var(name).map_err(|_| BadEndpoints::Token(name.clone()))?),
+            (None, Some(name)) => Some(std::env::var(name).map_err(|_| EndpointsError::Token(name.clone()))?),
             (None, None) => endpoints.token,
         };
         for (name, list, into) in [
@@ -211,28 +213,31 @@ impl Endpoints {
             for (protocol, weight) in &fleet.protocols {
                 let known = endpoints.of(*protocol).len();
                 if *weight > 0 && known == 0 {
-                    return Err(BadEndpoints::Missing {
+                    return Err(EndpointsError::Missing {
                         fleet: fleet.name.clone(),
                         protocol: protocol.name(),
                         list: protocol.list(),
                     });
                 }
-                let beyond = fleet.endpoints.iter().find(|place| **place >= known);
-                if let (true, Some(place)) = (*weight > 0, beyond) {
-                    return Err(BadEndpoints::Place {
+                let out_of_range = fleet.endpoints.iter().find(|index| **index >= known);
+                if let (true, Some(index)) = (*weight > 0, out_of_range) {
+                    return Err(EndpointsError::IndexOutOfRange {
                         fleet: fleet.name.clone(),
-                        place: *place,
+                        index: *index,
                         list: protocol.list(),
                         last: known - 1,
                     });
                 }
-                let shows = fleet
+                let uses_certificates = fleet
                     .credentials
                     .as_ref()
                     .is_some_and(|with| with.certificates.is_some());
                 let plain = endpoints.of(*protocol).iter().find(|endpoint| endpoint.tls.is_none());
-                if let (true, Some(plain)) = (shows && *protocol != Protocol::Http && *weight > 0, plain) {
-                    return Err(BadEndpoints::Plain {
+                if let (true, Some(plain)) = (
+                    uses_certificates && *protocol != DeviceProtocol::Http && *weight > 0,
+                    plain,
+                ) {
+                    return Err(EndpointsError::TlsRequired {
                         fleet: fleet.name.clone(),
                         endpoint: plain.address,
                     });
@@ -247,10 +252,10 @@ impl Endpoints {
     ///
     /// # Errors
     /// There are no roots, or they cannot be read.
-    pub fn trust(&self) -> Result<Option<Trust>, BadTrust> {
+    pub fn trust(&self) -> Result<Option<TlsClientFactory>, TlsTrustError> {
         let mut all = self.mqtt.iter().chain(&self.ws).chain(&self.http);
         match all.any(|endpoint| endpoint.tls.is_some()) {
-            true => Trust::new(&self.tls).map(Some),
+            true => TlsClientFactory::new(&self.tls).map(Some),
             false => Ok(None),
         }
     }
@@ -260,9 +265,9 @@ impl Endpoints {
     ///
     /// # Errors
     /// None of them does.
-    pub fn unreachable(&self, loaded: &Loaded) -> Result<Vec<String>, BadEndpoints> {
-        let used = |protocol: &Protocol| loaded.scenario.fleet.iter().any(|f| f.protocols.contains_key(protocol));
-        let mut all: Vec<Endpoint> = Protocol::ALL
+    pub fn unreachable(&self, loaded: &LoadedScenario) -> Result<Vec<String>, EndpointsError> {
+        let used = |protocol: &DeviceProtocol| loaded.scenario.fleet.iter().any(|f| f.protocols.contains_key(protocol));
+        let mut all: Vec<Endpoint> = DeviceProtocol::ALL
             .iter()
             .filter(|p| used(p))
             .flat_map(|p| self.of(*p))
@@ -273,40 +278,43 @@ impl Endpoints {
         let trust = self.trust()?;
         let (mut failed, mut untrusted) = (Vec::new(), 0);
         for endpoint in &all {
-            if let Err(error) = try_one(endpoint, trust.as_ref()) {
-                untrusted += usize::from(matches!(error, TryError::Tls(_)));
+            if let Err(error) = probe(endpoint, trust.as_ref()) {
+                untrusted += usize::from(matches!(error, EndpointProbeError::Tls(_)));
                 failed.push(format!("{} ({error})", endpoint.address));
             }
         }
         match failed.len() == all.len() {
-            true if untrusted > 0 => Err(BadEndpoints::Untrusted(failed.join(", "))),
-            true => Err(BadEndpoints::Unreachable(failed.join(", "))),
+            true if untrusted > 0 => Err(EndpointsError::Untrusted(failed.join(", "))),
+            true => Err(EndpointsError::Unreachable(failed.join(", "))),
             false => Ok(failed),
         }
     }
 }
 
-fn try_one(endpoint: &Endpoint, trust: Option<&Trust>) -> Result<(), TryError> {
+fn probe(endpoint: &Endpoint, trust: Option<&TlsClientFactory>) -> Result<(), EndpointProbeError> {
     match (&endpoint.tls, trust) {
-        (Some(name), Some(trust)) => trust.try_handshake(&endpoint.address, name, PATIENCE),
-        _ => TcpStream::connect_timeout(&endpoint.address, PATIENCE)
+        (Some(name), Some(trust)) => trust.try_handshake(&endpoint.address, name, PROBE_TIMEOUT),
+        _ => TcpStream::connect_timeout(&endpoint.address, PROBE_TIMEOUT)
             .map(drop)
-            .map_err(TryError::Io),
+            .map_err(EndpointProbeError::Io),
     }
 }
 
 /// A path of the scenario, which is relative to its file.
-fn below(scenario: &Path, file: &str) -> PathBuf {
+fn relative_to_scenario(scenario: &Path, file: &str) -> PathBuf {
     scenario.parent().unwrap_or(Path::new(".")).join(file)
 }
 
 /// What a cluster.json tells, and what the scenario says about TLS.
-fn filled(target: &Target, scenario: &Path) -> Result<Endpoints, BadEndpoints> {
-    let said = target.tls.clone().unwrap_or_default();
+fn from_cluster_file(target: &ScenarioTarget, scenario: &Path) -> Result<Endpoints, EndpointsError> {
+    let configured = target.tls.clone().unwrap_or_default();
     let tls = TlsSpec {
-        roots_file: said.roots_file.as_ref().map(|file| below(scenario, file)),
-        any_certificate: said.insecure_accept_any_certificate,
-        resume: said.resume,
+        roots_file: configured
+            .roots_file
+            .as_ref()
+            .map(|file| relative_to_scenario(scenario, file)),
+        any_certificate: configured.insecure_accept_any_certificate,
+        resume: configured.resume,
     };
     let Some(cluster) = &target.cluster else {
         return Ok(Endpoints {
@@ -314,16 +322,16 @@ fn filled(target: &Target, scenario: &Path) -> Result<Endpoints, BadEndpoints> {
             ..Endpoints::default()
         });
     };
-    let mut path = below(scenario, cluster);
+    let mut path = relative_to_scenario(scenario, cluster);
     if path.is_dir() {
         path = path.join(cluster::FILE);
     }
-    let bad = |why: String| BadEndpoints::Cluster {
+    let bad = |reason: String| EndpointsError::Cluster {
         path: path.clone(),
-        why,
+        reason,
     };
     let text = fs::read_to_string(&path).map_err(|error| bad(error.to_string()))?;
-    let file: ClusterFile = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
+    let file: LocalClusterFile = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
     if target.tls.is_some() && file.nodes.iter().any(|node| node.tls.is_none()) {
         return Err(bad("this cluster was made without TLS: leave --tls and target.tls out, or make a new one with `holdfast cluster up`".into()));
     }
@@ -354,24 +362,24 @@ fn filled(target: &Target, scenario: &Path) -> Result<Endpoints, BadEndpoints> {
 }
 
 /// An endpoint without a scheme speaks TLS where the target has a table about it.
-fn resolve(list: &str, text: &str, target: &Target) -> Result<Endpoint, BadEndpoints> {
-    let failed = |why: String| BadEndpoints::Resolve {
+fn resolve(list: &str, text: &str, target: &ScenarioTarget) -> Result<Endpoint, EndpointsError> {
+    let failed = |reason: String| EndpointsError::Resolve {
         endpoint: text.to_owned(),
-        why,
+        reason,
     };
-    let written = read(list, text).map_err(failed)?;
-    let host = written.host.trim_start_matches('[').trim_end_matches(']');
-    let mut found = (host, written.port)
+    let parsed_endpoint = parse_endpoint(list, text).map_err(failed)?;
+    let host = parsed_endpoint.host.trim_start_matches('[').trim_end_matches(']');
+    let mut found = (host, parsed_endpoint.port)
         .to_socket_addrs()
         .map_err(|error| failed(error.to_string()))?;
     let address = found.next().ok_or_else(|| failed("no address".into()))?;
     let name = || {
-        let said = target.tls.as_ref().and_then(|tls| tls.server_name.clone());
-        said.unwrap_or_else(|| host.to_owned())
+        let configured = target.tls.as_ref().and_then(|tls| tls.server_name.clone());
+        configured.unwrap_or_else(|| host.to_owned())
     };
     Ok(Endpoint {
         address,
-        tls: written.tls.unwrap_or(target.tls.is_some()).then(name),
+        tls: parsed_endpoint.tls.unwrap_or(target.tls.is_some()).then(name),
     })
 }
 
@@ -380,8 +388,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schemes_say_whether_tls_is_spoken() {
-        let of = |list, text| read(list, text).map(|w: Written<'_>| (w.host.to_owned(), w.port, w.tls));
+    fn scheme_selects_tls() {
+        let of =
+            |list, text| parse_endpoint(list, text).map(|w: ParsedEndpoint<'_>| (w.host.to_owned(), w.port, w.tls));
         for (list, text, expected) in [
             ("mqtt", "h:1", ("h", 1, None)),
             ("mqtt", "mqtt://h:1", ("h", 1, Some(false))),
@@ -407,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_told_to_workers_as_text() {
+    fn endpoint_round_trips_as_text() {
         for text in ["127.0.0.1:1883", "127.0.0.1:8883 tls hub.example"] {
             let endpoint = Endpoint::try_from(text.to_owned()).unwrap();
             assert_eq!(endpoint.to_string(), text);
@@ -416,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_missing_is_named() {
+    fn missing_port_error_suggests_default() {
         for (list, text, port) in [
             ("mqtt", "localhost", "localhost:1883"),
             ("mqtt", "mqtts://hub.example", "hub.example:8883"),
@@ -424,7 +433,7 @@ mod tests {
             ("mqtt", "[::1]", "[::1]:1883"),
             ("mqtt", "::1", "[::1]:1883"),
         ] {
-            let error = read(list, text).unwrap_err();
+            let error = parse_endpoint(list, text).unwrap_err();
             assert!(error.contains(port), "{text}: {error}");
         }
     }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::io;
 
-use super::cipher;
 use super::tls;
-use crate::protocol::ProtocolError;
+use super::tls_session;
+use crate::protocol::SimProtocolError;
 
 /// Codes in histories: the server's certificate was not accepted, or TLS failed otherwise.
 pub const UNTRUSTED: u16 = 1_009;
@@ -20,7 +20,7 @@ pub const TAKEN_OVER: u8 = 0x8e;
 pub const TAKEN_OVER_TEXT: &str = "taken over: another client connected with the same id";
 
 #[derive(Debug)]
-pub enum Fault {
+pub enum SimConnectionError {
     /// Nobody listens there.
     Refused,
     /// No answer to TCP connect, CONNECT, or the WebSocket's request in time.
@@ -36,8 +36,8 @@ pub enum Fault {
     /// DISCONNECT with this reason.
     Disconnected(u8),
     /// Something awaited did not come for `ack_timeout`.
-    Silent,
-    Protocol(ProtocolError),
+    AckTimeout,
+    Protocol(SimProtocolError),
     /// The request for a WebSocket or over HTTP was answered with this status.
     Status(u16),
     /// The handshake failed, or what came after it was no TLS.
@@ -49,9 +49,9 @@ pub enum Fault {
     Io(io::Error),
 }
 
-impl From<io::Error> for Fault {
+impl From<io::Error> for SimConnectionError {
     fn from(error: io::Error) -> Self {
-        if let Some(inner) = cipher::inner(&error) {
+        if let Some(inner) = tls_session::rustls_error(&error) {
             return Self::Tls(Box::new(inner.clone()));
         }
         match error.kind() {
@@ -65,13 +65,13 @@ impl From<io::Error> for Fault {
     }
 }
 
-impl From<ProtocolError> for Fault {
-    fn from(error: ProtocolError) -> Self {
+impl From<SimProtocolError> for SimConnectionError {
+    fn from(error: SimProtocolError) -> Self {
         Self::Protocol(error)
     }
 }
 
-impl Fault {
+impl SimConnectionError {
     /// A number for histories: the code of the protocol, or one of our own from 1000.
     pub fn code(&self) -> u16 {
         match self {
@@ -81,7 +81,7 @@ impl Fault {
             Self::ConnectTimeout => 1_002,
             Self::Closed => CLOSED,
             Self::Reset => RESET,
-            Self::Silent => 1_005,
+            Self::AckTimeout => 1_005,
             Self::Protocol(_) => 1_006,
             Self::Exhausted(_) => 1_007,
             Self::Io(_) => 1_008,
@@ -96,7 +96,7 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for SimConnectionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused => f.write_str("connection refused"),
@@ -106,11 +106,11 @@ impl fmt::Display for Fault {
             Self::Closed => f.write_str("closed by the server"),
             Self::Reset => f.write_str("reset"),
             Self::Disconnected(code) => write!(f, "DISCONNECT 0x{code:02X}"),
-            Self::Silent => f.write_str("no answer for ack_timeout"),
+            Self::AckTimeout => f.write_str("no answer for ack_timeout"),
             Self::Protocol(_) => f.write_str("unreadable packet"),
             Self::Status(status) => write!(f, "HTTP {status}"),
-            Self::Tls(error) => f.write_str(&tls::meaning(error)),
-            Self::Identity(why) => f.write_str(why),
+            Self::Tls(error) => f.write_str(&tls::describe_error(error)),
+            Self::Identity(reason) => f.write_str(reason),
             Self::Exhausted(_) => f.write_str("no descriptors or ports left here"),
             Self::Io(error) => write!(f, "{:?}", error.kind()),
         }

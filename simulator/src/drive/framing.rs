@@ -12,31 +12,31 @@ use tungstenite::handshake::derive_accept_key;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 use tungstenite::protocol::frame::FrameHeader;
 
-use super::errors::Fault;
+use super::errors::SimConnectionError;
 use crate::payloads::SeededRng;
-use crate::protocol::ProtocolError;
+use crate::protocol::SimProtocolError;
 
 /// Bytes of the answer to a WebSocket's request.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of one incoming frame.
 const FRAME_BYTES_MAX: u64 = 4 << 20;
 
-pub enum Framing {
+pub enum MqttFraming {
     Plain,
-    Ws(Box<Ws>),
+    WebSocket(Box<WebSocketFramer>),
 }
 
-pub struct Ws {
+pub struct WebSocketFramer {
     key: String,
     is_open: bool,
     rng: SeededRng,
 }
 
-impl Framing {
+impl MqttFraming {
     pub fn ws(mut rng: SeededRng) -> Self {
         let mut key = [0u8; 16];
         rng.fill_bytes(&mut key);
-        Self::Ws(Box::new(Ws {
+        Self::WebSocket(Box::new(WebSocketFramer {
             key: STANDARD.encode(key),
             is_open: false,
             rng,
@@ -44,8 +44,8 @@ impl Framing {
     }
 
     /// What has to be written before anything else.
-    pub fn greeting(&self, host: &str) -> Option<String> {
-        let Self::Ws(ws) = self else { return None };
+    pub fn upgrade_request(&self, host: &str) -> Option<String> {
+        let Self::WebSocket(ws) = self else { return None };
         Some(format!(
             "GET /mqtt HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: {}\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n",
             ws.key
@@ -56,7 +56,7 @@ impl Framing {
     fn is_open(&self) -> bool {
         match self {
             Self::Plain => true,
-            Self::Ws(ws) => ws.is_open,
+            Self::WebSocket(ws) => ws.is_open,
         }
     }
 
@@ -65,7 +65,7 @@ impl Framing {
         match self {
             Self::Plain if wire.is_empty() => std::mem::swap(mqtt, wire),
             Self::Plain => wire.append(mqtt),
-            Self::Ws(ws) => {
+            Self::WebSocket(ws) => {
                 if ws.is_open && !mqtt.is_empty() {
                     ws.frame(OpCode::Data(Data::Binary), mqtt, wire);
                     mqtt.clear();
@@ -78,7 +78,12 @@ impl Framing {
     ///
     /// # Errors
     /// The server speaks something else, or closes.
-    pub fn unwrap(&mut self, raw: &mut BytesMut, mqtt: &mut BytesMut, wire: &mut Vec<u8>) -> Result<(), Fault> {
+    pub fn unwrap(
+        &mut self,
+        raw: &mut BytesMut,
+        mqtt: &mut BytesMut,
+        wire: &mut Vec<u8>,
+    ) -> Result<(), SimConnectionError> {
         match self {
             Self::Plain => {
                 match mqtt.is_empty() {
@@ -88,26 +93,31 @@ impl Framing {
                 raw.clear();
                 Ok(())
             }
-            Self::Ws(ws) => ws.unwrap(raw, mqtt, wire),
+            Self::WebSocket(ws) => ws.unwrap(raw, mqtt, wire),
         }
     }
 }
 
-fn unreadable(text: impl Into<String>) -> Fault {
-    Fault::Protocol(ProtocolError::Unreadable(text.into()))
+fn protocol_error(text: impl Into<String>) -> SimConnectionError {
+    SimConnectionError::Protocol(SimProtocolError::Decode(text.into()))
 }
 
-impl Ws {
-    fn unwrap(&mut self, raw: &mut BytesMut, mqtt: &mut BytesMut, wire: &mut Vec<u8>) -> Result<(), Fault> {
+impl WebSocketFramer {
+    fn unwrap(
+        &mut self,
+        raw: &mut BytesMut,
+        mqtt: &mut BytesMut,
+        wire: &mut Vec<u8>,
+    ) -> Result<(), SimConnectionError> {
         if !self.is_open && !self.handshake(raw)? {
             return Ok(());
         }
         loop {
             let mut cursor = Cursor::new(&raw[..]);
-            let parsed = FrameHeader::parse(&mut cursor).map_err(|error| unreadable(error.to_string()))?;
+            let parsed = FrameHeader::parse(&mut cursor).map_err(|error| protocol_error(error.to_string()))?;
             let Some((header, length)) = parsed else { return Ok(()) };
             if length > FRAME_BYTES_MAX {
-                return Err(unreadable(format!("a frame of {length} bytes")));
+                return Err(protocol_error(format!("a frame of {length} bytes")));
             }
             let (head, length) = (cursor.position() as usize, length as usize);
             if raw.len() < head + length {
@@ -119,26 +129,26 @@ impl Ws {
                 OpCode::Data(Data::Binary | Data::Continue) => mqtt.extend_from_slice(&payload),
                 OpCode::Control(Control::Ping) => self.frame(OpCode::Control(Control::Pong), &payload, wire),
                 OpCode::Control(Control::Pong) => {}
-                OpCode::Control(Control::Close) => return Err(Fault::Closed),
-                other => return Err(unreadable(format!("a frame of kind {other}"))),
+                OpCode::Control(Control::Close) => return Err(SimConnectionError::Closed),
+                other => return Err(protocol_error(format!("a frame of kind {other}"))),
             }
         }
     }
 
     /// `false`: the answer is not whole yet.
-    fn handshake(&mut self, raw: &mut BytesMut) -> Result<bool, Fault> {
+    fn handshake(&mut self, raw: &mut BytesMut) -> Result<bool, SimConnectionError> {
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut response = httparse::Response::new(&mut headers);
-        let parsed = response.parse(raw).map_err(|error| unreadable(error.to_string()))?;
+        let parsed = response.parse(raw).map_err(|error| protocol_error(error.to_string()))?;
         let httparse::Status::Complete(head) = parsed else {
             return match raw.len() > HEAD_BYTES_MAX {
-                true => Err(unreadable("an endless answer to the WebSocket's request")),
+                true => Err(protocol_error("an endless answer to the WebSocket's request")),
                 false => Ok(false),
             };
         };
         let status = response.code.unwrap_or(0);
         if status != 101 {
-            return Err(Fault::Status(status));
+            return Err(SimConnectionError::Status(status));
         }
         let accept = response
             .headers
@@ -146,7 +156,7 @@ impl Ws {
             .find(|header| header.name.eq_ignore_ascii_case("sec-websocket-accept"));
         let expected = derive_accept_key(self.key.as_bytes());
         if accept.is_none_or(|header| header.value != expected.as_bytes()) {
-            return Err(unreadable("the WebSocket was not accepted for what was asked"));
+            return Err(protocol_error("the WebSocket was not accepted for what was asked"));
         }
         raw.advance(head);
         self.is_open = true;
@@ -177,27 +187,33 @@ mod tests {
         out
     }
 
-    fn opened() -> (Framing, BytesMut) {
-        let mut framing = Framing::ws(SeededRng::new(1));
-        let greeting = framing.greeting("h:1").unwrap();
-        let key = greeting.split("Key: ").nth(1).unwrap().split("\r\n").next().unwrap();
-        let answer = format!(
+    fn opened() -> (MqttFraming, BytesMut) {
+        let mut framing = MqttFraming::ws(SeededRng::new(1));
+        let upgrade_request = framing.upgrade_request("h:1").unwrap();
+        let key = upgrade_request
+            .split("Key: ")
+            .nth(1)
+            .unwrap()
+            .split("\r\n")
+            .next()
+            .unwrap();
+        let response = format!(
             "HTTP/1.1 101 x\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: {}\r\n\r\n",
             derive_accept_key(key.as_bytes())
         );
         let (mut raw, mut mqtt, mut wire) = (BytesMut::new(), BytesMut::new(), Vec::new());
         // The answer may come in pieces.
-        raw.extend_from_slice(&answer.as_bytes()[..10]);
+        raw.extend_from_slice(&response.as_bytes()[..10]);
         framing.unwrap(&mut raw, &mut mqtt, &mut wire).unwrap();
         assert!(!framing.is_open());
-        raw.extend_from_slice(&answer.as_bytes()[10..]);
+        raw.extend_from_slice(&response.as_bytes()[10..]);
         framing.unwrap(&mut raw, &mut mqtt, &mut wire).unwrap();
         assert!(framing.is_open());
         (framing, raw)
     }
 
     #[test]
-    fn frames_are_opened_and_pings_answered() {
+    fn decodes_frames_and_answers_pings() {
         let (mut framing, mut raw) = opened();
         let (mut mqtt, mut wire) = (BytesMut::new(), Vec::new());
         raw.extend_from_slice(&server_frame(b"abc", 2));
@@ -211,12 +227,12 @@ mod tests {
         raw.extend_from_slice(&server_frame(b"", 8));
         assert!(matches!(
             framing.unwrap(&mut raw, &mut mqtt, &mut wire),
-            Err(Fault::Closed)
+            Err(SimConnectionError::Closed)
         ));
     }
 
     #[test]
-    fn what_is_sent_is_masked() {
+    fn outgoing_frames_are_masked() {
         let (mut framing, _) = opened();
         let (mut mqtt, mut wire) = (b"hello".to_vec(), Vec::new());
         framing.wrap(&mut mqtt, &mut wire);
@@ -231,18 +247,18 @@ mod tests {
     }
 
     #[test]
-    fn other_answers_are_faults() {
-        for (answer, status) in [
+    fn invalid_upgrade_responses_fail() {
+        for (response, status) in [
             ("HTTP/1.1 426 x\r\n\r\n", Some(426)),
             ("HTTP/1.1 101 x\r\n\r\n", None),
             ("nonsense\r\n\r\n", None),
         ] {
-            let mut framing = Framing::ws(SeededRng::new(1));
-            let mut raw = BytesMut::from(answer);
+            let mut framing = MqttFraming::ws(SeededRng::new(1));
+            let mut raw = BytesMut::from(response);
             match framing.unwrap(&mut raw, &mut BytesMut::new(), &mut Vec::new()) {
-                Err(Fault::Status(found)) => assert_eq!(Some(found), status),
+                Err(SimConnectionError::Status(found)) => assert_eq!(Some(found), status),
                 Err(_) => assert_eq!(status, None),
-                Ok(()) => panic!("{answer}"),
+                Ok(()) => panic!("{response}"),
             }
         }
     }

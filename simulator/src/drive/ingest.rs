@@ -2,15 +2,15 @@
 
 use bytes::{Buf, BytesMut};
 
-use super::errors::Fault;
-use crate::history::Place;
-use crate::protocol::ProtocolError;
+use super::errors::SimConnectionError;
+use crate::history::ReceiptPosition;
+use crate::protocol::SimProtocolError;
 
 const HEAD_BYTES_MAX: usize = 32 * 1024;
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// What one message is sent as.
-pub struct Request<'a> {
+pub struct SimIngestRequest<'a> {
     pub host: &'a str,
     pub device: &'a str,
     pub stream: &'a str,
@@ -20,7 +20,7 @@ pub struct Request<'a> {
 }
 
 /// Appends a POST.
-pub fn request(request: &Request<'_>, payload: &[u8], out: &mut Vec<u8>) {
+pub fn request(request: &SimIngestRequest<'_>, payload: &[u8], out: &mut Vec<u8>) {
     use std::io::Write;
     let is_json = matches!(payload.first(), Some(b'{' | b'['));
     let content_type = if is_json {
@@ -68,10 +68,10 @@ pub fn escape(device: &str) -> String {
 
 /// What the server said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct SimIngestResponse {
     pub status: u16,
     pub seq: u64,
-    pub place: Option<Place>,
+    pub position: Option<ReceiptPosition>,
     /// The server ends the connection after this.
     pub closes: bool,
 }
@@ -80,8 +80,8 @@ pub struct Answer {
 ///
 /// # Errors
 /// This is no HTTP, or too long.
-pub fn answer(raw: &mut BytesMut) -> Result<Option<Answer>, Fault> {
-    let bad = |text: String| Fault::Protocol(ProtocolError::Unreadable(text));
+pub fn parse_response(raw: &mut BytesMut) -> Result<Option<SimIngestResponse>, SimConnectionError> {
+    let bad = |text: String| SimConnectionError::Protocol(SimProtocolError::Decode(text));
     let mut headers = [httparse::EMPTY_HEADER; 64];
     let mut response = httparse::Response::new(&mut headers);
     let parsed = response.parse(raw).map_err(|error| bad(error.to_string()))?;
@@ -112,10 +112,10 @@ pub fn answer(raw: &mut BytesMut) -> Result<Option<Answer>, Fault> {
         return Ok(None);
     }
     let receipt = header("x-holdfast-receipt").and_then(|text| text.parse::<actors::wire::receipt::Receipt>().ok());
-    let answer = Answer {
+    let ingest_response = SimIngestResponse {
         status: response.code.unwrap_or(0),
         seq: receipt.map_or(0, |receipt| receipt.seq),
-        place: receipt.map(|receipt| Place {
+        position: receipt.map(|receipt| ReceiptPosition {
             shard: receipt.shard.0,
             term: receipt.term,
             index: receipt.index,
@@ -123,7 +123,7 @@ pub fn answer(raw: &mut BytesMut) -> Result<Option<Answer>, Fault> {
         closes: header("connection").is_some_and(|text| text.eq_ignore_ascii_case("close")),
     };
     raw.advance(head + length);
-    Ok(Some(answer))
+    Ok(Some(ingest_response))
 }
 
 #[cfg(test)]
@@ -131,23 +131,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read_whole_and_with_their_receipts() {
+    fn parses_complete_responses_with_receipts() {
         let text = "HTTP/1.1 201 Created\r\nX-Holdfast-Receipt: 3-1-11-9\r\ncontent-length: 2\r\n\r\n{}HTTP/1.1 429 x\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
         let mut raw = BytesMut::from(&text[..40]);
-        assert_eq!(answer(&mut raw).unwrap(), None);
+        assert_eq!(parse_response(&mut raw).unwrap(), None);
         raw.extend_from_slice(&text.as_bytes()[40..]);
-        let first = answer(&mut raw).unwrap().unwrap();
-        assert_eq!((first.status, first.seq, first.place.unwrap().index), (201, 9, 11));
-        let second = answer(&mut raw).unwrap().unwrap();
+        let first = parse_response(&mut raw).unwrap().unwrap();
+        assert_eq!((first.status, first.seq, first.position.unwrap().index), (201, 9, 11));
+        let second = parse_response(&mut raw).unwrap().unwrap();
         assert_eq!((second.status, second.seq, second.closes), (429, 0, true));
-        assert!(answer(&mut BytesMut::from("HTTP/1.1 200 x\r\n\r\n")).is_err());
-        assert!(answer(&mut BytesMut::from("MQTT\r\n\r\n")).is_err());
+        assert!(parse_response(&mut BytesMut::from("HTTP/1.1 200 x\r\n\r\n")).is_err());
+        assert!(parse_response(&mut BytesMut::from("MQTT\r\n\r\n")).is_err());
     }
 
     #[test]
-    fn requests_say_who_and_what() {
+    fn request_has_identity_and_metadata_headers() {
         let mut out = Vec::new();
-        let head = Request {
+        let head = SimIngestRequest {
             host: "h:1",
             device: "a/b",
             stream: "s",

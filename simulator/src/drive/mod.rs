@@ -3,34 +3,34 @@
 //! `lane` is a thread with an event loop, `device` what it drives; `worker` holds the lanes of a
 //! process. Everything a device does is bounded: its window, its queue while away, its buffers.
 
-mod absence;
-mod acting;
-mod cipher;
+mod behavior;
 pub mod clock;
 mod connecting;
 pub mod context;
 mod device;
+mod download;
 pub mod endpoints;
 pub mod errors;
-mod fetching;
-mod flight;
+mod event_loop;
 mod framing;
+mod in_flight;
 pub mod ingest;
-mod lane;
+mod offline_periods;
 mod packet;
 pub mod preflight;
 mod receiving;
 mod roots;
 mod sending;
+mod socket;
 pub mod sources;
+pub mod stats;
 mod subject;
-pub mod tally;
 pub mod tls;
-mod wire;
+mod tls_session;
 pub mod worker;
 
-pub use cipher::Handshake;
-pub use clock::Clock;
-pub use context::Mode;
+pub use clock::RunClock;
+pub use context::DriveMode;
 pub use endpoints::Endpoints;
-pub use worker::{Worker, WorkerSpec};
+pub use tls_session::TlsHandshakeKind;
+pub use worker::{FleetWorker, WorkerSpec};

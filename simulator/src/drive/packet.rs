@@ -4,7 +4,7 @@
 
 /// What a publish says besides its payload.
 #[derive(Clone, Copy, Debug)]
-pub struct Head<'a> {
+pub struct SimPublishHeader<'a> {
     pub v5: bool,
     /// `None`: QoS 0.
     pub packet_id: Option<u16>,
@@ -17,12 +17,12 @@ const DUP: u8 = 0x08;
 const QOS1: u8 = 0x02;
 
 /// Appends a PUBLISH.
-pub fn publish(head: &Head<'_>, payload: &[u8], out: &mut Vec<u8>) {
+pub fn publish(head: &SimPublishHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
     let text = |bytes: &[u8]| 2 + bytes.len();
     let properties: usize = head.properties.iter().map(|(k, v)| 1 + text(k) + text(v)).sum();
     let mut length = text(head.topic) + head.packet_id.map_or(0, |_| 2) + payload.len();
     if head.v5 {
-        length += properties + length_of(properties);
+        length += properties + varint_len(properties);
     }
     out.reserve(length + 5);
     out.push(0x30 | head.packet_id.map_or(0, |_| QOS1));
@@ -55,7 +55,7 @@ fn put_text(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);
 }
 
-fn length_of(value: usize) -> usize {
+fn varint_len(value: usize) -> usize {
     match value {
         0..=0x7f => 1,
         0x80..=0x3fff => 2,
@@ -84,7 +84,7 @@ mod tests {
 
     /// What we write is what a library of other people's making reads.
     #[test]
-    fn packets_are_read_as_they_were_meant() {
+    fn independent_decoder_reads_encoded_packets() {
         for (size, v5, id) in [
             (0, true, Some(7)),
             (200, false, Some(65_535)),
@@ -92,7 +92,7 @@ mod tests {
             (70_000, false, None),
         ] {
             let payload = vec![b'x'; size];
-            let head = Head {
+            let head = SimPublishHeader {
                 v5,
                 packet_id: id,
                 topic: b"devices/d/telemetry",

@@ -6,9 +6,9 @@ use std::net::Ipv4Addr;
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
 
 use super::endpoints::Endpoints;
-use super::sources::Sources;
-use crate::plan::Plan;
-use crate::scenario::{Fleet, Loaded, Protocol};
+use super::sources::SourceAddresses;
+use crate::plan::LoadPlan;
+use crate::scenario::{DeviceProtocol, LoadedScenario, ScenarioFleet};
 
 /// Descriptors a process needs besides its connections.
 const SPARE_DESCRIPTORS: u64 = 128;
@@ -16,7 +16,7 @@ const SPARE_DESCRIPTORS: u64 = 128;
 const PORTS_DEFAULT: u64 = 28_232;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Short {
+pub enum SimPreflightError {
     #[error(
         "{needed} descriptors are needed in each process, and {allowed} are allowed: raise `ulimit -n`, use more workers (run.workers), or fewer devices"
     )]
@@ -31,23 +31,23 @@ pub enum Short {
         endpoints: u64,
     },
     #[error("{0} is no address of this machine: give it to an interface (`ip addr add {0}/32 dev …`), or correct run.source_addresses")]
-    Foreign(Ipv4Addr),
+    NonLocalAddress(Ipv4Addr),
 }
 
 /// Raises the limit of descriptors as far as it goes and looks whether everything fits.
 ///
 /// # Errors
 /// What does not fit, with advice.
-pub fn check(plan: &Plan, endpoints: &Endpoints, sources: &Sources) -> Result<(), Short> {
-    let loaded: &Loaded = &plan.loaded;
+pub fn check(plan: &LoadPlan, endpoints: &Endpoints, sources: &SourceAddresses) -> Result<(), SimPreflightError> {
+    let loaded: &LoadedScenario = &plan.loaded;
     let devices = u64::from(plan.roster.devices());
     let needed = devices.div_ceil(u64::from(loaded.scenario.run.workers)) + SPARE_DESCRIPTORS;
-    let allowed = raise_descriptors(needed);
+    let allowed = raise_descriptor_limit(needed);
     if needed > allowed {
-        return Err(Short::Descriptors { needed, allowed });
+        return Err(SimPreflightError::Descriptors { needed, allowed });
     }
-    if let Some(address) = sources.foreign() {
-        return Err(Short::Foreign(address));
+    if let Some(address) = sources.first_non_local() {
+        return Err(SimPreflightError::NonLocalAddress(address));
     }
     let (ports, sources) = (ports(), u64::from(sources.len().max(1)));
     for (list, endpoints) in [
@@ -58,7 +58,7 @@ pub fn check(plan: &Plan, endpoints: &Endpoints, sources: &Sources) -> Result<()
         let (needed, endpoints) = (connections(loaded, list), endpoints.len().max(1) as u64);
         let available = ports * sources * endpoints;
         if needed > available {
-            return Err(Short::Ports {
+            return Err(SimPreflightError::Ports {
                 needed,
                 available,
                 sources,
@@ -70,9 +70,9 @@ pub fn check(plan: &Plan, endpoints: &Endpoints, sources: &Sources) -> Result<()
 }
 
 /// How many devices connect to endpoints of a list.
-fn connections(loaded: &Loaded, list: &str) -> u64 {
-    let of_fleet = |fleet: &Fleet| {
-        let weights = |is_counted: &dyn Fn(Protocol) -> bool| -> u64 {
+fn connections(loaded: &LoadedScenario, list: &str) -> u64 {
+    let of_fleet = |fleet: &ScenarioFleet| {
+        let weights = |is_counted: &dyn Fn(DeviceProtocol) -> bool| -> u64 {
             let counted = fleet.protocols.iter().filter(|(protocol, _)| is_counted(**protocol));
             counted.map(|(_, weight)| u64::from(*weight)).sum()
         };
@@ -83,16 +83,16 @@ fn connections(loaded: &Loaded, list: &str) -> u64 {
 }
 
 /// Returns how many descriptors this process may have now.
-fn raise_descriptors(needed: u64) -> u64 {
+fn raise_descriptor_limit(needed: u64) -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return u64::MAX; // no way to know; opening will tell
     };
     if soft >= needed {
         return soft;
     }
-    let wanted = needed.min(hard);
-    match setrlimit(Resource::RLIMIT_NOFILE, wanted, hard) {
-        Ok(()) => wanted,
+    let limit = needed.min(hard);
+    match setrlimit(Resource::RLIMIT_NOFILE, limit, hard) {
+        Ok(()) => limit,
         Err(_) => soft,
     }
 }

@@ -3,65 +3,67 @@
 use bytestring::ByteString;
 use serde_json::{Map, Value};
 
-use super::context::{Context, Mode};
-use super::device::{Device, State};
-use super::errors::Fault;
-use super::flight::What;
+use super::context::{DriveContext, DriveMode};
+use super::device::{SimDevice, SimDeviceState};
+use super::errors::SimConnectionError;
+use super::in_flight::SimPublishKind;
 use super::ingest;
 use super::sending::op_of;
-use crate::history::{self, Kind, Op, Outcome, Place};
-use crate::profiles::answering;
-use crate::protocol::{Incoming, Outcome as Answered};
-use crate::scenario::Protocol;
+use crate::history::{self, HistoryOp, ReceiptPosition, SimOpKind, SimOpOutcome};
+use crate::profiles::methods;
+use crate::protocol::{SimIncomingPacket, SimPubackOutcome as Answered};
+use crate::scenario::DeviceProtocol;
 
 /// Pause after a refused publish: the server asked for less. Unit: µs.
 const REFUSED_PAUSE_US: u64 = 50_000;
 
-impl Device {
-    pub fn read(&mut self, cx: &mut Context) {
-        let Some(wire) = &mut self.wire else { return };
+impl SimDevice {
+    pub fn read(&mut self, cx: &mut DriveContext) {
+        let Some(wire) = &mut self.socket else { return };
         let mut scratch = std::mem::take(&mut cx.scratch);
-        let ended = wire.read(&mut scratch);
+        let read_result = wire.read(&mut scratch);
         cx.scratch = scratch;
-        self.greet(cx);
+        self.open_if_http(cx);
         // What came before the end still counts.
-        let taken = self.take_packets(cx);
-        if let Err(fault) = taken.and(ended) {
-            if self.wire.is_some() {
-                self.lost(fault, cx);
+        let processed = self.process_packets(cx);
+        if let Err(error) = processed.and(read_result) {
+            if self.socket.is_some() {
+                self.on_connection_lost(error, cx);
             }
         }
     }
 
-    fn take_packets(&mut self, cx: &mut Context) -> Result<(), Fault> {
-        if self.plan.protocol == Protocol::Http {
-            return self.take_answers(cx);
+    fn process_packets(&mut self, cx: &mut DriveContext) -> Result<(), SimConnectionError> {
+        if self.plan.protocol == DeviceProtocol::Http {
+            return self.process_http_responses(cx);
         }
         loop {
-            let Some(wire) = &mut self.wire else { return Ok(()) };
+            let Some(wire) = &mut self.socket else { return Ok(()) };
             let Some(incoming) = self.codec.read(&mut wire.input)? else {
-                wire.tidy();
+                wire.shrink_buffers();
                 return Ok(());
             };
             self.ping_us = None;
-            self.take(incoming, cx)?;
+            self.handle_packet(incoming, cx)?;
         }
     }
 
-    fn take(&mut self, incoming: Incoming, cx: &mut Context) -> Result<(), Fault> {
+    fn handle_packet(&mut self, incoming: SimIncomingPacket, cx: &mut DriveContext) -> Result<(), SimConnectionError> {
         match incoming {
-            Incoming::Acknowledged { packet_id, outcome } => self.acknowledged(packet_id.get(), outcome, cx),
-            Incoming::Connected {
+            SimIncomingPacket::Acknowledged { packet_id, outcome } => self.on_puback(packet_id.get(), outcome, cx),
+            SimIncomingPacket::Connected {
                 session_present,
                 receive_maximum,
             } => {
-                if !matches!(self.state, State::Opening { .. }) {
+                if !matches!(self.state, SimDeviceState::Opening { .. }) {
                     return Err(unexpected("CONNACK"));
                 }
-                self.opened(session_present, receive_maximum, cx);
+                self.on_opened(session_present, receive_maximum, cx);
             }
-            Incoming::ConnectRefused { code, is_final } => return Err(Fault::ConnectRefused { code, is_final }),
-            Incoming::Message {
+            SimIncomingPacket::ConnectRefused { code, is_final } => {
+                return Err(SimConnectionError::ConnectRefused { code, is_final })
+            }
+            SimIncomingPacket::Message {
                 topic,
                 payload,
                 packet_id,
@@ -69,81 +71,81 @@ impl Device {
                 if let (Some(id), false) = (packet_id, self.plan.habits.never_acks) {
                     let mut out = bytes::BytesMut::new();
                     self.codec.acknowledge(id, &mut out)?;
-                    if let Some(wire) = &mut self.wire {
+                    if let Some(wire) = &mut self.socket {
                         wire.out.extend_from_slice(&out);
                     }
                 }
-                self.message(&topic, &payload, cx);
+                self.on_message(&topic, &payload, cx);
             }
-            Incoming::Disconnected { code } => return Err(Fault::Disconnected(code)),
-            Incoming::Subscribed { refused } => {
+            SimIncomingPacket::Disconnected { code } => return Err(SimConnectionError::Disconnected(code)),
+            SimIncomingPacket::Subscribed { refused } => {
                 if refused {
                     cx.tally.error("subscription refused".into());
                 }
-                self.subscribed(cx);
+                self.on_suback(cx);
             }
-            Incoming::Other => {}
+            SimIncomingPacket::Other => {}
         }
         Ok(())
     }
 
-    fn take_answers(&mut self, cx: &mut Context) -> Result<(), Fault> {
+    fn process_http_responses(&mut self, cx: &mut DriveContext) -> Result<(), SimConnectionError> {
         loop {
-            let Some(wire) = &mut self.wire else { return Ok(()) };
+            let Some(wire) = &mut self.socket else { return Ok(()) };
             if wire.input.is_empty() {
                 return Ok(());
             }
-            let Some(answer) = ingest::answer(&mut wire.input)? else {
+            let Some(response) = ingest::parse_response(&mut wire.input)? else {
                 return Ok(());
             };
-            let outcome = match answer.status {
-                200..=299 => Outcome::Ok,
+            let outcome = match response.status {
+                200..=299 => SimOpOutcome::Ok,
                 // It may have been committed: the same request again, with the same key.
-                500 | 502 | 504 => return Err(Fault::Status(answer.status)),
-                status => Outcome::Refused(status),
+                500 | 502 | 504 => return Err(SimConnectionError::Status(response.status)),
+                status => SimOpOutcome::Refused(status),
             };
-            match self.flights.settle_oldest() {
-                Some(flight) => self.settled(flight, true, outcome, answer.seq, answer.place, cx),
+            match self.in_flight.remove_oldest() {
+                Some(flight) => self.complete_publish(flight, true, outcome, response.seq, response.position, cx),
                 None => cx.tally.counts.acks_foreign += 1,
             }
-            if answer.closes {
-                return Err(Fault::Closed);
+            if response.closes {
+                return Err(SimConnectionError::Closed);
             }
         }
     }
 
-    fn acknowledged(&mut self, packet_id: u16, answered: Answered, cx: &mut Context) {
-        let Some((flight, oldest)) = self.flights.settle(packet_id) else {
+    fn on_puback(&mut self, packet_id: u16, ack: Answered, cx: &mut DriveContext) {
+        let Some((flight, oldest)) = self.in_flight.remove(packet_id) else {
             cx.tally.counts.acks_foreign += 1;
             return;
         };
-        let (outcome, seq, place) = match answered {
+        let (outcome, seq, position) = match ack {
             Answered::Stored(receipt) => {
-                let place = receipt.map(|receipt| Place {
+                let position = receipt.map(|receipt| ReceiptPosition {
                     shard: receipt.shard.0,
                     term: receipt.term,
                     index: receipt.index,
                 });
-                (Outcome::Ok, receipt.map_or(0, |receipt| receipt.seq), place)
+                (SimOpOutcome::Ok, receipt.map_or(0, |receipt| receipt.seq), position)
             }
-            Answered::Refused(code) => (Outcome::Refused(u16::from(code)), 0, None),
+            Answered::Refused(code) => (SimOpOutcome::Refused(u16::from(code)), 0, None),
         };
-        self.settled(flight, oldest, outcome, seq, place, cx);
+        self.complete_publish(flight, oldest, outcome, seq, position, cx);
     }
 
-    fn settled(
+    fn complete_publish(
         &mut self,
-        flight: super::flight::Flight,
+        flight: super::in_flight::InFlightPublish,
         oldest: bool,
-        outcome: Outcome,
+        outcome: SimOpOutcome,
         seq: u64,
-        place: Option<Place>,
-        cx: &mut Context,
+        position: Option<ReceiptPosition>,
+        cx: &mut DriveContext,
     ) {
-        if self.flights.len() + 1 >= self.window {
+        if self.in_flight.len() + 1 >= self.window {
             self.ready_us = cx.now_us;
             // What fell due before this answer found no room.
-            if self.sheds() && cx.mode == Mode::Run {
+            if self.drops_on_overflow() && cx.mode == DriveMode::Run {
                 self.drop_stale(cx);
             }
         }
@@ -151,96 +153,96 @@ impl Device {
         self.failures = 0;
         self.waiting_us = self.is_awaiting().then_some(cx.now_us);
         cx.tally.counts.acks_disordered += u64::from(!oldest);
-        if let Outcome::Refused(code) = outcome {
+        if let SimOpOutcome::Refused(code) = outcome {
             cx.tally.error(format!("publish refused: {code:#04x} ({code})"));
-            if !self.sheds() {
+            if !self.drops_on_overflow() {
                 self.pause_until_us = cx.now_us + REFUSED_PAUSE_US;
                 self.ready_us = self.pause_until_us;
             }
         }
-        match flight.what {
-            What::Telemetry => {
+        match flight.kind {
+            SimPublishKind::Telemetry => {
                 match outcome {
-                    Outcome::Ok => {
+                    SimOpOutcome::Ok => {
                         cx.tally.counts.acked += 1;
                         let latency = cx.now_us.saturating_sub(flight.intended_us);
                         cx.tally.latency.saturating_record(latency.max(1));
                     }
                     _ => cx.tally.counts.refused += 1,
                 }
-                let mut op = op_of(&flight, Kind::Telemetry, &self.subjects, cx.now_us);
-                (op.outcome, op.version, op.place, op.disordered) = (outcome, seq, place, !oldest);
+                let mut op = op_of(&flight, SimOpKind::Telemetry, &self.subjects, cx.now_us);
+                (op.outcome, op.version, op.position, op.acked_out_of_order) = (outcome, seq, position, !oldest);
                 cx.record(op);
             }
-            What::Repeat => {
-                cx.tally.counts.repeats_acked += u64::from(outcome == Outcome::Ok);
-                let mut op = op_of(&flight, Kind::Repeat, &self.subjects, cx.now_us);
-                (op.outcome, op.version, op.place, op.disordered) = (outcome, seq, place, !oldest);
+            SimPublishKind::Repeat => {
+                cx.tally.counts.repeats_acked += u64::from(outcome == SimOpOutcome::Ok);
+                let mut op = op_of(&flight, SimOpKind::Repeat, &self.subjects, cx.now_us);
+                (op.outcome, op.version, op.position, op.acked_out_of_order) = (outcome, seq, position, !oldest);
                 cx.record(op);
             }
-            What::Report => match outcome {
-                Outcome::Ok => {
+            SimPublishKind::Report => match outcome {
+                SimOpOutcome::Ok => {
                     if let Some(report) = self.twin.flight.as_mut().filter(|report| report.k == flight.n) {
                         report.acked_us = Some(cx.now_us);
                     }
                 }
-                _ => self.land_report(outcome, 0, cx),
+                _ => self.complete_report(outcome, 0, cx),
             },
-            What::Get => {}
+            SimPublishKind::Get => {}
         }
     }
 
     /// Records the report under way with what became of it.
-    pub fn land_report(&mut self, outcome: Outcome, version: u64, cx: &mut Context) {
+    pub fn complete_report(&mut self, outcome: SimOpOutcome, version: u64, cx: &mut DriveContext) {
         let Some(report) = self.twin.flight.take() else { return };
-        let mut op = Op::new(self.plan.subject, Kind::Report, report.k);
+        let mut op = HistoryOp::new(self.plan.subject, SimOpKind::Report, report.k);
         (op.intended_us, op.sent_us, op.done_us) = (report.intended_us, report.sent_us, cx.now_us);
         (op.outcome, op.version) = (outcome, version);
         let latency = op.latency_us();
         match outcome {
-            Outcome::Ok => {
+            SimOpOutcome::Ok => {
                 cx.tally.counts.reports_acked += 1;
                 cx.tally.report_latency.saturating_record(latency.max(1));
             }
-            Outcome::Refused(_) => cx.tally.counts.reports_refused += 1,
-            Outcome::Unknown | Outcome::Dropped => cx.tally.counts.reports_unknown += 1,
+            SimOpOutcome::Refused(_) => cx.tally.counts.reports_refused += 1,
+            SimOpOutcome::Unknown | SimOpOutcome::Dropped => cx.tally.counts.reports_unknown += 1,
         }
         cx.record(op);
     }
 
     /// The device ends; an acknowledged report is one, even without its answer.
-    pub fn finish_report(&mut self, cx: &mut Context) {
+    pub fn finish_report(&mut self, cx: &mut DriveContext) {
         let acked = self
             .twin
             .flight
             .as_ref()
             .is_some_and(|report| report.acked_us.is_some());
-        let outcome = if acked { Outcome::Ok } else { Outcome::Unknown };
-        self.land_report(outcome, 0, cx);
+        let outcome = if acked { SimOpOutcome::Ok } else { SimOpOutcome::Unknown };
+        self.complete_report(outcome, 0, cx);
     }
 
-    fn message(&mut self, topic: &ByteString, payload: &[u8], cx: &mut Context) {
+    fn on_message(&mut self, topic: &ByteString, payload: &[u8], cx: &mut DriveContext) {
         if self.is_rival {
             return;
         }
-        let Some(below) = topic
+        let Some(suffix) = topic
             .strip_prefix("devices/")
             .and_then(|rest| rest.strip_prefix(&*self.plan.id))
         else {
             return;
         };
-        if let Some(rid) = below.strip_prefix("/twin/res/") {
-            return self.twin_answered(rid, payload, cx);
+        if let Some(rid) = suffix.strip_prefix("/twin/res/") {
+            return self.on_twin_response(rid, payload, cx);
         }
-        if below == "/twin/desired" {
-            return self.desired(payload, cx);
+        if suffix == "/twin/desired" {
+            return self.on_desired_patch(payload, cx);
         }
-        if let Some((_, rid)) = answering::call(&self.plan.id, topic) {
-            return self.called(rid, payload, cx);
+        if let Some((_, rid)) = methods::parse_call(&self.plan.id, topic) {
+            return self.on_method_call(rid, payload, cx);
         }
-        if let Some(id) = below.strip_prefix("/messages/") {
+        if let Some(id) = suffix.strip_prefix("/messages/") {
             cx.tally.counts.messages += 1;
-            let mut op = Op::new(self.plan.subject, Kind::Message, cx.tally.counts.messages);
+            let mut op = HistoryOp::new(self.plan.subject, SimOpKind::Message, cx.tally.counts.messages);
             (op.intended_us, op.sent_us, op.done_us) = (cx.now_us, cx.now_us, cx.now_us);
             op.digest = history::digest(payload);
             // Tells a repetition from another message of the same content.
@@ -249,16 +251,16 @@ impl Device {
         }
     }
 
-    fn twin_answered(&mut self, rid: &str, payload: &[u8], cx: &mut Context) {
-        let Ok(answer) = serde_json::from_slice::<Map<String, Value>>(payload) else {
+    fn on_twin_response(&mut self, rid: &str, payload: &[u8], cx: &mut DriveContext) {
+        let Ok(response) = serde_json::from_slice::<Map<String, Value>>(payload) else {
             cx.tally.error("twin answer that is no JSON".into());
             return;
         };
-        let status = answer.get("status").and_then(Value::as_u64).unwrap_or(0);
+        let status = response.get("status").and_then(Value::as_u64).unwrap_or(0);
         if rid.starts_with('g') {
-            let asked = self.twin.asked_us.take().unwrap_or(cx.now_us);
+            let sent_us = self.twin.read_sent_us.take().unwrap_or(cx.now_us);
             if status == 200 {
-                self.read_twin(asked, &answer, cx);
+                self.on_twin_read(sent_us, &response, cx);
             }
             return;
         }
@@ -270,46 +272,46 @@ impl Device {
         if expected.as_deref() != Some(rid) {
             return; // of a report that was recorded without its answer
         }
-        let version = answer.get("version").and_then(Value::as_u64).unwrap_or(0);
+        let version = response.get("version").and_then(Value::as_u64).unwrap_or(0);
         match status {
-            200..=299 => self.land_report(Outcome::Ok, version, cx),
-            status => self.land_report(Outcome::Refused(status as u16), 0, cx),
+            200..=299 => self.complete_report(SimOpOutcome::Ok, version, cx),
+            status => self.complete_report(SimOpOutcome::Refused(status as u16), 0, cx),
         }
     }
 
-    fn read_twin(&mut self, asked_us: u64, answer: &Map<String, Value>, cx: &mut Context) {
+    fn on_twin_read(&mut self, sent_us: u64, response: &Map<String, Value>, cx: &mut DriveContext) {
         let version = |section: &str| {
-            let versions = answer.get("versions").and_then(Value::as_object);
+            let versions = response.get("versions").and_then(Value::as_object);
             versions
                 .and_then(|versions| versions.get(section))
                 .and_then(Value::as_u64)
                 .unwrap_or(0)
         };
         cx.tally.counts.twin_reads += 1;
-        let mut op = Op::new(self.plan.subject, Kind::DeviceRead, self.twin.gets);
-        (op.intended_us, op.sent_us, op.done_us) = (asked_us, asked_us, cx.now_us);
+        let mut op = HistoryOp::new(self.plan.subject, SimOpKind::DeviceRead, self.twin.gets);
+        (op.intended_us, op.sent_us, op.done_us) = (sent_us, sent_us, cx.now_us);
         (op.version, op.other) = (version("desired"), version("reported"));
         cx.record(op);
-        if let Some(desired) = answer.get("desired").and_then(Value::as_object) {
-            self.told(desired, version("desired"), cx);
+        if let Some(desired) = response.get("desired").and_then(Value::as_object) {
+            self.apply_desired(desired, version("desired"), cx);
         }
     }
 
-    fn desired(&mut self, payload: &[u8], cx: &mut Context) {
+    fn on_desired_patch(&mut self, payload: &[u8], cx: &mut DriveContext) {
         let Ok(patch) = serde_json::from_slice::<Map<String, Value>>(payload) else {
             cx.tally.error("desired patch that is no JSON".into());
             return;
         };
         let version = patch.get("$version").and_then(Value::as_u64).unwrap_or(0);
-        self.told(&patch, version, cx);
+        self.apply_desired(&patch, version, cx);
     }
 
     /// The device learns of desired properties, by a patch or by asking.
-    fn told(&mut self, desired: &Map<String, Value>, version: u64, cx: &mut Context) {
+    fn apply_desired(&mut self, desired: &Map<String, Value>, version: u64, cx: &mut DriveContext) {
         let Some(twin) = &self.fleet.profile.twin else { return };
-        let told = self.twin.obeyed.take(twin, desired, version, cx.run);
+        let update = self.twin.obeyed.apply(twin, desired, version, cx.run);
         cx.tally.counts.desired_seen += 1;
-        let mut op = Op::new(self.plan.subject, Kind::DesiredSeen, told.mark.unwrap_or(0));
+        let mut op = HistoryOp::new(self.plan.subject, SimOpKind::DesiredSeen, update.mark.unwrap_or(0));
         (op.intended_us, op.sent_us, op.done_us, op.version) = (cx.now_us, cx.now_us, cx.now_us, version);
         cx.record(op);
         if let Some(secs) = self.twin.obeyed.number("interval_secs") {
@@ -318,36 +320,36 @@ impl Device {
                 cursors.for_each(|cursor| cursor.set_interval(secs * 1e6));
             }
         }
-        if let Some(order) = told.firmware {
-            self.firmware_told(order, cx);
+        if let Some(order) = update.firmware {
+            self.on_firmware_request(order, cx);
         }
     }
 
-    fn called(&mut self, rid: &str, payload: &[u8], cx: &mut Context) {
+    fn on_method_call(&mut self, rid: &str, payload: &[u8], cx: &mut DriveContext) {
         let Some(methods) = &self.fleet.profile.methods else {
             return;
         };
         cx.tally.counts.method_calls += 1;
-        if let Ok(asked) = serde_json::from_slice::<Asked>(payload) {
-            let mut op = Op::new(self.plan.subject, Kind::Called, asked.k);
+        if let Ok(call) = serde_json::from_slice::<SimMethodPayload>(payload) {
+            let mut op = HistoryOp::new(self.plan.subject, SimOpKind::Called, call.k);
             (op.intended_us, op.sent_us, op.done_us) = (cx.now_us, cx.now_us, cx.now_us);
             cx.record(op);
         }
-        let answer = answering::answer(methods, rid, payload, cx.scenario_now_us(), &mut self.rng);
+        let response = methods::respond(methods, rid, payload, cx.scenario_now_us(), &mut self.rng);
         // More than the server allows to wait cannot be there; the bound is against a server that
         // forgets its own.
-        if self.machines.answers.len() < 64 {
-            self.machines.answers.extend(answer);
+        if self.behaviors.pending_responses.len() < 64 {
+            self.behaviors.pending_responses.extend(response);
         }
     }
 }
 
 /// What the simulator's own operator sends along.
 #[derive(serde::Deserialize)]
-struct Asked {
+struct SimMethodPayload {
     k: u64,
 }
 
-fn unexpected(what: &str) -> Fault {
-    Fault::Protocol(crate::protocol::ProtocolError::Unreadable(format!("unexpected {what}")))
+fn unexpected(what: &str) -> SimConnectionError {
+    SimConnectionError::Protocol(crate::protocol::SimProtocolError::Decode(format!("unexpected {what}")))
 }

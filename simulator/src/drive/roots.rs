@@ -18,61 +18,61 @@ use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 /// Bytes of a file of roots.
 const ROOTS_BYTES_MAX: u64 = 1 << 20;
 /// How often the file is looked at, at most; only when somebody connects.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Trusts the roots in a file. One that cannot be read any more, or holds none, changes nothing.
 #[derive(Debug)]
-pub struct RootsFile {
+pub struct ReloadingCaVerifier {
     path: PathBuf,
     provider: Arc<CryptoProvider>,
-    known: Mutex<Known>,
+    loaded: Mutex<LoadedRoots>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct LoadedRoots {
     verifier: Arc<WebPkiServerVerifier>,
-    looked: Instant,
-    stamp: Option<Stamp>,
+    checked_at: Instant,
+    file_version: Option<CaFileVersion>,
 }
 
 /// Tells one content of a file from the next: inode, bytes, and when it was changed.
-type Stamp = (u64, u64, Option<SystemTime>);
+type CaFileVersion = (u64, u64, Option<SystemTime>);
 
-fn stamp(path: &Path) -> Option<Stamp> {
-    let about = fs::metadata(path).ok()?;
-    Some((about.ino(), about.len(), about.modified().ok()))
+fn file_version(path: &Path) -> Option<CaFileVersion> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.ino(), metadata.len(), metadata.modified().ok()))
 }
 
-impl RootsFile {
+impl ReloadingCaVerifier {
     /// # Errors
     /// It cannot be read, or holds no roots.
     pub fn read(path: &Path, provider: Arc<CryptoProvider>) -> Result<Self, String> {
         // Looked at before it is read: a change in between is seen the next time.
-        let stamp = stamp(path);
-        let known = Known {
+        let version = file_version(path);
+        let loaded = LoadedRoots {
             verifier: verifier(path, provider.clone())?,
-            looked: Instant::now(),
-            stamp,
+            checked_at: Instant::now(),
+            file_version: version,
         };
         Ok(Self {
             path: path.to_owned(),
             provider,
-            known: Mutex::new(known),
+            loaded: Mutex::new(loaded),
         })
     }
 
-    fn now(&self) -> Arc<WebPkiServerVerifier> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.looked.elapsed() >= LOOK_EVERY {
-            known.looked = Instant::now();
-            let stamp = stamp(&self.path);
-            if stamp != known.stamp {
+    fn current_verifier(&self) -> Arc<WebPkiServerVerifier> {
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded.checked_at.elapsed() >= CHECK_INTERVAL {
+            loaded.checked_at = Instant::now();
+            let version = file_version(&self.path);
+            if version != loaded.file_version {
                 if let Ok(verifier) = verifier(&self.path, self.provider.clone()) {
-                    (known.verifier, known.stamp) = (verifier, stamp);
+                    (loaded.verifier, loaded.file_version) = (verifier, version);
                 }
             }
         }
-        known.verifier.clone()
+        loaded.verifier.clone()
     }
 }
 
@@ -81,7 +81,7 @@ fn verifier(path: &Path, provider: Arc<CryptoProvider>) -> Result<Arc<WebPkiServ
     built.map_err(|error| error.to_string())
 }
 
-impl ServerCertVerifier for RootsFile {
+impl ServerCertVerifier for ReloadingCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -90,7 +90,7 @@ impl ServerCertVerifier for RootsFile {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.now()
+        self.current_verifier()
             .verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
     }
 
@@ -158,22 +158,22 @@ mod tests {
     }
 
     #[test]
-    fn a_rotated_root_is_taken_over_and_a_broken_file_changes_nothing() {
+    fn reloads_rotated_roots_and_ignores_invalid_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ca.pem");
         let write = |text: &str| fs::write(&path, text).unwrap();
         let ((old, by_old), (new, by_new)) = (authority(), authority());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         write("no root");
-        assert!(RootsFile::read(&path, provider.clone()).is_err());
+        assert!(ReloadingCaVerifier::read(&path, provider.clone()).is_err());
         write(&old);
-        let roots = RootsFile::read(&path, provider).unwrap();
+        let roots = ReloadingCaVerifier::read(&path, provider).unwrap();
         let trusts = || {
-            roots.known.lock().unwrap().looked -= LOOK_EVERY;
+            roots.loaded.lock().unwrap().checked_at -= CHECK_INTERVAL;
             let hub = ServerName::try_from("hub").unwrap();
-            [&by_old, &by_new].map(|shown| {
-                let judged = roots.verify_server_cert(shown, &[], &hub, &[], UnixTime::now());
-                judged.is_ok()
+            [&by_old, &by_new].map(|certificate| {
+                let verified = roots.verify_server_cert(certificate, &[], &hub, &[], UnixTime::now());
+                verified.is_ok()
             })
         };
         assert_eq!(trusts(), [true, false]);

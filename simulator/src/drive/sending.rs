@@ -1,17 +1,17 @@
 //! What a device sends: telemetry when it is due, reports, and again what was not acknowledged.
 
-use super::context::{Context, Mode};
-use super::device::{Device, ReportFlight, State, TWIN_ANSWER_US};
-use super::errors::Fault;
-use super::flight::{Flight, What};
+use super::context::{DriveContext, DriveMode};
+use super::device::{InFlightReport, SimDevice, SimDeviceState, TWIN_RESPONSE_TIMEOUT_US};
+use super::errors::SimConnectionError;
+use super::in_flight::{InFlightPublish, SimPublishKind};
 use super::ingest;
-use super::packet::{self, Head};
-use super::subject::{with_setting, Backlog, Subject};
-use crate::history::{self, Kind, Op, Outcome};
+use super::packet::{self, SimPublishHeader};
+use super::subject::{with_setting, OfflineBacklog, SimSubject};
+use crate::history::{self, HistoryOp, SimOpKind, SimOpOutcome};
 use crate::payloads::template::put_unsigned;
-use crate::plan::cursor::Sender;
+use crate::plan::cursor::StreamSender;
 use crate::protocol::MESSAGE_ID_PROPERTY;
-use crate::scenario::{Overflow, Protocol};
+use crate::scenario::{DeviceProtocol, WindowOverflow};
 
 /// Bytes waiting for a socket beyond which nothing more is handed to it.
 const PENDING_BYTES_MAX: usize = 256 * 1024;
@@ -19,22 +19,22 @@ const PENDING_BYTES_MAX: usize = 256 * 1024;
 const UNSENT_MAX: u32 = 100_000;
 
 /// Records a publish that never got an answer.
-pub fn unknown(flight: &Flight, subjects: &[Subject], cx: &mut Context) {
-    let kind = match flight.what {
-        What::Telemetry => Kind::Telemetry,
-        What::Repeat => Kind::Repeat,
-        What::Report | What::Get => return, // the report's own flight tells
+pub fn record_unknown(flight: &InFlightPublish, subjects: &[SimSubject], cx: &mut DriveContext) {
+    let kind = match flight.kind {
+        SimPublishKind::Telemetry => SimOpKind::Telemetry,
+        SimPublishKind::Repeat => SimOpKind::Repeat,
+        SimPublishKind::Report | SimPublishKind::Get => return, // the report's own flight tells
     };
-    if kind == Kind::Telemetry {
+    if kind == SimOpKind::Telemetry {
         cx.tally.counts.unknown += 1;
     }
     let mut op = op_of(flight, kind, subjects, cx.now_us);
-    op.outcome = Outcome::Unknown;
-    cx.give_up(op);
+    op.outcome = SimOpOutcome::Unknown;
+    cx.record_abandoned(op);
 }
 
-pub fn op_of(flight: &Flight, kind: Kind, subjects: &[Subject], now_us: u64) -> Op {
-    let mut op = Op::new(subjects[usize::from(flight.subject)].number, kind, flight.n);
+pub fn op_of(flight: &InFlightPublish, kind: SimOpKind, subjects: &[SimSubject], now_us: u64) -> HistoryOp {
+    let mut op = HistoryOp::new(subjects[usize::from(flight.subject)].number, kind, flight.n);
     op.intended_us = flight.intended_us;
     op.sent_us = flight.sent_us;
     op.done_us = now_us;
@@ -44,33 +44,33 @@ pub fn op_of(flight: &Flight, kind: Kind, subjects: &[Subject], now_us: u64) -> 
     op
 }
 
-impl Device {
-    pub fn has_room(&self) -> bool {
-        let pending = self.wire.as_ref().map_or(0, |wire| wire.pending());
-        self.flights.len() < self.window && pending < PENDING_BYTES_MAX
+impl SimDevice {
+    pub fn has_capacity(&self) -> bool {
+        let pending = self.socket.as_ref().map_or(0, |wire| wire.pending());
+        self.in_flight.len() < self.window && pending < PENDING_BYTES_MAX
     }
 
     /// Sends everything that is due and finds room.
-    pub fn send_due(&mut self, cx: &mut Context) {
+    pub fn send_due(&mut self, cx: &mut DriveContext) {
         if cx.now_us < self.pause_until_us {
             return;
         }
         if cx.is_closed_loop() {
             return self.fill_window(cx);
         }
-        self.send_while_room(cx);
-        if self.sheds() && !self.has_room() {
+        self.send_until_full(cx);
+        if self.drops_on_overflow() && !self.has_capacity() {
             self.drop_stale(cx);
         }
     }
 
     /// Whether what finds no room is dropped, at once or after a while.
-    pub fn sheds(&self) -> bool {
-        self.fleet.spec.overflow == Overflow::Drop
+    pub fn drops_on_overflow(&self) -> bool {
+        self.fleet.spec.overflow == WindowOverflow::Drop
     }
 
-    fn send_while_room(&mut self, cx: &mut Context) {
-        while self.has_room() {
+    fn send_until_full(&mut self, cx: &mut DriveContext) {
+        while self.has_capacity() {
             let Some((at_us, subject, cursor)) = self.due.peek() else {
                 break;
             };
@@ -80,35 +80,35 @@ impl Device {
             }
             self.due.pop();
             // In a tunnel nothing is meant to be sent; behind it everything is, at once.
-            let intended_us = self.absences.intended_us(due_us).min(cx.now_us);
+            let intended_us = self.offline_periods.intended_us(due_us).min(cx.now_us);
             let lag = cx.now_us - intended_us.max(self.ready_us).min(cx.now_us);
             let _ = cx.tally.lag.record(lag.max(1));
             self.send_one(subject, cursor, intended_us, cx);
-            self.step(subject, cursor, true, cx);
+            self.advance_stream(subject, cursor, true, cx);
         }
     }
 
     /// Closed loop: something is always outstanding while the curve is above 0. Labelled as such
     /// in every output, because it hides what a stalled server does to devices with a clock.
-    fn fill_window(&mut self, cx: &mut Context) {
-        if cx.mode != Mode::Run || cx.plan.curve.factor(cx.scenario_now_us()) <= 0.0 {
+    fn fill_window(&mut self, cx: &mut DriveContext) {
+        if cx.mode != DriveMode::Run || cx.plan.curve.factor(cx.scenario_now_us()) <= 0.0 {
             return;
         }
         let subject = u16::from(self.plan.children > 0);
-        while self.has_room()
+        while self.has_capacity()
             && self
                 .subjects
                 .get(usize::from(subject))
                 .is_some_and(|s| !s.cursors.is_empty())
         {
             self.send_one(subject, 0, cx.now_us, cx);
-            self.step(subject, 0, false, cx);
+            self.advance_stream(subject, 0, false, cx);
         }
     }
 
     /// Goes on to the next message of a stream.
-    fn step(&mut self, subject: u16, cursor: u8, timed: bool, cx: &Context) {
-        let Subject { id, cursors, .. } = &mut self.subjects[usize::from(subject)];
+    fn advance_stream(&mut self, subject: u16, cursor: u8, timed: bool, cx: &DriveContext) {
+        let SimSubject { id, cursors, .. } = &mut self.subjects[usize::from(subject)];
         let sender = sender(&self.fleet.spec.name, id, self.plan.at, self.plan.habits.clock_skew_ms);
         let stepped = &mut cursors[usize::from(cursor)];
         let stream = stepped.stream;
@@ -128,14 +128,14 @@ impl Device {
         }
     }
 
-    fn send_one(&mut self, subject: u16, cursor: u8, intended_us: u64, cx: &mut Context) {
-        let Subject { number, id, n, cursors } = &mut self.subjects[usize::from(subject)];
+    fn send_one(&mut self, subject: u16, cursor: u8, intended_us: u64, cx: &mut DriveContext) {
+        let SimSubject { number, id, n, cursors } = &mut self.subjects[usize::from(subject)];
         *n += 1;
         let sender = sender(&self.fleet.spec.name, id, self.plan.at, self.plan.habits.clock_skew_ms);
         let pending = &cursors[usize::from(cursor)];
         let mut payload = std::mem::take(&mut cx.payload);
         payload.clear();
-        let doubled = with_setting(
+        let is_duplicated = with_setting(
             &self.fleet,
             &cx.plan.curve,
             sender,
@@ -143,22 +143,26 @@ impl Device {
             pending.stream,
             |setting| {
                 pending.write(setting, &mut payload);
-                pending.is_doubled(setting.plan)
+                pending.is_duplicated(setting.plan)
             },
         );
         let (number, n, stream) = (*number, *n, pending.stream);
         let digest = history::digest(&payload);
-        let confirmed = self.fleet.qos > 0 || self.plan.protocol == Protocol::Http;
-        let copies = if doubled && confirmed { 2 } else { 1 };
+        let expects_ack = self.fleet.qos > 0 || self.plan.protocol == DeviceProtocol::Http;
+        let copies = if is_duplicated && expects_ack { 2 } else { 1 };
         for copy in 0..copies {
-            let packet_id = if confirmed { self.flights.packet_id() } else { 0 };
-            let bytes = self.compose(subject, stream, n, packet_id, &payload, cx);
-            let wire = self.wire.as_mut().expect("only connected devices send");
+            let packet_id = if expects_ack { self.in_flight.packet_id() } else { 0 };
+            let bytes = self.encode_message(subject, stream, n, packet_id, &payload, cx);
+            let wire = self.socket.as_mut().expect("only connected devices send");
             wire.out.extend_from_slice(&bytes);
             cx.tally.counts.payload_bytes += payload.len() as u64;
-            let flight = Flight {
+            let flight = InFlightPublish {
                 packet_id,
-                what: if copy == 0 { What::Telemetry } else { What::Repeat },
+                kind: if copy == 0 {
+                    SimPublishKind::Telemetry
+                } else {
+                    SimPublishKind::Repeat
+                },
                 subject,
                 n,
                 intended_us,
@@ -172,32 +176,41 @@ impl Device {
                 0 => cx.tally.counts.sent += 1,
                 _ => cx.tally.counts.repeats += 1,
             }
-            if confirmed {
-                self.flights.push(flight);
+            if expects_ack {
+                self.in_flight.push(flight);
                 cx.states.outstanding += 1;
             } else {
                 cx.tally.counts.unconfirmed += 1;
-                let mut op = Op::new(number, Kind::Telemetry, n);
+                let mut op = HistoryOp::new(number, SimOpKind::Telemetry, n);
                 (op.intended_us, op.sent_us, op.done_us) = (intended_us, cx.now_us, cx.now_us);
-                (op.outcome, op.unconfirmed, op.digest, op.has_id) = (Outcome::Unknown, true, digest, flight.has_id);
+                (op.outcome, op.unconfirmed, op.digest, op.has_id) =
+                    (SimOpOutcome::Unknown, true, digest, flight.has_id);
                 cx.record(op);
             }
         }
         cx.payload = payload;
         self.written_us = cx.now_us;
-        if confirmed {
+        if expects_ack {
             self.waiting_us.get_or_insert(cx.now_us);
         }
     }
 
     /// Whether messages of this device can be told apart by the server. Over 3.1.1 an id travels in
     /// the topic, which only Holdfast understands.
-    fn carries_id(&self, cx: &Context) -> bool {
+    fn carries_id(&self, cx: &DriveContext) -> bool {
         self.fleet.message_ids && (self.plan.protocol.is_v5() || cx.is_holdfast())
     }
 
     /// The packet or request of one message.
-    fn compose(&self, subject: u16, stream: u8, n: u64, packet_id: u16, payload: &[u8], cx: &mut Context) -> Vec<u8> {
+    fn encode_message(
+        &self,
+        subject: u16,
+        stream: u8,
+        n: u64,
+        packet_id: u16,
+        payload: &[u8],
+        cx: &mut DriveContext,
+    ) -> Vec<u8> {
         let id = &self.subjects[usize::from(subject)].id;
         let stream = self.fleet.streams[usize::from(stream)].name.as_str();
         cx.text.clear();
@@ -205,12 +218,12 @@ impl Device {
         cx.text.push(b'-');
         put_unsigned(n, 1, &mut cx.text);
         let mut bytes = Vec::with_capacity(payload.len() + 128);
-        if self.plan.protocol == Protocol::Http {
+        if self.plan.protocol == DeviceProtocol::Http {
             let message_id = std::str::from_utf8(&cx.text).unwrap_or_default();
             let host = cx.endpoints.http[self.endpoint % cx.endpoints.http.len().max(1)]
                 .address
                 .to_string();
-            let request = ingest::Request {
+            let request = ingest::SimIngestRequest {
                 host: &host,
                 device: id,
                 stream,
@@ -243,7 +256,7 @@ impl Device {
             }
         }
         let property = [(MESSAGE_ID_PROPERTY.as_bytes(), &cx.text[..])];
-        let head = Head {
+        let head = SimPublishHeader {
             v5,
             packet_id: (packet_id != 0).then_some(packet_id),
             topic: &cx.topic,
@@ -254,10 +267,10 @@ impl Device {
     }
 
     /// Everything outstanding leaves again, oldest first, marked as sent before.
-    pub fn resend(&mut self, cx: &mut Context) {
-        let Some(wire) = &mut self.wire else { return };
-        let is_http = self.plan.protocol == Protocol::Http;
-        for flight in self.flights.iter_mut() {
+    pub fn resend(&mut self, cx: &mut DriveContext) {
+        let Some(wire) = &mut self.socket else { return };
+        let is_http = self.plan.protocol == DeviceProtocol::Http;
+        for flight in self.in_flight.iter_mut() {
             if !is_http {
                 packet::mark_dup(&mut flight.bytes);
             }
@@ -268,11 +281,11 @@ impl Device {
     }
 
     /// Sends the next report when its time has come; one at a time.
-    pub fn send_report(&mut self, cx: &mut Context) {
+    pub fn send_report(&mut self, cx: &mut DriveContext) {
         let due = cx.clock.real_us(self.twin.report_due_us);
         let urgent = self.twin.obeyed.has_reports() || !self.twin.to_report.is_empty();
-        let is_free = self.twin.flight.is_none() && !self.flights.has(What::Report);
-        if !is_free || cx.mode != Mode::Run || !(urgent || cx.now_us >= due) || !cx.is_holdfast() {
+        let is_free = self.twin.flight.is_none() && !self.in_flight.has(SimPublishKind::Report);
+        if !is_free || cx.mode != DriveMode::Run || !(urgent || cx.now_us >= due) || !cx.is_holdfast() {
             return;
         }
         self.twin.reports += 1;
@@ -285,14 +298,14 @@ impl Device {
         patch.insert("sim".into(), serde_json::json!({ "run": cx.run, "k": k }));
         let payload = serde_json::to_vec(&patch).expect("a map of texts and numbers is JSON");
         let topic = format!("devices/{}/twin/reported/{}-{k}", self.plan.id, cx.run);
-        self.publish(What::Report, k, topic.as_bytes(), &payload, cx);
-        self.twin.flight = Some(ReportFlight {
+        self.publish(SimPublishKind::Report, k, topic.as_bytes(), &payload, cx);
+        self.twin.flight = Some(InFlightReport {
             k,
             // As with telemetry: what fell due in a tunnel is meant to be sent behind it.
             intended_us: if urgent {
                 cx.now_us
             } else {
-                self.absences.intended_us(due).min(cx.now_us)
+                self.offline_periods.intended_us(due).min(cx.now_us)
             },
             sent_us: cx.now_us,
             acked_us: None,
@@ -306,18 +319,18 @@ impl Device {
     }
 
     /// Asks for the twin.
-    pub fn ask_twin(&mut self, cx: &mut Context) {
+    pub fn request_twin(&mut self, cx: &mut DriveContext) {
         self.twin.gets += 1;
         let topic = format!("devices/{}/twin/get/g{}-{}", self.plan.id, cx.run, self.twin.gets);
-        self.publish(What::Get, self.twin.gets, topic.as_bytes(), b"", cx);
-        self.twin.asked_us = Some(cx.now_us);
+        self.publish(SimPublishKind::Get, self.twin.gets, topic.as_bytes(), b"", cx);
+        self.twin.read_sent_us = Some(cx.now_us);
     }
 
     /// A QoS 1 publish that is no telemetry.
-    fn publish(&mut self, what: What, n: u64, topic: &[u8], payload: &[u8], cx: &mut Context) {
-        let Some(wire) = &mut self.wire else { return };
-        let packet_id = self.flights.packet_id();
-        let head = Head {
+    fn publish(&mut self, kind: SimPublishKind, n: u64, topic: &[u8], payload: &[u8], cx: &mut DriveContext) {
+        let Some(wire) = &mut self.socket else { return };
+        let packet_id = self.in_flight.packet_id();
+        let head = SimPublishHeader {
             v5: self.plan.protocol.is_v5(),
             packet_id: Some(packet_id),
             topic,
@@ -326,9 +339,9 @@ impl Device {
         let mut bytes = Vec::new();
         packet::publish(&head, payload, &mut bytes);
         wire.out.extend_from_slice(&bytes);
-        self.flights.push(Flight {
+        self.in_flight.push(InFlightPublish {
             packet_id,
-            what,
+            kind,
             subject: 0,
             n,
             intended_us: cx.now_us,
@@ -344,42 +357,42 @@ impl Device {
     }
 
     /// Hands what is ready to the socket.
-    pub fn write(&mut self, cx: &mut Context) {
-        if let Some(wire) = &mut self.wire {
-            if let Err(fault) = wire.write() {
-                self.lost(fault, cx);
+    pub fn write(&mut self, cx: &mut DriveContext) {
+        if let Some(wire) = &mut self.socket {
+            if let Err(error) = wire.write() {
+                self.on_connection_lost(error, cx);
             }
         }
     }
 
     /// Deadlines and keep-alive of a connection that lives.
-    pub fn keep_up(&mut self, cx: &mut Context) {
-        let patience = cx.plan.loaded.scenario.run.ack_timeout.micros();
-        let late = |since: Option<u64>| since.is_some_and(|since| cx.now_us >= since + patience);
+    pub fn check_liveness(&mut self, cx: &mut DriveContext) {
+        let timeout_us = cx.plan.loaded.scenario.run.ack_timeout.micros();
+        let late = |since: Option<u64>| since.is_some_and(|since| cx.now_us >= since + timeout_us);
         if late(self.waiting_us) || late(self.ping_us) {
-            return self.lost(Fault::Silent, cx);
+            return self.on_connection_lost(SimConnectionError::AckTimeout, cx);
         }
-        if self.plan.protocol != Protocol::Http && cx.now_us >= self.written_us + self.ping_interval_us() {
+        if self.plan.protocol != DeviceProtocol::Http && cx.now_us >= self.written_us + self.ping_interval_us() {
             if self.ping_us.is_none() {
-                if let Some(wire) = &mut self.wire {
+                if let Some(wire) = &mut self.socket {
                     wire.out.extend_from_slice(&[0xc0, 0x00]);
                 }
                 self.ping_us = Some(cx.now_us);
             }
             self.written_us = cx.now_us;
-        } else if self.plan.protocol == Protocol::Http {
+        } else if self.plan.protocol == DeviceProtocol::Http {
             self.written_us = cx.now_us;
         }
         let acked = self.twin.flight.as_ref().and_then(|flight| flight.acked_us);
-        if acked.is_some_and(|acked| cx.now_us >= acked + TWIN_ANSWER_US) {
-            self.land_report(Outcome::Ok, 0, cx);
+        if acked.is_some_and(|acked| cx.now_us >= acked + TWIN_RESPONSE_TIMEOUT_US) {
+            self.complete_report(SimOpOutcome::Ok, 0, cx);
         }
     }
 
     /// From now on messages that fall due are counted against the device's queue.
-    pub fn begin_backlog(&mut self, cx: &Context) {
+    pub fn start_backlog(&mut self, cx: &DriveContext) {
         if self.backlog.is_none() && !self.due.is_empty() && !cx.is_closed_loop() {
-            self.backlog = Some(Box::new(Backlog {
+            self.backlog = Some(Box::new(OfflineBacklog {
                 ahead: self.subjects.iter().map(|subject| subject.cursors.clone()).collect(),
                 due: self.due.clone(),
                 pending: 0,
@@ -388,7 +401,7 @@ impl Device {
     }
 
     /// Counts what fell due while the device is away; beyond its queue the oldest are dropped.
-    pub fn age_backlog(&mut self, cx: &mut Context) {
+    pub fn advance_backlog(&mut self, cx: &mut DriveContext) {
         let now = cx.scenario_now_us();
         let Some(mut backlog) = self.backlog.take() else { return };
         while let Some((at_us, subject, cursor)) = backlog.due.peek() {
@@ -413,7 +426,7 @@ impl Device {
             if backlog.pending > self.fleet.offline_queue {
                 backlog.pending -= 1;
                 // In a tunnel it is the device that is not there.
-                self.drop_oldest(!matches!(self.state, State::Away { .. }), cx);
+                self.drop_oldest(!matches!(self.state, SimDeviceState::Offline { .. }), cx);
             }
         }
         self.backlog = Some(backlog);
@@ -421,30 +434,30 @@ impl Device {
 
     /// The oldest message that is due is never sent. `is_awaited`: it waited for the server, and that is how long it
     /// took at least; otherwise nobody was asked, and it is counted only.
-    fn drop_oldest(&mut self, is_awaited: bool, cx: &mut Context) {
+    fn drop_oldest(&mut self, is_awaited: bool, cx: &mut DriveContext) {
         let Some((at_us, subject, cursor)) = self.due.peek() else {
             return;
         };
         self.due.pop();
         let intended_us = match is_awaited {
             true => self
-                .absences
+                .offline_periods
                 .intended_us(cx.clock.real_us(at_us))
                 .min(cx.now_us.saturating_sub(1)),
             false => cx.now_us,
         };
         let dropped = &mut self.subjects[usize::from(subject)];
         dropped.n += 1;
-        let mut op = Op::new(dropped.number, Kind::Telemetry, dropped.n);
+        let mut op = HistoryOp::new(dropped.number, SimOpKind::Telemetry, dropped.n);
         (op.intended_us, op.sent_us, op.done_us) = (intended_us, intended_us, cx.now_us);
-        (op.outcome, op.sends, op.has_id) = (Outcome::Dropped, 0, self.fleet.message_ids);
+        (op.outcome, op.sends, op.has_id) = (SimOpOutcome::Dropped, 0, self.fleet.message_ids);
         cx.tally.counts.dropped += 1;
-        cx.give_up(op);
-        self.step(subject, cursor, true, cx);
+        cx.record_abandoned(op);
+        self.advance_stream(subject, cursor, true, cx);
     }
 
     /// The run is over: what is due and was never sent is dropped.
-    pub fn drop_unsent(&mut self, is_awaited: bool, cx: &mut Context) {
+    pub fn drop_unsent(&mut self, is_awaited: bool, cx: &mut DriveContext) {
         if cx.is_closed_loop() {
             return;
         }
@@ -452,14 +465,14 @@ impl Device {
     }
 
     /// What has waited for room as long as it may is never sent.
-    pub fn drop_stale(&mut self, cx: &mut Context) {
-        let patience_us = self.fleet.spec.stale_after.map_or(0, |stale| stale.micros());
-        if let Some(by_us) = cx.now_us.checked_sub(patience_us) {
+    pub fn drop_stale(&mut self, cx: &mut DriveContext) {
+        let stale_after_us = self.fleet.spec.stale_after.map_or(0, |stale| stale.micros());
+        if let Some(by_us) = cx.now_us.checked_sub(stale_after_us) {
             self.drop_due_by(cx.clock.scenario_us(by_us), true, cx);
         }
     }
 
-    fn drop_due_by(&mut self, by_us: u64, is_awaited: bool, cx: &mut Context) {
+    fn drop_due_by(&mut self, by_us: u64, is_awaited: bool, cx: &mut DriveContext) {
         for _ in 0..UNSENT_MAX {
             match self.due.peek() {
                 Some((at_us, ..)) if at_us <= by_us => self.drop_oldest(is_awaited, cx),
@@ -469,8 +482,8 @@ impl Device {
     }
 }
 
-pub fn sender<'a>(fleet: &'a str, id: &'a str, at: u32, clock_skew_ms: i64) -> Sender<'a> {
-    Sender {
+pub fn sender<'a>(fleet: &'a str, id: &'a str, at: u32, clock_skew_ms: i64) -> StreamSender<'a> {
+    StreamSender {
         device: id,
         fleet,
         at,

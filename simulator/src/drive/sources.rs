@@ -9,31 +9,31 @@ use super::endpoints::{Endpoint, Endpoints};
 pub const ADDRESSES_MAX: u64 = 1 << 24;
 /// Connections of one source address to one endpoint that cost no time: when half of all ports are
 /// taken, the kernel looks for the next free one for milliseconds.
-const COMFORTABLE: u32 = 10_000;
+const CONNECTIONS_PER_ADDRESS: u32 = 10_000;
 
 /// Ranges of addresses; empty: the system chooses.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Sources {
+pub struct SourceAddresses {
     ranges: Vec<(u32, u32)>,
     total: u32,
 }
 
-impl Sources {
+impl SourceAddresses {
     /// The address of connection `number`; round and round.
     pub fn of(&self, number: u32) -> Option<Ipv4Addr> {
-        let mut left = number.checked_rem(self.total)?;
+        let mut offset = number.checked_rem(self.total)?;
         for (first, count) in &self.ranges {
-            if left < *count {
-                return Some(Ipv4Addr::from(first + left));
+            if offset < *count {
+                return Some(Ipv4Addr::from(first + offset));
             }
-            left -= count;
+            offset -= count;
         }
         None
     }
 
     /// The first one found that nobody can connect from here, if there is one: both ends of each
     /// range are tried.
-    pub fn foreign(&self) -> Option<Ipv4Addr> {
+    pub fn first_non_local(&self) -> Option<Ipv4Addr> {
         let ends = self
             .ranges
             .iter()
@@ -56,14 +56,14 @@ impl Sources {
 ///
 /// # Errors
 /// As [`parse`].
-pub fn of(texts: &[String], devices: u32, endpoints: &Endpoints) -> Result<Sources, String> {
+pub fn of(texts: &[String], devices: u32, endpoints: &Endpoints) -> Result<SourceAddresses, String> {
     let mut all = endpoints.mqtt.iter().chain(&endpoints.ws).chain(&endpoints.http);
-    let is_here = |endpoint: &Endpoint| matches!(endpoint.address.ip(), IpAddr::V4(ip) if ip.is_loopback());
-    if !texts.is_empty() || devices <= COMFORTABLE || !all.all(is_here) {
+    let is_local = |endpoint: &Endpoint| matches!(endpoint.address.ip(), IpAddr::V4(ip) if ip.is_loopback());
+    if !texts.is_empty() || devices <= CONNECTIONS_PER_ADDRESS || !all.all(is_local) {
         return parse(texts);
     }
-    let total = devices.div_ceil(COMFORTABLE);
-    Ok(Sources {
+    let total = devices.div_ceil(CONNECTIONS_PER_ADDRESS);
+    Ok(SourceAddresses {
         ranges: vec![(u32::from(Ipv4Addr::LOCALHOST), total)],
         total,
     })
@@ -71,7 +71,7 @@ pub fn of(texts: &[String], devices: u32, endpoints: &Endpoints) -> Result<Sourc
 
 /// # Errors
 /// What is wrong, as text after the key.
-pub fn parse(texts: &[String]) -> Result<Sources, String> {
+pub fn parse(texts: &[String]) -> Result<SourceAddresses, String> {
     let (mut ranges, mut total) = (Vec::new(), 0u64);
     for text in texts {
         let named = of_interface(text);
@@ -103,7 +103,7 @@ pub fn parse(texts: &[String]) -> Result<Sources, String> {
     if total > ADDRESSES_MAX {
         return Err(format!("hold {total} addresses, allowed is up to {ADDRESSES_MAX}"));
     }
-    Ok(Sources {
+    Ok(SourceAddresses {
         ranges,
         total: total as u32,
     })
@@ -112,8 +112,9 @@ pub fn parse(texts: &[String]) -> Result<Sources, String> {
 /// The IPv4 addresses of the interface with this name; none: there is no such interface.
 fn of_interface(name: &str) -> Vec<Ipv4Addr> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let ours = all.filter(|interface| interface.interface_name == name);
-    ours.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
+    let matching = all.filter(|interface| interface.interface_name == name);
+    matching
+        .filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
         .collect()
 }
 
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_connections_on_one_machine_come_from_many_addresses() {
+    fn large_local_fleet_uses_several_addresses() {
         let endpoints = |mqtt: &str| Endpoints {
             mqtt: vec![Endpoint::try_from(mqtt.to_owned()).unwrap()],
             ..Default::default()
@@ -136,14 +137,14 @@ mod tests {
 
     /// 192.0.2.0/24 is for documentation, and nobody's.
     #[test]
-    fn addresses_of_others_are_noticed() {
-        let foreign = |text: &str| parse(&[text.into()]).unwrap().foreign();
-        assert_eq!((foreign("127.3.0.0/16"), foreign("lo")), (None, None));
-        assert_eq!(foreign("192.0.2.1"), Some(Ipv4Addr::new(192, 0, 2, 1)));
+    fn detects_non_local_addresses() {
+        let first_non_local = |text: &str| parse(&[text.into()]).unwrap().first_non_local();
+        assert_eq!((first_non_local("127.3.0.0/16"), first_non_local("lo")), (None, None));
+        assert_eq!(first_non_local("192.0.2.1"), Some(Ipv4Addr::new(192, 0, 2, 1)));
     }
 
     #[test]
-    fn ranges_give_their_addresses_in_turn() {
+    fn addresses_are_assigned_round_robin() {
         let sources = parse(&["127.0.0.9".into(), "127.0.1.77/30".into()]).unwrap();
         let text = |n| sources.of(n).unwrap().to_string();
         assert_eq!(sources.len(), 3);
@@ -151,7 +152,7 @@ mod tests {
             [text(0), text(1), text(2), text(3)],
             ["127.0.0.9", "127.0.1.77", "127.0.1.78", "127.0.0.9"]
         );
-        assert_eq!(Sources::default().of(5), None);
+        assert_eq!(SourceAddresses::default().of(5), None);
         assert_eq!(parse(&["lo".into()]).unwrap().of(7), Some(Ipv4Addr::LOCALHOST));
         for bad in ["localhost", "1.2.3", "127.0.0.0/40", "0.0.0.0/1", "::1"] {
             assert!(parse(&[bad.into()]).is_err(), "{bad}");

@@ -4,24 +4,24 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::context::FleetContext;
-use crate::plan::cursor::{Cursor, Sender, Setting};
-use crate::plan::curve::Curve;
-use crate::profiles::obeying::Obeyed;
+use crate::plan::cursor::{CursorContext, MessageCursor, StreamSender};
+use crate::plan::curve::LoadCurve;
+use crate::profiles::desired::AppliedDesiredState;
 
-pub struct Subject {
+pub struct SimSubject {
     /// Number over all fleets; histories know it by this.
     pub number: u32,
     pub id: Box<str>,
     /// Messages sent or dropped so far.
     pub n: u64,
-    pub cursors: Vec<Cursor>,
+    pub cursors: Vec<MessageCursor>,
 }
 
 /// Which message is due next, over all streams of all subjects of a device. Scenario µs.
 #[derive(Clone, Debug, Default)]
-pub struct Due(BinaryHeap<Reverse<(u64, u16, u8)>>);
+pub struct DueMessageQueue(BinaryHeap<Reverse<(u64, u16, u8)>>);
 
-impl Due {
+impl DueMessageQueue {
     pub fn push(&mut self, at_us: u64, subject: u16, cursor: u8) {
         if at_us != u64::MAX {
             self.0.push(Reverse((at_us, subject, cursor)));
@@ -45,26 +45,26 @@ impl Due {
 /// What a cursor of a subject is stepped and written with.
 pub fn with_setting<R>(
     fleet: &FleetContext,
-    curve: &Curve,
-    sender: Sender<'_>,
-    obeyed: &Obeyed,
+    curve: &LoadCurve,
+    sender: StreamSender<'_>,
+    obeyed: &AppliedDesiredState,
     stream: u8,
-    then: impl FnOnce(&Setting<'_>) -> R,
+    then: impl FnOnce(&CursorContext<'_>) -> R,
 ) -> R {
-    let told = |name: &str| obeyed.number(name);
-    then(&Setting {
+    let desired_value = |name: &str| obeyed.number(name);
+    then(&CursorContext {
         plan: &fleet.streams[usize::from(stream)],
         curve,
         sender,
-        told: &told,
+        desired: &desired_value,
     })
 }
 
 /// Messages that fell due while a device was away, counted without being kept: copies of its
 /// cursors run ahead, and the originals go back for what is sent later.
 #[derive(Clone, Debug)]
-pub struct Backlog {
-    pub ahead: Vec<Vec<Cursor>>,
-    pub due: Due,
+pub struct OfflineBacklog {
+    pub ahead: Vec<Vec<MessageCursor>>,
+    pub due: DueMessageQueue,
     pub pending: u32,
 }

@@ -17,11 +17,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme};
 use serde::{Deserialize, Serialize};
 
-use super::cipher;
-use super::roots::RootsFile;
+use super::roots::ReloadingCaVerifier;
+use super::tls_session;
 
 /// Servers whose sessions one device remembers: the one it spoke with last.
-const SERVERS_REMEMBERED: usize = 1;
+const SESSION_CACHE_SERVERS: usize = 1;
 
 /// What the scenario says about TLS, with what a cluster.json adds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,42 +33,42 @@ pub struct TlsSpec {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum BadTrust {
+pub enum TlsTrustError {
     #[error("nobody says whose certificates to trust: name a file with target.tls.roots_file or --roots")]
     NoRoots,
-    #[error("{path}: {why}")]
-    Roots { path: PathBuf, why: String },
+    #[error("{path}: {reason}")]
+    Roots { path: PathBuf, reason: String },
     #[error("TLS cannot be set up: {0}")]
     Tls(#[from] Error),
 }
 
 /// A chain and its key, as a device shows them.
-pub struct Shown {
+pub struct SimClientIdentity {
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
 }
 
 /// Makes the configurations of TLS clients, all of which trust the same roots.
-pub struct Trust {
+pub struct TlsClientFactory {
     provider: Arc<CryptoProvider>,
     verifier: Arc<dyn ServerCertVerifier>,
     resume: bool,
 }
 
-impl Trust {
+impl TlsClientFactory {
     /// # Errors
     /// The roots cannot be read, or there are none.
-    pub fn new(spec: &TlsSpec) -> Result<Self, BadTrust> {
+    pub fn new(spec: &TlsSpec) -> Result<Self, TlsTrustError> {
         let provider = Arc::new(ring::default_provider());
         let verifier: Arc<dyn ServerCertVerifier> = match (&spec.roots_file, spec.any_certificate) {
-            (_, true) => Arc::new(Anybody(provider.clone())),
-            (None, false) => return Err(BadTrust::NoRoots),
+            (_, true) => Arc::new(AcceptAnyCertVerifier(provider.clone())),
+            (None, false) => return Err(TlsTrustError::NoRoots),
             (Some(path), false) => {
-                let bad = |why: String| BadTrust::Roots {
+                let bad = |reason: String| TlsTrustError::Roots {
                     path: path.clone(),
-                    why,
+                    reason,
                 };
-                Arc::new(RootsFile::read(path, provider.clone()).map_err(bad)?)
+                Arc::new(ReloadingCaVerifier::read(path, provider.clone()).map_err(bad)?)
             }
         };
         Ok(Self {
@@ -82,10 +82,10 @@ impl Trust {
     ///
     /// # Errors
     /// Its certificate and key are of no use.
-    pub fn device(&self, shown: Option<Shown>) -> Result<Arc<ClientConfig>, Error> {
-        let mut config = self.client(self.verifier.clone(), shown)?;
+    pub fn device(&self, identity: Option<SimClientIdentity>) -> Result<Arc<ClientConfig>, Error> {
+        let mut config = self.client(self.verifier.clone(), identity)?;
         config.resumption = match self.resume {
-            true => Resumption::store(Arc::new(ClientSessionMemoryCache::new(SERVERS_REMEMBERED))),
+            true => Resumption::store(Arc::new(ClientSessionMemoryCache::new(SESSION_CACHE_SERVERS))),
             false => Resumption::disabled(),
         };
         Ok(Arc::new(config))
@@ -96,7 +96,7 @@ impl Trust {
     /// # Errors
     /// `name` is none.
     pub fn http(&self, name: &str) -> Result<ClientConfig, Error> {
-        let verifier = Arc::new(Named {
+        let verifier = Arc::new(FixedNameVerifier {
             name: server_name(name)?,
             inner: self.verifier.clone(),
         });
@@ -105,14 +105,18 @@ impl Trust {
         Ok(config)
     }
 
-    fn client(&self, verifier: Arc<dyn ServerCertVerifier>, shown: Option<Shown>) -> Result<ClientConfig, Error> {
+    fn client(
+        &self,
+        verifier: Arc<dyn ServerCertVerifier>,
+        identity: Option<SimClientIdentity>,
+    ) -> Result<ClientConfig, Error> {
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
-        match shown {
+        match identity {
             None => Ok(builder.with_no_client_auth()),
-            Some(shown) => builder.with_client_auth_cert(shown.chain, shown.key),
+            Some(identity) => builder.with_client_auth_cert(identity.chain, identity.key),
         }
     }
 
@@ -120,17 +124,17 @@ impl Trust {
     ///
     /// # Errors
     /// Nobody answers in time, or not with a certificate that is trusted.
-    pub fn try_handshake(&self, address: &SocketAddr, name: &str, patience: Duration) -> Result<(), TryError> {
-        let mut socket = TcpStream::connect_timeout(address, patience)?;
-        socket.set_read_timeout(Some(patience))?;
-        socket.set_write_timeout(Some(patience))?;
+    pub fn try_handshake(&self, address: &SocketAddr, name: &str, timeout: Duration) -> Result<(), EndpointProbeError> {
+        let mut socket = TcpStream::connect_timeout(address, timeout)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
         let config = Arc::new(self.client(self.verifier.clone(), None)?);
         let mut connection = ClientConnection::new(config, server_name(name)?)?;
         while connection.is_handshaking() {
             let done = connection.complete_io(&mut socket).map(drop);
-            done.map_err(|error| match cipher::inner(&error) {
-                Some(tls) => TryError::Tls(tls.clone()),
-                None => TryError::Io(error),
+            done.map_err(|error| match tls_session::rustls_error(&error) {
+                Some(tls) => EndpointProbeError::Tls(tls.clone()),
+                None => EndpointProbeError::Io(error),
             })?;
         }
         connection.send_close_notify();
@@ -140,28 +144,28 @@ impl Trust {
 }
 
 #[derive(Debug)]
-pub enum TryError {
+pub enum EndpointProbeError {
     Io(io::Error),
     Tls(Error),
 }
 
-impl From<io::Error> for TryError {
+impl From<io::Error> for EndpointProbeError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-impl From<Error> for TryError {
+impl From<Error> for EndpointProbeError {
     fn from(error: Error) -> Self {
         Self::Tls(error)
     }
 }
 
-impl fmt::Display for TryError {
+impl fmt::Display for EndpointProbeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(error) => error.fmt(f),
-            Self::Tls(error) => f.write_str(&meaning(error)),
+            Self::Tls(error) => f.write_str(&describe_error(error)),
         }
     }
 }
@@ -169,12 +173,12 @@ impl fmt::Display for TryError {
 /// # Errors
 /// It is neither a DNS name nor an address.
 pub fn server_name(name: &str) -> Result<ServerName<'static>, Error> {
-    let named = ServerName::try_from(name.to_owned());
-    named.map_err(|_| Error::General(format!("{name:?} is no name of a server")))
+    let parsed = ServerName::try_from(name.to_owned());
+    parsed.map_err(|_| Error::General(format!("{name:?} is no name of a server")))
 }
 
 /// In a few words that are the same each time, for counters and for people.
-pub fn meaning(error: &Error) -> String {
+pub fn describe_error(error: &Error) -> String {
     use CertificateError as Bad;
     let certificate = |text: &str| format!("TLS: the server's certificate {text}");
     match error {
@@ -197,12 +201,12 @@ pub fn meaning(error: &Error) -> String {
 
 /// Looks at the certificate with another name than was dialled.
 #[derive(Debug)]
-struct Named {
+struct FixedNameVerifier {
     name: ServerName<'static>,
     inner: Arc<dyn ServerCertVerifier>,
 }
 
-impl ServerCertVerifier for Named {
+impl ServerCertVerifier for FixedNameVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -240,9 +244,9 @@ impl ServerCertVerifier for Named {
 
 /// Takes every certificate; the server still has to hold its key.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertVerifier(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -9,13 +9,13 @@ use std::thread::JoinHandle;
 
 use serde::{Deserialize, Serialize};
 
-use super::clock::Clock;
-use super::context::Mode;
+use super::clock::RunClock;
+use super::context::DriveMode;
 use super::endpoints::Endpoints;
-use super::lane::{self, LaneSpec};
+use super::event_loop::{self, EventLoopSpec};
 use super::sources;
-use super::tally::{Board, Snapshot, Tally};
-use crate::plan::Plan;
+use super::stats::{GeneratorSnapshot, LoadStats, SharedLoadStats};
+use crate::plan::LoadPlan;
 
 /// What a worker is told beside the scenario.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,66 +35,68 @@ pub struct WorkerSpec {
     pub part: String,
 }
 
-pub struct Worker {
+pub struct FleetWorker {
     mode: Arc<AtomicU8>,
-    boards: Vec<Arc<Board>>,
-    lanes: Vec<JoinHandle<io::Result<u64>>>,
+    shared_stats: Vec<Arc<SharedLoadStats>>,
+    event_loops: Vec<JoinHandle<io::Result<u64>>>,
 }
 
-impl Worker {
+impl FleetWorker {
     /// # Errors
     /// A thread could not be started.
-    pub fn start(plan: &Plan, spec: &WorkerSpec) -> io::Result<Self> {
+    pub fn start(plan: &LoadPlan, spec: &WorkerSpec) -> io::Result<Self> {
         let run = &plan.loaded.scenario.run;
         let threads = u32::from(run.threads);
         let sources = sources::of(&run.source_addresses, plan.roster.devices(), &spec.endpoints);
         let sources = sources.map_err(io::Error::other)?;
         let trust = spec.endpoints.trust().map_err(io::Error::other)?.map(Arc::new);
         let endpoints = Arc::new(spec.endpoints.clone());
-        let mode = Arc::new(AtomicU8::new(Mode::Run as u8));
-        let lanes_in_all = threads * u32::from(spec.of);
+        let mode = Arc::new(AtomicU8::new(DriveMode::Run as u8));
+        let loop_count = threads * u32::from(spec.of);
         let bytes_max = plan.loaded.scenario.history.bytes_max;
         let mut worker = Self {
             mode: mode.clone(),
-            boards: Vec::new(),
-            lanes: Vec::new(),
+            shared_stats: Vec::new(),
+            event_loops: Vec::new(),
         };
         for thread in 0..threads {
-            let board = Arc::new(Board::default());
-            let lane = LaneSpec {
+            let board = Arc::new(SharedLoadStats::default());
+            let loop_spec = EventLoopSpec {
                 plan: plan.clone(),
                 index: u32::from(spec.index) * threads + thread,
-                of: lanes_in_all,
+                loop_count,
                 resume_us: spec.resume_us,
-                clock: Clock::new(spec.begin_unix_us, plan.loaded.scenario.compression),
+                clock: RunClock::new(spec.begin_unix_us, plan.loaded.scenario.compression),
                 endpoints: endpoints.clone(),
                 trust: trust.clone(),
                 sources: sources.clone(),
                 run: spec.run,
                 history_dir: spec.history_dir.clone(),
                 part: format!("{}-t{thread}", spec.part),
-                history_bytes_max: bytes_max.map(|bytes| bytes / u64::from(lanes_in_all)),
+                history_bytes_max: bytes_max.map(|bytes| bytes / u64::from(loop_count)),
                 mode: mode.clone(),
                 board: board.clone(),
             };
-            let named = std::thread::Builder::new().name(format!("fleet-{thread}"));
-            worker.boards.push(board);
-            worker.lanes.push(named.spawn(move || lane::run(lane))?);
+            let builder = std::thread::Builder::new().name(format!("fleet-{thread}"));
+            worker.shared_stats.push(board);
+            worker
+                .event_loops
+                .push(builder.spawn(move || event_loop::run(loop_spec))?);
         }
         Ok(worker)
     }
 
-    pub fn set_mode(&self, mode: Mode) {
+    pub fn set_mode(&self, mode: DriveMode) {
         self.mode.store(mode as u8, Ordering::Relaxed);
     }
 
     /// Moves what was counted since the last time into `into`.
-    pub fn take(&self, into: &mut Tally) -> Snapshot {
-        let is_over = self.lanes.iter().all(JoinHandle::is_finished);
-        let snapshots = self.boards.iter().map(|board| board.take(into));
-        Snapshot {
-            is_over,
-            ..Snapshot::of(snapshots)
+    pub fn take(&self, into: &mut LoadStats) -> GeneratorSnapshot {
+        let is_finished = self.event_loops.iter().all(JoinHandle::is_finished);
+        let snapshots = self.shared_stats.iter().map(|board| board.take(into));
+        GeneratorSnapshot {
+            is_finished,
+            ..GeneratorSnapshot::merge(snapshots)
         }
     }
 
@@ -104,8 +106,8 @@ impl Worker {
     /// A lane failed; its part of the history ends early.
     pub fn join(mut self) -> io::Result<u64> {
         let mut records = 0;
-        for lane in self.lanes.drain(..) {
-            records += lane
+        for handle in self.event_loops.drain(..) {
+            records += handle
                 .join()
                 .map_err(|_| io::Error::other("a thread of the fleet panicked"))??;
         }
@@ -113,8 +115,8 @@ impl Worker {
     }
 }
 
-impl Drop for Worker {
+impl Drop for FleetWorker {
     fn drop(&mut self) {
-        self.set_mode(Mode::Abort);
+        self.set_mode(DriveMode::Abort);
     }
 }

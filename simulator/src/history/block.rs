@@ -26,7 +26,7 @@ pub struct BlockHeader {
 }
 
 /// The bytes of a block.
-pub fn seal(kind: BlockKind, records: u32, base_us: u64, payload: &[u8], out: &mut Vec<u8>) {
+pub fn encode_block(kind: BlockKind, records: u32, base_us: u64, payload: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&MAGIC.to_le_bytes());
     out.extend_from_slice(&[kind as u8, 0, 0, 0]);
@@ -58,7 +58,7 @@ impl BlockHeader {
         (word(0) == MAGIC && header.length <= PAYLOAD_BYTES_MAX).then_some(header)
     }
 
-    pub fn holds(&self, bytes: &[u8; HEADER_BYTES], payload: &[u8]) -> bool {
+    pub fn checksum_matches(&self, bytes: &[u8; HEADER_BYTES], payload: &[u8]) -> bool {
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&bytes[..HEADER_BYTES - 4]), payload);
         checksum == self.checksum
     }

@@ -4,33 +4,33 @@ use actors::id::ShardId;
 use actors::wire::receipt::Receipt;
 use serde_json::{json, Value};
 
-use super::op::{Kind, NoteKind, Op, Outcome, Record};
+use super::op::{ConnectionEventKind, HistoryOp, HistoryRecord, SimOpKind, SimOpOutcome};
 
 /// One line of an export; `device` is the id of the record's subject. Times are µs since the run
 /// began, members that say nothing are left out.
-pub fn entry(record: &Record, device: &str) -> Value {
+pub fn entry(record: &HistoryRecord, device: &str) -> Value {
     match record {
-        Record::Note(note) => {
-            let what = match note.kind {
-                NoteKind::Connected => "connected",
-                NoteKind::Lost => "lost",
-                NoteKind::Left => "left",
-                NoteKind::ConnectFailed => "connect_failed",
-                NoteKind::RivalAsked => "rival_asked",
-                NoteKind::RivalConnected => "rival_connected",
+        HistoryRecord::ConnectionEventRecord(note) => {
+            let event = match note.kind {
+                ConnectionEventKind::Connected => "connected",
+                ConnectionEventKind::Lost => "lost",
+                ConnectionEventKind::Left => "left",
+                ConnectionEventKind::ConnectFailed => "connect_failed",
+                ConnectionEventKind::RivalAsked => "rival_asked",
+                ConnectionEventKind::RivalConnected => "rival_connected",
             };
-            json!({ "kind": "connection", "device": device, "what": what, "at_us": note.at_us, "code": note.code })
+            json!({ "kind": "connection", "device": device, "what": event, "at_us": note.at_us, "code": note.code })
         }
-        Record::Op(op) => operation(op, device),
+        HistoryRecord::HistoryOp(op) => operation(op, device),
     }
 }
 
-fn operation(op: &Op, device: &str) -> Value {
+fn operation(op: &HistoryOp, device: &str) -> Value {
     let (outcome, code) = match op.outcome {
-        Outcome::Ok => ("ok", None),
-        Outcome::Refused(code) => ("refused", Some(code)),
-        Outcome::Unknown => ("unknown", None),
-        Outcome::Dropped => ("dropped", None),
+        SimOpOutcome::Ok => ("ok", None),
+        SimOpOutcome::Refused(code) => ("refused", Some(code)),
+        SimOpOutcome::Unknown => ("unknown", None),
+        SimOpOutcome::Dropped => ("dropped", None),
     };
     let mut entry = json!({
         "kind": op.kind,
@@ -47,17 +47,17 @@ fn operation(op: &Op, device: &str) -> Value {
         put("code", json!(code));
     }
     if op.version > 0 {
-        let is_telemetry = matches!(op.kind, Kind::Telemetry | Kind::Repeat);
+        let is_telemetry = matches!(op.kind, SimOpKind::Telemetry | SimOpKind::Repeat);
         put(if is_telemetry { "seq" } else { "version" }, json!(op.version));
     }
     if op.other > 0 {
         put("reported_version", json!(op.other));
     }
-    if let Some(place) = op.place {
+    if let Some(position) = op.position {
         let receipt = Receipt {
-            shard: ShardId(place.shard),
-            term: place.term,
-            index: place.index,
+            shard: ShardId(position.shard),
+            term: position.term,
+            index: position.index,
             seq: op.version,
         };
         put("receipt", json!(receipt.to_string()));
@@ -65,12 +65,12 @@ fn operation(op: &Op, device: &str) -> Value {
     if op.digest != 0 {
         put("crc32c", json!(op.digest));
     }
-    for (name, is_so) in [
+    for (name, is_set) in [
         ("has_id", op.has_id),
-        ("disordered", op.disordered),
+        ("disordered", op.acked_out_of_order),
         ("unconfirmed", op.unconfirmed),
     ] {
-        if is_so {
+        if is_set {
             put(name, json!(true));
         }
     }

@@ -12,9 +12,12 @@ mod reader;
 pub mod summary;
 mod writer;
 
-pub use op::{digest, Kind, Note, NoteKind, Op, Outcome, Place, Record, HOW_FULL, HOW_RESUMED};
-pub use reader::{parts, read, read_part, Broken, Ending, PartPath, Tail};
-pub use writer::{Header, Writer};
+pub use op::{
+    digest, ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, ReceiptPosition, SimOpKind,
+    SimOpOutcome, HANDSHAKE_FULL, HANDSHAKE_RESUMED,
+};
+pub use reader::{parts, read, read_part, HistoryPartEnd, HistoryPartFiles, HistoryPartStatus, HistoryReadError};
+pub use writer::{HistorySegmentHeader, HistoryWriter};
 
 /// Version of the format; a reader refuses another.
 pub const FORMAT: u32 = 1;

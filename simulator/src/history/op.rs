@@ -7,7 +7,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
-pub enum Kind {
+pub enum SimOpKind {
     /// A telemetry message; `n` counts per subject in the order of sending.
     Telemetry = 0,
     /// A deliberate second publish of message `n`.
@@ -31,8 +31,8 @@ pub enum Kind {
     Called = 9,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 10] = [
+impl SimOpKind {
+    pub const ALL: [SimOpKind; 10] = [
         Self::Telemetry,
         Self::Repeat,
         Self::Report,
@@ -63,7 +63,7 @@ impl Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum SimOpOutcome {
     Ok,
     /// With the protocol's code: MQTT reason, HTTP status.
     Refused(u16),
@@ -75,7 +75,7 @@ pub enum Outcome {
 
 /// Where an acknowledged write stands in its shard's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Place {
+pub struct ReceiptPosition {
     pub shard: u16,
     pub term: u64,
     pub index: u64,
@@ -83,9 +83,9 @@ pub struct Place {
 
 /// One operation. Times are real µs since the run began.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Op {
+pub struct HistoryOp {
     pub subject: u32,
-    pub kind: Kind,
+    pub kind: SimOpKind,
     pub n: u64,
     /// When it should have begun. Later than it was sent where the device then was away on purpose,
     /// by the time of its absence.
@@ -96,24 +96,24 @@ pub struct Op {
     pub done_us: u64,
     /// 1 for what was sent once, 0 for what never was.
     pub sends: u32,
-    pub outcome: Outcome,
+    pub outcome: SimOpOutcome,
     /// Telemetry: `seq` of the receipt. Twins: a version. 0: none was told.
     pub version: u64,
     /// Reads: the version of reported properties.
     pub other: u64,
-    pub place: Option<Place>,
+    pub position: Option<ReceiptPosition>,
     /// See [`digest`]; 0 where there is no payload.
     pub digest: u32,
     /// The message carried an id.
     pub has_id: bool,
     /// The acknowledgement overtook that of an earlier publish of the connection.
-    pub disordered: bool,
+    pub acked_out_of_order: bool,
     /// QoS 0: nothing will ever be known of it.
     pub unconfirmed: bool,
 }
 
-impl Op {
-    pub fn new(subject: u32, kind: Kind, n: u64) -> Self {
+impl HistoryOp {
+    pub fn new(subject: u32, kind: SimOpKind, n: u64) -> Self {
         Self {
             subject,
             kind,
@@ -122,13 +122,13 @@ impl Op {
             sent_us: 0,
             done_us: 0,
             sends: 1,
-            outcome: Outcome::Ok,
+            outcome: SimOpOutcome::Ok,
             version: 0,
             other: 0,
-            place: None,
+            position: None,
             digest: 0,
             has_id: false,
-            disordered: false,
+            acked_out_of_order: false,
             unconfirmed: false,
         }
     }
@@ -143,14 +143,14 @@ pub fn digest(payload: &[u8]) -> u32 {
     crc32c::crc32c(payload.trim_ascii())
 }
 
-/// Codes of [`NoteKind::Connected`]: after a whole TLS handshake, or one that resumed a session; 0 without TLS.
-pub const HOW_FULL: u16 = 1;
-pub const HOW_RESUMED: u16 = 2;
+/// Codes of [`ConnectionEventKind::Connected`]: after a whole TLS handshake, or one that resumed a session; 0 without TLS.
+pub const HANDSHAKE_FULL: u16 = 1;
+pub const HANDSHAKE_RESUMED: u16 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum NoteKind {
-    /// `code` says how, see [`HOW_FULL`].
+pub enum ConnectionEventKind {
+    /// `code` says how, see [`HANDSHAKE_FULL`].
     Connected = 0,
     /// Lost without anybody of the fleet having asked for it; `code` as in `drive::errors`.
     Lost = 1,
@@ -165,39 +165,39 @@ pub enum NoteKind {
 
 /// Something that happened to a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct ConnectionEventRecord {
     pub subject: u32,
-    pub kind: NoteKind,
+    pub kind: ConnectionEventKind,
     pub at_us: u64,
     pub code: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Record {
-    Op(Op),
-    Note(Note),
+pub enum HistoryRecord {
+    HistoryOp(HistoryOp),
+    ConnectionEventRecord(ConnectionEventRecord),
 }
 
-impl Record {
+impl HistoryRecord {
     /// The device or child that it is about.
     pub fn subject(&self) -> u32 {
         match self {
-            Self::Op(op) => op.subject,
-            Self::Note(note) => note.subject,
+            Self::HistoryOp(op) => op.subject,
+            Self::ConnectionEventRecord(note) => note.subject,
         }
     }
 }
 
 const NOTE: u8 = 0x80;
-const HAS_PLACE: u8 = 1;
+const HAS_POSITION: u8 = 1;
 const HAS_ID: u8 = 2;
 const DISORDERED: u8 = 4;
 const UNCONFIRMED: u8 = 8;
 const HAS_OTHER: u8 = 16;
 /// Bits 5 and 6: the outcome.
-const OUTCOME: u8 = 5;
+const OUTCOME_SHIFT: u8 = 5;
 
-fn put(mut value: u64, out: &mut Vec<u8>) {
+fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -214,51 +214,51 @@ fn unzigzag(value: u64) -> i64 {
 }
 
 /// Appends a record. `before` is the time of the one before in this block.
-pub fn encode(record: &Record, before: &mut u64, out: &mut Vec<u8>) {
+pub fn encode(record: &HistoryRecord, previous_us: &mut u64, out: &mut Vec<u8>) {
     let mut time = |at: u64, out: &mut Vec<u8>| {
-        put(zigzag(at.wrapping_sub(*before) as i64), out);
-        *before = at;
+        put_varint(zigzag(at.wrapping_sub(*previous_us) as i64), out);
+        *previous_us = at;
     };
     match record {
-        Record::Note(note) => {
+        HistoryRecord::ConnectionEventRecord(note) => {
             out.push(NOTE | note.kind as u8);
-            put(u64::from(note.subject), out);
+            put_varint(u64::from(note.subject), out);
             time(note.at_us, out);
-            put(u64::from(note.code), out);
+            put_varint(u64::from(note.code), out);
         }
-        Record::Op(op) => {
+        HistoryRecord::HistoryOp(op) => {
             let (outcome, code) = match op.outcome {
-                Outcome::Ok => (0u8, 0),
-                Outcome::Refused(code) => (1, code),
-                Outcome::Unknown => (2, 0),
-                Outcome::Dropped => (3, 0),
+                SimOpOutcome::Ok => (0u8, 0),
+                SimOpOutcome::Refused(code) => (1, code),
+                SimOpOutcome::Unknown => (2, 0),
+                SimOpOutcome::Dropped => (3, 0),
             };
             let flag = |is: bool, bit: u8| if is { bit } else { 0 };
-            let flags = flag(op.place.is_some(), HAS_PLACE)
+            let flags = flag(op.position.is_some(), HAS_POSITION)
                 | flag(op.has_id, HAS_ID)
-                | flag(op.disordered, DISORDERED)
+                | flag(op.acked_out_of_order, DISORDERED)
                 | flag(op.unconfirmed, UNCONFIRMED)
                 | flag(op.other != 0, HAS_OTHER)
-                | outcome << OUTCOME;
+                | outcome << OUTCOME_SHIFT;
             out.push(op.kind as u8);
             out.push(flags);
-            put(u64::from(op.subject), out);
-            put(op.n, out);
+            put_varint(u64::from(op.subject), out);
+            put_varint(op.n, out);
             time(op.done_us, out);
-            put(zigzag(op.done_us.wrapping_sub(op.sent_us) as i64), out);
-            put(zigzag(op.sent_us.wrapping_sub(op.intended_us) as i64), out);
-            put(u64::from(op.sends), out);
-            put(op.version, out);
+            put_varint(zigzag(op.done_us.wrapping_sub(op.sent_us) as i64), out);
+            put_varint(zigzag(op.sent_us.wrapping_sub(op.intended_us) as i64), out);
+            put_varint(u64::from(op.sends), out);
+            put_varint(op.version, out);
             if outcome == 1 {
-                put(u64::from(code), out);
+                put_varint(u64::from(code), out);
             }
             if op.other != 0 {
-                put(op.other, out);
+                put_varint(op.other, out);
             }
-            if let Some(place) = op.place {
-                put(u64::from(place.shard), out);
-                put(place.term, out);
-                put(place.index, out);
+            if let Some(position) = op.position {
+                put_varint(u64::from(position.shard), out);
+                put_varint(position.term, out);
+                put_varint(position.index, out);
             }
             out.extend_from_slice(&op.digest.to_le_bytes());
         }
@@ -266,16 +266,16 @@ pub fn encode(record: &Record, before: &mut u64, out: &mut Vec<u8>) {
 }
 
 /// Takes bytes from the front; `None` when they do not suffice or say nonsense.
-struct Cursor<'a>(&'a [u8]);
+struct HistoryDecoder<'a>(&'a [u8]);
 
-impl Cursor<'_> {
+impl HistoryDecoder<'_> {
     fn byte(&mut self) -> Option<u8> {
         let (first, rest) = self.0.split_first()?;
         self.0 = rest;
         Some(*first)
     }
 
-    fn number(&mut self) -> Option<u64> {
+    fn varint(&mut self) -> Option<u64> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -287,63 +287,63 @@ impl Cursor<'_> {
         None
     }
 
-    fn small<T: TryFrom<u64>>(&mut self) -> Option<T> {
-        self.number()?.try_into().ok()
+    fn narrow_varint<T: TryFrom<u64>>(&mut self) -> Option<T> {
+        self.varint()?.try_into().ok()
     }
 }
 
 /// Takes a record from the front of `bytes`.
-pub fn decode(bytes: &mut &[u8], before: &mut u64) -> Option<Record> {
-    let mut cursor = Cursor(bytes);
-    let record = decode_one(&mut cursor, before)?;
+pub fn decode(bytes: &mut &[u8], previous_us: &mut u64) -> Option<HistoryRecord> {
+    let mut cursor = HistoryDecoder(bytes);
+    let record = decode_one(&mut cursor, previous_us)?;
     *bytes = cursor.0;
     Some(record)
 }
 
-fn decode_one(cursor: &mut Cursor<'_>, before: &mut u64) -> Option<Record> {
+fn decode_one(cursor: &mut HistoryDecoder<'_>, previous_us: &mut u64) -> Option<HistoryRecord> {
     let first = cursor.byte()?;
     if first & NOTE != 0 {
         let kind = match first & !NOTE {
-            0 => NoteKind::Connected,
-            1 => NoteKind::Lost,
-            2 => NoteKind::Left,
-            3 => NoteKind::ConnectFailed,
-            4 => NoteKind::RivalAsked,
-            5 => NoteKind::RivalConnected,
+            0 => ConnectionEventKind::Connected,
+            1 => ConnectionEventKind::Lost,
+            2 => ConnectionEventKind::Left,
+            3 => ConnectionEventKind::ConnectFailed,
+            4 => ConnectionEventKind::RivalAsked,
+            5 => ConnectionEventKind::RivalConnected,
             _ => return None,
         };
-        let subject = cursor.small()?;
-        *before = before.wrapping_add(unzigzag(cursor.number()?) as u64);
-        return Some(Record::Note(Note {
+        let subject = cursor.narrow_varint()?;
+        *previous_us = previous_us.wrapping_add(unzigzag(cursor.varint()?) as u64);
+        return Some(HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
             subject,
             kind,
-            at_us: *before,
-            code: cursor.small()?,
+            at_us: *previous_us,
+            code: cursor.narrow_varint()?,
         }));
     }
-    let kind = *Kind::ALL.get(usize::from(first))?;
+    let kind = *SimOpKind::ALL.get(usize::from(first))?;
     let flags = cursor.byte()?;
-    let mut op = Op::new(cursor.small()?, kind, cursor.number()?);
-    *before = before.wrapping_add(unzigzag(cursor.number()?) as u64);
-    op.done_us = *before;
-    op.sent_us = op.done_us.wrapping_sub(unzigzag(cursor.number()?) as u64);
-    op.intended_us = op.sent_us.wrapping_sub(unzigzag(cursor.number()?) as u64);
-    op.sends = cursor.small()?;
-    op.version = cursor.number()?;
-    op.outcome = match flags >> OUTCOME {
-        0 => Outcome::Ok,
-        1 => Outcome::Refused(cursor.small()?),
-        2 => Outcome::Unknown,
-        _ => Outcome::Dropped,
+    let mut op = HistoryOp::new(cursor.narrow_varint()?, kind, cursor.varint()?);
+    *previous_us = previous_us.wrapping_add(unzigzag(cursor.varint()?) as u64);
+    op.done_us = *previous_us;
+    op.sent_us = op.done_us.wrapping_sub(unzigzag(cursor.varint()?) as u64);
+    op.intended_us = op.sent_us.wrapping_sub(unzigzag(cursor.varint()?) as u64);
+    op.sends = cursor.narrow_varint()?;
+    op.version = cursor.varint()?;
+    op.outcome = match flags >> OUTCOME_SHIFT {
+        0 => SimOpOutcome::Ok,
+        1 => SimOpOutcome::Refused(cursor.narrow_varint()?),
+        2 => SimOpOutcome::Unknown,
+        _ => SimOpOutcome::Dropped,
     };
     if flags & HAS_OTHER != 0 {
-        op.other = cursor.number()?;
+        op.other = cursor.varint()?;
     }
-    if flags & HAS_PLACE != 0 {
-        op.place = Some(Place {
-            shard: cursor.small()?,
-            term: cursor.number()?,
-            index: cursor.number()?,
+    if flags & HAS_POSITION != 0 {
+        op.position = Some(ReceiptPosition {
+            shard: cursor.narrow_varint()?,
+            term: cursor.varint()?,
+            index: cursor.varint()?,
         });
     }
     let mut digest = [0u8; 4];
@@ -352,9 +352,9 @@ fn decode_one(cursor: &mut Cursor<'_>, before: &mut u64) -> Option<Record> {
     }
     op.digest = u32::from_le_bytes(digest);
     op.has_id = flags & HAS_ID != 0;
-    op.disordered = flags & DISORDERED != 0;
+    op.acked_out_of_order = flags & DISORDERED != 0;
     op.unconfirmed = flags & UNCONFIRMED != 0;
-    Some(Record::Op(op))
+    Some(HistoryRecord::HistoryOp(op))
 }
 
 #[cfg(test)]
@@ -363,18 +363,18 @@ mod tests {
     use crate::payloads::SeededRng;
     use rand::RngCore;
 
-    fn any(rng: &mut SeededRng) -> Record {
+    fn random_record(rng: &mut SeededRng) -> HistoryRecord {
         if rng.hit(0.1) {
-            return Record::Note(Note {
+            return HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
                 subject: rng.next_u32(),
-                kind: NoteKind::Lost,
+                kind: ConnectionEventKind::Lost,
                 at_us: rng.below(1 << 40),
                 code: rng.below(1 << 16) as u16,
             });
         }
-        let mut op = Op::new(
+        let mut op = HistoryOp::new(
             rng.next_u32(),
-            Kind::ALL[rng.below(10) as usize],
+            SimOpKind::ALL[rng.below(10) as usize],
             rng.next_u64() >> rng.below(64),
         );
         op.intended_us = rng.below(1 << 40);
@@ -384,46 +384,46 @@ mod tests {
         op.version = rng.next_u64() >> rng.below(64);
         op.other = rng.below(3);
         op.outcome = match rng.below(4) {
-            0 => Outcome::Ok,
-            1 => Outcome::Refused(rng.below(1 << 16) as u16),
-            2 => Outcome::Unknown,
-            _ => Outcome::Dropped,
+            0 => SimOpOutcome::Ok,
+            1 => SimOpOutcome::Refused(rng.below(1 << 16) as u16),
+            2 => SimOpOutcome::Unknown,
+            _ => SimOpOutcome::Dropped,
         };
-        op.place = rng.hit(0.5).then(|| Place {
+        op.position = rng.hit(0.5).then(|| ReceiptPosition {
             shard: rng.below(1 << 16) as u16,
             term: rng.below(100),
             index: rng.next_u64(),
         });
         op.digest = rng.next_u32();
-        (op.has_id, op.disordered, op.unconfirmed) = (rng.hit(0.5), rng.hit(0.5), rng.hit(0.5));
-        Record::Op(op)
+        (op.has_id, op.acked_out_of_order, op.unconfirmed) = (rng.hit(0.5), rng.hit(0.5), rng.hit(0.5));
+        HistoryRecord::HistoryOp(op)
     }
 
     #[test]
-    fn records_survive_their_bytes() {
+    fn records_round_trip() {
         let mut rng = SeededRng::new(11);
-        let records: Vec<Record> = (0..5_000).map(|_| any(&mut rng)).collect();
-        let (mut bytes, mut before) = (Vec::new(), 77);
+        let records: Vec<HistoryRecord> = (0..5_000).map(|_| random_record(&mut rng)).collect();
+        let (mut bytes, mut previous_us) = (Vec::new(), 77);
         records
             .iter()
-            .for_each(|record| encode(record, &mut before, &mut bytes));
-        let (mut rest, mut before) = (bytes.as_slice(), 77);
+            .for_each(|record| encode(record, &mut previous_us, &mut bytes));
+        let (mut rest, mut previous_us) = (bytes.as_slice(), 77);
         for record in &records {
-            assert_eq!(decode(&mut rest, &mut before).as_ref(), Some(record));
+            assert_eq!(decode(&mut rest, &mut previous_us).as_ref(), Some(record));
         }
         assert!(rest.is_empty());
     }
 
     /// Bytes of all kinds give a record or nothing, and never a panic.
     #[test]
-    fn nonsense_is_no_record() {
+    fn decoding_random_bytes_never_panics() {
         let mut rng = SeededRng::new(12);
         for _ in 0..20_000 {
             let mut bytes = vec![0u8; rng.below(40) as usize];
             rng.fill_bytes(&mut bytes);
             let mut rest = bytes.as_slice();
-            let mut before = 0;
-            while decode(&mut rest, &mut before).is_some() {}
+            let mut previous_us = 0;
+            while decode(&mut rest, &mut previous_us).is_some() {}
         }
     }
 }

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::block::{seal, BlockKind};
-use super::op::{encode, Record};
+use super::block::{encode_block, BlockKind};
+use super::op::{encode, HistoryRecord};
 use super::{EXTENSION, FORMAT};
 
 /// Records are written when so many bytes are there.
@@ -22,7 +22,7 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// What the first block of each segment says.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Header {
+pub struct HistorySegmentHeader {
     pub format: u32,
     pub run: u32,
     pub part: String,
@@ -32,7 +32,7 @@ pub struct Header {
     pub seed: u64,
 }
 
-impl Header {
+impl HistorySegmentHeader {
     pub fn new(run: u32, part: &str, scenario: &str, seed: u64) -> Self {
         Self {
             format: FORMAT,
@@ -45,14 +45,14 @@ impl Header {
     }
 }
 
-pub struct Writer {
+pub struct HistoryWriter {
     dir: PathBuf,
-    header: Header,
+    header: HistorySegmentHeader,
     file: File,
     written: u64,
     block: Vec<u8>,
     base_us: u64,
-    before_us: u64,
+    previous_us: u64,
     in_block: u32,
     records: u64,
     /// Segments closed and still there, oldest first, with their sizes.
@@ -62,12 +62,12 @@ pub struct Writer {
     scratch: Vec<u8>,
 }
 
-impl Writer {
+impl HistoryWriter {
     /// Begins a part. `bytes_max` bounds its segments; beyond, the oldest are deleted.
     ///
     /// # Errors
     /// The first segment cannot be made.
-    pub fn create(dir: &Path, header: Header, bytes_max: Option<u64>) -> io::Result<Self> {
+    pub fn create(dir: &Path, header: HistorySegmentHeader, bytes_max: Option<u64>) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let mut writer = Self {
             file: open(dir, &header)?,
@@ -76,7 +76,7 @@ impl Writer {
             written: 0,
             block: Vec::with_capacity(BLOCK_BYTES + 256),
             base_us: 0,
-            before_us: 0,
+            previous_us: 0,
             in_block: 0,
             records: 0,
             closed: Vec::new(),
@@ -88,19 +88,19 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Takes a record. After a failure it is let go of; see [`Writer::failure`].
-    pub fn record(&mut self, record: &Record) {
+    /// Takes a record. After a failure it is let go of; see [`HistoryWriter::failure`].
+    pub fn record(&mut self, record: &HistoryRecord) {
         if self.failed.is_some() {
             return;
         }
         if self.in_block == 0 {
             let at = match record {
-                Record::Op(op) => op.done_us,
-                Record::Note(note) => note.at_us,
+                HistoryRecord::HistoryOp(op) => op.done_us,
+                HistoryRecord::ConnectionEventRecord(note) => note.at_us,
             };
-            (self.base_us, self.before_us) = (at, at);
+            (self.base_us, self.previous_us) = (at, at);
         }
-        encode(record, &mut self.before_us, &mut self.block);
+        encode(record, &mut self.previous_us, &mut self.block);
         (self.in_block, self.records) = (self.in_block + 1, self.records + 1);
         if self.block.len() >= BLOCK_BYTES {
             self.flush();
@@ -158,7 +158,7 @@ impl Writer {
 
     fn put(&mut self, kind: BlockKind, records: u32, payload: &[u8]) -> io::Result<()> {
         self.scratch.clear();
-        seal(kind, records, self.base_us, payload, &mut self.scratch);
+        encode_block(kind, records, self.base_us, payload, &mut self.scratch);
         self.file.write_all(&self.scratch)?;
         self.written += self.scratch.len() as u64;
         Ok(())
@@ -172,8 +172,8 @@ impl Writer {
         self.written = 0;
         self.put_header()?;
         while let Some(bytes_max) = self.bytes_max {
-            let kept: u64 = self.closed.iter().map(|(_, size)| size).sum();
-            if kept + SEGMENT_BYTES <= bytes_max || self.closed.is_empty() {
+            let retained_bytes: u64 = self.closed.iter().map(|(_, size)| size).sum();
+            if retained_bytes + SEGMENT_BYTES <= bytes_max || self.closed.is_empty() {
                 break;
             }
             let (oldest, _) = self.closed.remove(0);
@@ -183,10 +183,10 @@ impl Writer {
     }
 }
 
-fn path(dir: &Path, header: &Header) -> PathBuf {
+fn path(dir: &Path, header: &HistorySegmentHeader) -> PathBuf {
     dir.join(format!("{}-{:06}.{EXTENSION}", header.part, header.segment))
 }
 
-fn open(dir: &Path, header: &Header) -> io::Result<File> {
+fn open(dir: &Path, header: &HistorySegmentHeader) -> io::Result<File> {
     File::options().write(true).create_new(true).open(path(dir, header))
 }

@@ -6,4 +6,4 @@ mod verdict;
 
 pub use scrape::{NodeSample, Scraper};
 pub use slope::{fit, Slope, Trend};
-pub use verdict::{findings, Growth};
+pub use verdict::{findings, GrowthFinding};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::drive::{Clock, Endpoints};
+use crate::drive::{Endpoints, RunClock};
 use crate::run::api::{nodes, runtime};
-use crate::run::directory::Lines;
+use crate::run::directory::JsonLinesWriter;
 
 /// One node at one time. Times are real µs since the run began.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub struct NodeSample {
     pub stages: BTreeMap<String, (f64, f64)>,
 }
 
-const FIGURES: [(&str, &str); 11] = [
+const METRICS: [(&str, &str); 11] = [
     ("process_resident_memory_bytes", "memory"),
     ("holdfast_memory_limit_bytes", "memory_limit"),
     ("process_open_fds", "descriptors"),
@@ -44,24 +44,24 @@ const FIGURES: [(&str, &str); 11] = [
 const STAGES: &str = "holdfast_stage_seconds";
 
 /// Bucket bounds with cumulative counts, and the sum.
-type Histogram = (Vec<(f64, f64)>, f64);
+type ScrapedHistogram = (Vec<(f64, f64)>, f64);
 /// Those of each stage.
-type Buckets = BTreeMap<String, Histogram>;
+type StageHistograms = BTreeMap<String, ScrapedHistogram>;
 
 /// Reads the text format. Lines that make no sense are passed over: the figures are for charts.
-pub fn parse(text: &str) -> (BTreeMap<String, f64>, Buckets) {
-    let (mut figures, mut stages) = (BTreeMap::new(), Buckets::new());
+pub fn parse(text: &str) -> (BTreeMap<String, f64>, StageHistograms) {
+    let (mut metrics, mut stages) = (BTreeMap::new(), StageHistograms::new());
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let Some((head, value)) = line.rsplit_once(' ') else {
             continue;
         };
         let Ok(value) = value.parse::<f64>() else { continue };
         let (name, labels) = head.split_once('{').unwrap_or((head, ""));
-        if let Some((_, short)) = FIGURES.iter().find(|(known, _)| *known == name) {
-            *figures.entry((*short).to_owned()).or_insert(0.0) += value;
+        if let Some((_, short)) = METRICS.iter().find(|(known, _)| *known == name) {
+            *metrics.entry((*short).to_owned()).or_insert(0.0) += value;
         } else if let Some(part) = name.strip_prefix(STAGES) {
-            let label = |wanted: &str| {
-                let at = labels.find(&format!("{wanted}=\""))? + wanted.len() + 2;
+            let label = |label_name: &str| {
+                let at = labels.find(&format!("{label_name}=\""))? + label_name.len() + 2;
                 labels[at..].split('"').next()
             };
             let Some(stage) = label("stage") else { continue };
@@ -73,11 +73,11 @@ pub fn parse(text: &str) -> (BTreeMap<String, f64>, Buckets) {
             }
         }
     }
-    (figures, stages)
+    (metrics, stages)
 }
 
 /// Mean and 99th percentile of what was added between two samples.
-fn between(before: Option<&Histogram>, now: &Histogram) -> Option<(f64, f64)> {
+fn delta_mean_and_p99(before: Option<&ScrapedHistogram>, now: &ScrapedHistogram) -> Option<(f64, f64)> {
     let old = |at: usize| {
         before
             .and_then(|before| before.0.get(at))
@@ -118,13 +118,13 @@ impl Scraper {
     ///
     /// # Errors
     /// The file or the thread cannot be made.
-    pub fn start(endpoints: &Endpoints, clock: Clock, every: Duration, path: &Path) -> std::io::Result<Self> {
-        let lines = Lines::append(path)?;
+    pub fn start(endpoints: &Endpoints, clock: RunClock, interval: Duration, path: &Path) -> std::io::Result<Self> {
+        let lines = JsonLinesWriter::append(path)?;
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, endpoints) = (stop.clone(), endpoints.clone());
         let thread = std::thread::Builder::new().name("scraper".into()).spawn(move || {
             if let Ok(runtime) = runtime() {
-                runtime.block_on(scrape(&endpoints, clock, every, lines, &stopped));
+                runtime.block_on(scrape(&endpoints, clock, interval, lines, &stopped));
             }
         })?;
         Ok(Self {
@@ -143,11 +143,17 @@ impl Drop for Scraper {
     }
 }
 
-async fn scrape(endpoints: &Endpoints, clock: Clock, every: Duration, mut lines: Lines, stop: &AtomicBool) {
+async fn scrape(
+    endpoints: &Endpoints,
+    clock: RunClock,
+    interval: Duration,
+    mut lines: JsonLinesWriter,
+    stop: &AtomicBool,
+) {
     let Ok(nodes) = nodes(endpoints, Duration::from_secs(3)) else {
         return;
     };
-    let mut before: BTreeMap<usize, Buckets> = BTreeMap::new();
+    let mut before: BTreeMap<usize, StageHistograms> = BTreeMap::new();
     let mut next = tokio::time::Instant::now();
     while !stop.load(Ordering::Relaxed) {
         for (at, node) in nodes.iter().enumerate() {
@@ -155,30 +161,30 @@ async fn scrape(endpoints: &Endpoints, clock: Clock, every: Duration, mut lines:
             if let Some(token) = &endpoints.token {
                 request = request.bearer_auth(token);
             }
-            let answer = async { request.send().await?.error_for_status()?.text().await };
+            let response = async { request.send().await?.error_for_status()?.text().await };
             let mut sample = NodeSample {
                 at_us: clock.now_us(),
                 node: endpoints.nodes.get(at).copied().unwrap_or(at as u64 + 1),
                 ..Default::default()
             };
-            if let Ok(text) = answer.await {
-                let (figures, stages) = parse(&text);
+            if let Ok(text) = response.await {
+                let (metrics, stages) = parse(&text);
                 let old = before.get(&at);
-                let of = |(name, now): (&String, &Histogram)| {
+                let of = |(name, now): (&String, &ScrapedHistogram)| {
                     let old = old.and_then(|old| old.get(name));
-                    Some((name.clone(), between(old, now)?))
+                    Some((name.clone(), delta_mean_and_p99(old, now)?))
                 };
                 sample.stages = stages.iter().filter_map(of).collect();
-                (sample.up, sample.figures) = (true, figures);
+                (sample.up, sample.figures) = (true, metrics);
                 before.insert(at, stages);
             }
-            if lines.put(&sample).is_err() {
+            if lines.write_line(&sample).is_err() {
                 return;
             }
         }
-        next += every;
+        next += interval;
         while tokio::time::Instant::now() < next && !stop.load(Ordering::Relaxed) {
-            tokio::time::sleep(Duration::from_millis(100).min(every)).await;
+            tokio::time::sleep(Duration::from_millis(100).min(interval)).await;
         }
     }
 }
@@ -190,17 +196,17 @@ mod tests {
     const TEXT: &str = "# HELP x y\nprocess_resident_memory_bytes 1000\nholdfast_log_fsyncs_total 7\nother 3\nholdfast_stage_seconds_bucket{stage=\"fsync\",le=\"0.001\"} 90\nholdfast_stage_seconds_bucket{stage=\"fsync\",le=\"0.01\"} 100\nholdfast_stage_seconds_bucket{stage=\"fsync\",le=\"+Inf\"} 100\nholdfast_stage_seconds_sum{stage=\"fsync\"} 0.2\nholdfast_stage_seconds_count{stage=\"fsync\"} 100\nnonsense\n";
 
     #[test]
-    fn figures_and_stages_are_read() {
+    fn parses_metrics_and_stages() {
         let (figures, stages) = parse(TEXT);
         assert_eq!(
             figures,
             BTreeMap::from([("memory".into(), 1000.0), ("fsyncs".into(), 7.0)])
         );
-        let (mean, p99) = between(None, &stages["fsync"]).unwrap();
+        let (mean, p99) = delta_mean_and_p99(None, &stages["fsync"]).unwrap();
         assert!(
             (mean - 0.002).abs() < 1e-9 && (p99 - 0.0091).abs() < 1e-6,
             "{mean} {p99}"
         );
-        assert_eq!(between(Some(&stages["fsync"]), &stages["fsync"]), None);
+        assert_eq!(delta_mean_and_p99(Some(&stages["fsync"]), &stages["fsync"]), None);
     }
 }

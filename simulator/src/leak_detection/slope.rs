@@ -40,15 +40,15 @@ pub enum Trend {
 
 /// Fits samples of (µs, value); `None`: too few to say anything.
 pub fn fit(samples: &[(u64, f64)]) -> Option<Slope> {
-    let begin = samples.first()?.0;
+    let start = samples.first()?.0;
     let end = samples.last()?.0;
-    let from = begin + ((end - begin) as f64 * WARM_UP) as u64;
-    let kept: Vec<(f64, f64)> = samples
+    let from = start + ((end - start) as f64 * WARM_UP) as u64;
+    let points: Vec<(f64, f64)> = samples
         .iter()
         .filter(|(at, _)| *at >= from)
-        .map(|(at, value)| ((at - begin) as f64 / 3.6e9, *value))
+        .map(|(at, value)| ((at - start) as f64 / 3.6e9, *value))
         .collect();
-    let blocks = blocks(&kept);
+    let blocks = blocks(&points);
     if blocks.len() < BLOCKS_MIN {
         return None;
     }
@@ -60,12 +60,14 @@ pub fn fit(samples: &[(u64, f64)]) -> Option<Slope> {
         return None;
     }
     let slope = blocks.iter().map(|b| (b.0 - x_mean) * (b.1 - y_mean)).sum::<f64>() / spread;
-    let rest: Vec<f64> = blocks.iter().map(|b| b.1 - y_mean - slope * (b.0 - x_mean)).collect();
-    let error = rest.iter().map(|r| r * r).sum::<f64>() / (count - 2.0);
-    let agree = correlation(&rest).clamp(0.0, 0.9);
-    let width = student(blocks.len() - 2) * (error / spread).sqrt() * ((1.0 + agree) / (1.0 - agree)).sqrt();
-    let x_last = kept.last()?.0;
-    if x_last - kept.first()?.0 < HOURS_MIN {
+    let residuals: Vec<f64> = blocks.iter().map(|b| b.1 - y_mean - slope * (b.0 - x_mean)).collect();
+    let error = residuals.iter().map(|r| r * r).sum::<f64>() / (count - 2.0);
+    let autocorrelation = correlation(&residuals).clamp(0.0, 0.9);
+    let width = student_t(blocks.len() - 2)
+        * (error / spread).sqrt()
+        * ((1.0 + autocorrelation) / (1.0 - autocorrelation)).sqrt();
+    let x_last = points.last()?.0;
+    if x_last - points.first()?.0 < HOURS_MIN {
         return None;
     }
     Some(Slope {
@@ -73,13 +75,13 @@ pub fn fit(samples: &[(u64, f64)]) -> Option<Slope> {
         low: slope - width,
         high: slope + width,
         last: y_mean + slope * (x_last - x_mean),
-        hours: x_last - kept.first()?.0,
+        hours: x_last - points.first()?.0,
     })
 }
 
-fn blocks(kept: &[(f64, f64)]) -> Vec<(f64, f64)> {
-    let size = kept.len().div_ceil(BLOCKS).max(1);
-    let whole = kept.chunks(size).filter(|chunk| chunk.len() * 2 >= size);
+fn blocks(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
+    let size = points.len().div_ceil(BLOCKS).max(1);
+    let full_blocks = points.chunks(size).filter(|chunk| chunk.len() * 2 >= size);
     let average = |chunk: &[(f64, f64)]| {
         let count = chunk.len() as f64;
         (
@@ -87,20 +89,20 @@ fn blocks(kept: &[(f64, f64)]) -> Vec<(f64, f64)> {
             chunk.iter().map(|s| s.1).sum::<f64>() / count,
         )
     };
-    whole.map(average).collect()
+    full_blocks.map(average).collect()
 }
 
 /// How much neighbours agree: the correlation of the residuals at distance one.
-fn correlation(rest: &[f64]) -> f64 {
-    let all: f64 = rest.iter().map(|r| r * r).sum();
+fn correlation(residuals: &[f64]) -> f64 {
+    let all: f64 = residuals.iter().map(|r| r * r).sum();
     match all > 0.0 {
-        true => rest.windows(2).map(|pair| pair[0] * pair[1]).sum::<f64>() / all,
+        true => residuals.windows(2).map(|pair| pair[0] * pair[1]).sum::<f64>() / all,
         false => 0.0,
     }
 }
 
 /// Student's t, 97.5 %, by degrees of freedom.
-fn student(freedom: usize) -> f64 {
+fn student_t(freedom: usize) -> f64 {
     const TABLE: [f64; 23] = [
         12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179, 2.160, 2.145, 2.131,
         2.120, 2.110, 2.101, 2.093, 2.086, 2.080, 2.074, 2.069,
@@ -110,17 +112,17 @@ fn student(freedom: usize) -> f64 {
 
 impl Slope {
     /// `matters`: growth per hour below which it is called flat.
-    pub fn trend(&self, matters: f64) -> Trend {
+    pub fn trend(&self, threshold: f64) -> Trend {
         match self {
-            _ if self.low > 0.0 && self.per_hour > matters => Trend::Grows,
-            _ if self.high < 0.0 && self.per_hour < -matters => Trend::Falls,
+            _ if self.low > 0.0 && self.per_hour > threshold => Trend::Grows,
+            _ if self.high < 0.0 && self.per_hour < -threshold => Trend::Falls,
             _ => Trend::Flat,
         }
     }
 
     /// Hours until the line reaches a bound; `None`: never.
-    pub fn hours_until(&self, bound: f64) -> Option<f64> {
-        let hours = (bound - self.last) / self.per_hour;
+    pub fn hours_until(&self, limit: f64) -> Option<f64> {
+        let hours = (limit - self.last) / self.per_hour;
         (hours.is_finite() && hours >= 0.0).then_some(hours)
     }
 }
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leak_is_seen_and_its_size_is_within_the_interval() {
+    fn detects_leak_and_estimates_its_rate() {
         for seed in 0..20 {
             let slope = fit(&samples(1.8, 1.0, 6.0, seed)).unwrap();
             assert_eq!(slope.trend(0.05), Trend::Grows, "{seed} {slope:?}");
@@ -157,7 +159,7 @@ mod tests {
 
     /// Waves alone are called growth in at most a few of a hundred runs.
     #[test]
-    fn waves_are_not_leaks() {
+    fn oscillation_is_not_a_leak() {
         let grows = (0..200).filter(|seed| {
             let slope = fit(&samples(0.0, 3.0, 6.0, *seed)).unwrap();
             slope.trend(0.05) == Trend::Grows
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn little_says_nothing() {
+    fn too_little_data_gives_no_estimate() {
         assert_eq!(fit(&[]), None);
         assert_eq!(fit(&samples(1.0, 0.0, 0.01, 1)), None);
         let flat: Vec<(u64, f64)> = (0..1_000).map(|at| (at * 5_000_000, 5.0)).collect();

@@ -6,72 +6,72 @@ use serde::{Deserialize, Serialize};
 
 use super::scrape::NodeSample;
 use super::slope::{fit, Slope, Trend};
-use crate::run::window::Window;
+use crate::run::window::StatsWindow;
 
 /// A figure, what counts as growth of it per hour, its bound if it has one, and how it is written.
-struct Figure {
+struct LeakMetric {
     name: &'static str,
     title: &'static str,
     unit: &'static str,
     scale: f64,
     /// Growth per hour below which it is flat, in `unit`.
-    matters: f64,
-    bound: Bound,
+    threshold: f64,
+    bound: LeakMetricLimit,
     /// A figure that shrinks towards 0 is the worry.
     falls: bool,
 }
 
 /// Where it ends badly.
-enum Bound {
+enum LeakMetricLimit {
     None,
     Fixed(f64),
     /// What the node tells of its own limit, under this name and in the same unit; a node that
     /// tells none is held to nothing.
-    Told(&'static str),
+    Reported(&'static str),
 }
 
 const MIB: f64 = 1_048_576.0;
-const FIGURES: [Figure; 4] = [
-    Figure {
+const METRICS: [LeakMetric; 4] = [
+    LeakMetric {
         name: "memory",
         title: "RSS",
         unit: "MiB",
         scale: 1.0 / MIB,
-        matters: 0.2,
-        bound: Bound::Told("memory_limit"),
+        threshold: 0.2,
+        bound: LeakMetricLimit::Reported("memory_limit"),
         falls: false,
     },
-    Figure {
+    LeakMetric {
         name: "descriptors",
         title: "open descriptors",
         unit: "",
         scale: 1.0,
-        matters: 0.5,
-        bound: Bound::Told("descriptors_limit"),
+        threshold: 0.5,
+        bound: LeakMetricLimit::Reported("descriptors_limit"),
         falls: false,
     },
-    Figure {
+    LeakMetric {
         name: "threads",
         title: "threads",
         unit: "",
         scale: 1.0,
-        matters: 0.5,
-        bound: Bound::None,
+        threshold: 0.5,
+        bound: LeakMetricLimit::None,
         falls: false,
     },
-    Figure {
+    LeakMetric {
         name: "disk_free",
         title: "free disk",
         unit: "MiB",
         scale: 1.0 / MIB,
-        matters: 1.0,
-        bound: Bound::Fixed(0.0),
+        threshold: 1.0,
+        bound: LeakMetricLimit::Fixed(0.0),
         falls: true,
     },
 ];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Growth {
+pub struct GrowthFinding {
     /// `None`: of the fleet, not of a node.
     pub node: Option<u64>,
     pub figure: String,
@@ -84,31 +84,31 @@ pub struct Growth {
 }
 
 /// Judges every figure of every node, and the fleet's latency.
-pub fn findings(samples: &[NodeSample], windows: &[Window]) -> Vec<Growth> {
+pub fn findings(samples: &[NodeSample], windows: &[StatsWindow]) -> Vec<GrowthFinding> {
     let mut nodes: BTreeMap<u64, Vec<&NodeSample>> = BTreeMap::new();
     for sample in samples.iter().filter(|sample| sample.up) {
         nodes.entry(sample.node).or_default().push(sample);
     }
     let mut found = Vec::new();
     for (node, samples) in nodes {
-        for figure in &FIGURES {
+        for metric in &METRICS {
             let series = samples.iter().filter_map(|sample| {
-                let value = sample.figures.get(figure.name)?;
-                Some((sample.at_us, value * figure.scale))
+                let value = sample.figures.get(metric.name)?;
+                Some((sample.at_us, value * metric.scale))
             });
             let series: Vec<(u64, f64)> = since_restart(&samples, series.collect());
             if !series.is_empty() {
-                found.push(judge(Some(node), figure, bound(figure, &samples), &series));
+                found.push(evaluate(Some(node), metric, bound(metric, &samples), &series));
             }
         }
     }
-    let latency = Figure {
+    let latency = LeakMetric {
         name: "latency",
         title: "median latency",
         unit: "ms",
         scale: 1.0,
-        matters: 0.05,
-        bound: Bound::None,
+        threshold: 0.05,
+        bound: LeakMetricLimit::None,
         falls: false,
     };
     let series: Vec<(u64, f64)> = windows
@@ -122,19 +122,19 @@ pub fn findings(samples: &[NodeSample], windows: &[Window]) -> Vec<Growth> {
         })
         .collect();
     if !series.is_empty() {
-        found.push(judge(None, &latency, None, &series));
+        found.push(evaluate(None, &latency, None, &series));
     }
     found
 }
 
 /// The bound of a figure in its unit; of a node's own limits the newest that it told.
-fn bound(figure: &Figure, samples: &[&NodeSample]) -> Option<f64> {
-    match figure.bound {
-        Bound::None => None,
-        Bound::Fixed(bound) => Some(bound),
-        Bound::Told(name) => {
-            let told = samples.iter().rev().find_map(|sample| sample.figures.get(name));
-            told.map(|limit| limit * figure.scale)
+fn bound(metric: &LeakMetric, samples: &[&NodeSample]) -> Option<f64> {
+    match metric.bound {
+        LeakMetricLimit::None => None,
+        LeakMetricLimit::Fixed(bound) => Some(bound),
+        LeakMetricLimit::Reported(name) => {
+            let reported = samples.iter().rev().find_map(|sample| sample.figures.get(name));
+            reported.map(|limit| limit * metric.scale)
         }
     }
 }
@@ -150,23 +150,23 @@ fn since_restart(samples: &[&NodeSample], series: Vec<(u64, f64)>) -> Vec<(u64, 
     }
 }
 
-fn judge(node: Option<u64>, figure: &Figure, bound: Option<f64>, series: &[(u64, f64)]) -> Growth {
+fn evaluate(node: Option<u64>, metric: &LeakMetric, bound: Option<f64>, series: &[(u64, f64)]) -> GrowthFinding {
     let slope = fit(series);
-    let trend = slope.map_or(Trend::Unknown, |slope| slope.trend(figure.matters));
-    let worries = trend == if figure.falls { Trend::Falls } else { Trend::Grows };
+    let trend = slope.map_or(Trend::Unknown, |slope| slope.trend(metric.threshold));
+    let is_harmful = trend == if metric.falls { Trend::Falls } else { Trend::Grows };
     let hours_left = match (slope, bound) {
-        (Some(slope), Some(bound)) if worries => slope.hours_until(bound),
+        (Some(slope), Some(bound)) if is_harmful => slope.hours_until(bound),
         _ => None,
     };
-    let whose = node.map_or(figure.title.to_owned(), |node| {
-        format!("{} of node {node}", figure.title)
+    let label = node.map_or(metric.title.to_owned(), |node| {
+        format!("{} of node {node}", metric.title)
     });
-    let space = if figure.unit.is_empty() { "" } else { " " };
-    let unit = figure.unit;
+    let space = if metric.unit.is_empty() { "" } else { " " };
+    let unit = metric.unit;
     let text = match (trend, slope) {
-        (Trend::Unknown, _) | (_, None) => format!("{whose}: too short to tell"),
+        (Trend::Unknown, _) | (_, None) => format!("{label}: too short to tell"),
         (Trend::Flat, Some(s)) => format!(
-            "{whose} is flat ({:+.2}{space}{unit}/h, 95 %: {:+.2} to {:+.2})",
+            "{label} is flat ({:+.2}{space}{unit}/h, 95 %: {:+.2} to {:+.2})",
             s.per_hour, s.low, s.high
         ),
         (_, Some(s)) => {
@@ -177,16 +177,16 @@ fn judge(node: Option<u64>, figure: &Figure, bound: Option<f64>, series: &[(u64,
                 None => String::new(),
             };
             format!(
-                "{whose} {verb} {:.2}{space}{unit}/h (95 %: {:.2} to {:.2}){end}",
+                "{label} {verb} {:.2}{space}{unit}/h (95 %: {:.2} to {:.2}){end}",
                 s.per_hour.abs(),
                 s.low.abs().min(s.high.abs()),
                 s.low.abs().max(s.high.abs())
             )
         }
     };
-    Growth {
+    GrowthFinding {
         node,
-        figure: figure.name.to_owned(),
+        figure: metric.name.to_owned(),
         unit: unit.to_owned(),
         trend,
         slope,
@@ -215,7 +215,7 @@ mod tests {
 
     /// The sentence of the issue: which node, how fast, and for how long that goes well.
     #[test]
-    fn a_leaking_node_is_named_with_the_day_it_dies() {
+    fn leak_finding_names_node_and_time_to_limit() {
         let mut samples = Vec::new();
         for at in 0..4_000u64 {
             let hour = at as f64 / 720.0;
@@ -224,7 +224,7 @@ mod tests {
             samples.push(sample(at, 2, 2_320.0 + 1.8 * hour + wobble, at as f64));
         }
         let found = findings(&samples, &[]);
-        let memory: Vec<&Growth> = found.iter().filter(|growth| growth.figure == "memory").collect();
+        let memory: Vec<&GrowthFinding> = found.iter().filter(|growth| growth.figure == "memory").collect();
         assert_eq!((memory[0].node, memory[0].trend), (Some(1), Trend::Flat));
         assert_eq!((memory[1].node, memory[1].trend), (Some(2), Trend::Grows));
         assert!(
@@ -242,8 +242,8 @@ mod tests {
     /// The limit is the node's own: half of it is reached in half of the time, and a node that tells
     /// none is said to grow and no more.
     #[test]
-    fn the_day_depends_on_what_the_node_may_use() {
-        let told = |limit_mb: Option<f64>| {
+    fn time_to_limit_uses_the_reported_limit() {
+        let hours_left = |limit_mb: Option<f64>| {
             let samples: Vec<NodeSample> = (0..2_000u64)
                 .map(|at| {
                     let mut sample = sample(at, 1, 1_000.0 + at as f64 / 7.2 + (at % 7) as f64 * 0.01, at as f64);
@@ -258,9 +258,9 @@ mod tests {
             memory.hours_left.map(f64::round)
         };
         let reached = 1_000.0 + 2_000.0 / 7.2;
-        assert_eq!(told(Some(reached + 1_000.0)), Some(10.0));
-        assert_eq!(told(Some(reached + 2_000.0)), Some(20.0));
-        assert_eq!(told(None), None);
+        assert_eq!(hours_left(Some(reached + 1_000.0)), Some(10.0));
+        assert_eq!(hours_left(Some(reached + 2_000.0)), Some(20.0));
+        assert_eq!(hours_left(None), None);
     }
 
     /// A node that was restarted is judged by what it did since.

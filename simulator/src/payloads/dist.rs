@@ -74,7 +74,7 @@ impl Dist {
     }
 
     /// Why it makes no sense, if it makes none.
-    pub fn problem(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         let numbers: Vec<f64> = match self {
             Self::Fixed(value) => vec![*value],
             Self::Uniform { uniform } => uniform.to_vec(),
@@ -111,12 +111,12 @@ mod tests {
     use super::*;
 
     #[derive(Deserialize)]
-    struct Row {
+    struct DistFixture {
         d: Dist,
     }
 
     #[test]
-    fn every_form_is_read_and_has_its_mean() {
+    fn every_distribution_parses_and_has_its_mean() {
         for (text, mean) in [
             ("d = 5", 5.0),
             ("d = { uniform = [1, 3] }", 2.0),
@@ -124,8 +124,8 @@ mod tests {
             ("d = { exponential = 4 }", 4.0),
             ("d = { of = [1, 9], weights = [3, 1] }", 3.0),
         ] {
-            let row: Row = toml::from_str(text).unwrap();
-            assert_eq!(row.d.problem(), None, "{text}");
+            let row: DistFixture = toml::from_str(text).unwrap();
+            assert_eq!(row.d.validation_error(), None, "{text}");
             let mut rng = SeededRng::new(3);
             let drawn = (0..50_000).map(|_| row.d.draw(&mut rng)).sum::<f64>() / 50_000.0;
             assert!((row.d.mean() - mean).abs() < 1e-9, "{text}: {}", row.d.mean());
@@ -137,8 +137,8 @@ mod tests {
             "d = { of = [1], weights = [0] }",
             "d = nan",
         ] {
-            let row: Row = toml::from_str(bad).unwrap();
-            assert!(row.d.problem().is_some(), "{bad}");
+            let row: DistFixture = toml::from_str(bad).unwrap();
+            assert!(row.d.validation_error().is_some(), "{bad}");
         }
     }
 }

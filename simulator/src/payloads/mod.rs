@@ -9,5 +9,5 @@ pub mod value;
 
 pub use dist::Dist;
 pub use seeded_rng::SeededRng;
-pub use template::Template;
-pub use value::{Value, Variable};
+pub use template::PayloadTemplate;
+pub use value::{PayloadVariable, VariableValue};

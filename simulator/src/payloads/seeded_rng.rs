@@ -39,8 +39,8 @@ impl SeededRng {
         ((u128::from(self.next_u64()) * u128::from(end)) >> 64) as u64
     }
 
-    pub fn hit(&mut self, share: f64) -> bool {
-        share > 0.0 && self.unit() < share
+    pub fn hit(&mut self, probability: f64) -> bool {
+        probability > 0.0 && self.unit() < probability
     }
 
     /// Mean 0, deviation 1.
@@ -56,10 +56,10 @@ impl SeededRng {
 
     /// A place in `weights`, by weight; 0 when all are 0.
     pub fn weighted(&mut self, weights: &[f64]) -> usize {
-        let mut left = self.unit() * weights.iter().sum::<f64>();
+        let mut remaining = self.unit() * weights.iter().sum::<f64>();
         for (at, weight) in weights.iter().enumerate() {
-            left -= weight;
-            if left < 0.0 {
+            remaining -= weight;
+            if remaining < 0.0 {
                 return at;
             }
         }

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::value::{Value, Variable};
+use super::value::{PayloadVariable, VariableValue};
 
 /// Names that every template knows, beside its variables.
 pub const BUILT_IN: [&str; 8] = ["device", "fleet", "stream", "n", "time", "time_ms", "pad", "clock_ms"];
 
 #[derive(Clone, Debug, PartialEq)]
-enum Part {
+enum PayloadTemplatePart {
     Text(Box<str>),
     Device,
     Fleet,
@@ -38,78 +38,81 @@ enum Part {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Template {
-    parts: Vec<Part>,
+pub struct PayloadTemplate {
+    parts: Vec<PayloadTemplatePart>,
     /// Index of `Pad`, if there is one.
     pad: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadTemplate {
+pub enum PayloadTemplateError {
     #[error("${{{name}}} is no variable; there are {known}")]
     Unknown { name: String, known: String },
     #[error("`${{` is not closed by `}}`")]
-    Open,
+    Unclosed,
     #[error("{0:?} is no number of decimals from 0 to 9")]
     Format(String),
     #[error("more than one ${{pad}}")]
-    Pads,
+    MultiplePads,
 }
 
 /// What a template is written from.
-pub struct Filling<'a> {
+pub struct PayloadInputs<'a> {
     pub device: &'a str,
     pub fleet: &'a str,
     pub stream: &'a str,
     pub n: u64,
     /// Milliseconds since 1970 by the device's own clock.
     pub time_ms: i64,
-    pub variables: &'a [Variable],
-    pub values: &'a [Value],
+    pub variables: &'a [PayloadVariable],
+    pub values: &'a [VariableValue],
     /// The whole payload is padded to this where it has a `${pad}`. Unit: bytes.
     pub size: usize,
 }
 
-impl Template {
+impl PayloadTemplate {
     /// # Errors
     /// The text names something that is not there, or is not well formed.
-    pub fn parse(text: &str, variables: &BTreeMap<String, Variable>) -> Result<Self, BadTemplate> {
+    pub fn parse(text: &str, variables: &BTreeMap<String, PayloadVariable>) -> Result<Self, PayloadTemplateError> {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some(at) = rest.find("${") {
             if at > 0 {
-                parts.push(Part::Text(rest[..at].into()));
+                parts.push(PayloadTemplatePart::Text(rest[..at].into()));
             }
             let inner = &rest[at + 2..];
-            let end = inner.find('}').ok_or(BadTemplate::Open)?;
+            let end = inner.find('}').ok_or(PayloadTemplateError::Unclosed)?;
             parts.push(part(&inner[..end], variables)?);
             rest = &inner[end + 1..];
         }
         if !rest.is_empty() {
-            parts.push(Part::Text(rest.into()));
+            parts.push(PayloadTemplatePart::Text(rest.into()));
         }
-        let mut pads = parts.iter().enumerate().filter(|(_, part)| **part == Part::Pad);
+        let mut pads = parts
+            .iter()
+            .enumerate()
+            .filter(|(_, part)| **part == PayloadTemplatePart::Pad);
         let pad = pads.next().map(|(at, _)| at);
         if pads.next().is_some() {
-            return Err(BadTemplate::Pads);
+            return Err(PayloadTemplateError::MultiplePads);
         }
         Ok(Self { parts, pad })
     }
 
     /// Appends the payload to `out`.
-    pub fn write(&self, filling: &Filling<'_>, out: &mut Vec<u8>) {
+    pub fn write(&self, inputs: &PayloadInputs<'_>, out: &mut Vec<u8>) {
         let start = out.len();
         let (head, tail) = match self.pad {
             Some(at) => (&self.parts[..at], &self.parts[at + 1..]),
             None => (&self.parts[..], &[][..]),
         };
-        head.iter().for_each(|part| write_part(part, filling, out));
+        head.iter().for_each(|part| write_part(part, inputs, out));
         if self.pad.is_none() {
             return;
         }
         let before = out.len();
-        tail.iter().for_each(|part| write_part(part, filling, out));
-        let missing = filling.size.saturating_sub(out.len() - start);
+        tail.iter().for_each(|part| write_part(part, inputs, out));
+        let missing = inputs.size.saturating_sub(out.len() - start);
         if missing > 0 {
             let end = out.len();
             out.resize(end + missing, b'x');
@@ -119,7 +122,10 @@ impl Template {
     }
 }
 
-fn part(inner: &str, variables: &BTreeMap<String, Variable>) -> Result<Part, BadTemplate> {
+fn part(
+    inner: &str,
+    variables: &BTreeMap<String, PayloadVariable>,
+) -> Result<PayloadTemplatePart, PayloadTemplateError> {
     let (name, format) = match inner.split_once(':') {
         Some((name, format)) => (name, Some(format)),
         None => (inner, None),
@@ -130,33 +136,33 @@ fn part(inner: &str, variables: &BTreeMap<String, Variable>) -> Result<Part, Bad
             text.parse::<usize>()
                 .ok()
                 .filter(|digits| *digits <= 9)
-                .ok_or_else(|| BadTemplate::Format(text.to_owned()))?,
+                .ok_or_else(|| PayloadTemplateError::Format(text.to_owned()))?,
         ),
     };
     let at = |name: &str| variables.keys().position(|key| key == name);
     Ok(match name {
-        "device" => Part::Device,
-        "fleet" => Part::Fleet,
-        "stream" => Part::Stream,
-        "n" => Part::Number {
+        "device" => PayloadTemplatePart::Device,
+        "fleet" => PayloadTemplatePart::Fleet,
+        "stream" => PayloadTemplatePart::Stream,
+        "n" => PayloadTemplatePart::Number {
             width: digits.unwrap_or(0),
         },
-        "time" => Part::Time,
-        "time_ms" | "clock_ms" => Part::TimeMillis,
-        "pad" => Part::Pad,
+        "time" => PayloadTemplatePart::Time,
+        "time_ms" | "clock_ms" => PayloadTemplatePart::TimeMillis,
+        "pad" => PayloadTemplatePart::Pad,
         _ => {
-            let place = name.rsplit_once('.').and_then(|(base, axis)| Some((at(base)?, axis)));
-            match (at(name), place) {
-                (Some(at), _) => Part::Variable {
+            let coordinate = name.rsplit_once('.').and_then(|(base, axis)| Some((at(base)?, axis)));
+            match (at(name), coordinate) {
+                (Some(at), _) => PayloadTemplatePart::Variable {
                     at,
                     decimals: digits.unwrap_or(2),
                 },
-                (None, Some((at, "lat"))) => Part::Lat { at },
-                (None, Some((at, "lon"))) => Part::Lon { at },
+                (None, Some((at, "lat"))) => PayloadTemplatePart::Lat { at },
+                (None, Some((at, "lon"))) => PayloadTemplatePart::Lon { at },
                 _ => {
                     let mut known: Vec<&str> = BUILT_IN.to_vec();
                     known.extend(variables.keys().map(String::as_str));
-                    return Err(BadTemplate::Unknown {
+                    return Err(PayloadTemplateError::Unknown {
                         name: name.to_owned(),
                         known: known.join(", "),
                     });
@@ -166,37 +172,45 @@ fn part(inner: &str, variables: &BTreeMap<String, Variable>) -> Result<Part, Bad
     })
 }
 
-fn write_part(part: &Part, filling: &Filling<'_>, out: &mut Vec<u8>) {
+fn write_part(part: &PayloadTemplatePart, inputs: &PayloadInputs<'_>, out: &mut Vec<u8>) {
     use std::io::Write;
     match part {
-        Part::Text(text) => out.extend_from_slice(text.as_bytes()),
-        Part::Device => out.extend_from_slice(filling.device.as_bytes()),
-        Part::Fleet => out.extend_from_slice(filling.fleet.as_bytes()),
-        Part::Stream => out.extend_from_slice(filling.stream.as_bytes()),
-        Part::Number { width } => put_unsigned(filling.n, *width, out),
-        Part::Time => put_time(filling.time_ms, out),
-        Part::TimeMillis => {
-            let _ = write!(out, "{}", filling.time_ms);
+        PayloadTemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
+        PayloadTemplatePart::Device => out.extend_from_slice(inputs.device.as_bytes()),
+        PayloadTemplatePart::Fleet => out.extend_from_slice(inputs.fleet.as_bytes()),
+        PayloadTemplatePart::Stream => out.extend_from_slice(inputs.stream.as_bytes()),
+        PayloadTemplatePart::Number { width } => put_unsigned(inputs.n, *width, out),
+        PayloadTemplatePart::Time => put_time(inputs.time_ms, out),
+        PayloadTemplatePart::TimeMillis => {
+            let _ = write!(out, "{}", inputs.time_ms);
         }
-        Part::Pad => {}
-        Part::Variable { at, decimals } => match &filling.values[*at] {
-            Value::Number(number) => put_number(*number, *decimals, out),
-            Value::Text(place) => {
-                let texts = filling.variables[*at].texts();
-                if let Some(text) = texts.get(*place as usize) {
+        PayloadTemplatePart::Pad => {}
+        PayloadTemplatePart::Variable { at, decimals } => match &inputs.values[*at] {
+            VariableValue::Number(number) => put_number(*number, *decimals, out),
+            VariableValue::Text(index) => {
+                let texts = inputs.variables[*at].texts();
+                if let Some(text) = texts.get(*index as usize) {
                     out.extend_from_slice(text.as_bytes());
                 }
             }
-            Value::Bytes(bytes) => put_hex(bytes, out),
-            Value::Place { lat, lon } => {
+            VariableValue::Bytes(bytes) => put_hex(bytes, out),
+            VariableValue::Position { lat, lon } => {
                 put_number(*lat, 6, out);
                 out.push(b',');
                 put_number(*lon, 6, out);
             }
         },
-        Part::Lat { at } | Part::Lon { at } => {
-            if let Value::Place { lat, lon } = &filling.values[*at] {
-                put_number(if matches!(part, Part::Lat { .. }) { *lat } else { *lon }, 6, out);
+        PayloadTemplatePart::Lat { at } | PayloadTemplatePart::Lon { at } => {
+            if let VariableValue::Position { lat, lon } = &inputs.values[*at] {
+                put_number(
+                    if matches!(part, PayloadTemplatePart::Lat { .. }) {
+                        *lat
+                    } else {
+                        *lon
+                    },
+                    6,
+                    out,
+                );
             }
         }
     }
@@ -298,8 +312,8 @@ fn civil(days: i64) -> (i64, u64, u64) {
 mod tests {
     use super::*;
 
-    fn filling<'a>(variables: &'a [Variable], values: &'a [Value], size: usize) -> Filling<'a> {
-        Filling {
+    fn inputs<'a>(variables: &'a [PayloadVariable], values: &'a [VariableValue], size: usize) -> PayloadInputs<'a> {
+        PayloadInputs {
             device: "d-1",
             fleet: "f",
             stream: "",
@@ -312,18 +326,18 @@ mod tests {
     }
 
     #[test]
-    fn names_are_replaced() {
+    fn placeholders_are_replaced() {
         let variables = BTreeMap::from([
             (
                 "mode".to_owned(),
-                Variable::Sequence {
+                PayloadVariable::Sequence {
                     of: vec!["on".into(), "off".into()],
                 },
             ),
-            ("t".to_owned(), Variable::Constant { value: -1.5 }),
+            ("t".to_owned(), PayloadVariable::Constant { value: -1.5 }),
         ]);
-        let list: Vec<Variable> = variables.values().cloned().collect();
-        let values = [Value::Text(1), Value::Number(-1.5)];
+        let list: Vec<PayloadVariable> = variables.values().cloned().collect();
+        let values = [VariableValue::Text(1), VariableValue::Number(-1.5)];
         for (text, expected) in [
             (r#"{"d":"${device}","n":${n}}"#, r#"{"d":"d-1","n":42}"#),
             ("${n:5} $5 ${mode} ${t:0} ${t} ${t:3}", "00042 $5 off -2 -1.50 -1.500"),
@@ -332,19 +346,19 @@ mod tests {
             ("", ""),
         ] {
             let mut out = Vec::new();
-            Template::parse(text, &variables)
+            PayloadTemplate::parse(text, &variables)
                 .unwrap()
-                .write(&filling(&list, &values, 0), &mut out);
+                .write(&inputs(&list, &values, 0), &mut out);
             assert_eq!(String::from_utf8(out).unwrap(), expected);
         }
     }
 
     #[test]
-    fn pads_reach_the_size() {
-        let template = Template::parse(r#"{"n":${n},"p":"${pad}"}"#, &BTreeMap::new()).unwrap();
+    fn padding_reaches_target_size() {
+        let template = PayloadTemplate::parse(r#"{"n":${n},"p":"${pad}"}"#, &BTreeMap::new()).unwrap();
         for (size, length) in [(64, 64), (0, 15), (15, 15), (16, 16)] {
             let mut out = b"before".to_vec();
-            template.write(&filling(&[], &[], size), &mut out);
+            template.write(&inputs(&[], &[], size), &mut out);
             let payload = &out[6..];
             assert_eq!(payload.len(), length, "{size}");
             assert!(payload.starts_with(br#"{"n":42,"p":""#) && payload.ends_with(br#""}"#));
@@ -352,14 +366,14 @@ mod tests {
     }
 
     #[test]
-    fn bad_templates_are_refused() {
+    fn invalid_templates_are_rejected() {
         for bad in ["${nothing}", "${n", "${n:x}", "${n:10}", "${pad}${pad}"] {
-            assert!(Template::parse(bad, &BTreeMap::new()).is_err(), "{bad}");
+            assert!(PayloadTemplate::parse(bad, &BTreeMap::new()).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn numbers_are_as_format_writes_them() {
+    fn fast_number_formatting_is_accurate() {
         let mut rng = super::super::seeded_rng::SeededRng::new(5);
         for _ in 0..2_000 {
             let (value, decimals) = (rng.between(-1e6, 1e6), rng.below(7) as usize);

@@ -9,7 +9,8 @@ use super::seeded_rng::SeededRng;
 /// How a variable behaves from message to message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Variable {
+#[schemars(rename = "Variable")]
+pub enum PayloadVariable {
     /// Always the same number.
     Constant {
         value: f64,
@@ -33,7 +34,7 @@ pub enum Variable {
         property: String,
         start: f64,
         step: f64,
-        #[serde(default = "tenth")]
+        #[serde(default = "default_pull")]
         pull: f64,
     },
     /// Only grows, by a draw.
@@ -83,7 +84,7 @@ pub enum Variable {
     },
 }
 
-fn tenth() -> f64 {
+fn default_pull() -> f64 {
     0.1
 }
 fn day_secs() -> f64 {
@@ -92,32 +93,32 @@ fn day_secs() -> f64 {
 
 /// The present value of a variable.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum VariableValue {
     Number(f64),
     /// A place in the variable's texts.
     Text(u32),
     Bytes(Vec<u8>),
-    Place {
+    Position {
         lat: f64,
         lon: f64,
     },
 }
 
-impl Variable {
-    pub fn begin(&self, rng: &mut SeededRng) -> Value {
+impl PayloadVariable {
+    pub fn initial_value(&self, rng: &mut SeededRng) -> VariableValue {
         match self {
-            Self::Constant { value } => Value::Number(*value),
-            Self::Walk { start, spread, .. } => Value::Number(start + rng.between(-spread, *spread)),
-            Self::Follow { start, .. } | Self::Rising { start, .. } => Value::Number(*start),
-            Self::Draw { .. } | Self::Sine { .. } => Value::Number(0.0),
-            Self::Choice { .. } | Self::Markov { .. } => Value::Text(0),
-            Self::Sequence { .. } => Value::Text(u32::MAX),
-            Self::Hex { .. } => Value::Bytes(Vec::new()),
+            Self::Constant { value } => VariableValue::Number(*value),
+            Self::Walk { start, spread, .. } => VariableValue::Number(start + rng.between(-spread, *spread)),
+            Self::Follow { start, .. } | Self::Rising { start, .. } => VariableValue::Number(*start),
+            Self::Draw { .. } | Self::Sine { .. } => VariableValue::Number(0.0),
+            Self::Choice { .. } | Self::Markov { .. } => VariableValue::Text(0),
+            Self::Sequence { .. } => VariableValue::Text(u32::MAX),
+            Self::Hex { .. } => VariableValue::Bytes(Vec::new()),
             Self::Place {
                 lat, lon, spread_km, ..
             } => {
                 let spread = spread_km / 111.0;
-                Value::Place {
+                VariableValue::Position {
                     lat: lat + rng.between(-spread, spread),
                     lon: lon + rng.between(-spread, spread),
                 }
@@ -126,7 +127,7 @@ impl Variable {
     }
 
     /// `told`: the desired property that a `follow` goes after, if the device knows one.
-    pub fn step(&self, value: &mut Value, at_secs: f64, told: Option<f64>, rng: &mut SeededRng) {
+    pub fn step(&self, value: &mut VariableValue, at_secs: f64, desired: Option<f64>, rng: &mut SeededRng) {
         match (self, value) {
             (
                 Self::Walk {
@@ -137,16 +138,16 @@ impl Variable {
                     pull,
                     ..
                 },
-                Value::Number(now),
+                VariableValue::Number(now),
             ) => {
                 *now += rng.between(-step, *step) + (start - *now) * pull;
                 *now = now.clamp(min.unwrap_or(f64::MIN), max.unwrap_or(f64::MAX));
             }
-            (Self::Follow { start, step, pull, .. }, Value::Number(now)) => {
-                *now += rng.between(-step, *step) + (told.unwrap_or(*start) - *now) * pull;
+            (Self::Follow { start, step, pull, .. }, VariableValue::Number(now)) => {
+                *now += rng.between(-step, *step) + (desired.unwrap_or(*start) - *now) * pull;
             }
-            (Self::Rising { by, .. }, Value::Number(now)) => *now += by.draw(rng).max(0.0),
-            (Self::Draw { dist }, Value::Number(now)) => *now = dist.draw(rng),
+            (Self::Rising { by, .. }, VariableValue::Number(now)) => *now += by.draw(rng).max(0.0),
+            (Self::Draw { dist }, VariableValue::Number(now)) => *now = dist.draw(rng),
             (
                 Self::Sine {
                     mean,
@@ -154,30 +155,30 @@ impl Variable {
                     period_secs,
                     noise,
                 },
-                Value::Number(now),
+                VariableValue::Number(now),
             ) => {
                 let turn = std::f64::consts::TAU * at_secs / period_secs;
                 *now = mean + amplitude * turn.sin() + rng.between(-noise, *noise);
             }
-            (Self::Choice { of, weights }, Value::Text(now)) => {
+            (Self::Choice { of, weights }, VariableValue::Text(now)) => {
                 *now = if weights.is_empty() {
                     rng.below(of.len() as u64) as u32
                 } else {
                     rng.weighted(weights) as u32
                 };
             }
-            (Self::Sequence { of }, Value::Text(now)) => *now = now.wrapping_add(1) % of.len().max(1) as u32,
-            (Self::Markov { next, .. }, Value::Text(now)) => {
+            (Self::Sequence { of }, VariableValue::Text(now)) => *now = now.wrapping_add(1) % of.len().max(1) as u32,
+            (Self::Markov { next, .. }, VariableValue::Text(now)) => {
                 if let Some(row) = next.get(*now as usize) {
                     *now = rng.weighted(row) as u32;
                 }
             }
-            (Self::Hex { bytes }, Value::Bytes(now)) => {
+            (Self::Hex { bytes }, VariableValue::Bytes(now)) => {
                 let size = bytes.draw(rng).clamp(0.0, HEX_BYTES_MAX as f64) as usize;
                 now.resize(size, 0);
                 rand::RngCore::fill_bytes(rng, now);
             }
-            (Self::Place { step_m, .. }, Value::Place { lat, lon }) => {
+            (Self::Place { step_m, .. }, VariableValue::Position { lat, lon }) => {
                 let step = step_m / 111_000.0;
                 *lat = (*lat + rng.between(-step, step)).clamp(-90.0, 90.0);
                 *lon = (*lon + rng.between(-step, step)).clamp(-180.0, 180.0);
@@ -186,7 +187,7 @@ impl Variable {
         }
     }
 
-    /// The texts that a [`Value::Text`] is a place in.
+    /// The texts that a [`VariableValue::Text`] is a place in.
     pub fn texts(&self) -> &[String] {
         match self {
             Self::Choice { of, .. } | Self::Sequence { of } => of,
@@ -198,11 +199,11 @@ impl Variable {
     /// What makes no sense, as key and reason.
     pub fn problems(&self) -> Vec<(&'static str, String)> {
         let mut found = Vec::new();
-        let mut weights = |key, weights: &[f64], wanted: usize| {
+        let mut weights = |key, weights: &[f64], expected: usize| {
             if weights.iter().any(|w| !w.is_finite() || *w < 0.0) || weights.iter().sum::<f64>() <= 0.0 {
                 found.push((key, "weights are numbers from 0, not all 0".to_owned()));
-            } else if weights.len() != wanted {
-                found.push((key, format!("has {} weights for {wanted} texts", weights.len())));
+            } else if weights.len() != expected {
+                found.push((key, format!("has {} weights for {expected} texts", weights.len())));
             }
         };
         match self {
@@ -213,10 +214,10 @@ impl Variable {
                     found.push(("next", format!("has {} rows for {} states", next.len(), states.len())));
                 }
             }
-            Self::Rising { by, .. } => found.extend(by.problem().map(|reason| ("by", reason))),
-            Self::Draw { dist } => found.extend(dist.problem().map(|reason| ("dist", reason))),
+            Self::Rising { by, .. } => found.extend(by.validation_error().map(|reason| ("by", reason))),
+            Self::Draw { dist } => found.extend(dist.validation_error().map(|reason| ("dist", reason))),
             Self::Hex { bytes } => {
-                found.extend(bytes.problem().map(|reason| ("bytes", reason)));
+                found.extend(bytes.validation_error().map(|reason| ("bytes", reason)));
                 if bytes.mean() > HEX_BYTES_MAX as f64 {
                     found.push(("bytes", format!("is above the limit of {HEX_BYTES_MAX}")));
                 }

@@ -3,19 +3,19 @@
 //! Everything follows from the seed. A message that cannot be sent is stepped over all the same,
 //! so that what comes after it does not change.
 
-use super::curve::Curve;
-use super::stream::{Source, StreamPlan};
-use crate::payloads::template::Filling;
-use crate::payloads::{SeededRng, Value};
-use crate::profiles::Spread;
+use super::curve::LoadCurve;
+use super::stream::{PayloadSource, StreamPlan};
+use crate::payloads::template::PayloadInputs;
+use crate::payloads::{SeededRng, VariableValue};
+use crate::profiles::IntervalSpread;
 use crate::scenario::limits::PAYLOAD_BYTES_MAX;
 
 /// Midnight of 1 January 2026, UTC: where the scenario's clock begins. Unit: ms since 1970.
-pub const CLOCK_BEGINS_MS: i64 = 1_767_225_600_000;
+pub const SCENARIO_EPOCH_MS: i64 = 1_767_225_600_000;
 
 /// A stream's place in its plan. The pending message is number `k`.
 #[derive(Clone, Debug)]
-pub struct Cursor {
+pub struct MessageCursor {
     pub stream: u8,
     /// Scenario µs; `u64::MAX` when nothing more is due in this run.
     pub at_us: u64,
@@ -26,7 +26,7 @@ pub struct Cursor {
     x: f64,
     interval_us: f64,
     rng: SeededRng,
-    values: Vec<Value>,
+    values: Vec<VariableValue>,
     size: usize,
     /// A payload that changes places with the one before it.
     held: Option<Vec<u8>>,
@@ -35,7 +35,7 @@ pub struct Cursor {
 
 /// Who sends it.
 #[derive(Clone, Copy, Debug)]
-pub struct Sender<'a> {
+pub struct StreamSender<'a> {
     pub device: &'a str,
     pub fleet: &'a str,
     /// Place in the fleet; chooses a lane of a replayed trace.
@@ -44,23 +44,23 @@ pub struct Sender<'a> {
 }
 
 /// What is needed to step a cursor.
-pub struct Setting<'a> {
+pub struct CursorContext<'a> {
     pub plan: &'a StreamPlan,
-    pub curve: &'a Curve,
-    pub sender: Sender<'a>,
+    pub curve: &'a LoadCurve,
+    pub sender: StreamSender<'a>,
     /// Desired numbers the device was told, by variable name.
-    pub told: &'a dyn Fn(&str) -> Option<f64>,
+    pub desired: &'a dyn Fn(&str) -> Option<f64>,
 }
 
-impl Cursor {
+impl MessageCursor {
     /// The first message of a stream that begins at `start_us`.
-    pub fn begin(stream: u8, setting: &Setting<'_>, start_us: u64, mut rng: SeededRng) -> Self {
-        let plan = setting.plan;
-        let interval_us = plan.interval_us(setting.sender.at);
-        let place = rng.unit();
+    pub fn start(stream: u8, context: &CursorContext<'_>, start_us: u64, mut rng: SeededRng) -> Self {
+        let plan = context.plan;
+        let interval_us = plan.interval_us(context.sender.at);
+        let phase = rng.unit();
         let values = match &plan.source {
-            Source::Template(source) => source.variables.iter().map(|v| v.begin(&mut rng)).collect(),
-            Source::Replay { .. } => Vec::new(),
+            PayloadSource::Template(source) => source.variables.iter().map(|v| v.initial_value(&mut rng)).collect(),
+            PayloadSource::Replay { .. } => Vec::new(),
         };
         let mut cursor = Self {
             stream,
@@ -75,14 +75,14 @@ impl Cursor {
             swapped: false,
         };
         cursor.x = match (&plan.source, plan.align) {
-            (Source::Replay { .. }, _) => -1.0,
+            (PayloadSource::Replay { .. }, _) => -1.0,
             // The first multiple not before the start; every device scatters by its own place.
             (_, true) => {
-                (start_us as f64 / interval_us).ceil() * interval_us + place * plan.jitter * interval_us - interval_us
+                (start_us as f64 / interval_us).ceil() * interval_us + phase * plan.jitter * interval_us - interval_us
             }
-            (_, false) => setting.curve.operational(start_us) + place * interval_us - interval_us,
+            (_, false) => context.curve.operational(start_us) + phase * interval_us - interval_us,
         };
-        cursor.advance(setting);
+        cursor.advance(context);
         cursor
     }
 
@@ -92,51 +92,51 @@ impl Cursor {
     }
 
     /// Goes on to the next message.
-    pub fn advance(&mut self, setting: &Setting<'_>) {
+    pub fn advance(&mut self, context: &CursorContext<'_>) {
         if self.at_us == u64::MAX {
             return;
         }
         self.k += 1;
-        let plan = setting.plan;
+        let plan = context.plan;
         match &plan.source {
-            Source::Replay { trace, speed, repeat } => {
-                let lane = trace.lanes.get(setting.sender.at as usize % trace.lanes.len().max(1));
-                let Some(lane) = lane.filter(|lane| !lane.is_empty()) else {
+            PayloadSource::Replay { trace, speed, repeat } => {
+                let series = trace.series.get(context.sender.at as usize % trace.series.len().max(1));
+                let Some(series) = series.filter(|series| !series.is_empty()) else {
                     self.at_us = u64::MAX;
                     return;
                 };
-                let (round, row) = ((self.k - 1) / lane.len() as u64, (self.k - 1) as usize % lane.len());
-                let again = trace.length_us as f64 * round as f64;
-                let at = ((lane[row].at_us as f64 + again) / speed) as u64;
-                let over = round > 0 && (!repeat || trace.length_us == 0) || at >= setting.curve.end_us();
-                self.at_us = if over { u64::MAX } else { at };
+                let (round, row) = ((self.k - 1) / series.len() as u64, (self.k - 1) as usize % series.len());
+                let repeat_offset_us = trace.length_us as f64 * round as f64;
+                let at = ((series[row].at_us as f64 + repeat_offset_us) / speed) as u64;
+                let is_finished = round > 0 && (!repeat || trace.length_us == 0) || at >= context.curve.end_us();
+                self.at_us = if is_finished { u64::MAX } else { at };
             }
-            Source::Template(_) => {
-                self.next_time(setting);
-                self.next_payload(setting);
+            PayloadSource::Template(_) => {
+                self.next_time(context);
+                self.next_payload(context);
             }
         }
     }
 
     /// Goes on to the next message whatever the time: for closed loops, which have no times.
-    pub fn advance_untimed(&mut self, setting: &Setting<'_>) {
-        if matches!(setting.plan.source, Source::Template(_)) {
+    pub fn advance_untimed(&mut self, context: &CursorContext<'_>) {
+        if matches!(context.plan.source, PayloadSource::Template(_)) {
             self.k += 1;
-            self.next_payload(setting);
+            self.next_payload(context);
         } else {
             self.at_us = 0;
-            self.advance(setting);
+            self.advance(context);
         }
     }
 
-    fn next_time(&mut self, setting: &Setting<'_>) {
-        let plan = setting.plan;
+    fn next_time(&mut self, context: &CursorContext<'_>) {
+        let plan = context.plan;
         if plan.align {
             self.x += self.interval_us;
             let at = self.x.max(0.0) as u64;
-            let end = setting.curve.end_us();
+            let end = context.curve.end_us();
             // A drain in the middle of a run stops a meter, and it goes on afterwards.
-            while self.x < end as f64 && setting.curve.factor(self.x as u64) <= 0.0 {
+            while self.x < end as f64 && context.curve.factor(self.x as u64) <= 0.0 {
                 self.x += self.interval_us;
             }
             self.at_us = if self.x >= end as f64 {
@@ -150,93 +150,93 @@ impl Cursor {
             1 => self.interval_us,
             // Who was told another interval keeps the proportions of its states.
             _ => self.by_state(plan).map_or(self.interval_us, |state| {
-                state * (self.interval_us / plan.interval_us(setting.sender.at))
+                state * (self.interval_us / plan.interval_us(context.sender.at))
             }),
         };
         // The first one has its place within the interval already.
         let factor = match (plan.spread, self.k) {
             (_, 1) => 1.0,
-            (Spread::Fixed, _) => 1.0 + plan.jitter * self.rng.between(-1.0, 1.0),
-            (Spread::Exponential, _) => self.rng.exponential(),
+            (IntervalSpread::Fixed, _) => 1.0 + plan.jitter * self.rng.between(-1.0, 1.0),
+            (IntervalSpread::Exponential, _) => self.rng.exponential(),
             // Median below the mean, so that the mean stays 1.
-            (Spread::Bursty, _) => (std::f64::consts::LN_2 * self.rng.normal() - 0.2402).exp(),
+            (IntervalSpread::Bursty, _) => (std::f64::consts::LN_2 * self.rng.normal() - 0.2402).exp(),
         };
         self.x += interval * factor.max(0.0);
-        self.at_us = setting.curve.at(self.x.max(0.0)).unwrap_or(u64::MAX);
+        self.at_us = context.curve.at(self.x.max(0.0)).unwrap_or(u64::MAX);
     }
 
     fn by_state(&self, plan: &StreamPlan) -> Option<f64> {
-        let Source::Template(source) = &plan.source else {
+        let PayloadSource::Template(source) = &plan.source else {
             return None;
         };
         let (at, _) = source.by.as_ref()?;
         match self.values[*at] {
-            Value::Text(state) => plan.state_interval_us(state),
+            VariableValue::Text(state) => plan.state_interval_us(state),
             _ => None,
         }
     }
 
-    fn next_payload(&mut self, setting: &Setting<'_>) {
+    fn next_payload(&mut self, context: &CursorContext<'_>) {
         if self.swapped {
             self.swapped = false; // what was held comes now
             return;
         }
         self.held = None;
-        self.step(setting);
-        let every = setting.plan.reorder_every;
+        self.step(context);
+        let every = context.plan.reorder_every;
         if every > 0 && self.k.is_multiple_of(every) {
             let mut later = Vec::new();
-            self.compose(self.k, setting, &mut later);
-            self.step(setting);
+            self.render(self.k, context, &mut later);
+            self.step(context);
             (self.held, self.swapped) = (Some(later), true);
         }
     }
 
-    fn step(&mut self, setting: &Setting<'_>) {
-        let Source::Template(source) = &setting.plan.source else {
+    fn step(&mut self, context: &CursorContext<'_>) {
+        let PayloadSource::Template(source) = &context.plan.source else {
             return;
         };
         let at_secs = self.at_us as f64 / 1e6;
         for (variable, value) in source.variables.iter().zip(&mut self.values) {
-            let told = match variable {
-                crate::payloads::Variable::Follow { property, .. } => (setting.told)(property),
+            let desired = match variable {
+                crate::payloads::PayloadVariable::Follow { property, .. } => (context.desired)(property),
                 _ => None,
             };
-            variable.step(value, at_secs, told, &mut self.rng);
+            variable.step(value, at_secs, desired, &mut self.rng);
         }
         self.size = source.size.draw(&mut self.rng).clamp(0.0, f64::from(PAYLOAD_BYTES_MAX)) as usize;
     }
 
     /// Appends the pending message's payload.
-    pub fn write(&self, setting: &Setting<'_>, out: &mut Vec<u8>) {
-        match (&setting.plan.source, &self.held) {
-            (Source::Replay { trace, .. }, _) => {
-                let lane = &trace.lanes[setting.sender.at as usize % trace.lanes.len()];
-                out.extend_from_slice(trace.payload(&lane[(self.k - 1) as usize % lane.len()]));
+    pub fn write(&self, context: &CursorContext<'_>, out: &mut Vec<u8>) {
+        match (&context.plan.source, &self.held) {
+            (PayloadSource::Replay { trace, .. }, _) => {
+                let series = &trace.series[context.sender.at as usize % trace.series.len()];
+                out.extend_from_slice(trace.payload(&series[(self.k - 1) as usize % series.len()]));
             }
             (_, Some(held)) if !self.swapped => out.extend_from_slice(held),
-            (_, Some(_)) => self.compose(self.k + 1, setting, out),
-            (_, None) => self.compose(self.k, setting, out),
+            (_, Some(_)) => self.render(self.k + 1, context, out),
+            (_, None) => self.render(self.k, context, out),
         }
     }
 
     /// Whether the pending message is to be published twice.
-    pub fn is_doubled(&self, plan: &StreamPlan) -> bool {
+    pub fn is_duplicated(&self, plan: &StreamPlan) -> bool {
         plan.duplicate_every > 0 && self.k.is_multiple_of(plan.duplicate_every)
     }
 
-    fn compose(&self, number: u64, setting: &Setting<'_>, out: &mut Vec<u8>) {
-        let Source::Template(source) = &setting.plan.source else {
+    fn render(&self, number: u64, context: &CursorContext<'_>, out: &mut Vec<u8>) {
+        let PayloadSource::Template(source) = &context.plan.source else {
             return;
         };
         let at_ms = i64::try_from(self.at_us / 1_000).unwrap_or(0);
         source.template.write(
-            &Filling {
-                device: setting.sender.device,
-                fleet: setting.sender.fleet,
-                stream: &setting.plan.name,
+            &PayloadInputs {
+                device: context.sender.device,
+                fleet: context.sender.fleet,
+                stream: &context.plan.name,
                 n: number,
-                time_ms: CLOCK_BEGINS_MS + at_ms + setting.sender.clock_skew_ms,
+                time_ms: SCENARIO_EPOCH_MS + at_ms + context.sender.clock_skew_ms,
                 variables: &source.variables,
                 values: &self.values,
                 size: self.size,

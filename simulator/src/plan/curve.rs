@@ -4,16 +4,16 @@
 //! turns it into scenario time. At factor 2 operational time runs twice as fast, so everything
 //! comes twice as often, and every intended time stays exact and repeatable.
 
-use crate::scenario::{Phase, PhaseWord, Span};
+use crate::scenario::{HumanDuration, LoadPhase, LoadPhaseKind};
 
 /// Pieces of one phase; a long diurnal curve gets coarser rather than larger.
-const PIECES_MAX: usize = 20_000;
+const SEGMENTS_MAX: usize = 20_000;
 /// Pieces of one period of a diurnal curve.
-const PIECES_OF_DAY: usize = 96;
+const SEGMENTS_PER_PERIOD: usize = 96;
 
 /// A stretch over which the factor changes evenly. Times in scenario µs.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Piece {
+struct LoadCurveSegment {
     start: f64,
     length: f64,
     from: f64,
@@ -23,8 +23,8 @@ struct Piece {
 }
 
 #[derive(Clone, Debug)]
-pub struct Curve {
-    pieces: Vec<Piece>,
+pub struct LoadCurve {
+    segments: Vec<LoadCurveSegment>,
     /// Operational time of the whole run.
     total: f64,
     end_us: u64,
@@ -40,10 +40,10 @@ pub struct PhaseSpan {
     pub end_us: u64,
 }
 
-impl Curve {
-    pub fn new(phases: &[Phase]) -> Self {
+impl LoadCurve {
+    pub fn new(phases: &[LoadPhase]) -> Self {
         let mut curve = Self {
-            pieces: Vec::new(),
+            segments: Vec::new(),
             total: 0.0,
             end_us: 0,
             spans: Vec::new(),
@@ -79,9 +79,9 @@ impl Curve {
     /// 0 after the end.
     pub fn factor(&self, at_us: u64) -> f64 {
         let at = at_us as f64;
-        match self.piece(|piece| piece.start <= at) {
-            Some(piece) if at < piece.start + piece.length => {
-                piece.from + (piece.to - piece.from) * (at - piece.start) / piece.length
+        match self.segment(|segment| segment.start <= at) {
+            Some(segment) if at < segment.start + segment.length => {
+                segment.from + (segment.to - segment.from) * (at - segment.start) / segment.length
             }
             _ => 0.0,
         }
@@ -90,12 +90,12 @@ impl Curve {
     /// Operational time that has passed at a scenario time.
     pub fn operational(&self, at_us: u64) -> f64 {
         let at = at_us as f64;
-        let Some(piece) = self.piece(|piece| piece.start <= at) else {
+        let Some(segment) = self.segment(|segment| segment.start <= at) else {
             return 0.0;
         };
-        let inside = (at - piece.start).min(piece.length);
-        let slope = (piece.to - piece.from) / piece.length;
-        piece.before + piece.from * inside + slope * inside * inside / 2.0
+        let inside = (at - segment.start).min(segment.length);
+        let slope = (segment.to - segment.from) / segment.length;
+        segment.before + segment.from * inside + slope * inside * inside / 2.0
     }
 
     /// The scenario time at which so much operational time has passed; `None`: never in this run.
@@ -103,31 +103,34 @@ impl Curve {
         if operational >= self.total {
             return None;
         }
-        let piece = self.piece(|piece| piece.before <= operational)?;
-        let rest = operational - piece.before;
-        let slope = (piece.to - piece.from) / piece.length;
-        let root = (piece.from * piece.from + 2.0 * slope * rest).max(0.0).sqrt();
-        let inside = match piece.from + root {
+        let segment = self.segment(|segment| segment.before <= operational)?;
+        let rest = operational - segment.before;
+        let slope = (segment.to - segment.from) / segment.length;
+        let root = (segment.from * segment.from + 2.0 * slope * rest).max(0.0).sqrt();
+        let inside = match segment.from + root {
             sum if sum > 0.0 => 2.0 * rest / sum,
             _ => 0.0,
         };
-        Some((piece.start + inside.min(piece.length)) as u64)
+        Some((segment.start + inside.min(segment.length)) as u64)
     }
 
     /// The last piece for which `before` holds.
-    fn piece(&self, before: impl Fn(&Piece) -> bool) -> Option<&Piece> {
-        self.pieces
+    fn segment(&self, before: impl Fn(&LoadCurveSegment) -> bool) -> Option<&LoadCurveSegment> {
+        self.segments
             .partition_point(before)
             .checked_sub(1)
-            .map(|at| &self.pieces[at])
+            .map(|at| &self.segments[at])
     }
 
     fn add(&mut self, length: f64, from: f64, to: f64) {
         if length <= 0.0 {
             return;
         }
-        let start = self.pieces.last().map_or(0.0, |piece| piece.start + piece.length);
-        self.pieces.push(Piece {
+        let start = self
+            .segments
+            .last()
+            .map_or(0.0, |segment| segment.start + segment.length);
+        self.segments.push(LoadCurveSegment {
             start,
             length,
             from,
@@ -137,23 +140,23 @@ impl Curve {
         self.total += length * (from + to) / 2.0;
     }
 
-    fn add_phase(&mut self, phase: &Phase) {
+    fn add_phase(&mut self, phase: &LoadPhase) {
         let length = phase.duration.micros() as f64;
         match phase.kind {
-            PhaseWord::Ramp => self.add(length, phase.from.unwrap_or(0.0), phase.to.unwrap_or(1.0)),
-            PhaseWord::Steady | PhaseWord::ReconnectStorm => {
+            LoadPhaseKind::Ramp => self.add(length, phase.from.unwrap_or(0.0), phase.to.unwrap_or(1.0)),
+            LoadPhaseKind::Steady | LoadPhaseKind::ReconnectStorm => {
                 let factor = phase.factor.unwrap_or(1.0);
                 self.add(length, factor, factor);
             }
-            PhaseWord::Burst => self.add_bursts(phase, length),
-            PhaseWord::Diurnal => self.add_day(phase, length),
-            PhaseWord::Drain => self.add(length, 0.0, 0.0),
+            LoadPhaseKind::Burst => self.add_bursts(phase, length),
+            LoadPhaseKind::Diurnal => self.add_diurnal(phase, length),
+            LoadPhaseKind::Drain => self.add(length, 0.0, 0.0),
         }
     }
 
-    fn add_bursts(&mut self, phase: &Phase, length: f64) {
-        let micros = |span: Option<Span>| span.map_or(length, |span| span.micros() as f64);
-        let every = micros(phase.every).max(length / (PIECES_MAX as f64 / 2.0));
+    fn add_bursts(&mut self, phase: &LoadPhase, length: f64) {
+        let micros = |span: Option<HumanDuration>| span.map_or(length, |span| span.micros() as f64);
+        let every = micros(phase.every).max(length / (SEGMENTS_MAX as f64 / 2.0));
         let (burst, factor) = (micros(phase.length).min(every), phase.factor.unwrap_or(1.0));
         let mut at = 0.0;
         while at < length {
@@ -164,19 +167,20 @@ impl Curve {
         }
     }
 
-    fn add_day(&mut self, phase: &Phase, length: f64) {
-        let micros = |span: Option<Span>, default: u64| span.map_or(default * 1_000_000, Span::micros) as f64;
+    fn add_diurnal(&mut self, phase: &LoadPhase, length: f64) {
+        let micros =
+            |span: Option<HumanDuration>, default: u64| span.map_or(default * 1_000_000, HumanDuration::micros) as f64;
         let (period, peak) = (micros(phase.period, 86_400), micros(phase.peak, 64_800));
         let (low, high) = (phase.low.unwrap_or(0.2), phase.high.unwrap_or(1.0));
-        let step = (period / PIECES_OF_DAY as f64).max(length / PIECES_MAX as f64);
+        let step = (period / SEGMENTS_PER_PERIOD as f64).max(length / SEGMENTS_MAX as f64);
         let factor = |at: f64| {
             let turn = std::f64::consts::TAU * (at - peak) / period;
             low + (high - low) * (1.0 + turn.cos()) / 2.0
         };
         let mut at = 0.0;
         while at < length {
-            let piece = step.min(length - at);
-            self.add(piece, factor(at), factor(at + piece));
+            let segment = step.min(length - at);
+            self.add(segment, factor(at), factor(at + segment));
             at += step;
         }
     }
@@ -186,12 +190,12 @@ impl Curve {
 mod tests {
     use super::*;
 
-    fn phases(text: &str) -> Vec<Phase> {
+    fn phases(text: &str) -> Vec<LoadPhase> {
         #[derive(serde::Deserialize)]
-        struct Rows {
-            phase: Vec<Phase>,
+        struct PhaseListFixture {
+            phase: Vec<LoadPhase>,
         }
-        toml::from_str::<Rows>(text).unwrap().phase
+        toml::from_str::<PhaseListFixture>(text).unwrap().phase
     }
 
     const ALL: &str = r#"phase = [
@@ -205,8 +209,8 @@ mod tests {
 
     /// Turning operational time into scenario time and back is the identity wherever anything is sent.
     #[test]
-    fn times_go_there_and_back() {
-        let curve = Curve::new(&phases(ALL));
+    fn time_conversion_round_trips() {
+        let curve = LoadCurve::new(&phases(ALL));
         assert_eq!(curve.end_us(), 170_000_000);
         let mut last = 0;
         for step in 1..10_000 {
@@ -223,8 +227,8 @@ mod tests {
     }
 
     #[test]
-    fn factors_are_those_of_the_phases() {
-        let curve = Curve::new(&phases(ALL));
+    fn factors_match_the_phases() {
+        let curve = LoadCurve::new(&phases(ALL));
         for (second, factor) in [
             (5.0, 0.5),
             (15.0, 2.0),
@@ -245,8 +249,8 @@ mod tests {
 
     /// The integral of a day's curve is its mean times its length.
     #[test]
-    fn a_day_has_its_mean() {
-        let curve = Curve::new(&phases(
+    fn diurnal_curve_has_expected_mean() {
+        let curve = LoadCurve::new(&phases(
             r#"phase = [{ kind = "diurnal", duration = "2d", low = 0.2, high = 1.0 }]"#,
         ));
         let mean = curve.total / (2.0 * 86_400e6);
@@ -256,8 +260,8 @@ mod tests {
 
     /// A very long phase of short bursts stays within bounds.
     #[test]
-    fn pieces_are_bounded() {
+    fn segment_count_is_bounded() {
         let text = r#"phase = [{ kind = "burst", duration = "365d", factor = 5, length = "1s", every = "2s" }]"#;
-        assert!(Curve::new(&phases(text)).pieces.len() <= PIECES_MAX + 2);
+        assert!(LoadCurve::new(&phases(text)).segments.len() <= SEGMENTS_MAX + 2);
     }
 }

@@ -12,28 +12,28 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::payloads::seeded_rng::{salt, SeededRng};
-use crate::scenario::Loaded;
-use cursor::{Cursor, Sender, Setting};
-use curve::Curve;
-use roster::{DevicePlan, Roster};
+use crate::scenario::LoadedScenario;
+use cursor::{CursorContext, MessageCursor, StreamSender};
+use curve::LoadCurve;
+use roster::{DevicePlan, FleetRoster};
 use stream::StreamPlan;
 
 /// A scenario, ready to be driven.
 #[derive(Clone)]
-pub struct Plan {
-    pub loaded: Arc<Loaded>,
-    pub curve: Arc<Curve>,
-    pub roster: Roster,
+pub struct LoadPlan {
+    pub loaded: Arc<LoadedScenario>,
+    pub curve: Arc<LoadCurve>,
+    pub roster: FleetRoster,
     streams: Vec<Arc<[StreamPlan]>>,
 }
 
-impl Plan {
-    pub fn new(loaded: Arc<Loaded>) -> Self {
+impl LoadPlan {
+    pub fn new(loaded: Arc<LoadedScenario>) -> Self {
         let fleets = loaded.scenario.fleet.iter().enumerate();
         let streams = fleets.map(|(at, fleet)| stream::prepare(fleet, loaded.profile(at), loaded.traces.get(&at)));
         Self {
-            curve: Arc::new(Curve::new(&loaded.scenario.phase)),
-            roster: Roster::new(&loaded),
+            curve: Arc::new(LoadCurve::new(&loaded.scenario.phase)),
+            roster: FleetRoster::new(&loaded),
             streams: streams.collect(),
             loaded,
         }
@@ -55,7 +55,7 @@ impl Plan {
 
     /// The streams of one subject of a device: `child` 0 is the device itself. A gateway with
     /// children sends nothing of its own.
-    pub fn cursors(&self, device: &DevicePlan, child: u32, sender: Sender<'_>) -> Vec<Cursor> {
+    pub fn cursors(&self, device: &DevicePlan, child: u32, sender: StreamSender<'_>) -> Vec<MessageCursor> {
         if device.children > 0 && child == 0 {
             return Vec::new();
         }
@@ -63,35 +63,35 @@ impl Plan {
         let begin = |(at, plan): (usize, &StreamPlan)| {
             let parts = [fleet, u64::from(device.at), u64::from(child), at as u64];
             let rng = SeededRng::fork(self.loaded.scenario.seed, &parts);
-            let setting = Setting {
+            let setting = CursorContext {
                 plan,
                 curve: &self.curve,
                 sender,
-                told: &|_| None,
+                desired: &|_| None,
             };
-            Cursor::begin(at as u8, &setting, device.connect_us, rng)
+            MessageCursor::start(at as u8, &setting, device.connect_us, rng)
         };
         self.streams[device.fleet].iter().enumerate().map(begin).collect()
     }
 
-    /// As [`Plan::cursors`], at the first messages that are due from `from_us` on: what was due
+    /// As [`LoadPlan::cursors`], at the first messages that are due from `from_us` on: what was due
     /// before is stepped over, so that what follows is what the plan says. Each step is taken from
     /// `budget`; a subject for which it does not suffice begins all its streams anew at `from_us`.
     pub fn cursors_from(
         &self,
         device: &DevicePlan,
         child: u32,
-        sender: Sender<'_>,
+        sender: StreamSender<'_>,
         from_us: u64,
         budget: &mut u64,
-    ) -> Vec<Cursor> {
+    ) -> Vec<MessageCursor> {
         let mut cursors = self.cursors(device, child, sender);
         for (at, cursor) in cursors.iter_mut().enumerate() {
-            let setting = Setting {
+            let setting = CursorContext {
                 plan: &self.streams[device.fleet][at],
                 curve: &self.curve,
                 sender,
-                told: &|_| None,
+                desired: &|_| None,
             };
             while cursor.at_us < from_us && *budget > 0 {
                 cursor.advance(&setting);
@@ -101,9 +101,9 @@ impl Plan {
         if cursors.iter().all(|cursor| cursor.at_us >= from_us) {
             return cursors;
         }
-        let mut late = device.clone();
-        late.connect_us = from_us;
-        self.cursors(&late, child, sender)
+        let mut restarted = device.clone();
+        restarted.connect_us = from_us;
+        self.cursors(&restarted, child, sender)
     }
 
     /// Everything that distinguishes one plan from another, over the first `messages` of every
@@ -131,18 +131,18 @@ impl Plan {
             0 => device.id.clone(),
             child => names::child(&device.id, child),
         };
-        let sender = Sender {
+        let sender = StreamSender {
             device: &id,
             fleet: &self.loaded.scenario.fleet[device.fleet].name,
             at: device.at,
             clock_skew_ms: device.habits.clock_skew_ms,
         };
         for mut cursor in self.cursors(device, child, sender) {
-            let setting = Setting {
+            let setting = CursorContext {
                 plan: &self.streams[device.fleet][usize::from(cursor.stream)],
                 curve: &self.curve,
                 sender,
-                told: &|_| None,
+                desired: &|_| None,
             };
             for _ in 0..messages {
                 if cursor.at_us == u64::MAX {
@@ -163,9 +163,9 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    fn plan(text: &str) -> Plan {
+    fn plan(text: &str) -> LoadPlan {
         let loaded = crate::scenario::parse(Path::new("x.toml"), text.to_owned()).unwrap();
-        Plan::new(Arc::new(loaded))
+        LoadPlan::new(Arc::new(loaded))
     }
 
     fn every_profile(seed: u64) -> String {
@@ -178,16 +178,16 @@ mod tests {
 
     /// Same seed, same plan; another seed, another one.
     #[test]
-    fn a_plan_is_its_seed() {
+    fn plan_is_determined_by_seed() {
         let digest = |seed| plan(&every_profile(seed)).digest(1_000, 50);
         assert_eq!(digest(7), digest(7));
         assert_ne!(digest(7), digest(8));
     }
 
     /// All intended times of one device within the run.
-    fn times(plan: &Plan, device: u32) -> Vec<u64> {
+    fn times(plan: &LoadPlan, device: u32) -> Vec<u64> {
         let device = plan.device(device);
-        let sender = Sender {
+        let sender = StreamSender {
             device: &device.id,
             fleet: "f",
             at: device.at,
@@ -196,11 +196,11 @@ mod tests {
         let child = u32::from(device.children > 0);
         let mut found = Vec::new();
         for mut cursor in plan.cursors(&device, child, sender) {
-            let setting = Setting {
+            let setting = CursorContext {
                 plan: &plan.streams(device.fleet)[usize::from(cursor.stream)],
                 curve: &plan.curve,
                 sender,
-                told: &|_| None,
+                desired: &|_| None,
             };
             while cursor.at_us != u64::MAX {
                 found.push(cursor.at_us);
@@ -254,26 +254,26 @@ mod tests {
 
     /// A run that is gone on with sends what the plan says from there on, and not something else.
     #[test]
-    fn a_plan_goes_on_in_the_middle() {
+    fn resumed_plan_matches_the_original() {
         let plan = plan(&every_profile(7));
         let from_us = 1_800_000_000;
         for number in 0..plan.roster.devices() {
             let device = plan.device(number);
-            let sender = Sender {
+            let sender = StreamSender {
                 device: &device.id,
                 fleet: "f",
                 at: device.at,
                 clock_skew_ms: 0,
             };
             let child = u32::from(device.children > 0);
-            let rest = |mut cursors: Vec<Cursor>| {
+            let rest = |mut cursors: Vec<MessageCursor>| {
                 let mut found = Vec::new();
                 for cursor in &mut cursors {
-                    let setting = Setting {
+                    let setting = CursorContext {
                         plan: &plan.streams(device.fleet)[usize::from(cursor.stream)],
                         curve: &plan.curve,
                         sender,
-                        told: &|_| None,
+                        desired: &|_| None,
                     };
                     for _ in 0..30_000 {
                         if (from_us..u64::MAX).contains(&cursor.at_us) && found.len() < 50 {
@@ -286,12 +286,12 @@ mod tests {
                 }
                 found
             };
-            let whole = rest(plan.cursors(&device, child, sender));
-            let gone_on = rest(plan.cursors_from(&device, child, sender, from_us, &mut 1_000_000));
-            assert_eq!(gone_on, whole, "{}", device.id);
+            let original = rest(plan.cursors(&device, child, sender));
+            let resumed = rest(plan.cursors_from(&device, child, sender, from_us, &mut 1_000_000));
+            assert_eq!(resumed, original, "{}", device.id);
             // Where that would take too long, a stream begins anew, and not before.
-            let anew = plan.cursors_from(&device, child, sender, from_us, &mut 0);
-            assert!(anew.iter().all(|cursor| cursor.at_us >= from_us), "{}", device.id);
+            let restarted = plan.cursors_from(&device, child, sender, from_us, &mut 0);
+            assert!(restarted.iter().all(|cursor| cursor.at_us >= from_us), "{}", device.id);
         }
     }
 
@@ -301,17 +301,17 @@ mod tests {
         let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[profile.p]\ntitle = \"x\"\n[[profile.p.stream]]\ninterval = \"1s\"\nreorder_every = 3\nduplicate_every = 4\npayload = \"${n}\"\n[[fleet]]\nname = \"m\"\nprofile = \"p\"\ncount = 1\n[[phase]]\nkind = \"steady\"\nduration = \"10s\"\n[run]\nconnect_rate = 1000000\n";
         let plan = plan(text);
         let device = plan.device(0);
-        let sender = Sender {
+        let sender = StreamSender {
             device: "d",
             fleet: "f",
             at: 0,
             clock_skew_ms: 0,
         };
-        let setting = Setting {
+        let setting = CursorContext {
             plan: &plan.streams(0)[0],
             curve: &plan.curve,
             sender,
-            told: &|_| None,
+            desired: &|_| None,
         };
         let mut cursor = plan.cursors(&device, 0, sender).remove(0);
         let (mut numbers, mut doubled) = (Vec::new(), Vec::new());
@@ -319,7 +319,7 @@ mod tests {
             let mut out = Vec::new();
             cursor.write(&setting, &mut out);
             numbers.push(String::from_utf8(out).unwrap().parse::<u64>().unwrap());
-            doubled.push(cursor.is_doubled(setting.plan));
+            doubled.push(cursor.is_duplicated(setting.plan));
             cursor.advance(&setting);
         }
         assert_eq!(numbers, [1, 2, 4, 3, 5, 7, 6, 8]);
@@ -338,7 +338,7 @@ mod tests {
 
     /// Storms hit their share, protocols have theirs.
     #[test]
-    fn shares_are_met() {
+    fn storm_and_protocol_fractions_are_met() {
         let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\nws = [\"h:2\"]\n[[fleet]]\nname = \"m\"\nprofile = \"idle\"\ncount = 1000\nprotocols = { mqtt5 = 3, mqtt311 = 1 }\n[[phase]]\nkind = \"reconnect-storm\"\nshare = 0.3\nover = \"1s\"\nduration = \"10s\"\n";
         let plan = plan(text);
         let hit = (0..1_000).filter(|device| !plan.roster.storms(&plan.loaded, &plan.curve, *device).is_empty());
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replayed_trace_keeps_its_times_and_repeats() {
+    fn replayed_trace_keeps_timing_and_repeats() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(
             dir.path().join("t.csv"),
@@ -359,7 +359,7 @@ mod tests {
         .unwrap();
         let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"m\"\nprofile = \"idle\"\ncount = 3\nreplay = { file = \"t.csv\", speed = 2, repeat = true }\n[[phase]]\nkind = \"steady\"\nduration = \"5s\"\n";
         let loaded = crate::scenario::parse(&dir.path().join("s.toml"), text.to_owned()).unwrap();
-        let plan = Plan::new(Arc::new(loaded));
+        let plan = LoadPlan::new(Arc::new(loaded));
         assert_eq!(times(&plan, 0), [0, 2_000_000, 2_000_000, 4_000_000, 4_000_000]);
         assert_eq!(times(&plan, 1), [500_000, 2_500_000, 4_500_000]);
         assert_eq!(times(&plan, 2), times(&plan, 0));

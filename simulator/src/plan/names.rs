@@ -1,15 +1,15 @@
 //! Device ids out of a pattern: `meter-${n:5}` and 42 make `meter-00042`.
 
 use crate::payloads::template::put_unsigned;
-use crate::scenario::Fleet;
+use crate::scenario::ScenarioFleet;
 
 /// The fleet's pattern, or the default made from its name.
-pub fn pattern(fleet: &Fleet) -> String {
+pub fn pattern(fleet: &ScenarioFleet) -> String {
     fleet.id.clone().unwrap_or_else(|| format!("{}-${{n}}", fleet.name))
 }
 
 /// The id of the fleet's device `number`.
-pub fn device(fleet: &Fleet, number: u32) -> String {
+pub fn device(fleet: &ScenarioFleet, number: u32) -> String {
     fill(&pattern(fleet), number)
 }
 

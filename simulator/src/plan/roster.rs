@@ -3,11 +3,11 @@
 //! A *device* has a connection. A *subject* has messages of its own: every device, and behind a
 //! gateway each child. Both are numbered over all fleets; histories name subjects.
 
-use super::curve::Curve;
+use super::curve::LoadCurve;
 use super::names;
 use crate::payloads::seeded_rng::{salt, SeededRng};
-use crate::profiles::citizen::Habits;
-use crate::scenario::{Loaded, PhaseWord, Protocol};
+use crate::profiles::misbehavior::Habits;
+use crate::scenario::{DeviceProtocol, LoadPhaseKind, LoadedScenario};
 
 #[derive(Clone, Debug)]
 struct FleetSpan {
@@ -16,11 +16,11 @@ struct FleetSpan {
     count: u32,
     children: u32,
     /// Each protocol as often as its weight says, in parts of 1.
-    protocols: Vec<(f64, Protocol)>,
+    protocols: Vec<(f64, DeviceProtocol)>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Roster {
+pub struct FleetRoster {
     fleets: Vec<FleetSpan>,
     seed: u64,
 }
@@ -36,14 +36,14 @@ pub struct DevicePlan {
     pub subject: u32,
     pub children: u32,
     pub id: String,
-    pub protocol: Protocol,
+    pub protocol: DeviceProtocol,
     pub habits: Habits,
     /// Scenario µs.
     pub connect_us: u64,
 }
 
-impl Roster {
-    pub fn new(loaded: &Loaded) -> Self {
+impl FleetRoster {
+    pub fn new(loaded: &LoadedScenario) -> Self {
         let (mut devices, mut subjects) = (0, 0);
         let fleets = loaded.scenario.fleet.iter().enumerate().map(|(at, fleet)| {
             let children = loaded
@@ -56,7 +56,7 @@ impl Roster {
                 subjects_before: subjects,
                 count: fleet.count,
                 children,
-                protocols: shares(&fleet.protocols),
+                protocols: cumulative_weights(&fleet.protocols),
             };
             devices += fleet.count;
             subjects += fleet.count * (1 + children);
@@ -102,7 +102,7 @@ impl Roster {
     }
 
     /// The id of a subject, and for a child its gateway's.
-    pub fn subject_id(&self, loaded: &Loaded, subject: u32) -> (String, Option<String>) {
+    pub fn subject_id(&self, loaded: &LoadedScenario, subject: u32) -> (String, Option<String>) {
         let fleet = self.fleet_of_subject(subject);
         let span = &self.fleets[fleet];
         let (at, child) = (
@@ -117,13 +117,13 @@ impl Roster {
         }
     }
 
-    pub fn device(&self, loaded: &Loaded, curve: &Curve, device: u32) -> DevicePlan {
+    pub fn device(&self, loaded: &LoadedScenario, curve: &LoadCurve, device: u32) -> DevicePlan {
         let fleet = self.fleet_of(device);
         let span = &self.fleets[fleet];
         let at = device - span.devices_before;
         let spec = &loaded.scenario.fleet[fleet];
-        let place = golden(at);
-        let drawn = span.protocols.iter().find(|(end, _)| place < *end);
+        let fraction = golden_ratio_fraction(at);
+        let drawn = span.protocols.iter().find(|(end, _)| fraction < *end);
         let mut rng = SeededRng::fork(self.seed, &[salt("habits"), salt(&spec.name), u64::from(at)]);
         let habits = match &loaded.profile(fleet).misbehave {
             Some(misbehave) => Habits::draw(misbehave, &mut rng),
@@ -138,57 +138,58 @@ impl Roster {
             id: names::device(spec, spec.first + at),
             protocol: drawn
                 .or(span.protocols.last())
-                .map_or(Protocol::Mqtt5, |(_, protocol)| *protocol),
+                .map_or(DeviceProtocol::Mqtt5, |(_, protocol)| *protocol),
             habits,
             connect_us: self.connect_us(loaded, curve, device),
         }
     }
 
     /// Evenly over a ramp the run begins with, else at the connect rate.
-    fn connect_us(&self, loaded: &Loaded, curve: &Curve, device: u32) -> u64 {
+    fn connect_us(&self, loaded: &LoadedScenario, curve: &LoadCurve, device: u32) -> u64 {
         let scenario = &loaded.scenario;
-        let taken = |devices: u32| f64::from(devices) / scenario.run.connect_rate * 1e6 * scenario.compression;
+        let connect_duration_us =
+            |devices: u32| f64::from(devices) / scenario.run.connect_rate * 1e6 * scenario.compression;
         let fleet = &scenario.fleet[self.fleet_of(device)];
         if let Some(joins) = fleet.joins {
-            let after = golden(device.wrapping_mul(7)) * taken(fleet.count);
+            let after = golden_ratio_fraction(device.wrapping_mul(7)) * connect_duration_us(fleet.count);
             return (joins.micros() + after as u64).min(curve.end_us());
         }
-        let at_rate = taken(self.devices());
-        let whole = match scenario.phase.first() {
-            Some(first) if first.kind == PhaseWord::Ramp => first.duration.micros() as f64,
+        let at_rate = connect_duration_us(self.devices());
+        let ramp_us = match scenario.phase.first() {
+            Some(first) if first.kind == LoadPhaseKind::Ramp => first.duration.micros() as f64,
             _ => at_rate,
         };
-        ((golden(device.wrapping_mul(7)) * whole) as u64).min(curve.end_us())
+        ((golden_ratio_fraction(device.wrapping_mul(7)) * ramp_us) as u64).min(curve.end_us())
     }
 
     /// When a device loses its connection to the storms of the phases. Scenario µs, in order.
-    pub fn storms(&self, loaded: &Loaded, curve: &Curve, device: u32) -> Vec<u64> {
+    pub fn storms(&self, loaded: &LoadedScenario, curve: &LoadCurve, device: u32) -> Vec<u64> {
         let phases = loaded.scenario.phase.iter().zip(curve.spans()).enumerate();
-        let storms = phases.filter(|(_, (phase, _))| phase.kind == PhaseWord::ReconnectStorm);
+        let storms = phases.filter(|(_, (phase, _))| phase.kind == LoadPhaseKind::ReconnectStorm);
         let hits = storms.filter_map(|(at, (phase, span))| {
             let mut rng = SeededRng::fork(self.seed, &[salt("storm"), at as u64, u64::from(device)]);
-            let (hit, place) = (rng.unit() < phase.share.unwrap_or(1.0), rng.unit());
+            let (hit, fraction) = (rng.unit() < phase.share.unwrap_or(1.0), rng.unit());
             let over = phase.over.map_or(0.0, |over| over.micros() as f64);
-            hit.then_some(span.start_us + (place * over) as u64)
+            hit.then_some(span.start_us + (fraction * over) as u64)
         });
         hits.collect()
     }
 }
 
 /// A place in 0..1 that spreads numbers evenly, however many there are.
-pub fn golden(number: u32) -> f64 {
+pub fn golden_ratio_fraction(number: u32) -> f64 {
     (f64::from(number) * 0.618_033_988_749_894_9 + 0.5).fract()
 }
 
-fn shares(weights: &std::collections::BTreeMap<Protocol, u32>) -> Vec<(f64, Protocol)> {
+fn cumulative_weights(weights: &std::collections::BTreeMap<DeviceProtocol, u32>) -> Vec<(f64, DeviceProtocol)> {
     let total: u32 = weights.values().sum();
     let mut end = 0.0;
-    let shares = weights
+    let cumulative_weights = weights
         .iter()
         .filter(|(_, weight)| **weight > 0)
         .map(|(protocol, weight)| {
             end += f64::from(*weight) / f64::from(total.max(1));
             (end, *protocol)
         });
-    shares.collect()
+    cumulative_weights.collect()
 }

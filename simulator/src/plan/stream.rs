@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::payloads::{Dist, Template, Variable};
-use crate::profiles::{Profile, Spread, Stream};
-use crate::scenario::Fleet;
-use crate::trace::Trace;
+use crate::payloads::{Dist, PayloadTemplate, PayloadVariable};
+use crate::profiles::{DeviceProfile, IntervalSpread, StreamProfile};
+use crate::scenario::ScenarioFleet;
+use crate::trace::ReplayTrace;
 
 /// One stream of a fleet.
 #[derive(Clone, Debug)]
 pub struct StreamPlan {
     pub name: String,
-    pub source: Source,
+    pub source: PayloadSource,
     /// Factor on all intervals, from the fleet's `rate` or `interval`.
     scale: f64,
     interval_us: f64,
     intervals_us: Vec<f64>,
-    pub spread: Spread,
+    pub spread: IntervalSpread,
     pub jitter: f64,
     pub align: bool,
     pub duplicate_every: u64,
@@ -25,16 +25,20 @@ pub struct StreamPlan {
 }
 
 #[derive(Clone, Debug)]
-pub enum Source {
+pub enum PayloadSource {
     Template(Box<TemplateSource>),
-    Replay { trace: Trace, speed: f64, repeat: bool },
+    Replay {
+        trace: ReplayTrace,
+        speed: f64,
+        repeat: bool,
+    },
 }
 
 #[derive(Clone, Debug)]
 pub struct TemplateSource {
-    pub template: Template,
+    pub template: PayloadTemplate,
     /// Only those the payload or the intervals need, by name.
-    pub variables: Vec<Variable>,
+    pub variables: Vec<PayloadVariable>,
     pub names: Vec<String>,
     pub size: Dist,
     /// The variable that decides intervals, and the interval of each of its states (µs).
@@ -52,7 +56,7 @@ impl StreamPlan {
     }
 
     pub fn state_interval_us(&self, state: u32) -> Option<f64> {
-        let Source::Template(source) = &self.source else {
+        let PayloadSource::Template(source) = &self.source else {
             return None;
         };
         let (_, intervals) = source.by.as_ref()?;
@@ -65,10 +69,10 @@ impl StreamPlan {
 }
 
 /// The streams of a fleet whose scenario was checked.
-pub fn prepare(fleet: &Fleet, profile: &Profile, trace: Option<&Trace>) -> Arc<[StreamPlan]> {
+pub fn prepare(fleet: &ScenarioFleet, profile: &DeviceProfile, trace: Option<&ReplayTrace>) -> Arc<[StreamPlan]> {
     if let (Some(trace), Some(replay)) = (trace, &fleet.replay) {
-        let mut plan = bare(String::new(), 1.0);
-        plan.source = Source::Replay {
+        let mut plan = default_plan(String::new(), 1.0);
+        plan.source = PayloadSource::Replay {
             trace: trace.clone(),
             speed: replay.speed,
             repeat: replay.repeat,
@@ -79,13 +83,13 @@ pub fn prepare(fleet: &Fleet, profile: &Profile, trace: Option<&Trace>) -> Arc<[
     profile
         .stream
         .iter()
-        .map(|stream| one(stream, fleet, profile, scale))
+        .map(|stream| prepare_stream(stream, fleet, profile, scale))
         .collect()
 }
 
 /// A rate fixes the sum over all streams, an interval that of the first one.
-fn scale(fleet: &Fleet, profile: &Profile) -> f64 {
-    let seconds = |stream: &Stream| stream.interval.as_secs_f64();
+fn scale(fleet: &ScenarioFleet, profile: &DeviceProfile) -> f64 {
+    let seconds = |stream: &StreamProfile| stream.interval.as_secs_f64();
     if let Some(interval) = fleet.interval {
         return profile
             .stream
@@ -98,18 +102,18 @@ fn scale(fleet: &Fleet, profile: &Profile) -> f64 {
     subjects * natural / rate
 }
 
-fn bare(name: String, scale: f64) -> StreamPlan {
+fn default_plan(name: String, scale: f64) -> StreamPlan {
     StreamPlan {
         name,
-        source: Source::Replay {
-            trace: Trace::default(),
+        source: PayloadSource::Replay {
+            trace: ReplayTrace::default(),
             speed: 1.0,
             repeat: false,
         },
         scale,
         interval_us: 1e6,
         intervals_us: Vec::new(),
-        spread: Spread::Fixed,
+        spread: IntervalSpread::Fixed,
         jitter: 0.0,
         align: false,
         duplicate_every: 0,
@@ -117,7 +121,7 @@ fn bare(name: String, scale: f64) -> StreamPlan {
     }
 }
 
-fn one(stream: &Stream, fleet: &Fleet, profile: &Profile, scale: f64) -> StreamPlan {
+fn prepare_stream(stream: &StreamProfile, fleet: &ScenarioFleet, profile: &DeviceProfile, scale: f64) -> StreamPlan {
     let payload = padded(&stream.payload, fleet.payload_bytes.is_some());
     let by = stream.by.as_ref();
     let is_used = |name: &String| {
@@ -128,24 +132,24 @@ fn one(stream: &Stream, fleet: &Fleet, profile: &Profile, scale: f64) -> StreamP
         });
         named || by.is_some_and(|by| by.variable == *name)
     };
-    let used: BTreeMap<String, Variable> = profile
+    let used: BTreeMap<String, PayloadVariable> = profile
         .variables
         .iter()
         .filter(|(name, _)| is_used(name))
         .map(|(name, variable)| (name.clone(), variable.clone()))
         .collect();
     let names: Vec<String> = used.keys().cloned().collect();
-    let variables: Vec<Variable> = used.values().cloned().collect();
+    let variables: Vec<PayloadVariable> = used.values().cloned().collect();
     let by = by.and_then(|by| {
         let at = names.iter().position(|name| *name == by.variable)?;
         let states = variables[at].texts().iter();
         let micros = |state: &String| by.intervals.get(state).map(|span| span.micros() as f64);
         Some((at, states.map(micros).collect()))
     });
-    let template = Template::parse(&payload, &used).expect("the scenario was checked");
+    let template = PayloadTemplate::parse(&payload, &used).expect("the scenario was checked");
     let size = fleet.payload_bytes.map(|bytes| Dist::Fixed(f64::from(bytes)));
     StreamPlan {
-        source: Source::Template(Box::new(TemplateSource {
+        source: PayloadSource::Template(Box::new(TemplateSource {
             template,
             variables,
             names,
@@ -159,7 +163,7 @@ fn one(stream: &Stream, fleet: &Fleet, profile: &Profile, scale: f64) -> StreamP
         align: stream.align,
         duplicate_every: u64::from(stream.duplicate_every),
         reorder_every: u64::from(stream.reorder_every),
-        ..bare(stream.name.clone(), scale)
+        ..default_plan(stream.name.clone(), scale)
     }
 }
 

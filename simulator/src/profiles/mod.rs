@@ -3,13 +3,16 @@
 //! A machine takes what it is told and the time, and says what to do; it opens no socket and
 //! looks at no clock.
 
-pub mod answering;
-pub mod citizen;
+mod builtin;
+pub mod desired;
+pub mod firmware;
+pub mod methods;
+pub mod misbehavior;
 mod model;
-pub mod obeying;
 pub mod outage;
-mod shipped;
-pub mod updating;
 
-pub use model::{ByState, Connectivity, Firmware, Gateway, Methods, Misbehave, Profile, Spread, Stream, Twin};
-pub use shipped::{shipped, source, NAMES};
+pub use builtin::{builtin_profiles, source, NAMES};
+pub use model::{
+    ConnectivityProfile, DeviceProfile, FirmwareProfile, GatewayProfile, IntervalSpread, IntervalsByState,
+    MethodProfile, MisbehaviorProfile, StreamProfile, TwinProfile,
+};

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::payloads::{Dist, Variable};
-use crate::scenario::Span;
+use crate::payloads::{Dist, PayloadVariable};
+use crate::scenario::HumanDuration;
 
 /// One kind of device. Ships as TOML; a scenario may bring its own under `[profile.NAME]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Profile {
+#[schemars(rename = "Profile")]
+pub struct DeviceProfile {
     /// One line for `sim profiles`.
     pub title: String,
     /// 0 or 1.
@@ -31,59 +32,60 @@ pub struct Profile {
     pub real_time: bool,
     /// Variables of the payloads, by name.
     #[serde(default, rename = "var")]
-    pub variables: BTreeMap<String, Variable>,
+    pub variables: BTreeMap<String, PayloadVariable>,
     /// What the device sends. Up to 8.
     #[serde(default)]
-    pub stream: Vec<Stream>,
+    pub stream: Vec<StreamProfile>,
     /// When it is out of reach.
     #[serde(default)]
-    pub connectivity: Option<Connectivity>,
+    pub connectivity: Option<ConnectivityProfile>,
     /// Its twin: what it reports and what it obeys.
     #[serde(default)]
-    pub twin: Option<Twin>,
+    pub twin: Option<TwinProfile>,
     /// Answers method calls.
     #[serde(default)]
-    pub methods: Option<Methods>,
+    pub methods: Option<MethodProfile>,
     /// Takes messages from its queue and acknowledges them.
     #[serde(default)]
     pub messages: bool,
     /// Updates its firmware when the desired property `firmware` asks for another version.
     #[serde(default)]
-    pub firmware: Option<Firmware>,
+    pub firmware: Option<FirmwareProfile>,
     /// Speaks for children of its own.
     #[serde(default)]
-    pub gateway: Option<Gateway>,
+    pub gateway: Option<GatewayProfile>,
     /// What it does that no device should.
     #[serde(default)]
-    pub misbehave: Option<Misbehave>,
+    pub misbehave: Option<MisbehaviorProfile>,
 }
 
 /// A series of messages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Stream {
+#[schemars(rename = "Stream")]
+pub struct StreamProfile {
     /// Empty: the stream without a name.
     #[serde(default)]
     pub name: String,
     /// Mean time between two messages. From 1ms.
-    pub interval: Span,
+    pub interval: HumanDuration,
     /// How intervals vary.
     #[serde(default)]
-    pub spread: Spread,
+    pub spread: IntervalSpread,
     /// Share of the interval by which `fixed` intervals vary, or over which aligned devices
     /// scatter. 0..=1.
     #[serde(default)]
     pub jitter: f64,
     /// Intervals of single devices, in turn, instead of `interval`.
     #[serde(default)]
-    pub intervals: Vec<Span>,
+    pub intervals: Vec<HumanDuration>,
     /// At multiples of the interval by the scenario's clock, as meters do: at the top of the hour.
     /// Phases do not change its rate, but a drain stops it.
     #[serde(default)]
     pub align: bool,
     /// The interval depends on a variable with states.
     #[serde(default)]
-    pub by: Option<ByState>,
+    pub by: Option<IntervalsByState>,
     /// The payload: text with `${…}`.
     pub payload: String,
     /// Size to which `${pad}` fills.
@@ -99,7 +101,8 @@ pub struct Stream {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Spread {
+#[schemars(rename = "Spread")]
+pub enum IntervalSpread {
     /// With `jitter`.
     #[default]
     Fixed,
@@ -112,15 +115,17 @@ pub enum Spread {
 /// Intervals by state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ByState {
+#[schemars(rename = "ByState")]
+pub struct IntervalsByState {
     pub variable: String,
-    pub intervals: BTreeMap<String, Span>,
+    pub intervals: BTreeMap<String, HumanDuration>,
 }
 
 /// Times within reach and out of it, in seconds of scenario time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Connectivity {
+#[schemars(rename = "Connectivity")]
+pub struct ConnectivityProfile {
     pub online_secs: Dist,
     pub offline_secs: Dist,
     /// With a DISCONNECT.
@@ -130,10 +135,11 @@ pub struct Connectivity {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Twin {
+#[schemars(rename = "Twin")]
+pub struct TwinProfile {
     /// Between two reports; a report waits for the answer to the one before. From 1ms.
     #[serde(default)]
-    pub report_interval: Option<Span>,
+    pub report_interval: Option<HumanDuration>,
     /// Desired numbers that are taken over and reported back. `interval_secs` changes how often
     /// the device sends; others are for variables that follow.
     #[serde(default)]
@@ -145,7 +151,8 @@ pub struct Twin {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Methods {
+#[schemars(rename = "Methods")]
+pub struct MethodProfile {
     /// Seconds until it answers.
     #[serde(default)]
     pub delay_secs: Dist,
@@ -160,7 +167,8 @@ pub struct Methods {
 /// Seconds of each step, and the share of updates that end in each way.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Firmware {
+#[schemars(rename = "Firmware")]
+pub struct FirmwareProfile {
     #[serde(default = "factory")]
     pub factory: String,
     pub download_secs: Dist,
@@ -188,7 +196,8 @@ pub struct Firmware {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Gateway {
+#[schemars(rename = "Gateway")]
+pub struct GatewayProfile {
     /// Children of each gateway. 1..=1000.
     pub children: u32,
 }
@@ -196,11 +205,12 @@ pub struct Gateway {
 /// Shares are of the fleet's devices, each drawn by itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Misbehave {
+#[schemars(rename = "Misbehave")]
+pub struct MisbehaviorProfile {
     /// Drops its connection without a word, again and again …
     pub flapping: f64,
     /// … this often.
-    pub flap_every: Option<Span>,
+    pub flap_every: Option<HumanDuration>,
     /// Its clock is wrong …
     pub wrong_clock: f64,
     /// … by so many seconds.
@@ -212,15 +222,15 @@ pub struct Misbehave {
     /// Stops reading …
     pub slow_reader: f64,
     /// … this long, as often.
-    pub slow_for: Option<Span>,
+    pub slow_for: Option<HumanDuration>,
     /// Sends packets that are none …
     pub malformed: f64,
     /// … this often.
-    pub malformed_every: Option<Span>,
+    pub malformed_every: Option<HumanDuration>,
     /// Leaves without a word and never returns …
     pub gone: f64,
     /// … so long after it connected first.
-    pub gone_after: Option<Span>,
+    pub gone_after: Option<HumanDuration>,
 }
 
 fn one() -> u8 {

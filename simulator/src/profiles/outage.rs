@@ -1,38 +1,35 @@
 //! When a device is out of reach: times within reach and out of it, one after the other.
 
-use super::Connectivity;
+use super::ConnectivityProfile;
 use crate::payloads::SeededRng;
 
 /// The next outage of a device. Times are scenario time in µs.
 #[derive(Clone, Debug)]
-pub struct Outages {
-    pub begins_us: u64,
-    pub ends_us: u64,
+pub struct OutageSchedule {
+    pub start_us: u64,
+    pub end_us: u64,
 }
 
-impl Outages {
-    pub fn begin(plan: &Connectivity, rng: &mut SeededRng) -> Self {
-        let mut first = Self {
-            begins_us: 0,
-            ends_us: 0,
-        };
+impl OutageSchedule {
+    pub fn new(plan: &ConnectivityProfile, rng: &mut SeededRng) -> Self {
+        let mut first = Self { start_us: 0, end_us: 0 };
         first.next(plan, rng);
         first
     }
 
     /// Cuts the outage off at `until_us`; one that would begin later never begins.
     pub fn limit(&mut self, until_us: u64) {
-        self.ends_us = self.ends_us.min(until_us);
-        if self.begins_us >= until_us {
-            (self.begins_us, self.ends_us) = (u64::MAX, u64::MAX);
+        self.end_us = self.end_us.min(until_us);
+        if self.start_us >= until_us {
+            (self.start_us, self.end_us) = (u64::MAX, u64::MAX);
         }
     }
 
     /// Moves on to the outage after this one.
-    pub fn next(&mut self, plan: &Connectivity, rng: &mut SeededRng) {
+    pub fn next(&mut self, plan: &ConnectivityProfile, rng: &mut SeededRng) {
         let micros = |secs: f64| (secs.max(0.1) * 1e6) as u64;
-        self.begins_us = self.ends_us.saturating_add(micros(plan.online_secs.draw(rng)));
-        self.ends_us = self.begins_us.saturating_add(micros(plan.offline_secs.draw(rng)));
+        self.start_us = self.end_us.saturating_add(micros(plan.online_secs.draw(rng)));
+        self.end_us = self.start_us.saturating_add(micros(plan.offline_secs.draw(rng)));
     }
 }
 
@@ -43,33 +40,33 @@ mod tests {
 
     #[test]
     fn no_outage_outlasts_the_limit() {
-        let plan = Connectivity {
+        let plan = ConnectivityProfile {
             online_secs: Dist::Fixed(1.0),
             offline_secs: Dist::Fixed(4.0),
             graceful: true,
         };
         let mut rng = SeededRng::new(1);
-        let mut outages = Outages::begin(&plan, &mut rng);
+        let mut outages = OutageSchedule::new(&plan, &mut rng);
         for expected in [(1_000_000, 5_000_000), (6_000_000, 8_000_000), (u64::MAX, u64::MAX)] {
             outages.limit(8_000_000);
-            assert_eq!((outages.begins_us, outages.ends_us), expected);
+            assert_eq!((outages.start_us, outages.end_us), expected);
             outages.next(&plan, &mut rng);
         }
     }
 
     #[test]
-    fn outages_follow_one_another_and_are_the_seeds() {
-        let plan = Connectivity {
+    fn outages_are_ordered_and_deterministic() {
+        let plan = ConnectivityProfile {
             online_secs: Dist::Exponential { exponential: 10.0 },
             offline_secs: Dist::Fixed(2.0),
             graceful: false,
         };
         let list = |seed| {
             let mut rng = SeededRng::new(seed);
-            let mut outages = Outages::begin(&plan, &mut rng);
+            let mut outages = OutageSchedule::new(&plan, &mut rng);
             let mut found = Vec::new();
             for _ in 0..50 {
-                found.push((outages.begins_us, outages.ends_us));
+                found.push((outages.start_us, outages.end_us));
                 outages.next(&plan, &mut rng);
             }
             found

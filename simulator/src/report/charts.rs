@@ -6,10 +6,10 @@
 use std::fmt::Write;
 
 use super::junit::escape;
-use super::numbers::stretch;
+use super::numbers::format_duration;
 
 /// A line or an area over time. Times are µs, `None`: nothing was measured there.
-pub struct Line {
+pub struct ChartLine {
     pub name: String,
     /// A CSS class: `c1` to `c6`, `good`, `bad`, `soft`.
     pub class: &'static str,
@@ -18,7 +18,7 @@ pub struct Line {
 }
 
 /// A stretch of time behind the lines.
-pub struct Band {
+pub struct ChartBand {
     pub from_us: u64,
     pub to_us: u64,
     pub class: &'static str,
@@ -29,8 +29,8 @@ pub struct Chart<'a> {
     pub title: &'a str,
     pub hint: &'a str,
     pub end_us: u64,
-    pub lines: Vec<Line>,
-    pub bands: &'a [Band],
+    pub lines: Vec<ChartLine>,
+    pub bands: &'a [ChartBand],
     /// Points in time worth a mark.
     pub marks: &'a [(u64, String)],
     pub logarithmic: bool,
@@ -42,13 +42,13 @@ const HEIGHT: f64 = 100.0;
 /// Columns that tell their values when pointed at.
 const COLUMNS: usize = 120;
 
-struct Scale {
+struct ChartScale {
     low: f64,
     high: f64,
     logarithmic: bool,
 }
 
-impl Scale {
+impl ChartScale {
     fn of(chart: &Chart<'_>) -> Self {
         let values = || {
             chart
@@ -70,7 +70,7 @@ impl Scale {
         }
         Self {
             low: 0.0,
-            high: nice(high),
+            high: axis_maximum(high),
             logarithmic: false,
         }
     }
@@ -101,7 +101,7 @@ impl Scale {
 }
 
 /// The next number above that people like to read, divisible by four.
-fn nice(value: f64) -> f64 {
+fn axis_maximum(value: f64) -> f64 {
     if value <= 0.0 {
         return 1.0;
     }
@@ -112,7 +112,7 @@ fn nice(value: f64) -> f64 {
 }
 
 pub fn chart(chart: &Chart<'_>) -> String {
-    let scale = Scale::of(chart);
+    let scale = ChartScale::of(chart);
     let end = chart.end_us.max(1) as f64;
     let x = |at: u64| at as f64 / end * WIDTH;
     let mut svg = String::new();
@@ -146,7 +146,7 @@ pub fn chart(chart: &Chart<'_>) -> String {
     frame(chart, &scale, &svg, legend(&chart.lines) + &faults(chart.bands))
 }
 
-fn draw(line: &Line, scale: &Scale, x: &impl Fn(u64) -> f64, svg: &mut String) {
+fn draw(line: &ChartLine, scale: &ChartScale, x: &impl Fn(u64) -> f64, svg: &mut String) {
     // A gap in the measurements is a gap in the line.
     let runs = line.points.split(|point| point.1.is_none());
     for run in runs.filter(|run| !run.is_empty()) {
@@ -182,10 +182,10 @@ fn hover(chart: &Chart<'_>, svg: &mut String) {
                 .iter()
                 .filter(|(at, _)| (from..to).contains(at))
                 .filter_map(|point| point.1);
-            if let Some(most) = inside.fold(None, |most: Option<f64>, value| {
-                Some(most.map_or(value, |m| m.max(value)))
+            if let Some(peak) = inside.fold(None, |peak: Option<f64>, value| {
+                Some(peak.map_or(value, |m| m.max(value)))
             }) {
-                let _ = write!(text, "\n{} {}", line.name, (chart.unit)(most));
+                let _ = write!(text, "\n{} {}", line.name, (chart.unit)(peak));
             }
         }
         if !text.is_empty() {
@@ -194,21 +194,21 @@ fn hover(chart: &Chart<'_>, svg: &mut String) {
                 svg,
                 "<rect class=\"hover\" x=\"{:.1}\" y=\"0\" width=\"{wide:.1}\" height=\"100\"><title>{}{}</title></rect>",
                 column as f64 * wide,
-                stretch(from),
+                format_duration(from),
                 escape(&text)
             );
         }
     }
 }
 
-fn legend(lines: &[Line]) -> String {
+fn legend(lines: &[ChartLine]) -> String {
     let drawn = lines.iter().filter(|line| !line.points.is_empty());
     let items = drawn.map(|line| format!("<span class=\"key {}\">{}</span>", line.class, escape(&line.name)));
     items.collect()
 }
 
 /// What is shaded in red.
-fn faults(bands: &[Band]) -> String {
+fn faults(bands: &[ChartBand]) -> String {
     let mut titles: Vec<&str> = bands
         .iter()
         .filter(|band| band.class == "fault")
@@ -222,7 +222,7 @@ fn faults(bands: &[Band]) -> String {
     items.collect()
 }
 
-fn frame(chart: &Chart<'_>, scale: &Scale, svg: &str, legend: String) -> String {
+fn frame(chart: &Chart<'_>, scale: &ChartScale, svg: &str, legend: String) -> String {
     let mut labels = String::new();
     for tick in scale.ticks() {
         let _ = write!(
@@ -237,7 +237,7 @@ fn frame(chart: &Chart<'_>, scale: &Scale, svg: &str, legend: String) -> String 
 }
 
 /// Names of the phases above the plot, where there is room for them.
-fn strip(bands: &[Band], end_us: u64) -> String {
+fn strip(bands: &[ChartBand], end_us: u64) -> String {
     let part = |at: u64| at as f64 / end_us.max(1) as f64 * 100.0;
     let wide = bands
         .iter()
@@ -261,7 +261,7 @@ fn figure(title: &str, hint: &str, end_us: u64, labels: &str, svg: &str, legend:
         format!(
             "<span class=\"{class}\" style=\"left:{}%\">{}</span>",
             at * 25,
-            stretch(end_us * at / 4)
+            format_duration(end_us * at / 4)
         )
     });
     let times: String = times.collect();
@@ -329,7 +329,7 @@ pub fn heat_map(map: &HeatMap<'_>) -> String {
                 HEIGHT - (row + 1) as f64 * tall,
                 wide + 0.4,
                 tall + 0.2,
-                stretch(*from),
+                format_duration(*from),
                 (map.unit)(floor),
                 (map.unit)(ceiling),
                 share * 100.0
@@ -354,38 +354,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scales_hold_their_values() {
+    fn axis_maximum_covers_the_value() {
         for value in [0.0, 0.3, 1.0, 7.0, 99.0, 1_234.0, 61_204.0] {
             assert!(
-                nice(value) >= value && nice(value) <= value.max(0.5) * 2.6,
+                axis_maximum(value) >= value && axis_maximum(value) <= value.max(0.5) * 2.6,
                 "{value} {}",
-                nice(value)
+                axis_maximum(value)
             );
         }
     }
 
     /// Names from outside are text and nothing else.
     #[test]
-    fn nothing_from_outside_becomes_markup() {
-        let evil = "<script>\"'&".to_owned();
-        let bands = [Band {
+    fn external_text_is_escaped() {
+        let markup = "<script>\"'&".to_owned();
+        let bands = [ChartBand {
             from_us: 0,
             to_us: 5,
             class: "b0",
-            title: evil.clone(),
+            title: markup.clone(),
         }];
         let text = chart(&Chart {
-            title: &evil,
-            hint: &evil,
+            title: &markup,
+            hint: &markup,
             end_us: 10,
-            lines: vec![Line {
-                name: evil.clone(),
+            lines: vec![ChartLine {
+                name: markup.clone(),
                 class: "c1",
                 points: vec![(1, Some(1.0)), (2, None), (3, Some(2.0))],
                 fill: true,
             }],
             bands: &bands,
-            marks: &[(4, evil.clone())],
+            marks: &[(4, markup.clone())],
             logarithmic: true,
             unit: |v| format!("{v}"),
         });

@@ -10,18 +10,18 @@ use std::path::Path;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::numbers::{grouped, millis, rate, Latency};
-use super::{compute, sending, Report, ReportError, Series};
-use crate::drive::tally::{histogram, Tally};
+use super::numbers::{grouped, millis, rate, LatencyPercentiles};
+use super::{compute, sending, ReportError, ReportSeries, SimulatorReport};
+use crate::drive::stats::{histogram, LoadStats};
 use crate::run::directory::RunDir;
 
 /// Stretches that a run is cut into at most, and fewer than this say nothing.
-const STRETCHES: usize = 20;
-const STRETCHES_MIN: usize = 5;
+const INTERVALS_MAX: usize = 20;
+const INTERVALS_MIN: usize = 5;
 /// Standard errors beyond which a difference is no chance: about one in a thousand is.
-const CLEAR: f64 = 3.5;
+const SIGNIFICANT_STANDARD_ERRORS: f64 = 3.5;
 /// A smaller part of the larger figure is nothing that anybody would notice.
-const MATTERS: f64 = 0.01;
+const MIN_RELATIVE_DIFFERENCE: f64 = 0.01;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
@@ -32,12 +32,12 @@ pub enum CompareError {
         source: ReportError,
     },
     #[error("they cannot be compared: {0}")]
-    Unlike(String),
+    Incomparable(String),
 }
 
 /// Something that was not the same.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Difference {
+pub struct SettingDifference {
     pub what: String,
     pub a: String,
     pub b: String,
@@ -45,7 +45,7 @@ pub struct Difference {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Word {
+pub enum Significance {
     /// By more than the stretches of each run differ among themselves.
     StandsOut,
     WithinTheSpread,
@@ -53,7 +53,7 @@ pub enum Word {
     Unknown,
 }
 
-impl Word {
+impl Significance {
     pub fn text(self) -> &'static str {
         match self {
             Self::StandsOut => "stands out",
@@ -65,17 +65,17 @@ impl Word {
 
 /// One figure of both runs.
 #[derive(Clone, Debug, Serialize)]
-pub struct Row {
+pub struct RunComparisonRow {
     pub figure: String,
     /// `per_second`, `ms` or `count`.
     pub unit: &'static str,
     /// `None`: not measured.
     pub a: Option<f64>,
     pub b: Option<f64>,
-    pub word: Word,
+    pub word: Significance,
 }
 
-impl Row {
+impl RunComparisonRow {
     pub fn value(&self, value: Option<f64>) -> String {
         match (value, self.unit) {
             (None, _) => "-".into(),
@@ -96,24 +96,24 @@ impl Row {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Comparison {
+pub struct RunComparison {
     pub a: String,
     pub b: String,
     pub verdicts: [String; 2],
     /// Why the figures say less than they seem to.
     pub warnings: Vec<String>,
-    pub scenario: Vec<Difference>,
-    pub build: Vec<Difference>,
-    pub machine: Vec<Difference>,
-    pub rows: Vec<Row>,
-    pub errors: Vec<Row>,
+    pub scenario: Vec<SettingDifference>,
+    pub build: Vec<SettingDifference>,
+    pub machine: Vec<SettingDifference>,
+    pub rows: Vec<RunComparisonRow>,
+    pub errors: Vec<RunComparisonRow>,
 }
 
 /// Compares the runs in two directories.
 ///
 /// # Errors
 /// One is no run, or their figures mean different things.
-pub fn compare(a: &Path, b: &Path) -> Result<Comparison, CompareError> {
+pub fn compare(a: &Path, b: &Path) -> Result<RunComparison, CompareError> {
     let read = |dir: &Path| {
         let failed = |source| CompareError::Run {
             dir: dir.display().to_string(),
@@ -127,58 +127,60 @@ pub fn compare(a: &Path, b: &Path) -> Result<Comparison, CompareError> {
     };
     let same = |dir: &Path| dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     if same(a) == same(b) {
-        return Err(CompareError::Unlike("both are the same directory".into()));
+        return Err(CompareError::Incomparable("both are the same directory".into()));
     }
     let (one, other) = (read(a)?, read(b)?);
-    refuse(&one.0, &other.0)?;
+    check_comparable(&one.0, &other.0)?;
     let scenario = differences(&one.2, &other.2);
-    let (ours, theirs) = (&one.0, &other.0);
-    Ok(Comparison {
+    let (report_a, report_b) = (&one.0, &other.0);
+    Ok(RunComparison {
         a: a.display().to_string(),
         b: b.display().to_string(),
-        verdicts: [ours.verdict.to_string(), theirs.verdict.to_string()],
-        warnings: warnings(ours, theirs, &scenario),
+        verdicts: [report_a.verdict.to_string(), report_b.verdict.to_string()],
+        warnings: warnings(report_a, report_b, &scenario),
         scenario,
-        build: unlike([
-            ("simulator", &ours.run.version, &theirs.run.version),
-            ("target", &ours.run.target_version, &theirs.run.target_version),
+        build: differing([
+            ("simulator", &report_a.run.version, &report_b.run.version),
+            ("target", &report_a.run.target_version, &report_b.run.target_version),
         ]),
-        machine: unlike([
+        machine: differing([
             (
                 "generator",
-                &ours.run.machine.to_string(),
-                &theirs.run.machine.to_string(),
+                &report_a.run.machine.to_string(),
+                &report_b.run.machine.to_string(),
             ),
-            ("kind of target", &ours.run.target, &theirs.run.target),
+            ("kind of target", &report_a.run.target, &report_b.run.target),
         ]),
-        rows: rows((ours, &one.1), (theirs, &other.1)),
-        errors: errors(ours, theirs),
+        rows: rows((report_a, &one.1), (report_b, &other.1)),
+        errors: errors(report_a, report_b),
     })
 }
 
 /// Figures that mean different things are not put side by side.
-fn refuse(a: &Report, b: &Report) -> Result<(), CompareError> {
+fn check_comparable(a: &SimulatorReport, b: &SimulatorReport) -> Result<(), CompareError> {
     if a.run.loop_mode != b.run.loop_mode {
-        return Err(CompareError::Unlike(format!(
+        return Err(CompareError::Incomparable(format!(
             "one ran in an {} loop, the other in a {} loop, and their rates and latencies mean different things",
             a.run.loop_mode, b.run.loop_mode
         )));
     }
     for (name, report) in [("first", a), ("second", b)] {
         if report.counts.acked + report.counts.unconfirmed == 0 {
-            return Err(CompareError::Unlike(format!("in the {name} nothing was acknowledged")));
+            return Err(CompareError::Incomparable(format!(
+                "in the {name} nothing was acknowledged"
+            )));
         }
     }
     Ok(())
 }
 
-fn warnings(a: &Report, b: &Report, scenario: &[Difference]) -> Vec<String> {
+fn warnings(a: &SimulatorReport, b: &SimulatorReport, scenario: &[SettingDifference]) -> Vec<String> {
     let mut found = Vec::new();
     for (name, report) in [("first", a), ("second", b)] {
-        if !report.run.is_whole() {
-            let why = report.run.incomplete.clone().or(report.run.aborted.clone());
-            let why = why.unwrap_or_else(|| "it was broken off, or still goes on".into());
-            found.push(format!("the {name} run did not come to its end: {why}"));
+        if !report.run.is_complete() {
+            let reason = report.run.incomplete.clone().or(report.run.aborted.clone());
+            let reason = reason.unwrap_or_else(|| "it was broken off, or still goes on".into());
+            found.push(format!("the {name} run did not come to its end: {reason}"));
         }
         let slow = report.warnings.iter().find(|warning| warning.contains("bottleneck"));
         found.extend(slow.map(|warning| format!("in the {name} run {warning}")));
@@ -200,7 +202,7 @@ fn warnings(a: &Report, b: &Report, scenario: &[Difference]) -> Vec<String> {
     found
 }
 
-fn unlike<const N: usize>(pairs: [(&str, &String, &String); N]) -> Vec<Difference> {
+fn differing<const N: usize>(pairs: [(&str, &String, &String); N]) -> Vec<SettingDifference> {
     let known = |text: &String| {
         if text.is_empty() {
             "not known".into()
@@ -210,7 +212,7 @@ fn unlike<const N: usize>(pairs: [(&str, &String, &String); N]) -> Vec<Differenc
     };
     let differ = pairs.into_iter().filter(|(_, a, b)| a != b);
     differ
-        .map(|(what, a, b)| Difference {
+        .map(|(what, a, b)| SettingDifference {
             what: what.into(),
             a: known(a),
             b: known(b),
@@ -219,7 +221,7 @@ fn unlike<const N: usize>(pairs: [(&str, &String, &String); N]) -> Vec<Differenc
 }
 
 /// Keys with different values, as `fleet[0].rate`. Where the server is says nothing about the load.
-fn differences(a: &str, b: &str) -> Vec<Difference> {
+fn differences(a: &str, b: &str) -> Vec<SettingDifference> {
     let flat = |text: &str| {
         let mut found = BTreeMap::new();
         if let Ok(table) = text.parse::<toml::Table>() {
@@ -229,17 +231,18 @@ fn differences(a: &str, b: &str) -> Vec<Difference> {
     };
     let (a, b) = (flat(a), flat(b));
     let keys: std::collections::BTreeSet<&String> = a.keys().chain(b.keys()).collect();
-    let is_told =
+    let is_listed =
         |key: &&String| !key.starts_with("target.token") && !key.ends_with(".password") && a.get(*key) != b.get(*key);
     let value =
         |of: &BTreeMap<String, String>, key: &String| of.get(key).cloned().unwrap_or_else(|| "(default)".into());
-    let told = keys.into_iter().filter(is_told);
-    told.map(|key| Difference {
-        what: key.clone(),
-        a: value(&a, key),
-        b: value(&b, key),
-    })
-    .collect()
+    let listed = keys.into_iter().filter(is_listed);
+    listed
+        .map(|key| SettingDifference {
+            what: key.clone(),
+            a: value(&a, key),
+            b: value(&b, key),
+        })
+        .collect()
 }
 
 fn flatten(key: &str, value: &toml::Value, into: &mut BTreeMap<String, String>) {
@@ -262,10 +265,10 @@ fn flatten(key: &str, value: &toml::Value, into: &mut BTreeMap<String, String>) 
 }
 
 /// A run in stretches of equal length, as far as it sent.
-struct Stretches(Vec<(f64, Tally)>);
+struct RunIntervals(Vec<(f64, LoadStats)>);
 
-impl Stretches {
-    fn of(report: &Report, series: &Series) -> Self {
+impl RunIntervals {
+    fn of(report: &SimulatorReport, series: &ReportSeries) -> Self {
         let sending: Vec<_> = series
             .windows
             .iter()
@@ -273,17 +276,17 @@ impl Stretches {
             // The first has the connecting in it.
             .skip(1)
             .collect();
-        let size = sending.len().div_ceil(STRETCHES).max(1);
+        let size = sending.len().div_ceil(INTERVALS_MAX).max(1);
         let whole = sending.chunks(size).filter(|chunk| chunk.len() == size);
-        let add = |chunk: &[&crate::run::window::Window]| {
-            let mut tally = Tally::default();
+        let add = |chunk: &[&crate::run::window::StatsWindow]| {
+            let mut tally = LoadStats::default();
             chunk.iter().for_each(|window| window.add_to(&mut tally));
             (chunk.iter().map(|window| window.seconds()).sum::<f64>(), tally)
         };
         Self(whole.map(add).collect())
     }
 
-    fn values(&self, figure: impl Fn(f64, &Tally) -> Option<f64>) -> Vec<f64> {
+    fn values(&self, figure: impl Fn(f64, &LoadStats) -> Option<f64>) -> Vec<f64> {
         self.0
             .iter()
             .filter_map(|(seconds, tally)| figure(*seconds, tally))
@@ -292,9 +295,9 @@ impl Stretches {
 }
 
 /// Whether two means differ by more than their stretches explain.
-fn word(a: &[f64], b: &[f64]) -> Word {
-    if a.len() < STRETCHES_MIN || b.len() < STRETCHES_MIN {
-        return Word::Unknown;
+fn word(a: &[f64], b: &[f64]) -> Significance {
+    if a.len() < INTERVALS_MIN || b.len() < INTERVALS_MIN {
+        return Significance::Unknown;
     }
     let of = |values: &[f64]| {
         let count = values.len() as f64;
@@ -303,22 +306,26 @@ fn word(a: &[f64], b: &[f64]) -> Word {
         (mean, square / count)
     };
     let ((mean_a, error_a), (mean_b, error_b)) = (of(a), of(b));
-    let apart = (mean_a - mean_b).abs();
-    let is_clear = apart > CLEAR * (error_a + error_b).sqrt() && apart > MATTERS * mean_a.abs().max(mean_b.abs());
-    match is_clear {
-        true => Word::StandsOut,
-        false => Word::WithinTheSpread,
+    let distance = (mean_a - mean_b).abs();
+    let is_significant = distance > SIGNIFICANT_STANDARD_ERRORS * (error_a + error_b).sqrt()
+        && distance > MIN_RELATIVE_DIFFERENCE * mean_a.abs().max(mean_b.abs());
+    match is_significant {
+        true => Significance::StandsOut,
+        false => Significance::WithinTheSpread,
     }
 }
 
 /// One value out of a report or a part of it.
-type Of<S, T> = fn(&S) -> T;
+type MetricGetter<S, T> = fn(&S) -> T;
 
-fn rows((a, series_a): (&Report, &Series), (b, series_b): (&Report, &Series)) -> Vec<Row> {
-    let (parts_a, parts_b) = (Stretches::of(a, series_a), Stretches::of(b, series_b));
+fn rows(
+    (a, series_a): (&SimulatorReport, &ReportSeries),
+    (b, series_b): (&SimulatorReport, &ReportSeries),
+) -> Vec<RunComparisonRow> {
+    let (parts_a, parts_b) = (RunIntervals::of(a, series_a), RunIntervals::of(b, series_b));
     let mut found = Vec::new();
-    type Figure = fn(f64, &Tally) -> Option<f64>;
-    let rates: [(&str, Of<Report, f64>, Figure); 2] = [
+    type IntervalMetric = fn(f64, &LoadStats) -> Option<f64>;
+    let rates: [(&str, MetricGetter<SimulatorReport, f64>, IntervalMetric); 2] = [
         (
             "acknowledged",
             |report| report.acked_per_second,
@@ -330,34 +337,36 @@ fn rows((a, series_a): (&Report, &Series), (b, series_b): (&Report, &Series)) ->
             |seconds, tally| Some(tally.counts.sent as f64 / seconds),
         ),
     ];
-    for (name, whole, part) in rates {
-        found.push(Row {
+    for (name, total, part) in rates {
+        found.push(RunComparisonRow {
             figure: name.into(),
             unit: "per_second",
-            a: Some(whole(a)),
-            b: Some(whole(b)),
+            a: Some(total(a)),
+            b: Some(total(b)),
             word: word(&parts_a.values(part), &parts_b.values(part)),
         });
     }
-    let latencies: [(&str, Of<Latency, f64>, f64); 5] = [
+    let latencies: [(&str, MetricGetter<LatencyPercentiles, f64>, f64); 5] = [
         ("latency p50", |latency| latency.p50, 0.5),
         ("latency p90", |latency| latency.p90, 0.9),
         ("latency p99", |latency| latency.p99, 0.99),
         ("latency p99.9", |latency| latency.p999, 0.999),
         ("latency max", |latency| latency.max, 1.0),
     ];
-    let measured = |latency: &Latency, value: fn(&Latency) -> f64| (latency.count > 0).then(|| value(latency));
-    for (name, whole, quantile) in latencies {
-        let part = |_: f64, tally: &Tally| at_quantile(tally, quantile);
-        found.push(Row {
+    let measured = |latency: &LatencyPercentiles, value: fn(&LatencyPercentiles) -> f64| {
+        (latency.count > 0).then(|| value(latency))
+    };
+    for (name, total, quantile) in latencies {
+        let part = |_: f64, tally: &LoadStats| at_quantile(tally, quantile);
+        found.push(RunComparisonRow {
             figure: name.into(),
             unit: "ms",
-            a: measured(&a.latency_ms, whole),
-            b: measured(&b.latency_ms, whole),
+            a: measured(&a.latency_ms, total),
+            b: measured(&b.latency_ms, total),
             word: word(&parts_a.values(part), &parts_b.values(part)),
         });
     }
-    let counts: [(&str, Of<Report, u64>); 6] = [
+    let counts: [(&str, MetricGetter<SimulatorReport, u64>); 6] = [
         ("messages sent", |report| report.counts.sent),
         ("messages acknowledged", |report| report.counts.acked),
         ("refused", |report| report.counts.refused),
@@ -365,34 +374,34 @@ fn rows((a, series_a): (&Report, &Series), (b, series_b): (&Report, &Series)) ->
         ("connections lost", |report| report.counts.lost),
         ("failed connects", |report| report.counts.connects_failed),
     ];
-    found.extend(counts.map(|(name, count)| Row {
+    found.extend(counts.map(|(name, count)| RunComparisonRow {
         figure: name.into(),
         unit: "count",
         a: Some(count(a) as f64),
         b: Some(count(b) as f64),
-        word: Word::Unknown,
+        word: Significance::Unknown,
     }));
     found
 }
 
 /// What was given up in a stretch had waited, too. ms.
-fn at_quantile(tally: &Tally, quantile: f64) -> Option<f64> {
-    let mut whole: Histogram<u64> = histogram();
+fn at_quantile(tally: &LoadStats, quantile: f64) -> Option<f64> {
+    let mut combined: Histogram<u64> = histogram();
     for part in [&tally.latency, &tally.waited] {
-        whole.add(part).expect("all histograms have the same bounds");
+        combined.add(part).expect("all histograms have the same bounds");
     }
-    (!whole.is_empty()).then(|| whole.value_at_quantile(quantile) as f64 / 1e3)
+    (!combined.is_empty()).then(|| combined.value_at_quantile(quantile) as f64 / 1e3)
 }
 
-fn errors(a: &Report, b: &Report) -> Vec<Row> {
+fn errors(a: &SimulatorReport, b: &SimulatorReport) -> Vec<RunComparisonRow> {
     let kinds: std::collections::BTreeSet<&String> = a.errors.keys().chain(b.errors.keys()).collect();
-    let count = |report: &Report, kind: &String| Some(report.errors.get(kind).copied().unwrap_or(0) as f64);
-    let row = |kind: &String| Row {
+    let count = |report: &SimulatorReport, kind: &String| Some(report.errors.get(kind).copied().unwrap_or(0) as f64);
+    let row = |kind: &String| RunComparisonRow {
         figure: kind.clone(),
         unit: "count",
         a: count(a, kind),
         b: count(b, kind),
-        word: Word::Unknown,
+        word: Significance::Unknown,
     };
     kinds.into_iter().map(row).collect()
 }
@@ -402,29 +411,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_large_beside_the_spread_stands_out() {
+    fn only_differences_beyond_the_variance_are_significant() {
         let around = |mean: f64, by: f64| {
             (0..10)
                 .map(|at| mean + if at % 2 == 0 { by } else { -by })
                 .collect::<Vec<_>>()
         };
         for (name, a, b, expected) in [
-            ("apart", around(100.0, 1.0), around(110.0, 1.0), Word::StandsOut),
-            ("noisy", around(100.0, 30.0), around(110.0, 30.0), Word::WithinTheSpread),
+            ("apart", around(100.0, 1.0), around(110.0, 1.0), Significance::StandsOut),
+            (
+                "noisy",
+                around(100.0, 30.0),
+                around(110.0, 30.0),
+                Significance::WithinTheSpread,
+            ),
             (
                 "too small to matter",
                 around(100.0, 0.0),
                 around(100.5, 0.0),
-                Word::WithinTheSpread,
+                Significance::WithinTheSpread,
             ),
-            ("too short", vec![1.0; 3], vec![2.0; 30], Word::Unknown),
+            ("too short", vec![1.0; 3], vec![2.0; 30], Significance::Unknown),
         ] {
             assert_eq!(word(&a, &b), expected, "{name}");
         }
     }
 
     #[test]
-    fn scenarios_differ_by_their_keys_and_secrets_stay() {
+    fn scenario_diff_lists_keys_and_omits_secrets() {
         let a = "seed = 1\n[target]\ntoken = \"x\"\n[[fleet]]\nname = \"m\"\nrate = 5\n";
         let b = "seed = 1\n[target]\ntoken = \"y\"\n[[fleet]]\nname = \"m\"\nrate = 7\nqos = 0\n";
         let found: Vec<String> = differences(a, b)

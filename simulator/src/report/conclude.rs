@@ -7,52 +7,52 @@ use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
-use super::{compute, scenario_of, Report, ReportError};
-use crate::audit::{audit, jobs, AuditError, Claims, Findings, HttpSource, Restored};
-use crate::drive::endpoints::BadEndpoints;
+use super::{compute, scenario_of, ReportError, SimulatorReport};
+use crate::audit::{audit, jobs, AuditError, AuditFindings, AuditInput, HttpAuditSource, RestoreEvent};
+use crate::drive::endpoints::EndpointsError;
 use crate::drive::Endpoints;
-use crate::plan::Plan;
-use crate::run::api::{runtime, Api};
+use crate::plan::LoadPlan;
+use crate::run::api::{runtime, SimApiClient};
 use crate::run::directory::{read_lines, RunDir, RunFile};
-use crate::run::jobs::{self as begun, JobNote};
-use crate::scenario::{self, LoadError, Scenario, TargetKind};
+use crate::run::jobs::{self as begun, SimJobRecord};
+use crate::scenario::{self, LoadScenario, ScenarioLoadError, TargetKind};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConcludeError {
     #[error(transparent)]
     Report(#[from] ReportError),
     #[error("the scenario of the run: {0}")]
-    Scenario(#[from] LoadError),
+    Scenario(#[from] ScenarioLoadError),
     #[error(transparent)]
-    Endpoints(#[from] BadEndpoints),
+    Endpoints(#[from] EndpointsError),
     #[error(transparent)]
     Audit(#[from] AuditError),
     #[error("{0}")]
     Disk(#[from] std::io::Error),
 }
 
-const GIVEN_UP: &str = "it was given up; `holdfast sim audit DIR` does it again";
+const CANCELLED: &str = "it was given up; `holdfast sim audit DIR` does it again";
 const NOT_DONE: &str = "it broke off, or never began; `holdfast sim audit DIR` does it";
 const NO_HTTP: &str = "the target names no HTTP endpoint to read back from";
 
 /// What becomes of the audit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Auditing {
+pub enum AuditMode {
     /// Read the cluster back now, if the scenario wants it. `read` counts.
     Now,
     /// The same whatever the scenario wants: somebody asks for it.
-    Asked,
+    Requested,
     /// Take what an earlier audit of this run found.
     Earlier,
     /// Somebody did not want to wait for it.
-    GivenUp,
+    Cancelled,
 }
 
 /// What there is of an audit.
-enum Audited {
-    Found(Findings),
+enum AuditStepResult {
+    Completed(AuditFindings),
     /// Nobody wanted it, or there is nothing to read back.
-    Excused(String),
+    Skipped(String),
     /// There should be one: without it nobody knows whether the run passed.
     Missing(String),
 }
@@ -64,47 +64,47 @@ enum Audited {
 /// The directory holds no run, or something cannot be read or written.
 pub fn conclude(
     dir: &Path,
-    auditing: Auditing,
+    mode: AuditMode,
     read: &AtomicU64,
-) -> Result<(Report, Option<ConcludeError>), ConcludeError> {
+) -> Result<(SimulatorReport, Option<ConcludeError>), ConcludeError> {
     let files = RunDir(dir.to_owned());
     let run: RunFile = files.read_json("run.json")?;
-    let mut problem = None;
-    let audited = match auditing {
-        Auditing::Earlier => audited_earlier(&files, &run)?,
-        Auditing::GivenUp => Audited::Missing(GIVEN_UP.into()),
-        Auditing::Now | Auditing::Asked => audit_now(&files, &run, auditing, read).unwrap_or_else(|error| {
-            let why = error.to_string();
-            problem = Some(error);
-            Audited::Missing(why)
+    let mut audit_error = None;
+    let audited = match mode {
+        AuditMode::Earlier => load_earlier_audit(&files, &run)?,
+        AuditMode::Cancelled => AuditStepResult::Missing(CANCELLED.into()),
+        AuditMode::Now | AuditMode::Requested => audit_now(&files, &run, mode, read).unwrap_or_else(|error| {
+            let reason = error.to_string();
+            audit_error = Some(error);
+            AuditStepResult::Missing(reason)
         }),
     };
     let (report, series) = match audited {
-        Audited::Found(findings) => compute(dir, Some(findings), None)?,
-        Audited::Excused(why) => compute(dir, None, Some(why))?,
-        Audited::Missing(why) => {
-            let (mut report, series) = compute(dir, None, Some(why.clone()))?;
-            report.audit_failed(&why);
+        AuditStepResult::Completed(findings) => compute(dir, Some(findings), None)?,
+        AuditStepResult::Skipped(reason) => compute(dir, None, Some(reason))?,
+        AuditStepResult::Missing(reason) => {
+            let (mut report, series) = compute(dir, None, Some(reason.clone()))?;
+            report.audit_failed(&reason);
             (report, series)
         }
     };
     report.write(dir, &series)?;
-    Ok((report, problem))
+    Ok((report, audit_error))
 }
 
-fn audited_earlier(files: &RunDir, run: &RunFile) -> Result<Audited, ConcludeError> {
+fn load_earlier_audit(files: &RunDir, run: &RunFile) -> Result<AuditStepResult, ConcludeError> {
     if let Ok(findings) = files.read_json("audit.json") {
-        return Ok(Audited::Found(findings));
+        return Ok(AuditStepResult::Completed(findings));
     }
-    Ok(match excuse(&scenario_of(files)?) {
-        Some(why) => Audited::Excused(why.into()),
-        None if run.endpoints.http.is_empty() => Audited::Excused(NO_HTTP.into()),
-        None => Audited::Missing(NOT_DONE.into()),
+    Ok(match skip_reason(&scenario_of(files)?) {
+        Some(reason) => AuditStepResult::Skipped(reason.into()),
+        None if run.endpoints.http.is_empty() => AuditStepResult::Skipped(NO_HTTP.into()),
+        None => AuditStepResult::Missing(NOT_DONE.into()),
     })
 }
 
 /// Why a scenario has no audit, if it has none.
-fn excuse(scenario: &Scenario) -> Option<&'static str> {
+fn skip_reason(scenario: &LoadScenario) -> Option<&'static str> {
     if !scenario.audit.enabled {
         return Some("the scenario does not want it");
     }
@@ -114,27 +114,32 @@ fn excuse(scenario: &Scenario) -> Option<&'static str> {
     }
 }
 
-fn audit_now(files: &RunDir, run: &RunFile, auditing: Auditing, read: &AtomicU64) -> Result<Audited, ConcludeError> {
-    let mut loaded = scenario::recall(&files.file("scenario.toml"))?;
-    loaded.scenario.audit.enabled |= auditing == Auditing::Asked;
+fn audit_now(
+    files: &RunDir,
+    run: &RunFile,
+    mode: AuditMode,
+    read: &AtomicU64,
+) -> Result<AuditStepResult, ConcludeError> {
+    let mut loaded = scenario::load_without_files(&files.file("scenario.toml"))?;
+    loaded.scenario.audit.enabled |= mode == AuditMode::Requested;
     // Who asks for an audit and gets none has not been told that all is well.
-    let without = |why: &str| match auditing {
-        Auditing::Asked => Audited::Missing(why.into()),
-        _ => Audited::Excused(why.into()),
+    let not_audited = |reason: &str| match mode {
+        AuditMode::Requested => AuditStepResult::Missing(reason.into()),
+        _ => AuditStepResult::Skipped(reason.into()),
     };
-    if let Some(why) = excuse(&loaded.scenario) {
-        return Ok(without(why));
+    if let Some(reason) = skip_reason(&loaded.scenario) {
+        return Ok(not_audited(reason));
     }
     let endpoints = Endpoints::resolve(&loaded)?;
     if endpoints.http.is_empty() {
-        return Ok(without(NO_HTTP));
+        return Ok(not_audited(NO_HTTP));
     }
     let deadline = loaded.scenario.audit.read_deadline.0;
-    let plan = Plan::new(Arc::new(loaded));
-    let source = HttpSource::new(&endpoints, deadline).map_err(AuditError::from)?;
-    let source = source.during(run.begin_unix_us, run.sending_ended_us.unwrap_or(0));
-    let restored: Vec<Restored> = read_lines(&files.file("restored.jsonl"))?;
-    let claims = Claims {
+    let plan = LoadPlan::new(Arc::new(loaded));
+    let source = HttpAuditSource::new(&endpoints, deadline).map_err(AuditError::from)?;
+    let source = source.with_run_window(run.begin_unix_us, run.sending_ended_us.unwrap_or(0));
+    let restored: Vec<RestoreEvent> = read_lines(&files.file("restored.jsonl"))?;
+    let input = AuditInput {
         plan: &plan,
         history: &files.history(),
         runs: &run.runs,
@@ -144,32 +149,32 @@ fn audit_now(files: &RunDir, run: &RunFile, auditing: Auditing, read: &AtomicU64
         read,
     };
     let runtime = runtime()?;
-    let mut findings = runtime.block_on(audit(&claims, &source))?;
+    let mut findings = runtime.block_on(audit(&input, &source))?;
     // Without the file there were none.
-    let notes: Vec<JobNote> = files.read_json(begun::FILE).unwrap_or_default();
+    let notes: Vec<SimJobRecord> = files.read_json(begun::FILE).unwrap_or_default();
     if !notes.is_empty() {
-        let api = Api::new(&endpoints).map_err(AuditError::from)?;
-        findings.add(runtime.block_on(jobs(&claims, &source, &api, &notes))?);
+        let api = SimApiClient::new(&endpoints).map_err(AuditError::from)?;
+        findings.add(runtime.block_on(jobs(&input, &source, &api, &notes))?);
     }
     if let Some(samples) = &run.samples {
         // What a sample saw broken is broken, even if it looks well now.
         for violation in &samples.violations {
             if !findings.violations.contains(violation) {
-                findings.violate(violation.clone());
+                findings.record_violation(violation.clone());
             }
         }
     }
     files.write_json("audit.json", &findings)?;
-    Ok(Audited::Found(findings))
+    Ok(AuditStepResult::Completed(findings))
 }
 
-impl Report {
+impl SimulatorReport {
     /// A pass that could not be audited is none.
-    fn audit_failed(&mut self, why: &str) {
-        self.warnings.push(format!("the audit could not be finished: {why}"));
-        if self.verdict == super::Verdict::Pass {
-            self.verdict = super::Verdict::HarnessFailure;
-            self.reasons = vec![format!("the audit could not be finished: {why}")];
+    fn audit_failed(&mut self, reason: &str) {
+        self.warnings.push(format!("the audit could not be finished: {reason}"));
+        if self.verdict == super::SimulatorVerdict::Pass {
+            self.verdict = super::SimulatorVerdict::HarnessFailure;
+            self.reasons = vec![format!("the audit could not be finished: {reason}")];
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use std::fmt::Write;
 
-use super::{Report, Verdict};
+use super::{SimulatorReport, SimulatorVerdict};
 
 /// Violations told in one case.
-const TOLD: usize = 20;
+const LISTED_VIOLATIONS_MAX: usize = 20;
 
-pub fn xml(report: &Report) -> String {
+pub fn xml(report: &SimulatorReport) -> String {
     let mut cases = String::new();
     let (mut tests, mut failures, mut errors) = (0, 0, 0);
     let mut case = |name: &str, class: &str, failure: Option<(&str, String)>| {
@@ -37,25 +37,25 @@ pub fn xml(report: &Report) -> String {
     };
     for check in &report.checks {
         let failure = match &check.not_judged {
-            Some(why) => Some(("error", format!("could not be judged: {why}"))),
+            Some(reason) => Some(("error", format!("could not be judged: {reason}"))),
             None => (!check.holds).then(|| ("failure", format!("{}, allowed is {}", check.value, check.limit))),
         };
         case(&check.name, "thresholds", failure);
     }
     if let Some(audit) = &report.audit {
-        for fact in audit.judged() {
-            let count = audit.count(fact);
-            let told = audit
+        for invariant in audit.checked_invariants() {
+            let count = audit.count(invariant);
+            let entries = audit
                 .violations
                 .iter()
-                .filter(|violation| violation.fact == fact)
-                .take(TOLD);
-            let lines: Vec<String> = told.map(ToString::to_string).collect();
+                .filter(|violation| violation.fact == invariant)
+                .take(LISTED_VIOLATIONS_MAX);
+            let lines: Vec<String> = entries.map(ToString::to_string).collect();
             let failure = (count > 0).then(|| ("failure", format!("{count} violations\n{}", lines.join("\n"))));
-            case(&format!("{fact}: {}", fact.sentence()), "audit", failure);
+            case(&format!("{invariant}: {}", invariant.description()), "audit", failure);
         }
     }
-    let failed = report.verdict == Verdict::HarnessFailure;
+    let failed = report.verdict == SimulatorVerdict::HarnessFailure;
     case(
         "the run itself",
         "harness",
@@ -66,12 +66,12 @@ pub fn xml(report: &Report) -> String {
         "<testsuite name=\"{}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"{errors}\" time=\"{seconds:.3}\">\n",
         escape(&report.run.name)
     );
-    let told = [
+    let entries = [
         ("loop", report.run.loop_mode.clone()),
         ("seed", report.run.seed.to_string()),
     ];
-    let told = told.map(|(name, value)| format!("<property name=\"{name}\" value=\"{}\"/>", escape(&value)));
-    let properties = format!("  <properties>{}</properties>\n", told.concat());
+    let entries = entries.map(|(name, value)| format!("<property name=\"{name}\" value=\"{}\"/>", escape(&value)));
+    let properties = format!("  <properties>{}</properties>\n", entries.concat());
     format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{head}{properties}{cases}</testsuite>\n")
 }
 

@@ -1,20 +1,20 @@
 //! A running fleet in a few lines of text, for a terminal and for logs.
 
-use super::numbers::{grouped, millis, rate, stretch, Latency};
-use crate::run::View;
+use super::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+use crate::run::RunProgress;
 use crate::scenario::LoopMode;
 
 /// One line, for where there is no terminal.
-pub fn line(view: &View<'_>) -> String {
-    let seconds = view.lately_us as f64 / 1e6;
-    let latency = Latency::from(&view.lately.latency);
+pub fn line(view: &RunProgress<'_>) -> String {
+    let seconds = view.trailing_us as f64 / 1e6;
+    let latency = LatencyPercentiles::from(&view.trailing.latency);
     let mut text = format!(
         "{:>7}  {}  {} connected  {}/s sent  {}/s acked",
-        stretch(view.elapsed_us),
+        format_duration(view.elapsed_us),
         view.phase,
         view.states.connected,
-        rate(view.lately.counts.sent as f64 / seconds),
-        rate(view.lately.counts.acked as f64 / seconds),
+        rate(view.trailing.counts.sent as f64 / seconds),
+        rate(view.trailing.counts.acked as f64 / seconds),
     );
     if latency.count > 0 {
         text += &format!("  p50 {}  p99 {}", millis(latency.p50), millis(latency.p99));
@@ -37,12 +37,15 @@ pub fn line(view: &View<'_>) -> String {
 }
 
 /// The dashboard: at most `width` columns, a fixed number of lines but for the errors.
-pub fn screen(view: &View<'_>, width: usize) -> Vec<String> {
-    let seconds = view.lately_us as f64 / 1e6;
+pub fn screen(view: &RunProgress<'_>, width: usize) -> Vec<String> {
+    let seconds = view.trailing_us as f64 / 1e6;
     let counts = &view.total.counts;
-    let recent = &view.lately.counts;
-    let (now, all) = (Latency::from(&view.lately.latency), Latency::from(&view.total.latency));
-    let lag = Latency::from(&view.total.lag);
+    let recent = &view.trailing.counts;
+    let (now, all) = (
+        LatencyPercentiles::from(&view.trailing.latency),
+        LatencyPercentiles::from(&view.total.latency),
+    );
+    let lag = LatencyPercentiles::from(&view.total.lag);
     let left = view.planned_us.saturating_sub(view.elapsed_us);
     let mode = match view.loop_mode {
         LoopMode::Open => "open loop",
@@ -108,7 +111,7 @@ pub fn screen(view: &View<'_>, width: usize) -> Vec<String> {
         lines.push(format!("error     {:>10} × {kind}", grouped(**count)));
     }
     for note in view.notes.iter().rev().take(3).rev() {
-        lines.push(format!("note      {:>9}  {}", stretch(note.at_us), note.text));
+        lines.push(format!("note      {:>9}  {}", format_duration(note.at_us), note.text));
     }
     for line in &mut lines {
         if line.chars().count() > width {
@@ -118,7 +121,7 @@ pub fn screen(view: &View<'_>, width: usize) -> Vec<String> {
     lines
 }
 
-fn percentiles(title: &str, when: &str, latency: &Latency) -> String {
+fn percentiles(title: &str, when: &str, latency: &LatencyPercentiles) -> String {
     if latency.count == 0 {
         return format!("{title:<9} {when}: nothing acknowledged");
     }
@@ -140,6 +143,6 @@ fn bar(done_us: u64, all_us: u64, width: usize, left_us: u64) -> String {
         "█".repeat(full),
         "░".repeat(width - full),
         part * 100.0,
-        stretch(left_us)
+        format_duration(left_us)
     )
 }

@@ -6,14 +6,14 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::numbers::Latency;
-use crate::run::View;
+use super::numbers::LatencyPercentiles;
+use crate::run::RunProgress;
 
 /// The page as it is served now.
 #[derive(Clone, Default)]
-pub struct Exposed(Arc<Mutex<String>>);
+pub struct SimMetricsExporter(Arc<Mutex<String>>);
 
-impl Exposed {
+impl SimMetricsExporter {
     /// Serves what was last set, at any path, until the process ends.
     ///
     /// # Errors
@@ -40,7 +40,7 @@ impl Exposed {
         Ok(bound)
     }
 
-    pub fn set(&self, view: &View<'_>) {
+    pub fn set(&self, view: &RunProgress<'_>) {
         if let Ok(mut page) = self.0.lock() {
             *page = text(view);
         }
@@ -48,12 +48,12 @@ impl Exposed {
 }
 
 /// The page.
-pub fn text(view: &View<'_>) -> String {
+pub fn text(view: &RunProgress<'_>) -> String {
     let counts = &view.total.counts;
     let states = &view.states;
     let mut out = format!(
         "# HELP holdfast_sim_run What runs, and how. In a closed loop latencies hide stalls.\n# TYPE holdfast_sim_run gauge\nholdfast_sim_run{{name=\"{}\",loop=\"{}\"}} 1\n",
-        plain(view.name),
+        label_value(view.name),
         view.loop_mode.name()
     );
     let counters = [
@@ -121,22 +121,22 @@ pub fn text(view: &View<'_>) -> String {
         ),
         ("send_lag", "Delay of the generator itself.", &view.total.lag),
     ] {
-        let figures = Latency::from(latency);
+        let percentiles = LatencyPercentiles::from(latency);
         let name = format!("holdfast_sim_{name}_seconds");
         let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} summary");
         for (quantile, ms) in [
-            ("0.5", figures.p50),
-            ("0.9", figures.p90),
-            ("0.99", figures.p99),
-            ("0.999", figures.p999),
+            ("0.5", percentiles.p50),
+            ("0.9", percentiles.p90),
+            ("0.99", percentiles.p99),
+            ("0.999", percentiles.p999),
         ] {
             let _ = writeln!(out, "{name}{{quantile=\"{quantile}\"}} {:.6}", ms / 1e3);
         }
         let _ = writeln!(
             out,
             "{name}_sum {:.6}\n{name}_count {}",
-            figures.mean / 1e3 * figures.count as f64,
-            figures.count
+            percentiles.mean / 1e3 * percentiles.count as f64,
+            percentiles.count
         );
     }
     let _ = writeln!(
@@ -144,12 +144,16 @@ pub fn text(view: &View<'_>) -> String {
         "# HELP holdfast_sim_errors_total Errors by kind.\n# TYPE holdfast_sim_errors_total counter"
     );
     for (kind, count) in &view.total.errors {
-        let _ = writeln!(out, "holdfast_sim_errors_total{{kind=\"{}\"}} {count}", plain(kind));
+        let _ = writeln!(
+            out,
+            "holdfast_sim_errors_total{{kind=\"{}\"}} {count}",
+            label_value(kind)
+        );
     }
     out
 }
 
 /// For the value of a label.
-fn plain(text: &str) -> String {
+fn label_value(text: &str) -> String {
     text.replace(['"', '\\', '\n'], " ")
 }

@@ -3,18 +3,18 @@
 //! Everything is computed from the run's directory, so that it can be made again at any time, and
 //! every total from the history; from the figures over time where a part of that was deleted.
 
-mod blame;
+mod attribution;
 pub mod charts;
 pub mod compare;
 pub mod conclude;
 mod html;
-mod judge;
 pub mod junit;
 pub mod live;
 pub mod metrics;
 pub mod numbers;
 pub mod page;
 mod sending;
+mod verdict;
 mod warnings;
 
 use std::io;
@@ -23,35 +23,35 @@ use std::path::Path;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::audit::Findings;
+use crate::audit::AuditFindings;
 use crate::drive::errors::TAKEN_OVER_TEXT;
-use crate::drive::tally::{Counts, Tally};
-use crate::history::summary::{summarise, Frame, Summary};
-use crate::history::{Broken, Ending};
-use crate::leak_detection::{self, Growth, NodeSample};
-use crate::plan::roster::Roster;
+use crate::drive::stats::{LoadCounters, LoadStats};
+use crate::history::summary::{summarise, HistorySummary, SummaryContext};
+use crate::history::{HistoryPartEnd, HistoryReadError};
+use crate::leak_detection::{self, GrowthFinding, NodeSample};
+use crate::plan::roster::FleetRoster;
 use crate::run::directory::{read_lines, RunDir, RunFile};
-use crate::run::window::Window;
-use crate::scenario::{self, Scenario, Span};
-use blame::Scene;
-use numbers::Latency;
+use crate::run::window::StatsWindow;
+use crate::scenario::{self, HumanDuration, LoadScenario};
+use attribution::RunConditions;
+use numbers::LatencyPercentiles;
 
-pub use blame::Who;
-pub use judge::{broken_already, Check, Verdict};
+pub use attribution::ProblemCause;
+pub use verdict::{abort_reason, SimulatorVerdict, ThresholdCheck};
 
 /// Send lag beyond which the generator is called the bottleneck, where it is also so large a part of
 /// the latencies. Unit: ms.
 const LAG_WARNING_MS: f64 = 20.0;
 const LAG_WARNING_PART: f64 = 0.1;
 /// A thread that has something to do for more of the time than this has no room left.
-const NO_ROOM: f64 = 0.95;
+const SATURATED_BUSY_FRACTION: f64 = 0.95;
 /// The server is gone if it acknowledges nothing for so long before the end, although this many messages, or a
 /// hundredth of all, fall due meanwhile.
 const SILENT_US: u64 = 1_000_000;
 const SILENT_MESSAGES: u64 = 20;
 
 /// Whether the generator's own delay says more about it than the latencies about the server.
-fn is_bottleneck(lag: &Latency, latency: &Latency) -> bool {
+fn is_bottleneck(lag: &LatencyPercentiles, latency: &LatencyPercentiles) -> bool {
     lag.p99 > LAG_WARNING_MS && lag.p99 > latency.p99 * LAG_WARNING_PART
 }
 
@@ -60,20 +60,20 @@ pub enum ReportError {
     #[error("{0}")]
     Disk(#[from] io::Error),
     #[error("{0}")]
-    History(#[from] Broken),
+    History(#[from] HistoryReadError),
 }
 
 /// What happened in one phase.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PhaseFigures {
+pub struct PhaseResults {
     pub title: String,
     pub kind: String,
     pub start_us: u64,
     pub end_us: u64,
-    pub counts: Counts,
+    pub counts: LoadCounters,
     pub acked_per_second: f64,
     /// Of what fell due in it.
-    pub latency: Latency,
+    pub latency: LatencyPercentiles,
     /// Messages that fell due in it, waited for the server, and were not served.
     #[serde(default)]
     pub unserved: u64,
@@ -81,36 +81,36 @@ pub struct PhaseFigures {
 
 /// What one fleet did.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct FleetFigures {
+pub struct FleetResults {
     pub name: String,
     pub devices: u32,
-    pub counts: Counts,
+    pub counts: LoadCounters,
     pub acked_per_second: f64,
-    pub latency: Latency,
+    pub latency: LatencyPercentiles,
     pub unserved: u64,
 }
 
 /// `report.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Report {
-    pub verdict: Verdict,
+pub struct SimulatorReport {
+    pub verdict: SimulatorVerdict,
     pub reasons: Vec<String>,
     pub warnings: Vec<String>,
     pub run: RunFile,
     /// From the history, if it is whole; as the latencies.
-    pub counts: Counts,
+    pub counts: LoadCounters,
     /// Messages that waited for the server and were never sent or never answered.
     #[serde(default)]
     pub unserved: u64,
     /// Of telemetry from its intended time; what was not served counts with the time that it waited.
-    pub latency_ms: Latency,
+    pub latency_ms: LatencyPercentiles,
     /// The same of what was acknowledged alone.
     #[serde(default)]
-    pub acked_latency_ms: Latency,
-    pub report_latency_ms: Latency,
-    pub connect_ms: Latency,
+    pub acked_latency_ms: LatencyPercentiles,
+    pub report_latency_ms: LatencyPercentiles,
+    pub connect_ms: LatencyPercentiles,
     /// The generator's own delay.
-    pub send_lag_ms: Latency,
+    pub send_lag_ms: LatencyPercentiles,
     /// Mean over the phases that send.
     pub acked_per_second: f64,
     /// The longest that one device waited for an answer to something it had sent, in what there is of
@@ -122,18 +122,18 @@ pub struct Report {
     pub errors: std::collections::BTreeMap<String, u64>,
     /// Empty where the beginning of the history was deleted.
     #[serde(default)]
-    pub fleets: Vec<FleetFigures>,
-    pub phases: Vec<PhaseFigures>,
-    pub checks: Vec<Check>,
-    pub audit: Option<Findings>,
+    pub fleets: Vec<FleetResults>,
+    pub phases: Vec<PhaseResults>,
+    pub checks: Vec<ThresholdCheck>,
+    pub audit: Option<AuditFindings>,
     /// Why there is no audit, if there is none.
     pub not_audited: Option<String>,
-    pub growth: Vec<Growth>,
+    pub growth: Vec<GrowthFinding>,
 }
 
 /// What charts are drawn from, beside the report.
-pub struct Series {
-    pub windows: Vec<Window>,
+pub struct ReportSeries {
+    pub windows: Vec<StatsWindow>,
     pub nodes: Vec<NodeSample>,
     /// Messages that were not served, by when they were due: in equal stretches of the run.
     pub unserved: Vec<u64>,
@@ -145,22 +145,22 @@ pub struct Series {
 /// Its files or its history cannot be read.
 pub fn compute(
     dir: &Path,
-    audit: Option<Findings>,
+    audit: Option<AuditFindings>,
     not_audited: Option<String>,
-) -> Result<(Report, Series), ReportError> {
+) -> Result<(SimulatorReport, ReportSeries), ReportError> {
     let files = RunDir(dir.to_owned());
     let run: RunFile = files.read_json("run.json")?;
     let scenario = scenario_of(&files)?;
-    let mut series = Series {
+    let mut series = ReportSeries {
         windows: files.windows()?,
         nodes: read_lines(&files.file("nodes.jsonl"))?,
         unserved: Vec::new(),
     };
     // Profiles tell how many children a device has, and so whose a message is.
-    let loaded = scenario::recall(&files.file("scenario.toml")).ok();
-    let roster = loaded.as_ref().map(Roster::new);
+    let loaded = scenario::load_without_files(&files.file("scenario.toml")).ok();
+    let roster = loaded.as_ref().map(FleetRoster::new);
     let end_us = run.ended_us.or(series.windows.last().map(|window| window.to_us));
-    let frame = Frame {
+    let context = SummaryContext {
         end_us: end_us.unwrap_or(0),
         roster: roster.as_ref(),
         phases: &run.phases,
@@ -169,7 +169,7 @@ pub fn compute(
             _ => 0,
         },
     };
-    let summary = summarise(&files.history(), &frame)?;
+    let summary = summarise(&files.history(), &context)?;
     series.unserved.clone_from(&summary.unserved);
     let sends = loaded.is_some_and(|loaded| {
         let fleets = loaded.scenario.fleet.iter().enumerate();
@@ -177,73 +177,73 @@ pub fn compute(
             .into_iter()
             .any(|(at, fleet)| fleet.replay.is_some() || !loaded.profile(at).stream.is_empty())
     });
-    let work = Work {
+    let builder = SimReportBuilder {
         scenario: &scenario,
         series: &series,
         summary: &summary,
-        end_us: frame.end_us,
+        end_us: context.end_us,
         sends,
     };
-    let report = work.assemble(run.clone(), audit, not_audited);
+    let report = builder.assemble(run.clone(), audit, not_audited);
     Ok((report, series))
 }
 
 /// What a run was to be and to reach; traces and names need not be there any more.
-fn scenario_of(files: &RunDir) -> io::Result<Scenario> {
+fn scenario_of(files: &RunDir) -> io::Result<LoadScenario> {
     let text = std::fs::read_to_string(files.file("scenario.toml"))?;
     toml::from_str(&text).map_err(io::Error::other)
 }
 
 /// What a report is made of.
-struct Work<'a> {
-    scenario: &'a Scenario,
-    series: &'a Series,
-    summary: &'a Summary,
+struct SimReportBuilder<'a> {
+    scenario: &'a LoadScenario,
+    series: &'a ReportSeries,
+    summary: &'a HistorySummary,
     end_us: u64,
     sends: bool,
 }
 
-impl Work<'_> {
-    fn assemble(&self, run: RunFile, audit: Option<Findings>, not_audited: Option<String>) -> Report {
+impl SimReportBuilder<'_> {
+    fn assemble(&self, run: RunFile, audit: Option<AuditFindings>, not_audited: Option<String>) -> SimulatorReport {
         let (summary, thresholds) = (self.summary, &self.scenario.thresholds);
         let live = self.live();
         let totals = self.totals(&live);
-        let (counts, latency) = (totals.counts, Latency::from(&totals.latency));
+        let (counts, latency) = (totals.counts, LatencyPercentiles::from(&totals.latency));
         let seconds = sending::sending_us(&run, &self.series.windows).max(1) as f64 / 1e6;
         let acked_per_second = counts.acked as f64 / seconds;
-        let lag = Latency::from(&live.lag);
+        let lag = LatencyPercentiles::from(&live.lag);
         let growth = leak_detection::findings(&self.series.nodes, &self.series.windows);
-        let scene = self.scene(&run, &live, lag, &totals);
-        let facts = judge::Facts {
+        let conditions = self.conditions(&run, &live, lag, &totals);
+        let run_data = verdict::RunLevelInputs {
             run: &run,
             lag: &lag,
             growth: &growth,
-            scene: &scene,
+            conditions: &conditions,
         };
-        let whole = judge::Measured {
+        let overall = verdict::ThresholdMeasurements {
             of: "",
             counts: &counts,
             unserved: totals.unserved,
             latency: &latency,
-            per_second: run.is_whole().then_some(acked_per_second),
+            per_second: run.is_complete().then_some(acked_per_second),
         };
-        let mut checks = judge::limits(&thresholds.limits(), &whole, &scene);
-        checks.extend(judge::of_the_run(thresholds, &counts, &facts));
+        let mut checks = verdict::limits(&thresholds.limits(), &overall, &conditions);
+        checks.extend(verdict::check_run_thresholds(thresholds, &counts, &run_data));
         let (fleets, phases) = (self.fleets(&run), self.phases(&run));
-        checks.extend(self.parts(&run, &fleets, &phases, &scene));
-        let (verdict, reasons) = judge::verdict(&judge::Case {
+        checks.extend(self.check_fleets_and_phases(&run, &fleets, &phases, &conditions));
+        let (verdict, reasons) = verdict::verdict(&verdict::VerdictInputs {
             run: &run,
             counts: &counts,
             unserved: totals.unserved,
             checks: &checks,
             audit: audit.as_ref(),
-            scene: &scene,
-            harness: &disagreements(&run, summary, &live),
+            conditions: &conditions,
+            harness_failures: &count_mismatches(&run, summary, &live),
             sends: self.sends,
         });
-        let mut warnings = warnings::of(&run, thresholds, &counts, &latency, &scene, &growth);
-        warnings.extend(audit.as_ref().map(warnings::of_the_audit).unwrap_or_default());
-        Report {
+        let mut warnings = warnings::for_run(&run, thresholds, &counts, &latency, &conditions, &growth);
+        warnings.extend(audit.as_ref().map(warnings::for_audit).unwrap_or_default());
+        SimulatorReport {
             verdict,
             reasons,
             warnings,
@@ -253,7 +253,7 @@ impl Work<'_> {
             latency_ms: latency,
             acked_latency_ms: (&totals.acked_latency).into(),
             report_latency_ms: (&totals.report_latency).into(),
-            connect_ms: Latency::from(&live.connect_time),
+            connect_ms: LatencyPercentiles::from(&live.connect_time),
             send_lag_ms: lag,
             longest_wait_ms: summary.longest_wait_us as f64 / 1e3,
             operations: summary.records,
@@ -274,30 +274,30 @@ impl Work<'_> {
     }
 
     /// Everything that was counted while the run went on. What was given up then has waited on since.
-    fn live(&self) -> Tally {
-        let mut live = Tally::default();
+    fn live(&self) -> LoadStats {
+        let mut live = LoadStats::default();
         for window in &self.series.windows {
             let mut window = window.clone();
-            let rest_us = self.end_us.saturating_sub(window.to_us);
-            window.waited.0.iter_mut().for_each(|(us, _)| *us += rest_us);
+            let remaining_us = self.end_us.saturating_sub(window.to_us);
+            window.waited.0.iter_mut().for_each(|(us, _)| *us += remaining_us);
             window.add_to(&mut live);
         }
         live
     }
 
     /// A history whose beginning was deleted says nothing about the whole.
-    fn is_cut(&self) -> bool {
+    fn is_truncated(&self) -> bool {
         self.summary.tails.iter().any(|tail| tail.missing_segments > 0)
     }
 
     /// The history's counts, and from the live ones what a history does not hold. Of one that is cut everything is
     /// from the live figures.
-    fn totals(&self, live: &Tally) -> Totals {
+    fn totals(&self, live: &LoadStats) -> RunTotals {
         let summary = self.summary;
-        if self.is_cut() {
+        if self.is_truncated() {
             let mut latency = live.latency.clone();
             latency.add(&live.waited).expect("all histograms have the same bounds");
-            return Totals {
+            return RunTotals {
                 counts: live.counts,
                 unserved: live.waited.len(),
                 latency,
@@ -305,8 +305,8 @@ impl Work<'_> {
                 report_latency: live.report_latency.clone(),
             };
         }
-        Totals {
-            counts: Counts {
+        RunTotals {
+            counts: LoadCounters {
                 resent: live.counts.resent,
                 payload_bytes: live.counts.payload_bytes,
                 method_calls: live.counts.method_calls,
@@ -322,20 +322,26 @@ impl Work<'_> {
         }
     }
 
-    fn scene(&self, run: &RunFile, live: &Tally, lag: Latency, totals: &Totals) -> Scene {
+    fn conditions(
+        &self,
+        run: &RunFile,
+        live: &LoadStats,
+        lag: LatencyPercentiles,
+        totals: &RunTotals,
+    ) -> RunConditions {
         let sending_ended_us = run.sending_ended_us.unwrap_or(self.end_us);
         let last_us = self.summary.last_acked_us;
         let late = match run.loop_mode.as_str() {
             // Each device has sent what its window holds, and waits.
             "closed" => totals.unserved,
-            _ => self.summary.unserved_at_the_end(self.end_us),
+            _ => self.summary.unserved_after_last_ack(self.end_us),
         };
         let due = totals.counts.acked + totals.counts.refused + totals.unserved;
-        let matters = late > 0 && (late >= SILENT_MESSAGES || late * 100 >= due || run.loop_mode == "closed");
-        let is_silent = sending_ended_us.saturating_sub(last_us) >= SILENT_US && matters;
-        Scene {
+        let is_significant = late > 0 && (late >= SILENT_MESSAGES || late * 100 >= due || run.loop_mode == "closed");
+        let is_silent = sending_ended_us.saturating_sub(last_us) >= SILENT_US && is_significant;
+        RunConditions {
             taken_over: live.errors.get(TAKEN_OVER_TEXT).copied().unwrap_or(0),
-            unwelcome: self.summary.unwelcome.len() as u64,
+            repeatedly_closed: self.summary.repeatedly_closed.len() as u64,
             saturated_share: saturated_share(run, &self.series.windows),
             lag,
             silent: is_silent.then_some((last_us, late)),
@@ -343,93 +349,99 @@ impl Work<'_> {
         }
     }
 
-    fn fleets(&self, run: &RunFile) -> Vec<FleetFigures> {
-        if self.is_cut() {
+    fn fleets(&self, run: &RunFile) -> Vec<FleetResults> {
+        if self.is_truncated() {
             return Vec::new();
         }
         let fleets = self.scenario.fleet.iter().zip(&self.summary.fleets);
-        let figures = fleets.map(|(fleet, part)| {
-            let real_us = |at: Span| (at.micros() as f64 / run.compression.max(1e-9)) as u64;
+        let results = fleets.map(|(fleet, part)| {
+            let real_us = |at: HumanDuration| (at.micros() as f64 / run.compression.max(1e-9)) as u64;
             let (joins, leaves) = (fleet.joins.map_or(0, real_us), fleet.leaves.map_or(u64::MAX, real_us));
             let us = sending::sending_within_us(run, &self.series.windows, joins, leaves);
-            FleetFigures {
+            FleetResults {
                 name: fleet.name.clone(),
                 devices: fleet.count,
                 acked_per_second: part.counts.acked as f64 / (us.max(1) as f64 / 1e6),
-                latency: Latency::from(&part.latency),
+                latency: LatencyPercentiles::from(&part.latency),
                 unserved: part.unserved,
                 counts: part.counts,
             }
         });
-        figures.collect()
+        results.collect()
     }
 
-    fn phases(&self, run: &RunFile) -> Vec<PhaseFigures> {
-        if self.is_cut() {
+    fn phases(&self, run: &RunFile) -> Vec<PhaseResults> {
+        if self.is_truncated() {
             return phases_of_windows(run, &self.series.windows);
         }
         let phases = run.phases.iter().zip(&self.summary.phases);
-        let figures = phases.map(|(span, part)| {
+        let results = phases.map(|(span, part)| {
             let end_us = span.end_us.min(run.sending_ended_us.unwrap_or(self.end_us));
             let length_us = end_us.saturating_sub(span.start_us).max(1);
-            PhaseFigures {
+            PhaseResults {
                 title: span.title.clone(),
                 kind: span.kind.clone(),
                 start_us: span.start_us,
                 end_us: span.end_us,
-                acked_per_second: part.came as f64 / (length_us as f64 / 1e6),
-                latency: Latency::from(&part.latency),
+                acked_per_second: part.acks_received as f64 / (length_us as f64 / 1e6),
+                latency: LatencyPercentiles::from(&part.latency),
                 unserved: part.unserved,
                 counts: part.counts,
             }
         });
-        figures.collect()
+        results.collect()
     }
 
     /// Fleets and phases that have limits of their own.
-    fn parts(&self, run: &RunFile, fleets: &[FleetFigures], phases: &[PhaseFigures], scene: &Scene) -> Vec<Check> {
+    fn check_fleets_and_phases(
+        &self,
+        run: &RunFile,
+        fleets: &[FleetResults],
+        phases: &[PhaseResults],
+        conditions: &RunConditions,
+    ) -> Vec<ThresholdCheck> {
         let mut found = Vec::new();
-        let per_second = |rate: f64| run.is_whole().then_some(rate);
+        let per_second = |rate: f64| run.is_complete().then_some(rate);
         for (at, fleet) in self.scenario.fleet.iter().enumerate() {
             let Some(limits) = &fleet.thresholds else { continue };
             let of = format!(" of the fleet {}", fleet.name);
-            let nothing = FleetFigures::default();
-            let figures = fleets.get(at).unwrap_or(&nothing);
-            let measured = judge::Measured {
+            let empty = FleetResults::default();
+            let results = fleets.get(at).unwrap_or(&empty);
+            let measured = verdict::ThresholdMeasurements {
                 of: &of,
-                counts: &figures.counts,
-                unserved: figures.unserved,
-                latency: &figures.latency,
-                per_second: per_second(figures.acked_per_second),
+                counts: &results.counts,
+                unserved: results.unserved,
+                latency: &results.latency,
+                per_second: per_second(results.acked_per_second),
             };
-            let mut checks = judge::limits(limits, &measured, scene);
-            if self.is_cut() {
+            let mut checks = verdict::limits(limits, &measured, conditions);
+            if self.is_truncated() {
                 checks.iter_mut().for_each(|check| {
-                    check.cannot_be_judged(
+                    check.mark_not_evaluated(
                         "the beginning of the history was deleted to save room, which alone tells fleets apart",
                     )
                 });
             }
             found.extend(checks);
         }
-        for (phase, figures) in self.scenario.phase.iter().zip(phases) {
+        for (phase, results) in self.scenario.phase.iter().zip(phases) {
             let Some(limits) = &phase.thresholds else { continue };
             let of = format!(" in the phase {}", phase.title());
-            let measured = judge::Measured {
+            let measured = verdict::ThresholdMeasurements {
                 of: &of,
-                counts: &figures.counts,
-                unserved: figures.unserved,
-                latency: &figures.latency,
-                per_second: per_second(figures.acked_per_second),
+                counts: &results.counts,
+                unserved: results.unserved,
+                latency: &results.latency,
+                per_second: per_second(results.acked_per_second),
             };
-            found.extend(judge::limits(limits, &measured, scene));
+            found.extend(verdict::limits(limits, &measured, conditions));
         }
         found
     }
 }
 
-struct Totals {
-    counts: Counts,
+struct RunTotals {
+    counts: LoadCounters,
     unserved: u64,
     latency: Histogram<u64>,
     acked_latency: Histogram<u64>,
@@ -437,27 +449,27 @@ struct Totals {
 }
 
 /// Share of the time of sending in which all threads of the generator together had next to no room left.
-fn saturated_share(run: &RunFile, windows: &[Window]) -> f64 {
+fn saturated_share(run: &RunFile, windows: &[StatsWindow]) -> f64 {
     let threads = (u64::from(run.workers) * u64::from(run.threads)).max(1);
     let sending_ended_us = run.sending_ended_us.unwrap_or(u64::MAX);
     let (mut all, mut full) = (0, 0);
     for window in windows.iter().filter(|window| window.to_us <= sending_ended_us) {
-        let long = window.to_us.saturating_sub(window.from_us);
-        all += long;
-        if window.counts.busy_us as f64 > (long * threads) as f64 * NO_ROOM {
-            full += long;
+        let duration_us = window.to_us.saturating_sub(window.from_us);
+        all += duration_us;
+        if window.counts.busy_us as f64 > (duration_us * threads) as f64 * SATURATED_BUSY_FRACTION {
+            full += duration_us;
         }
     }
     full as f64 / all.max(1) as f64
 }
 
 /// Live figures and history must agree where both know everything.
-fn disagreements(run: &RunFile, summary: &Summary, live: &Tally) -> Vec<String> {
+fn count_mismatches(run: &RunFile, summary: &HistorySummary, live: &LoadStats) -> Vec<String> {
     if run.incomplete.is_some()
         || summary
             .tails
             .iter()
-            .any(|tail| tail.ending != Ending::Closed || tail.missing_segments > 0)
+            .any(|tail| tail.ending != HistoryPartEnd::Closed || tail.missing_segments > 0)
     {
         return Vec::new();
     }
@@ -477,16 +489,16 @@ fn disagreements(run: &RunFile, summary: &Summary, live: &Tally) -> Vec<String> 
     ];
     let differ = pairs.into_iter().filter(|(_, history, live)| history != live);
     differ
-        .map(|(what, history, live)| {
-            format!("{what}: the history says {history}, the live figures {live}: a fault of the simulator")
+        .map(|(counter, history, live)| {
+            format!("{counter}: the history says {history}, the live figures {live}: a fault of the simulator")
         })
         .collect()
 }
 
 /// Where the history is cut: by when things happened.
-fn phases_of_windows(run: &RunFile, windows: &[Window]) -> Vec<PhaseFigures> {
-    let figures = run.phases.iter().map(|span| {
-        let mut tally = Tally::default();
+fn phases_of_windows(run: &RunFile, windows: &[StatsWindow]) -> Vec<PhaseResults> {
+    let results = run.phases.iter().map(|span| {
+        let mut tally = LoadStats::default();
         let inside = windows.iter().filter(|window| {
             let middle = (window.from_us + window.to_us) / 2;
             (span.start_us..span.end_us).contains(&middle)
@@ -501,26 +513,26 @@ fn phases_of_windows(run: &RunFile, windows: &[Window]) -> Vec<PhaseFigures> {
             .latency
             .add(&tally.waited)
             .expect("all histograms have the same bounds");
-        PhaseFigures {
+        PhaseResults {
             title: span.title.clone(),
             kind: span.kind.clone(),
             start_us: span.start_us,
             end_us: span.end_us,
             acked_per_second: tally.counts.acked as f64 / (covered.max(1) as f64 / 1e6),
-            latency: Latency::from(&tally.latency),
+            latency: LatencyPercentiles::from(&tally.latency),
             unserved,
             counts: tally.counts,
         }
     });
-    figures.collect()
+    results.collect()
 }
 
-impl Report {
+impl SimulatorReport {
     /// Writes `report.json`, `report.html` and `junit.xml` into the run's directory.
     ///
     /// # Errors
     /// One of them cannot be written.
-    pub fn write(&self, dir: &Path, series: &Series) -> io::Result<()> {
+    pub fn write(&self, dir: &Path, series: &ReportSeries) -> io::Result<()> {
         let files = RunDir(dir.to_owned());
         files.write_json("report.json", self)?;
         files.write("junit.xml", junit::xml(self).as_bytes())?;

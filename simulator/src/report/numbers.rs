@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// Percentiles in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Latency {
+pub struct LatencyPercentiles {
     pub count: u64,
     pub mean: f64,
     pub p50: f64,
@@ -18,7 +18,7 @@ pub struct Latency {
     pub max: f64,
 }
 
-impl From<&Histogram<u64>> for Latency {
+impl From<&Histogram<u64>> for LatencyPercentiles {
     fn from(histogram: &Histogram<u64>) -> Self {
         if histogram.is_empty() {
             return Self::default();
@@ -40,7 +40,7 @@ impl From<&Histogram<u64>> for Latency {
     }
 }
 
-impl Latency {
+impl LatencyPercentiles {
     /// Name and value, for tables.
     pub fn rows(&self) -> [(&'static str, f64); 9] {
         [
@@ -92,7 +92,7 @@ pub fn millis(ms: f64) -> String {
 }
 
 /// µs as a length of time.
-pub fn stretch(us: u64) -> String {
+pub fn format_duration(us: u64) -> String {
     let secs = us / 1_000_000;
     match secs {
         0..=119 => format!("{:.1} s", us as f64 / 1e6),
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_written_as_people_read_them() {
+    fn numbers_are_formatted_for_display() {
         assert_eq!(
             [grouped(0), grouped(999), grouped(61_204), grouped(1_000_000)],
             ["0", "999", "61,204", "1,000,000"]
@@ -132,7 +132,11 @@ mod tests {
             ["0.25 ms", "2.5 ms", "250 ms", "2.51 s", "100 s"]
         );
         assert_eq!(
-            [stretch(1_500_000), stretch(600_000_000), stretch(90_000_000_000)],
+            [
+                format_duration(1_500_000),
+                format_duration(600_000_000),
+                format_duration(90_000_000_000)
+            ],
             ["1.5 s", "10 min 00 s", "25 h 00 min"]
         );
     }

@@ -1,20 +1,23 @@
 //! How long a run meant to send something: what rates are divided by.
 
 use crate::run::directory::RunFile;
-use crate::run::window::Window;
-use crate::scenario::PhaseWord;
+use crate::run::window::StatsWindow;
+use crate::scenario::LoadPhaseKind;
 
 /// Real µs of the phases that send, up to the end of sending. The time between a run that was broken
 /// off and its resumption, when there was no simulator, is in no window and does not count.
-pub fn sending_us(run: &RunFile, windows: &[Window]) -> u64 {
+pub fn sending_us(run: &RunFile, windows: &[StatsWindow]) -> u64 {
     sending_within_us(run, windows, 0, u64::MAX)
 }
 
 /// The part of it between two times of the run.
-pub fn sending_within_us(run: &RunFile, windows: &[Window], begin_us: u64, end_us: u64) -> u64 {
+pub fn sending_within_us(run: &RunFile, windows: &[StatsWindow], begin_us: u64, end_us: u64) -> u64 {
     let ended_us = run.sending_ended_us.or(windows.last().map(|window| window.to_us));
     let ended_us = ended_us.unwrap_or(run.planned_us).min(end_us);
-    let sending = run.phases.iter().filter(|span| span.kind != PhaseWord::Drain.name());
+    let sending = run
+        .phases
+        .iter()
+        .filter(|span| span.kind != LoadPhaseKind::Drain.name());
     let lengths = sending.map(|span| {
         let within = |from_us: u64, to_us: u64| {
             let to_us = to_us.min(span.end_us).min(ended_us);
@@ -33,7 +36,7 @@ mod tests {
 
     /// Seconds that count of a run of 10 s connecting, 60 s sending and 30 s draining.
     fn seconds(sending_ended: Option<u64>, windows: &[(u64, u64)]) -> f64 {
-        let span = |kind: PhaseWord, start: u64, end: u64| PhaseSpan {
+        let span = |kind: LoadPhaseKind, start: u64, end: u64| PhaseSpan {
             title: String::new(),
             kind: kind.name().into(),
             start_us: start * 1_000_000,
@@ -43,23 +46,23 @@ mod tests {
             planned_us: 100_000_000,
             sending_ended_us: sending_ended.map(|at| at * 1_000_000),
             phases: vec![
-                span(PhaseWord::Drain, 0, 10),
-                span(PhaseWord::Steady, 10, 70),
-                span(PhaseWord::Drain, 70, 100),
+                span(LoadPhaseKind::Drain, 0, 10),
+                span(LoadPhaseKind::Steady, 10, 70),
+                span(LoadPhaseKind::Drain, 70, 100),
             ],
             ..Default::default()
         };
-        let window = |(from, to): &(u64, u64)| Window {
+        let window = |(from, to): &(u64, u64)| StatsWindow {
             from_us: from * 1_000_000,
             to_us: to * 1_000_000,
             ..Default::default()
         };
-        let windows: Vec<Window> = windows.iter().map(window).collect();
+        let windows: Vec<StatsWindow> = windows.iter().map(window).collect();
         sending_us(&run, &windows) as f64 / 1e6
     }
 
     #[test]
-    fn only_time_that_sends_counts() {
+    fn only_sending_time_counts() {
         for (name, sending_ended, windows, expected) in [
             ("whole", Some(100), &[(0, 50), (50, 100)][..], 60.0),
             ("stopped", Some(30), &[(0, 31)], 20.0),

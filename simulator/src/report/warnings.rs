@@ -1,38 +1,38 @@
 //! What whoever reads a report has to know beside the figures.
 
-use super::blame::{Scene, Who};
+use super::attribution::{ProblemCause, RunConditions};
 use super::is_bottleneck;
-use super::numbers::{grouped, millis, Latency};
-use crate::audit::Findings;
-use crate::drive::tally::Counts;
-use crate::leak_detection::Growth;
+use super::numbers::{grouped, millis, LatencyPercentiles};
+use crate::audit::AuditFindings;
+use crate::drive::stats::LoadCounters;
+use crate::leak_detection::GrowthFinding;
 use crate::run::directory::RunFile;
-use crate::scenario::Thresholds;
+use crate::scenario::RunThresholds;
 
-pub fn of(
+pub fn for_run(
     run: &RunFile,
-    thresholds: &Thresholds,
-    counts: &Counts,
-    latency: &Latency,
-    scene: &Scene,
-    growth: &[Growth],
+    thresholds: &RunThresholds,
+    counts: &LoadCounters,
+    latency: &LatencyPercentiles,
+    conditions: &RunConditions,
+    growth: &[GrowthFinding],
 ) -> Vec<String> {
     let mut found = Vec::new();
     if run.loop_mode == "closed" {
         found.push("closed loop: devices wait for answers before they send, so a stalled server is asked less and its stalls hardly show in these latencies".to_owned());
     }
-    if scene.is_saturated() {
-        found.push(scene.slow());
-    } else if run.loop_mode != "closed" && is_bottleneck(&scene.lag, latency) {
+    if conditions.is_saturated() {
+        found.push(conditions.saturation_message());
+    } else if run.loop_mode != "closed" && is_bottleneck(&conditions.lag, latency) {
         found.push(format!(
             "the generator was the bottleneck: its own delay had a 99th percentile of {}, which is part of the latencies here; use more threads or workers, or less load",
-            millis(scene.lag.p99)
+            millis(conditions.lag.p99)
         ));
     }
-    if scene.taken_over > 0 {
-        found.push(scene.shared());
+    if conditions.taken_over > 0 {
+        found.push(conditions.takeover_message());
     }
-    found.extend(scene.thrown_out());
+    found.extend(conditions.repeated_close_message());
     if counts.unconfirmed > 0 {
         found.push(format!(
             "{} messages were sent with QoS 0: nobody knows what became of them, and they are in no latency",
@@ -50,10 +50,10 @@ pub fn of(
             grouped(counts.connects_failed)
         ));
     }
-    if let Some(why) = &run.incomplete {
-        found.push(format!("this run is incomplete: {why}"));
+    if let Some(reason) = &run.incomplete {
+        found.push(format!("this run is incomplete: {reason}"));
     }
-    if !run.is_whole() && (thresholds.throughput_min.is_some() || thresholds.connected_share_min.is_some()) {
+    if !run.is_complete() && (thresholds.throughput_min.is_some() || thresholds.connected_share_min.is_some()) {
         found.push("throughput and devices connected at the end are judged of whole runs only".to_owned());
     }
     let growing = growth.iter().filter(|growth| growth.hours_left.is_some());
@@ -62,13 +62,13 @@ pub fn of(
 }
 
 /// What an audit saw of others.
-pub fn of_the_audit(audit: &Findings) -> Vec<String> {
+pub fn for_audit(audit: &AuditFindings) -> Vec<String> {
     let mut found = Vec::new();
     if audit.meanwhile > 0 {
         found.push(format!(
             "{} messages of another sender were stored for devices of this fleet while it ran: a second run with the same ids, or real devices ({})",
             grouped(audit.meanwhile),
-            Who::SomebodyElse
+            ProblemCause::SomebodyElse
         ));
     }
     if audit.expired > 0 {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use crate::drive::tls::BadTrust;
+use crate::drive::tls::TlsTrustError;
 use crate::drive::Endpoints;
 
 /// Pause before the next node is asked.
@@ -13,7 +13,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// One request, as it ended.
 #[derive(Clone, Debug)]
-pub enum Reply<T> {
+pub enum SimApiReply<T> {
     Ok(T),
     /// The server said no; nothing was done.
     Refused(u16),
@@ -22,11 +22,11 @@ pub enum Reply<T> {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum ApiError {
+pub enum SimApiError {
     #[error("the HTTP client cannot be built: {0}")]
     Client(reqwest::Error),
     #[error(transparent)]
-    Trust(#[from] BadTrust),
+    Trust(#[from] TlsTrustError),
     #[error("{path} could not be read from any node within {waited:?}: {last}")]
     Deadline {
         path: String,
@@ -44,11 +44,11 @@ pub enum ApiError {
 }
 
 /// Goes round the nodes, and past those that hang.
-pub struct Api {
-    nodes: Vec<Node>,
+pub struct SimApiClient {
+    nodes: Vec<SimApiNode>,
     token: Option<String>,
     next: AtomicUsize,
-    began: Instant,
+    started: Instant,
     /// Until when each node is asked only if no other is left; ms since `began`.
     avoided_ms: Vec<AtomicU64>,
 }
@@ -56,13 +56,13 @@ pub struct Api {
 /// The API for the devices of one tenant; `None`: the default tenant.
 #[derive(Clone, Copy)]
 pub struct TenantApi<'a> {
-    api: &'a Api,
+    api: &'a SimApiClient,
     tenant: Option<&'a str>,
 }
 
 /// A node's HTTP API and whoever speaks with it.
 #[derive(Clone)]
-pub struct Node {
+pub struct SimApiNode {
     pub client: reqwest::Client,
     /// `http://127.0.0.1:8080`
     pub base: String,
@@ -72,23 +72,23 @@ pub struct Node {
 ///
 /// # Errors
 /// A client cannot be built.
-pub fn nodes(endpoints: &Endpoints, patience: Duration) -> Result<Vec<Node>, ApiError> {
+pub fn nodes(endpoints: &Endpoints, request_timeout: Duration) -> Result<Vec<SimApiNode>, SimApiError> {
     let trust = endpoints.trust()?;
-    let builder = || reqwest::Client::builder().timeout(patience).no_proxy();
-    let plain = builder().build().map_err(ApiError::Client)?;
+    let builder = || reqwest::Client::builder().timeout(request_timeout).no_proxy();
+    let plain = builder().build().map_err(SimApiError::Client)?;
     let node = |endpoint: &crate::drive::endpoints::Endpoint| {
         let (Some(name), Some(trust)) = (&endpoint.tls, &trust) else {
-            return Ok(Node {
+            return Ok(SimApiNode {
                 client: plain.clone(),
                 base: format!("http://{}", endpoint.address),
             });
         };
-        let config = trust.http(name).map_err(BadTrust::from)?;
-        Ok(Node {
+        let config = trust.http(name).map_err(TlsTrustError::from)?;
+        Ok(SimApiNode {
             client: builder()
                 .use_preconfigured_tls(config)
                 .build()
-                .map_err(ApiError::Client)?,
+                .map_err(SimApiError::Client)?,
             base: format!("https://{}", endpoint.address),
         })
     };
@@ -96,77 +96,82 @@ pub fn nodes(endpoints: &Endpoints, patience: Duration) -> Result<Vec<Node>, Api
 }
 
 /// How long a request waits for its answer; longer than the nodes' own deadline. Unknown after that.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// What may be asked again is asked of the next node after this, and after twice this when all were asked, and so on.
-const PATIENCE_FIRST: Duration = Duration::from_secs(2);
+const INITIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node is avoided that did not answer.
-const AVOIDED: Duration = Duration::from_secs(20);
+const AVOID_DURATION: Duration = Duration::from_secs(20);
 
-impl Api {
+impl SimApiClient {
     /// # Errors
     /// There is nobody to ask.
-    pub fn new(endpoints: &Endpoints) -> Result<Self, ApiError> {
+    pub fn new(endpoints: &Endpoints) -> Result<Self, SimApiError> {
         if endpoints.http.is_empty() {
-            return Err(ApiError::NoEndpoint);
+            return Err(SimApiError::NoEndpoint);
         }
-        let nodes = nodes(endpoints, PATIENCE)?;
+        let nodes = nodes(endpoints, REQUEST_TIMEOUT)?;
         Ok(Self {
             avoided_ms: nodes.iter().map(|_| AtomicU64::new(0)).collect(),
             nodes,
             token: endpoints.token.clone(),
             next: AtomicUsize::new(0),
-            began: Instant::now(),
+            started: Instant::now(),
         })
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// The next node's place: of those that answer, or of all if none does.
-    fn turn(&self) -> usize {
+    fn next_node(&self) -> usize {
         let (first, now_ms) = (self.next.fetch_add(1, Ordering::Relaxed), self.now_ms());
         let mut all = (0..self.nodes.len()).map(|step| first.wrapping_add(step) % self.nodes.len());
-        let answering = all.find(|at| self.avoided_ms[*at].load(Ordering::Relaxed) <= now_ms);
-        answering.unwrap_or(first % self.nodes.len())
+        let responsive = all.find(|at| self.avoided_ms[*at].load(Ordering::Relaxed) <= now_ms);
+        responsive.unwrap_or(first % self.nodes.len())
     }
 
     fn avoid(&self, at: usize) {
-        let until = self.now_ms() + AVOIDED.as_millis() as u64;
+        let until = self.now_ms() + AVOID_DURATION.as_millis() as u64;
         self.avoided_ms[at].store(until, Ordering::Relaxed);
     }
 
-    pub fn of<'a>(&'a self, tenant: Option<&'a str>) -> TenantApi<'a> {
+    pub fn for_tenant<'a>(&'a self, tenant: Option<&'a str>) -> TenantApi<'a> {
         TenantApi { api: self, tenant }
     }
 }
 
 impl TenantApi<'_> {
     /// One request to one node, not tried again.
-    pub async fn once(&self, method: reqwest::Method, path: &str, body: Option<&serde_json::Value>) -> Reply<Vec<u8>> {
-        self.within(PATIENCE, method, path, body).await
-    }
-
-    /// One request to one node. Without an answer in time the node is avoided for a while.
-    async fn within(
+    pub async fn send_once(
         &self,
-        patience: Duration,
         method: reqwest::Method,
         path: &str,
         body: Option<&serde_json::Value>,
-    ) -> Reply<Vec<u8>> {
-        let at = self.api.turn();
-        match tokio::time::timeout(patience, self.send(at, method, path, body)).await {
+    ) -> SimApiReply<Vec<u8>> {
+        self.send_with_timeout(REQUEST_TIMEOUT, method, path, body).await
+    }
+
+    /// One request to one node. Without an answer in time the node is avoided for a while.
+    async fn send_with_timeout(
+        &self,
+        request_timeout: Duration,
+        method: reqwest::Method,
+        path: &str,
+        body: Option<&serde_json::Value>,
+    ) -> SimApiReply<Vec<u8>> {
+        let at = self.api.next_node();
+        match tokio::time::timeout(request_timeout, self.send(at, method, path, body)).await {
             Ok(reply) => {
-                if !matches!(reply, Reply::Unknown(_)) {
+                if !matches!(reply, SimApiReply::Unknown(_)) {
                     self.api.avoided_ms[at].store(0, Ordering::Relaxed);
                 }
                 reply
             }
             Err(_) => {
                 self.api.avoid(at);
-                Reply::Unknown(format!(
-                    "{} gave no answer within {patience:?}",
+                SimApiReply::Unknown(format!(
+                    "{} gave no answer within {request_timeout:?}",
                     self.api.nodes[at].base
                 ))
             }
@@ -179,13 +184,13 @@ impl TenantApi<'_> {
         method: reqwest::Method,
         path: &str,
         body: Option<&serde_json::Value>,
-    ) -> Reply<Vec<u8>> {
+    ) -> SimApiReply<Vec<u8>> {
         let request = self.request(at, method, path);
         let request = match body {
             Some(body) => request.json(body),
             None => request,
         };
-        self.ended(at, request).await
+        self.execute(at, request).await
     }
 
     fn request(&self, at: usize, method: reqwest::Method, path: &str) -> reqwest::RequestBuilder {
@@ -201,31 +206,31 @@ impl TenantApi<'_> {
     }
 
     /// Sends a file to one node, not tried again.
-    pub async fn upload(&self, path: &str, bytes: Vec<u8>) -> Reply<Vec<u8>> {
-        let at = self.api.turn();
+    pub async fn upload(&self, path: &str, bytes: Vec<u8>) -> SimApiReply<Vec<u8>> {
+        let at = self.api.next_node();
         let request = self.request(at, reqwest::Method::POST, path);
         let request = request.header("content-type", "application/octet-stream").body(bytes);
-        self.ended(at, request).await
+        self.execute(at, request).await
     }
 
-    async fn ended(&self, at: usize, request: reqwest::RequestBuilder) -> Reply<Vec<u8>> {
+    async fn execute(&self, at: usize, request: reqwest::RequestBuilder) -> SimApiReply<Vec<u8>> {
         let response = match request.send().await {
             Ok(response) => response,
             // Nothing was sent where nobody listens.
-            Err(error) if error.is_connect() => return Reply::Refused(0),
+            Err(error) if error.is_connect() => return SimApiReply::Refused(0),
             Err(error) => {
                 if error.is_timeout() {
                     self.api.avoid(at);
                 }
-                return Reply::Unknown(error.to_string());
+                return SimApiReply::Unknown(error.to_string());
             }
         };
         let status = response.status().as_u16();
         match (status, response.bytes().await) {
-            (200..=299, Ok(bytes)) => Reply::Ok(bytes.to_vec()),
-            (504 | 500 | 502, _) => Reply::Unknown(format!("status {status}")),
-            (_, Ok(_)) => Reply::Refused(status),
-            (_, Err(error)) => Reply::Unknown(error.to_string()),
+            (200..=299, Ok(bytes)) => SimApiReply::Ok(bytes.to_vec()),
+            (504 | 500 | 502, _) => SimApiReply::Unknown(format!("status {status}")),
+            (_, Ok(_)) => SimApiReply::Refused(status),
+            (_, Err(error)) => SimApiReply::Unknown(error.to_string()),
         }
     }
 
@@ -233,51 +238,55 @@ impl TenantApi<'_> {
     ///
     /// # Errors
     /// None does within `deadline`, or the token is refused.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<Option<T>, ApiError> {
+    pub async fn get<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<Option<T>, SimApiError> {
         let read = |bytes: Vec<u8>| {
             serde_json::from_slice(&bytes).map_err(|error| format!("an answer that cannot be read: {error}"))
         };
-        self.insist(reqwest::Method::GET, path, None, deadline, read).await
+        self.send_with_retries(reqwest::Method::GET, path, None, deadline, read)
+            .await
     }
 
     /// Asks one node after the other until one has done it; for what may be done twice. `None`: 404.
     ///
     /// # Errors
     /// None does within `deadline`, or the token is refused.
-    pub async fn insist<T>(
+    pub async fn send_with_retries<T>(
         &self,
         method: reqwest::Method,
         path: &str,
         body: Option<&serde_json::Value>,
         deadline: Duration,
         read: impl Fn(Vec<u8>) -> Result<T, String>,
-    ) -> Result<Option<T>, ApiError> {
+    ) -> Result<Option<T>, SimApiError> {
         let started = Instant::now();
         let mut unanswered = 0;
         loop {
             let rounds = (unanswered / self.api.nodes.len()).min(3) as u32;
-            let patience = (PATIENCE_FIRST * 2u32.pow(rounds)).min(PATIENCE);
-            let last = match self.within(patience, method.clone(), path, body).await {
-                Reply::Ok(bytes) => match read(bytes) {
+            let request_timeout = (INITIAL_TIMEOUT * 2u32.pow(rounds)).min(REQUEST_TIMEOUT);
+            let last = match self
+                .send_with_timeout(request_timeout, method.clone(), path, body)
+                .await
+            {
+                SimApiReply::Ok(bytes) => match read(bytes) {
                     Ok(value) => return Ok(Some(value)),
-                    Err(why) => why,
+                    Err(reason) => reason,
                 },
-                Reply::Refused(404) => return Ok(None),
-                Reply::Refused(status @ (401 | 403)) => {
-                    return Err(ApiError::Forbidden {
+                SimApiReply::Refused(404) => return Ok(None),
+                SimApiReply::Refused(status @ (401 | 403)) => {
+                    return Err(SimApiError::Forbidden {
                         path: path.to_owned(),
                         status,
                     })
                 }
-                Reply::Refused(0) => "nobody listens".to_owned(),
-                Reply::Refused(status) => format!("status {status}"),
-                Reply::Unknown(why) => {
+                SimApiReply::Refused(0) => "nobody listens".to_owned(),
+                SimApiReply::Refused(status) => format!("status {status}"),
+                SimApiReply::Unknown(reason) => {
                     unanswered += 1;
-                    why
+                    reason
                 }
             };
             if started.elapsed() >= deadline {
-                return Err(ApiError::Deadline {
+                return Err(SimApiError::Deadline {
                     path: path.to_owned(),
                     waited: started.elapsed(),
                     last,
@@ -305,17 +314,17 @@ mod tests {
     use super::*;
 
     /// A node that counts who connects; `answer`: what it says to each request, `None`: nothing, for ever.
-    fn node(answer: Option<&'static str>) -> (SocketAddr, Arc<AtomicUsize>) {
+    fn node(response_body: Option<&'static str>) -> (SocketAddr, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = asked.clone();
+        let connections = Arc::new(AtomicUsize::new(0));
+        let count = connections.clone();
         std::thread::spawn(move || {
-            let mut held = Vec::new();
+            let mut open_streams = Vec::new();
             for stream in listener.incoming() {
                 let mut stream = stream.unwrap();
                 count.fetch_add(1, Ordering::Relaxed);
-                if let Some(body) = answer {
+                if let Some(body) = response_body {
                     let _ = stream.read(&mut [0; 4_096]);
                     let length = body.len();
                     let _ = write!(
@@ -323,30 +332,30 @@ mod tests {
                         "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
                     );
                 } else {
-                    held.push(stream);
+                    open_streams.push(stream);
                 }
             }
         });
-        (address, asked)
+        (address, connections)
     }
 
     /// One of three nodes hangs: it is asked once, and everything comes from the others.
     #[test]
-    fn a_node_that_hangs_is_passed_by() {
-        let (hung, asked) = node(None);
+    fn unresponsive_node_is_skipped() {
+        let (hung, connections) = node(None);
         let (second, _) = node(Some("7"));
         let (third, _) = node(Some("7"));
         let endpoints = Endpoints {
             http: vec![hung.into(), second.into(), third.into()],
             ..Default::default()
         };
-        let api = Api::new(&endpoints).unwrap();
+        let api = SimApiClient::new(&endpoints).unwrap();
         runtime().unwrap().block_on(async {
             for _ in 0..30 {
-                let read = api.of(None).get::<u32>("/x", Duration::from_secs(60)).await;
+                let read = api.for_tenant(None).get::<u32>("/x", Duration::from_secs(60)).await;
                 assert_eq!(read.unwrap(), Some(7));
             }
         });
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(connections.load(Ordering::Relaxed), 1);
     }
 }

@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::window::Window;
-use crate::audit::Findings;
+use super::window::StatsWindow;
+use crate::audit::AuditFindings;
 use crate::drive::Endpoints;
 use crate::plan::curve::PhaseSpan;
 
@@ -65,7 +65,7 @@ pub struct RunFile {
     pub aborted: Option<String>,
     /// Where the generator ran.
     #[serde(default)]
-    pub machine: Machine,
+    pub machine: GeneratorMachine,
     /// What the target said of its build, where it says so.
     #[serde(default)]
     pub target_version: String,
@@ -73,19 +73,19 @@ pub struct RunFile {
     pub cpu_us: u64,
     /// What samples during the run found, if there were any.
     #[serde(default)]
-    pub samples: Option<Findings>,
+    pub samples: Option<AuditFindings>,
 }
 
 /// A machine in a few words; empty where nothing is known.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Machine {
+pub struct GeneratorMachine {
     pub host: String,
     pub processors: usize,
     pub memory_mib: u64,
     pub kernel: String,
 }
 
-impl fmt::Display for Machine {
+impl fmt::Display for GeneratorMachine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.processors {
             0 => Ok(()),
@@ -98,8 +98,8 @@ impl fmt::Display for Machine {
     }
 }
 
-impl Machine {
-    pub fn here() -> Self {
+impl GeneratorMachine {
+    pub fn detect() -> Self {
         let line = |path: &str| fs::read_to_string(path).unwrap_or_default().trim().to_owned();
         let memory = line("/proc/meminfo");
         let kib = memory.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok());
@@ -123,7 +123,7 @@ pub struct RunNote {
 
 impl RunFile {
     /// Whether the run came to its planned end.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.ended_us.is_some() && self.incomplete.is_none() && self.aborted.is_none()
     }
 }
@@ -143,11 +143,11 @@ impl RunDir {
     /// It holds a run already, or cannot be made.
     pub fn create(&self, scenario: &str) -> io::Result<()> {
         if self.file("run.json").exists() {
-            let why = format!(
+            let message = format!(
                 "{} holds a run already; name another --out, or resume it",
                 self.0.display()
             );
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
         }
         fs::create_dir_all(&self.0)?;
         fs::write(self.file("scenario.toml"), scenario)
@@ -193,15 +193,15 @@ impl RunDir {
     ///
     /// # Errors
     /// The file cannot be read.
-    pub fn windows(&self) -> io::Result<Vec<Window>> {
+    pub fn windows(&self) -> io::Result<Vec<StatsWindow>> {
         read_lines(&self.file("windows.jsonl"))
     }
 }
 
 /// Appends JSON, a line at a time.
-pub struct Lines(File);
+pub struct JsonLinesWriter(File);
 
-impl Lines {
+impl JsonLinesWriter {
     /// # Errors
     /// The file cannot be opened.
     pub fn append(path: &Path) -> io::Result<Self> {
@@ -210,7 +210,7 @@ impl Lines {
 
     /// # Errors
     /// The line cannot be written.
-    pub fn put(&mut self, value: &impl Serialize) -> io::Result<()> {
+    pub fn write_line(&mut self, value: &impl Serialize) -> io::Result<()> {
         let mut line = serde_json::to_vec(value).map_err(io::Error::other)?;
         line.push(b'\n');
         self.0.write_all(&line)

@@ -13,30 +13,30 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
-use super::api::{runtime, Api, Reply, TenantApi};
+use super::api::{runtime, SimApiClient, SimApiReply, TenantApi};
 use super::directory::RunDir;
 use crate::drive::ingest::escape;
-use crate::drive::{Clock, Endpoints};
+use crate::drive::{Endpoints, RunClock};
 use crate::payloads::seeded_rng::{salt, SeededRng};
-use crate::plan::Plan;
-use crate::scenario::{Job, TargetKind};
+use crate::plan::LoadPlan;
+use crate::scenario::{ScenarioJob, TargetKind};
 
 pub const FILE: &str = "jobs.json";
 /// Calls by jobs are numbered from here, behind those of the operator himself.
-pub const CALLED_BY_JOB: u64 = 1 << 40;
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub const JOB_CALL_NUMBER_BASE: u64 = 1 << 40;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A cluster that is being broken takes an order late.
-const PATIENCE: Duration = Duration::from_secs(90);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(90);
 /// After this an order without an answer was not taken: longer than any request lives within the cluster.
-const UNKNOWN_FOR: Duration = Duration::from_secs(20);
+const UNKNOWN_OUTCOME_WAIT: Duration = Duration::from_secs(20);
 /// Size of an image that is made up for a job that names none.
 const IMAGE_BYTES: usize = 64 * 1024;
 /// Sums that were wrong, told of each job.
-const TOLD_MAX: usize = 20;
+const RECORDED_MISMATCHES_MAX: usize = 20;
 
 /// A job of this run, and what was seen of it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct JobNote {
+pub struct SimJobRecord {
     /// Its place in the scenario, from 0.
     pub number: usize,
     /// As the cluster calls it.
@@ -62,7 +62,7 @@ pub struct JobNote {
     pub required_ended: bool,
 }
 
-impl JobNote {
+impl SimJobRecord {
     /// Whether a device that must finish the job has no result yet.
     pub fn is_awaited(&self) -> bool {
         !self.required.is_empty() && !self.required_ended
@@ -70,9 +70,9 @@ impl JobNote {
 }
 
 /// Says what is wrong with the counts of a job, if something is. `before`: how many devices it addressed earlier.
-pub fn sum(job: &Value, before: Option<u64>) -> Option<String> {
+pub fn count_mismatch(job: &Value, before: Option<u64>) -> Option<String> {
     let counts = job["counts"].as_object()?;
-    let sum: u64 = counts.values().filter_map(Value::as_u64).sum();
+    let total: u64 = counts.values().filter_map(Value::as_u64).sum();
     let addressed = job["addressed"].as_u64()?;
     if let Some(before) = before.filter(|before| *before != addressed) {
         return Some(format!(
@@ -80,29 +80,29 @@ pub fn sum(job: &Value, before: Option<u64>) -> Option<String> {
             job["counts"]
         ));
     }
-    (sum != addressed).then(|| {
+    (total != addressed).then(|| {
         format!(
-            "{addressed} devices are addressed, and the states have {sum}: {}",
+            "{addressed} devices are addressed, and the states have {total}: {}",
             job["counts"]
         )
     })
 }
 
 /// A thread that begins the jobs of a scenario; dropping it ends it.
-pub struct Jobs {
+pub struct SimJobRunner {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<io::Result<()>>>,
 }
 
-impl Jobs {
+impl SimJobRunner {
     /// `None` when the scenario has none. `from_us`: what was due before is over; real µs.
     ///
     /// # Errors
     /// The thread or its client cannot be made.
     pub fn start(
-        plan: &Plan,
+        plan: &LoadPlan,
         endpoints: &Endpoints,
-        clock: Clock,
+        clock: RunClock,
         run: u32,
         from_us: u64,
         dir: &RunDir,
@@ -112,9 +112,9 @@ impl Jobs {
             return Ok(None);
         }
         let stop = Arc::new(AtomicBool::new(false));
-        let office = Office {
+        let task = SimJobTask {
             plan: plan.clone(),
-            api: Api::new(endpoints).map_err(io::Error::other)?,
+            api: SimApiClient::new(endpoints).map_err(io::Error::other)?,
             clock,
             run,
             dir: dir.clone(),
@@ -123,7 +123,7 @@ impl Jobs {
         };
         let thread = std::thread::Builder::new()
             .name("jobs".into())
-            .spawn(move || runtime()?.block_on(office.work(from_us)))?;
+            .spawn(move || runtime()?.block_on(task.run_jobs(from_us)))?;
         Ok(Some(Self {
             stop,
             thread: Some(thread),
@@ -145,24 +145,24 @@ impl Jobs {
     }
 }
 
-impl Drop for Jobs {
+impl Drop for SimJobRunner {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
-struct Office {
-    plan: Plan,
-    api: Api,
-    clock: Clock,
+struct SimJobTask {
+    plan: LoadPlan,
+    api: SimApiClient,
+    clock: RunClock,
     run: u32,
     dir: RunDir,
     stop: Arc<AtomicBool>,
-    notes: Vec<JobNote>,
+    notes: Vec<SimJobRecord>,
 }
 
-impl Office {
-    async fn work(mut self, from_us: u64) -> io::Result<()> {
+impl SimJobTask {
+    async fn run_jobs(mut self, from_us: u64) -> io::Result<()> {
         let jobs = self.plan.loaded.scenario.job.iter().enumerate();
         let due = jobs.map(|(number, job)| (self.clock.real_us(job.at.micros()), number));
         let mut due: Vec<(u64, usize)> = due.filter(|(at, _)| *at >= from_us).collect();
@@ -171,55 +171,55 @@ impl Office {
         while !self.stop.load(Ordering::Relaxed) {
             if let Some((_, number)) = due.last().copied().filter(|(at, _)| *at <= self.clock.now_us()) {
                 due.pop();
-                let note = self.begin(number).await?;
+                let note = self.create_job(number).await?;
                 self.notes.push(note);
                 self.dir.write_json(FILE, &self.notes)?;
             }
-            self.look().await;
+            self.poll().await;
             self.check_required().await?;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.dir.write_json(FILE, &self.notes)
     }
 
-    fn tenant(&self, job: &Job) -> Option<String> {
+    fn tenant(&self, job: &ScenarioJob) -> Option<String> {
         let fleets = self.plan.loaded.scenario.fleet.iter();
-        let mut meant = fleets.enumerate().filter(|(_, fleet)| is_for(job, &fleet.name));
-        let (at, _) = meant.next()?;
+        let mut targeted = fleets.enumerate().filter(|(_, fleet)| is_for(job, &fleet.name));
+        let (at, _) = targeted.next()?;
         self.plan.tenant(at).map(str::to_owned)
     }
 
     /// Orders a job, once: without an answer it is looked for by its name before it is ordered again.
-    async fn begin(&self, number: usize) -> io::Result<JobNote> {
+    async fn create_job(&self, number: usize) -> io::Result<SimJobRecord> {
         let job = &self.plan.loaded.scenario.job[number];
         let tenant = self.tenant(job);
-        let api = self.api.of(tenant.as_deref());
-        let mut order = self.order(number, job);
-        if order
+        let api = self.api.for_tenant(tenant.as_deref());
+        let mut request = self.build_request(number, job);
+        if request
             .pointer("/do/firmware")
             .is_some_and(|firmware| firmware["artifact"].is_null())
         {
-            order["do"]["firmware"]["artifact"] = self.image(number, api).await?.into();
+            request["do"]["firmware"]["artifact"] = self.upload_image(number, api).await?.into();
         }
-        let name = order["name"].as_str().unwrap_or_default();
-        let began = Instant::now();
+        let name = request["name"].as_str().unwrap_or_default();
+        let started = Instant::now();
         loop {
-            let why = match api.once(Method::POST, "/api/v1/jobs", Some(&order)).await {
-                Reply::Ok(bytes) => {
+            let result = match api.send_once(Method::POST, "/api/v1/jobs", Some(&request)).await {
+                SimApiReply::Ok(bytes) => {
                     id(&serde_json::from_slice(&bytes).unwrap_or_default()).ok_or("an answer without an id")
                 }
-                Reply::Refused(0 | 429 | 503) => Err("no node takes it"),
-                Reply::Refused(status) => {
-                    let why = format!(
-                        "job[{number}] was refused with status {status}; `holdfast job run` tells why: {order}"
+                SimApiReply::Refused(0 | 429 | 503) => Err("no node takes it"),
+                SimApiReply::Refused(status) => {
+                    let result = format!(
+                        "job[{number}] was refused with status {status}; `holdfast job run` tells why: {request}"
                     );
-                    return Err(io::Error::other(why));
+                    return Err(io::Error::other(result));
                 }
-                Reply::Unknown(_) => find(api, name).await.ok_or("no answer came"),
+                SimApiReply::Unknown(_) => find(api, name).await.ok_or("no answer came"),
             };
-            match why {
+            match result {
                 Ok(id) => {
-                    return Ok(JobNote {
+                    return Ok(SimJobRecord {
                         number,
                         id,
                         tenant,
@@ -231,30 +231,30 @@ impl Office {
                         ..Default::default()
                     })
                 }
-                Err(why) if began.elapsed() >= PATIENCE || self.stop.load(Ordering::Relaxed) => {
-                    return Err(io::Error::other(format!("job[{number}] could not be begun: {why}")));
+                Err(result) if started.elapsed() >= CREATE_TIMEOUT || self.stop.load(Ordering::Relaxed) => {
+                    return Err(io::Error::other(format!("job[{number}] could not be begun: {result}")));
                 }
-                Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
     /// The job as the cluster wants it, with a name that no other has, and a number by which devices know its calls.
-    fn order(&self, number: usize, job: &Job) -> Value {
-        let mut order = job.order.clone();
-        let name = order.get("name").and_then(Value::as_str).unwrap_or("simulated");
+    fn build_request(&self, number: usize, job: &ScenarioJob) -> Value {
+        let mut request = job.order.clone();
+        let name = request.get("name").and_then(Value::as_str).unwrap_or("simulated");
         let name = format!("{name} ({}.{number})", self.run);
-        order.insert("name".into(), name.into());
-        if let Some(Value::Object(method)) = order.get_mut("do").and_then(|work| work.get_mut("method")) {
+        request.insert("name".into(), name.into());
+        if let Some(Value::Object(method)) = request.get_mut("do").and_then(|work| work.get_mut("method")) {
             let payload = method.entry("payload").or_insert_with(|| json!({}));
             if let Value::Object(payload) = payload {
-                payload.insert("k".into(), (CALLED_BY_JOB + number as u64).into());
+                payload.insert("k".into(), (JOB_CALL_NUMBER_BASE + number as u64).into());
             }
         }
-        if !order.contains_key("where") && !order.contains_key("devices") {
-            order.insert("devices".into(), json!(self.devices_of(|fleet| is_for(job, fleet))));
+        if !request.contains_key("where") && !request.contains_key("devices") {
+            request.insert("devices".into(), json!(self.devices_of(|fleet| is_for(job, fleet))));
         }
-        order.into()
+        request.into()
     }
 
     /// The ids of the devices of the selected fleets, without the children of gateways.
@@ -282,7 +282,12 @@ impl Office {
                 "/api/v1/jobs/{}/devices?state=waiting,sent,working&limit=1000",
                 escape(&note.id)
             );
-            let Reply::Ok(bytes) = self.api.of(note.tenant.as_deref()).once(Method::GET, &path, None).await else {
+            let SimApiReply::Ok(bytes) = self
+                .api
+                .for_tenant(note.tenant.as_deref())
+                .send_once(Method::GET, &path, None)
+                .await
+            else {
                 continue;
             };
             let page: Value = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -300,53 +305,58 @@ impl Office {
     }
 
     /// Stores an image of its own, and returns how the cluster calls it.
-    async fn image(&self, number: usize, api: TenantApi<'_>) -> io::Result<String> {
+    async fn upload_image(&self, number: usize, api: TenantApi<'_>) -> io::Result<String> {
         let mut image = vec![0; IMAGE_BYTES];
         SeededRng::fork(self.plan.loaded.scenario.seed, &[salt("image"), number as u64]).fill_bytes(&mut image);
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            let why = match api.upload("/api/v1/artifacts?name=simulated", image.clone()).await {
-                Reply::Ok(bytes) => {
+            let reason = match api.upload("/api/v1/artifacts?name=simulated", image.clone()).await {
+                SimApiReply::Ok(bytes) => {
                     let stored: Value = serde_json::from_slice(&bytes).unwrap_or_default();
                     let name = stored["artifact"].as_str().map(str::to_owned);
                     return name.ok_or_else(|| io::Error::other("an image was stored, and nobody says as what"));
                 }
-                Reply::Refused(status) => format!("status {status}"),
-                Reply::Unknown(why) => why,
+                SimApiReply::Refused(status) => format!("status {status}"),
+                SimApiReply::Unknown(reason) => reason,
             };
-            if began.elapsed() >= PATIENCE || self.stop.load(Ordering::Relaxed) {
+            if started.elapsed() >= CREATE_TIMEOUT || self.stop.load(Ordering::Relaxed) {
                 return Err(io::Error::other(format!(
-                    "job[{number}] needs an image, which nobody stores: {why}"
+                    "job[{number}] needs an image, which nobody stores: {reason}"
                 )));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn look(&mut self) {
+    async fn poll(&mut self) {
         for note in &mut self.notes {
             let path = format!("/api/v1/jobs/{}", escape(&note.id));
             // Whoever does not answer just now is asked again.
-            let Reply::Ok(bytes) = self.api.of(note.tenant.as_deref()).once(Method::GET, &path, None).await else {
+            let SimApiReply::Ok(bytes) = self
+                .api
+                .for_tenant(note.tenant.as_deref())
+                .send_once(Method::GET, &path, None)
+                .await
+            else {
                 continue;
             };
             let job: Value = serde_json::from_slice(&bytes).unwrap_or_default();
             note.looks += 1;
-            let wrong = sum(&job, note.addressed);
+            let mismatch = count_mismatch(&job, note.addressed);
             if job["state"] != "addressing" && job["partial"] != true && note.addressed.is_none() {
                 note.addressed = job["addressed"].as_u64();
             }
-            if let Some(wrong) = wrong {
+            if let Some(mismatch) = mismatch {
                 note.wrong += 1;
-                if note.sums.len() < TOLD_MAX {
-                    note.sums.push((self.clock.now_us(), wrong));
+                if note.sums.len() < RECORDED_MISMATCHES_MAX {
+                    note.sums.push((self.clock.now_us(), mismatch));
                 }
             }
         }
     }
 }
 
-fn is_for(job: &Job, fleet: &str) -> bool {
+fn is_for(job: &ScenarioJob, fleet: &str) -> bool {
     job.fleet.as_deref().is_none_or(|name| name == fleet)
 }
 
@@ -357,15 +367,15 @@ fn id(job: &Value) -> Option<String> {
 /// The job of that name, once it is there; `None`: it never came to be.
 async fn find(api: TenantApi<'_>, name: &str) -> Option<String> {
     let since = Instant::now();
-    while since.elapsed() < UNKNOWN_FOR {
-        if let Reply::Ok(bytes) = api.once(Method::GET, "/api/v1/jobs?limit=100", None).await {
+    while since.elapsed() < UNKNOWN_OUTCOME_WAIT {
+        if let SimApiReply::Ok(bytes) = api.send_once(Method::GET, "/api/v1/jobs?limit=100", None).await {
             let page: Value = serde_json::from_slice(&bytes).unwrap_or_default();
             let mut jobs = page["items"].as_array().into_iter().flatten();
             if let Some(found) = jobs.find(|job| job["name"] == name).and_then(id) {
                 return Some(found);
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     None
 }
@@ -382,7 +392,7 @@ mod tests {
     use crate::scenario;
 
     /// Line and body of a request.
-    fn asked(stream: &TcpStream) -> (String, Value) {
+    fn read_request(stream: &TcpStream) -> (String, Value) {
         let mut reader = BufReader::new(stream);
         let (mut first, mut line, mut length) = (String::new(), String::new(), 0);
         reader.read_line(&mut first).unwrap();
@@ -402,14 +412,14 @@ mod tests {
     fn node() -> (SocketAddr, Arc<Mutex<Vec<Value>>>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let taken = Arc::new(Mutex::new(Vec::<Value>::new()));
-        let jobs = taken.clone();
+        let created = Arc::new(Mutex::new(Vec::<Value>::new()));
+        let jobs = created.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let mut stream = stream.unwrap();
-                let (line, mut body) = asked(&stream);
+                let (line, mut body) = read_request(&stream);
                 let mut jobs = jobs.lock().unwrap();
-                let (status, answer) = if line.starts_with("POST") {
+                let (status, response) = if line.starts_with("POST") {
                     body["id"] = "j-1".into();
                     jobs.push(body);
                     (504, json!({}))
@@ -418,7 +428,7 @@ mod tests {
                 } else {
                     (200, json!({"addressed": 3, "counts": {"done": 2}}))
                 };
-                let text = answer.to_string();
+                let text = response.to_string();
                 let length = text.len();
                 let _ = write!(
                     stream,
@@ -426,48 +436,55 @@ mod tests {
                 );
             }
         });
-        (address, taken)
+        (address, created)
     }
 
     #[test]
-    fn a_job_without_an_answer_is_found_again_and_not_ordered_twice() {
+    fn unanswered_job_is_found_and_not_created_twice() {
         let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"a\"\nprofile = \"idle\"\ncount = 3\n\
                     [[phase]]\nkind = \"steady\"\nduration = \"10s\"\n[[job]]\nat = \"0s\"\ndo = { method = { name = \"x\" } }\n";
-        let plan = Plan::new(Arc::new(scenario::parse(Path::new("t.toml"), text.into()).unwrap()));
-        let (address, taken) = node();
+        let plan = LoadPlan::new(Arc::new(scenario::parse(Path::new("t.toml"), text.into()).unwrap()));
+        let (address, created) = node();
         let endpoints = Endpoints {
             http: vec![address.into()],
             ..Default::default()
         };
         let dir = tempfile::tempdir().unwrap();
         let files = RunDir(dir.path().to_owned());
-        let jobs = Jobs::start(&plan, &endpoints, Clock::new(unix_us(), 1.0), 7, 0, &files)
+        let jobs = SimJobRunner::start(&plan, &endpoints, RunClock::new(unix_us(), 1.0), 7, 0, &files)
             .unwrap()
             .unwrap();
-        let began = Instant::now();
-        let notes = || files.read_json::<Vec<JobNote>>(FILE).unwrap_or_default();
+        let started = Instant::now();
+        let notes = || files.read_json::<Vec<SimJobRecord>>(FILE).unwrap_or_default();
         while notes().is_empty() {
-            assert!(began.elapsed() < PATIENCE, "no job was begun");
+            assert!(started.elapsed() < CREATE_TIMEOUT, "no job was begun");
             std::thread::sleep(Duration::from_millis(20));
         }
         jobs.finish().unwrap();
-        let taken = taken.lock().unwrap();
-        assert_eq!(taken.len(), 1, "{taken:?}");
-        assert_eq!(taken[0]["name"], "simulated (7.0)");
-        assert_eq!(taken[0]["devices"], json!(["a-1", "a-2", "a-3"]));
-        assert_eq!(taken[0]["do"]["method"]["payload"]["k"], CALLED_BY_JOB);
+        let created = created.lock().unwrap();
+        assert_eq!(created.len(), 1, "{created:?}");
+        assert_eq!(created[0]["name"], "simulated (7.0)");
+        assert_eq!(created[0]["devices"], json!(["a-1", "a-2", "a-3"]));
+        assert_eq!(created[0]["do"]["method"]["payload"]["k"], JOB_CALL_NUMBER_BASE);
         let notes = notes();
         assert_eq!((notes.len(), notes[0].id.as_str()), (1, "j-1"));
         assert!(notes[0].wrong > 0 && notes[0].wrong == notes[0].looks, "{notes:?}");
     }
 
     #[test]
-    fn counts_that_do_not_add_up_are_told() {
+    fn count_mismatches_are_reported() {
         let job = |addressed: u64| json!({"addressed": addressed, "counts": {"waiting": 2, "done": 5, "missed": 0}});
-        assert_eq!((sum(&job(7), None), sum(&job(7), Some(7))), (None, None));
-        let said = |addressed, before| sum(&job(addressed), before).unwrap();
-        assert!(said(8, None).starts_with("8 devices are addressed, and the states have 7"));
-        assert!(said(7, Some(9)).starts_with("9 devices were addressed, and now there are 7"));
-        assert_eq!(sum(&json!({"state": "addressing"}), None), None, "nothing was said");
+        assert_eq!(
+            (count_mismatch(&job(7), None), count_mismatch(&job(7), Some(7))),
+            (None, None)
+        );
+        let mismatch = |addressed, before| count_mismatch(&job(addressed), before).unwrap();
+        assert!(mismatch(8, None).starts_with("8 devices are addressed, and the states have 7"));
+        assert!(mismatch(7, Some(9)).starts_with("9 devices were addressed, and now there are 7"));
+        assert_eq!(
+            count_mismatch(&json!({"state": "addressing"}), None),
+            None,
+            "nothing was said"
+        );
     }
 }

@@ -17,21 +17,21 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
-use crate::drive::endpoints::BadEndpoints;
-use crate::drive::preflight::{self, Short};
-use crate::drive::tally::{States, Tally};
-use crate::drive::{clock, sources, Endpoints, Mode};
-use crate::plan::Plan;
-use crate::scenario::{Loaded, LoopMode, TargetKind};
-use api::{Api, ApiError};
-use directory::{Machine, RunDir, RunFile, RunNote};
+use crate::drive::endpoints::EndpointsError;
+use crate::drive::preflight::{self, SimPreflightError};
+use crate::drive::stats::{DeviceStateCounts, LoadStats};
+use crate::drive::{clock, sources, DriveMode, Endpoints};
+use crate::plan::LoadPlan;
+use crate::scenario::{LoadedScenario, LoopMode, TargetKind};
+use api::{SimApiClient, SimApiError};
+use directory::{GeneratorMachine, RunDir, RunFile, RunNote};
 use run_loop::RunLoop;
 
 /// How long a node may take to tell its version, which only a comparison wants.
 const VERSION_DEADLINE: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// What a run needs beside its scenario.
-pub struct Options {
+pub struct SimRunOptions {
     pub out: PathBuf,
     /// Names the run in message ids.
     pub run: u32,
@@ -43,39 +43,39 @@ pub struct Options {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub enum SimRunError {
     #[error(transparent)]
-    Endpoints(#[from] BadEndpoints),
+    Endpoints(#[from] EndpointsError),
     #[error(transparent)]
-    Short(#[from] Short),
+    Preflight(#[from] SimPreflightError),
     #[error("the fleet could not be registered: {0}")]
-    Provision(ApiError),
+    Provision(SimApiError),
     /// The directory of the run.
     #[error("{0}")]
     Disk(io::Error),
     #[error("the fleet could not be started: {0}")]
     Start(io::Error),
     #[error("nothing is left to resume: the run in {0} is over")]
-    Over(PathBuf),
+    AlreadyFinished(PathBuf),
 }
 
 /// What a watcher sees a few times a second.
-pub struct View<'a> {
+pub struct RunProgress<'a> {
     pub name: &'a str,
     pub elapsed_us: u64,
     pub planned_us: u64,
     pub phase: &'a str,
-    pub mode: Mode,
+    pub mode: DriveMode,
     pub loop_mode: LoopMode,
     pub devices: u32,
-    pub states: States,
+    pub states: DeviceStateCounts,
     /// Since the last view.
-    pub recent: &'a Tally,
+    pub recent: &'a LoadStats,
     pub recent_us: u64,
     /// The last seconds, for whoever reads a rate.
-    pub lately: &'a Tally,
-    pub lately_us: u64,
-    pub total: &'a Tally,
+    pub trailing: &'a LoadStats,
+    pub trailing_us: u64,
+    pub total: &'a LoadStats,
     pub notes: &'a [RunNote],
     pub records: u64,
 }
@@ -93,14 +93,14 @@ pub enum RunControl {
 }
 
 /// Follows a run.
-pub trait Watcher {
-    fn prepared(&mut self, what: &str);
-    fn update(&mut self, view: &View<'_>);
+pub trait RunObserver {
+    fn prepared(&mut self, step: &str);
+    fn update(&mut self, view: &RunProgress<'_>);
     /// Something that stays on the screen.
     fn note(&mut self, text: &str);
     fn control(&self) -> RunControl;
     /// Notes from elsewhere since the last call, such as faults that somebody injected.
-    fn outside_notes(&mut self) -> Vec<String> {
+    fn external_notes(&mut self) -> Vec<String> {
         Vec::new()
     }
 }
@@ -109,28 +109,32 @@ pub trait Watcher {
 /// directory afterwards, also when this fails in the middle.
 ///
 /// # Errors
-/// It could not begin; see [`RunError`].
-pub fn run(loaded: Loaded, options: &Options, watcher: &mut dyn Watcher) -> Result<RunFile, RunError> {
-    let plan = Plan::new(Arc::new(loaded));
+/// It could not begin; see [`SimRunError`].
+pub fn run(
+    loaded: LoadedScenario,
+    options: &SimRunOptions,
+    observer: &mut dyn RunObserver,
+) -> Result<RunFile, SimRunError> {
+    let plan = LoadPlan::new(Arc::new(loaded));
     let scenario = &plan.loaded.scenario;
     let endpoints = Endpoints::resolve(&plan.loaded)?;
     let sources = sources::of(&scenario.run.source_addresses, plan.roster.devices(), &endpoints).unwrap_or_default();
     preflight::check(&plan, &endpoints, &sources)?;
     let unreachable = endpoints.unreachable(&plan.loaded)?;
     let dir = RunDir(options.out.clone());
-    let before = match options.resume {
-        true => Some(dir.read_json::<RunFile>("run.json").map_err(RunError::Disk)?),
+    let previous = match options.resume {
+        true => Some(dir.read_json::<RunFile>("run.json").map_err(SimRunError::Disk)?),
         false => {
-            dir.create(&plan.loaded.text).map_err(RunError::Disk)?;
+            dir.create(&plan.loaded.text).map_err(SimRunError::Disk)?;
             None
         }
     };
-    if before.as_ref().is_some_and(RunFile::is_whole) {
-        return Err(RunError::Over(options.out.clone()));
+    if previous.as_ref().is_some_and(RunFile::is_complete) {
+        return Err(SimRunError::AlreadyFinished(options.out.clone()));
     }
     let prepared_unix_us = clock::unix_us();
-    prepare(&plan, &endpoints, watcher)?;
-    let mut file = describe(&plan, &endpoints, options, before);
+    prepare(&plan, &endpoints, observer)?;
+    let mut file = describe(&plan, &endpoints, options, previous);
     if file.prepared_unix_us == 0 {
         file.prepared_unix_us = prepared_unix_us;
     }
@@ -145,44 +149,44 @@ pub fn run(loaded: Loaded, options: &Options, watcher: &mut dyn Watcher) -> Resu
         });
     }
     // What was found of a run that now goes on says nothing about the rest.
-    dir.remove("audit.json").map_err(RunError::Disk)?;
-    Ok(RunLoop::begin(&plan, options, dir, file, watcher)?.follow(watcher))
+    dir.remove("audit.json").map_err(SimRunError::Disk)?;
+    Ok(RunLoop::start(&plan, options, dir, file, observer)?.monitor(observer))
 }
 
-fn prepare(plan: &Plan, endpoints: &Endpoints, watcher: &mut dyn Watcher) -> Result<(), RunError> {
-    let is_asked = !endpoints.http.is_empty() && !provision::tenants(plan).is_empty();
-    if !is_asked && !provision::is_needed(plan) {
+fn prepare(plan: &LoadPlan, endpoints: &Endpoints, observer: &mut dyn RunObserver) -> Result<(), SimRunError> {
+    let has_tenants = !endpoints.http.is_empty() && !provision::tenants(plan).is_empty();
+    if !has_tenants && !provision::is_needed(plan) {
         return Ok(());
     }
-    let api = Api::new(endpoints).map_err(RunError::Provision)?;
-    let runtime = api::runtime().map_err(RunError::Start)?;
+    let api = SimApiClient::new(endpoints).map_err(SimRunError::Provision)?;
+    let runtime = api::runtime().map_err(SimRunError::Start)?;
     let done = AtomicU64::new(0);
     let prepared = runtime.block_on(async {
-        provision::look_for_tenants(plan, &api).await?;
+        provision::check_tenants(plan, &api).await?;
         if provision::is_needed(plan) {
-            watcher.prepared("registering devices that no CONNECT registers");
+            observer.prepared("registering devices that no CONNECT registers");
             provision::provision(plan, &api, &done).await?;
         }
         Ok(())
     });
-    prepared.map_err(RunError::Provision)
+    prepared.map_err(SimRunError::Provision)
 }
 
 /// What a node says of its build; empty when none says anything soon.
 fn target_version(endpoints: &Endpoints) -> String {
-    let (Ok(api), Ok(runtime)) = (Api::new(endpoints), api::runtime()) else {
+    let (Ok(api), Ok(runtime)) = (SimApiClient::new(endpoints), api::runtime()) else {
         return String::new();
     };
-    let tenant_api = api.of(None);
-    let asked = tenant_api.get::<serde_json::Value>("/api/v1/node", VERSION_DEADLINE);
-    let node = runtime.block_on(asked).ok().flatten().unwrap_or_default();
+    let tenant_api = api.for_tenant(None);
+    let request = tenant_api.get::<serde_json::Value>("/api/v1/node", VERSION_DEADLINE);
+    let node = runtime.block_on(request).ok().flatten().unwrap_or_default();
     node["version"].as_str().unwrap_or_default().to_owned()
 }
 
-fn describe(plan: &Plan, endpoints: &Endpoints, options: &Options, before: Option<RunFile>) -> RunFile {
+fn describe(plan: &LoadPlan, endpoints: &Endpoints, options: &SimRunOptions, previous: Option<RunFile>) -> RunFile {
     let scenario = &plan.loaded.scenario;
     let planned_us = plan.loaded.real_us(plan.curve.end_us());
-    let mut file = before.unwrap_or_else(|| RunFile {
+    let mut file = previous.unwrap_or_else(|| RunFile {
         begin_unix_us: clock::unix_us() + if scenario.run.workers > 1 { 1_500_000 } else { 200_000 },
         ..Default::default()
     });
@@ -209,6 +213,6 @@ fn describe(plan: &Plan, endpoints: &Endpoints, options: &Options, before: Optio
     file.devices = plan.roster.devices();
     (file.workers, file.threads) = (scenario.run.workers, scenario.run.threads);
     (file.ended_us, file.sending_ended_us, file.incomplete, file.aborted) = (None, None, None, None);
-    file.machine = Machine::here();
+    file.machine = GeneratorMachine::detect();
     file
 }

@@ -11,55 +11,55 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::api::{runtime, Api, Reply, TenantApi};
+use super::api::{runtime, SimApiClient, SimApiReply, TenantApi};
 use crate::drive::ingest::escape;
-use crate::drive::{Clock, Endpoints};
-use crate::history::{Header, Kind, Op, Outcome, Record, Writer};
+use crate::drive::{Endpoints, RunClock};
+use crate::history::{HistoryOp, HistoryRecord, HistorySegmentHeader, HistoryWriter, SimOpKind, SimOpOutcome};
 use crate::payloads::seeded_rng::{salt, SeededRng};
-use crate::plan::Plan;
-use crate::profiles::Profile;
+use crate::plan::LoadPlan;
+use crate::profiles::DeviceProfile;
 
 /// Requests under way; what is due beyond waits, and its latency counts.
-const AT_ONCE: usize = 64;
+const CONCURRENCY: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Deed {
-    Desire,
+enum SimOperatorAction {
+    WriteDesired,
     Firmware,
     Read,
     Call,
 }
 
 /// A running operator; dropping it ends it.
-pub struct Operator {
+pub struct SimOperator {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<std::io::Result<u64>>>,
 }
 
-impl Operator {
+impl SimOperator {
     /// `None` when the scenario asks for nothing. `from_us`: where the run begins or goes on, real µs.
     ///
     /// # Errors
     /// The thread, its client or its part of the history could not be made.
     pub fn start(
-        plan: &Plan,
+        plan: &LoadPlan,
         endpoints: &Endpoints,
-        clock: Clock,
+        clock: RunClock,
         run: u32,
         from_us: u64,
         dir: &Path,
         part: &str,
     ) -> std::io::Result<Option<Self>> {
-        let agenda = Agenda::new(plan, clock.scenario_us(from_us));
-        if agenda.is_empty() {
+        let schedule = OperatorSchedule::new(plan, clock.scenario_us(from_us));
+        if schedule.is_empty() {
             return Ok(None);
         }
-        let api = Api::new(endpoints).map_err(std::io::Error::other)?;
+        let api = SimApiClient::new(endpoints).map_err(std::io::Error::other)?;
         let scenario = &plan.loaded.scenario;
-        let header = Header::new(run, part, &scenario.name, scenario.seed);
-        let writer = Writer::create(dir, header, None)?;
+        let header = HistorySegmentHeader::new(run, part, &scenario.name, scenario.seed);
+        let writer = HistoryWriter::create(dir, header, None)?;
         let stop = Arc::new(AtomicBool::new(false));
-        let office = Arc::new(Office {
+        let context = Arc::new(SimOperatorContext {
             plan: plan.clone(),
             api,
             clock,
@@ -69,10 +69,10 @@ impl Operator {
         let stopped = stop.clone();
         let thread = std::thread::Builder::new().name("operator".into()).spawn(move || {
             let runtime = runtime()?;
-            runtime.block_on(work(&office, agenda, &stopped));
+            runtime.block_on(run_schedule(&context, schedule, &stopped));
             drop(runtime);
-            let office = Arc::into_inner(office).ok_or_else(|| std::io::Error::other("a request still runs"))?;
-            let writer = office
+            let context = Arc::into_inner(context).ok_or_else(|| std::io::Error::other("a request still runs"))?;
+            let writer = context
                 .writer
                 .into_inner()
                 .map_err(|_| std::io::Error::other("a request panicked"))?;
@@ -104,69 +104,73 @@ impl Operator {
     }
 }
 
-impl Drop for Operator {
+impl Drop for SimOperator {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-struct Office {
-    plan: Plan,
-    api: Api,
-    clock: Clock,
+struct SimOperatorContext {
+    plan: LoadPlan,
+    api: SimApiClient,
+    clock: RunClock,
     run: u32,
-    writer: Mutex<Writer>,
+    writer: Mutex<HistoryWriter>,
 }
 
 /// What is due when: each kind of deed at its rate, for a device drawn among those it concerns.
-struct Agenda {
-    deeds: Vec<(Deed, f64, f64, Vec<std::ops::Range<u32>>)>,
+struct OperatorSchedule {
+    actions: Vec<(SimOperatorAction, f64, f64, Vec<std::ops::Range<u32>>)>,
     firmware: Vec<(u64, u32)>,
     rng: SeededRng,
     end_us: u64,
 }
 
-impl Agenda {
+impl OperatorSchedule {
     /// `from_us`: what was due before is over.
-    fn new(plan: &Plan, from_us: u64) -> Self {
+    fn new(plan: &LoadPlan, from_us: u64) -> Self {
         let scenario = &plan.loaded.scenario;
-        let concerned = |does: &dyn Fn(&Profile) -> bool| {
+        let subjects_where = |predicate: &dyn Fn(&DeviceProfile) -> bool| {
             let fleets = 0..scenario.fleet.len();
-            let fleets = fleets.filter(|at| does(plan.loaded.profile(*at)));
+            let fleets = fleets.filter(|at| predicate(plan.loaded.profile(*at)));
             fleets.map(|at| plan.roster.subjects_of(at)).collect::<Vec<_>>()
         };
-        let obeys = |profile: &Profile| profile.twin.as_ref().is_some_and(|twin| !twin.obey.is_empty());
+        let obeys = |profile: &DeviceProfile| profile.twin.as_ref().is_some_and(|twin| !twin.obey.is_empty());
         let operator = &scenario.operator;
         let mut rng = SeededRng::fork(scenario.seed, &[salt("operator")]);
-        let mut deeds = Vec::new();
-        for (deed, rate, who) in [
-            (Deed::Desire, operator.desired_rate, concerned(&obeys)),
+        let mut actions = Vec::new();
+        for (action, rate, subjects) in [
             (
-                Deed::Read,
-                operator.read_rate,
-                concerned(&|profile| profile.twin.is_some()),
+                SimOperatorAction::WriteDesired,
+                operator.desired_rate,
+                subjects_where(&obeys),
             ),
             (
-                Deed::Call,
+                SimOperatorAction::Read,
+                operator.read_rate,
+                subjects_where(&|profile| profile.twin.is_some()),
+            ),
+            (
+                SimOperatorAction::Call,
                 operator.method_rate,
-                concerned(&|profile| profile.methods.is_some()),
+                subjects_where(&|profile| profile.methods.is_some()),
             ),
         ] {
-            if rate > 0.0 && !who.is_empty() {
+            if rate > 0.0 && !subjects.is_empty() {
                 let interval = 1e6 / rate;
                 let first = interval * rng.unit();
-                let passed = ((from_us as f64 - first) / interval).ceil().max(0.0);
-                deeds.push((deed, interval, first + passed * interval, who));
+                let skipped = ((from_us as f64 - first) / interval).ceil().max(0.0);
+                actions.push((action, interval, first + skipped * interval, subjects));
             }
         }
         let end_us = plan.curve.end_us();
         let mut firmware: Vec<(u64, u32)> = Vec::new();
-        for range in concerned(&|profile| profile.firmware.is_some()) {
+        for range in subjects_where(&|profile| profile.firmware.is_some()) {
             for subject in range {
-                let (hit, place) = (rng.hit(operator.firmware_share), rng.unit());
+                let (hit, position) = (rng.hit(operator.firmware_share), rng.unit());
                 if hit {
                     // Early enough to be seen through.
-                    firmware.push(((end_us as f64 * (0.15 + 0.4 * place)) as u64, subject));
+                    firmware.push(((end_us as f64 * (0.15 + 0.4 * position)) as u64, subject));
                 }
             }
         }
@@ -174,7 +178,7 @@ impl Agenda {
         firmware.sort_unstable();
         firmware.reverse();
         Self {
-            deeds,
+            actions,
             firmware,
             rng,
             end_us,
@@ -182,38 +186,41 @@ impl Agenda {
     }
 
     fn is_empty(&self) -> bool {
-        self.deeds.is_empty() && self.firmware.is_empty()
+        self.actions.is_empty() && self.firmware.is_empty()
     }
 
     /// The next deed, when (scenario µs), and to whom.
-    fn next(&mut self) -> Option<(Deed, u64, u32)> {
-        let first = self.deeds.iter_mut().min_by(|a, b| a.2.total_cmp(&b.2));
-        let at = first.as_ref().map_or(u64::MAX, |deed| deed.2 as u64);
+    fn next(&mut self) -> Option<(SimOperatorAction, u64, u32)> {
+        let first = self.actions.iter_mut().min_by(|a, b| a.2.total_cmp(&b.2));
+        let at = first.as_ref().map_or(u64::MAX, |action| action.2 as u64);
         if self.firmware.last().is_some_and(|(due, _)| *due <= at) {
-            return self.firmware.pop().map(|(due, subject)| (Deed::Firmware, due, subject));
+            return self
+                .firmware
+                .pop()
+                .map(|(due, subject)| (SimOperatorAction::Firmware, due, subject));
         }
-        let deed = first.filter(|deed| (deed.2 as u64) < self.end_us)?;
-        deed.2 += deed.1;
-        let all: u32 = deed.3.iter().map(|range| range.end - range.start).sum();
-        let mut place = self.rng.below(u64::from(all)) as u32;
-        for range in &deed.3 {
+        let action = first.filter(|action| (action.2 as u64) < self.end_us)?;
+        action.2 += action.1;
+        let all: u32 = action.3.iter().map(|range| range.end - range.start).sum();
+        let mut position = self.rng.below(u64::from(all)) as u32;
+        for range in &action.3 {
             let size = range.end - range.start;
-            if place < size {
-                return Some((deed.0, at, range.start + place));
+            if position < size {
+                return Some((action.0, at, range.start + position));
             }
-            place -= size;
+            position -= size;
         }
         None
     }
 }
 
-async fn work(office: &Arc<Office>, mut agenda: Agenda, stop: &AtomicBool) {
-    let mut under_way = tokio::task::JoinSet::new();
+async fn run_schedule(context: &Arc<SimOperatorContext>, mut schedule: OperatorSchedule, stop: &AtomicBool) {
+    let mut in_flight = tokio::task::JoinSet::new();
     let mut number = 0;
-    while let Some((deed, at_us, subject)) = agenda.next() {
-        let due_us = office.clock.real_us(at_us);
+    while let Some((action, at_us, subject)) = schedule.next() {
+        let due_us = context.clock.real_us(at_us);
         loop {
-            let now = office.clock.now_us();
+            let now = context.clock.now_us();
             if stop.load(Ordering::Relaxed) {
                 break;
             }
@@ -225,55 +232,64 @@ async fn work(office: &Arc<Office>, mut agenda: Agenda, stop: &AtomicBool) {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        while under_way.len() >= AT_ONCE {
-            under_way.join_next().await;
+        while in_flight.len() >= CONCURRENCY {
+            in_flight.join_next().await;
         }
         number += 1;
-        under_way.spawn(office.clone().perform(deed, number, due_us, subject));
-        while under_way.try_join_next().is_some() {}
+        in_flight.spawn(context.clone().perform(action, number, due_us, subject));
+        while in_flight.try_join_next().is_some() {}
     }
-    while under_way.join_next().await.is_some() {}
+    while in_flight.join_next().await.is_some() {}
 }
 
 #[derive(Deserialize)]
-struct Written {
-    versions: Versions,
+struct OperatorTwinBody {
+    versions: OperatorTwinVersions,
 }
 
 #[derive(Deserialize)]
-struct Versions {
+struct OperatorTwinVersions {
     desired: u64,
     #[serde(default)]
     reported: u64,
 }
 
-impl Office {
-    async fn perform(self: Arc<Self>, deed: Deed, number: u64, due_us: u64, subject: u32) {
+impl SimOperatorContext {
+    async fn perform(self: Arc<Self>, action: SimOperatorAction, number: u64, due_us: u64, subject: u32) {
         let (id, _) = self.plan.roster.subject_id(&self.plan.loaded, subject);
         let device = format!("/api/v1/devices/{}", escape(&id));
         let sent_us = self.clock.now_us();
         let mut rng = SeededRng::fork(self.plan.loaded.scenario.seed, &[salt("deed"), number]);
-        let mut op = match deed {
-            Deed::Desire | Deed::Firmware => self.desire(deed, &device, number, subject, &mut rng).await,
-            Deed::Read => self.read(&device, number, subject).await,
-            Deed::Call => self.call(&device, number, subject).await,
+        let mut op = match action {
+            SimOperatorAction::WriteDesired | SimOperatorAction::Firmware => {
+                self.write_desired(action, &device, number, subject, &mut rng).await
+            }
+            SimOperatorAction::Read => self.read(&device, number, subject).await,
+            SimOperatorAction::Call => self.call(&device, number, subject).await,
         };
         (op.intended_us, op.sent_us, op.done_us) = (due_us, sent_us, self.clock.now_us());
         if let Ok(mut writer) = self.writer.lock() {
-            writer.record(&Record::Op(op));
+            writer.record(&HistoryRecord::HistoryOp(op));
             writer.flush();
         }
     }
 
     fn tenant_api(&self, subject: u32) -> TenantApi<'_> {
         self.api
-            .of(self.plan.tenant(self.plan.roster.fleet_of_subject(subject)))
+            .for_tenant(self.plan.tenant(self.plan.roster.fleet_of_subject(subject)))
     }
 
-    async fn desire(&self, deed: Deed, device: &str, number: u64, subject: u32, rng: &mut SeededRng) -> Op {
+    async fn write_desired(
+        &self,
+        action: SimOperatorAction,
+        device: &str,
+        number: u64,
+        subject: u32,
+        rng: &mut SeededRng,
+    ) -> HistoryOp {
         let fleet = self.plan.roster.fleet_of_subject(subject);
         let mut patch = json!({ "sim": { "run": self.run, "k": number } });
-        if deed == Deed::Firmware {
+        if action == SimOperatorAction::Firmware {
             patch["firmware"] = json!(format!("2.{}.0", number % 10));
         } else if let Some(twin) = &self.plan.loaded.profile(fleet).twin {
             // How often a device sends is the plan's; only what follows is changed.
@@ -282,54 +298,54 @@ impl Office {
                 patch[name] = json!((rng.between(15.0, 25.0) * 10.0).round() / 10.0);
             }
         }
-        let mut op = Op::new(subject, Kind::DesiredWrite, number);
+        let mut op = HistoryOp::new(subject, SimOpKind::DesiredWrite, number);
         match self
             .tenant_api(subject)
-            .once(reqwest::Method::PATCH, &format!("{device}/twin/desired"), Some(&patch))
+            .send_once(reqwest::Method::PATCH, &format!("{device}/twin/desired"), Some(&patch))
             .await
         {
-            Reply::Ok(bytes) => match serde_json::from_slice::<Written>(&bytes) {
+            SimApiReply::Ok(bytes) => match serde_json::from_slice::<OperatorTwinBody>(&bytes) {
                 Ok(written) => op.version = written.versions.desired,
-                Err(_) => op.outcome = Outcome::Unknown,
+                Err(_) => op.outcome = SimOpOutcome::Unknown,
             },
-            Reply::Refused(status) => op.outcome = Outcome::Refused(status),
-            Reply::Unknown(_) => op.outcome = Outcome::Unknown,
+            SimApiReply::Refused(status) => op.outcome = SimOpOutcome::Refused(status),
+            SimApiReply::Unknown(_) => op.outcome = SimOpOutcome::Unknown,
         }
         op
     }
 
-    async fn read(&self, device: &str, number: u64, subject: u32) -> Op {
-        let mut op = Op::new(subject, Kind::OperatorRead, number);
+    async fn read(&self, device: &str, number: u64, subject: u32) -> HistoryOp {
+        let mut op = HistoryOp::new(subject, SimOpKind::OperatorRead, number);
         match self
             .tenant_api(subject)
-            .once(reqwest::Method::GET, &format!("{device}/twin"), None)
+            .send_once(reqwest::Method::GET, &format!("{device}/twin"), None)
             .await
         {
-            Reply::Ok(bytes) => match serde_json::from_slice::<Written>(&bytes) {
+            SimApiReply::Ok(bytes) => match serde_json::from_slice::<OperatorTwinBody>(&bytes) {
                 Ok(read) => (op.version, op.other) = (read.versions.desired, read.versions.reported),
-                Err(_) => op.outcome = Outcome::Unknown,
+                Err(_) => op.outcome = SimOpOutcome::Unknown,
             },
-            Reply::Refused(status) => op.outcome = Outcome::Refused(status),
-            Reply::Unknown(_) => op.outcome = Outcome::Unknown,
+            SimApiReply::Refused(status) => op.outcome = SimOpOutcome::Refused(status),
+            SimApiReply::Unknown(_) => op.outcome = SimOpOutcome::Unknown,
         }
         op
     }
 
-    async fn call(&self, device: &str, number: u64, subject: u32) -> Op {
-        let mut op = Op::new(subject, Kind::Method, number);
+    async fn call(&self, device: &str, number: u64, subject: u32) -> HistoryOp {
+        let mut op = HistoryOp::new(subject, SimOpKind::Method, number);
         let body = json!({ "payload": { "k": number }, "timeout_ms": 5_000 });
         match self
             .tenant_api(subject)
-            .once(reqwest::Method::POST, &format!("{device}/methods/sim"), Some(&body))
+            .send_once(reqwest::Method::POST, &format!("{device}/methods/sim"), Some(&body))
             .await
         {
-            Reply::Ok(bytes) => {
-                let answer: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
-                op.version = answer["status"].as_u64().unwrap_or(0);
-                op.other = answer["payload"]["k"].as_u64().unwrap_or(0);
+            SimApiReply::Ok(bytes) => {
+                let response: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+                op.version = response["status"].as_u64().unwrap_or(0);
+                op.other = response["payload"]["k"].as_u64().unwrap_or(0);
             }
-            Reply::Refused(status) => op.outcome = Outcome::Refused(status),
-            Reply::Unknown(_) => op.outcome = Outcome::Unknown,
+            SimApiReply::Refused(status) => op.outcome = SimOpOutcome::Refused(status),
+            SimApiReply::Unknown(_) => op.outcome = SimOpOutcome::Unknown,
         }
         op
     }

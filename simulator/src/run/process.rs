@@ -14,17 +14,17 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::window::Window;
-use crate::drive::tally::{Snapshot, States, Tally};
-use crate::drive::worker::{Worker, WorkerSpec};
-use crate::drive::Mode;
-use crate::plan::Plan;
+use super::window::StatsWindow;
+use crate::drive::stats::{DeviceStateCounts, GeneratorSnapshot, LoadStats};
+use crate::drive::worker::{FleetWorker, WorkerSpec};
+use crate::drive::DriveMode;
+use crate::plan::LoadPlan;
 use crate::scenario;
 
 /// Version of the lines; both sides have to have the same.
 const PROTOCOL: u32 = 1;
 /// How often a worker tells of itself.
-const TELL_EVERY: Duration = Duration::from_millis(250);
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum ToWorker {
@@ -41,7 +41,7 @@ enum ToWorker {
 #[derive(Debug, Serialize, Deserialize)]
 enum FromWorker {
     Window {
-        window: Box<Window>,
+        window: Box<StatsWindow>,
         records: u64,
         failure: Option<String>,
     },
@@ -53,24 +53,24 @@ enum FromWorker {
 }
 
 /// The coordinator's side.
-pub struct Remote {
+pub struct WorkerProcess {
     child: Child,
     input: ChildStdin,
     lines: Receiver<FromWorker>,
     until_us: u64,
-    states: States,
+    states: DeviceStateCounts,
     records: u64,
     failure: Option<String>,
     done: bool,
     cpu_us: u64,
 }
 
-impl Remote {
+impl WorkerProcess {
     /// # Errors
     /// The process cannot be started or told.
     pub fn start(command: &[OsString], text: &str, path: &Path, spec: &WorkerSpec) -> io::Result<Self> {
-        let (program, arguments) = command.split_first().ok_or_else(|| io::Error::other("no program"))?;
-        let mut child = Command::new(program)
+        let (binary, arguments) = command.split_first().ok_or_else(|| io::Error::other("no program"))?;
+        let mut child = Command::new(binary)
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -79,53 +79,53 @@ impl Remote {
         let (Some(input), Some(output)) = (input, output) else {
             return Err(io::Error::other("the worker has no pipes"));
         };
-        let (tell, lines) = channel();
+        let (sender, lines) = channel();
         std::thread::Builder::new().name("worker-lines".into()).spawn(move || {
             for line in BufReader::new(output).lines() {
                 let Ok(line) = line else { return };
                 let parsed = serde_json::from_str(&line);
                 let message = parsed.unwrap_or_else(|_| FromWorker::Failed(format!("said {line:?}")));
-                if tell.send(message).is_err() {
+                if sender.send(message).is_err() {
                     return;
                 }
             }
         })?;
-        let mut remote = Self {
+        let mut process = Self {
             child,
             input,
             lines,
             until_us: 0,
-            states: States::default(),
+            states: DeviceStateCounts::default(),
             records: 0,
             failure: None,
             done: false,
             cpu_us: 0,
         };
-        remote.tell(&ToWorker::Begin {
+        process.send_message(&ToWorker::Begin {
             protocol: PROTOCOL,
             scenario: text.to_owned(),
             path: path.to_owned(),
             spec: Box::new(spec.clone()),
         })?;
-        Ok(remote)
+        Ok(process)
     }
 
-    fn tell(&mut self, message: &ToWorker) -> io::Result<()> {
+    fn send_message(&mut self, message: &ToWorker) -> io::Result<()> {
         let mut line = serde_json::to_vec(message).map_err(io::Error::other)?;
         line.push(b'\n');
         self.input.write_all(&line)?;
         self.input.flush()
     }
 
-    pub fn set_mode(&mut self, mode: Mode) {
-        if self.tell(&ToWorker::Mode(mode as u8)).is_err() && !self.done {
+    pub fn set_mode(&mut self, mode: DriveMode) {
+        if self.send_message(&ToWorker::Mode(mode as u8)).is_err() && !self.done {
             self.failure
                 .get_or_insert_with(|| "a worker does not listen any more".into());
         }
     }
 
-    /// As [`Worker::take`].
-    pub fn take(&mut self, into: &mut Tally) -> Snapshot {
+    /// As [`FleetWorker::take`].
+    pub fn take(&mut self, into: &mut LoadStats) -> GeneratorSnapshot {
         loop {
             match self.lines.try_recv() {
                 Ok(FromWorker::Window {
@@ -140,8 +140,8 @@ impl Remote {
                 Ok(FromWorker::Done { records, cpu_us }) => {
                     (self.done, self.records, self.cpu_us) = (true, records, cpu_us);
                 }
-                Ok(FromWorker::Failed(why)) => {
-                    self.failure.get_or_insert(why);
+                Ok(FromWorker::Failed(reason)) => {
+                    self.failure.get_or_insert(reason);
                 }
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => {
@@ -154,12 +154,12 @@ impl Remote {
                 }
             }
         }
-        Snapshot {
+        GeneratorSnapshot {
             until_us: self.until_us,
             states: self.states,
             records: self.records,
             failure: self.failure.clone(),
-            is_over: self.done,
+            is_finished: self.done,
         }
     }
 
@@ -168,7 +168,7 @@ impl Remote {
     }
 }
 
-impl Drop for Remote {
+impl Drop for WorkerProcess {
     fn drop(&mut self) {
         if !self.done {
             let _ = self.child.kill();
@@ -185,12 +185,12 @@ impl Drop for Remote {
 pub fn serve(input: impl BufRead + Send + 'static, mut output: impl Write) -> io::Result<()> {
     let result = serve_run(input, &mut output);
     if let Err(error) = &result {
-        let _ = tell(&mut output, &FromWorker::Failed(error.to_string()));
+        let _ = send_message(&mut output, &FromWorker::Failed(error.to_string()));
     }
     result
 }
 
-fn tell(output: &mut impl Write, message: &FromWorker) -> io::Result<()> {
+fn send_message(output: &mut impl Write, message: &FromWorker) -> io::Result<()> {
     let mut line = serde_json::to_vec(message).map_err(io::Error::other)?;
     line.push(b'\n');
     output.write_all(&line)?;
@@ -216,49 +216,49 @@ fn serve_run(mut input: impl BufRead + Send + 'static, output: &mut impl Write) 
         )));
     }
     let loaded = scenario::parse(&path, scenario).map_err(io::Error::other)?;
-    let plan = Plan::new(Arc::new(loaded));
-    let worker = Worker::start(&plan, &spec)?;
-    let modes = follow(input);
-    let mut tally = Tally::default();
+    let plan = LoadPlan::new(Arc::new(loaded));
+    let worker = FleetWorker::start(&plan, &spec)?;
+    let modes = read_modes(input);
+    let mut tally = LoadStats::default();
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let snapshot = worker.take(&mut tally);
-        let window = Window::of(&tally, snapshot.states, 0, snapshot.until_us);
+        let window = StatsWindow::of(&tally, snapshot.states, 0, snapshot.until_us);
         tally.reset();
         let message = FromWorker::Window {
             window: Box::new(window),
             records: snapshot.records,
             failure: snapshot.failure,
         };
-        if tell(output, &message).is_err() {
+        if send_message(output, &message).is_err() {
             // Nobody is interested any more.
-            worker.set_mode(Mode::Abort);
+            worker.set_mode(DriveMode::Abort);
         }
-        if snapshot.is_over {
+        if snapshot.is_finished {
             break;
         }
-        match modes.recv_timeout(TELL_EVERY.saturating_sub(began.elapsed())) {
-            Ok(mode) => worker.set_mode(Mode::from_u8(mode)),
+        match modes.recv_timeout(REPORT_INTERVAL.saturating_sub(started.elapsed())) {
+            Ok(mode) => worker.set_mode(DriveMode::from_u8(mode)),
             Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {}
             Err(std::sync::mpsc::RecvTimeoutError::Disconnected) => {
-                worker.set_mode(Mode::Abort);
-                std::thread::sleep(TELL_EVERY);
+                worker.set_mode(DriveMode::Abort);
+                std::thread::sleep(REPORT_INTERVAL);
             }
         }
     }
     let records = worker.join()?;
     let cpu_us = cpu_us();
-    tell(output, &FromWorker::Done { records, cpu_us })
+    send_message(output, &FromWorker::Done { records, cpu_us })
 }
 
 /// Modes as they are told; ends when the coordinator does.
-fn follow(input: impl BufRead + Send + 'static) -> Receiver<u8> {
-    let (tell, modes) = channel();
+fn read_modes(input: impl BufRead + Send + 'static) -> Receiver<u8> {
+    let (sender, modes) = channel();
     std::thread::spawn(move || {
         for line in input.lines() {
             let Ok(line) = line else { return };
             if let Ok(ToWorker::Mode(mode)) = serde_json::from_str(&line) {
-                if tell.send(mode).is_err() {
+                if sender.send(mode).is_err() {
                     return;
                 }
             }

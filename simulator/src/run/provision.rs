@@ -10,31 +10,31 @@ use futures::stream::{self, StreamExt};
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::api::{Api, ApiError, TenantApi, PATIENCE};
-use crate::credentials::Told;
+use super::api::{SimApiClient, SimApiError, TenantApi, REQUEST_TIMEOUT};
+use crate::credentials::RegisteredCredential;
 use crate::drive::ingest::escape;
-use crate::plan::Plan;
-use crate::scenario::{Fleet, Protocol, TargetKind};
+use crate::plan::LoadPlan;
+use crate::scenario::{DeviceProtocol, ScenarioFleet, TargetKind};
 
 /// Requests at the same time.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 /// For one of them, over all nodes.
 const DEADLINE: Duration = Duration::from_secs(30);
 const TENANT_TRIES: u32 = 20;
 
 /// Whether anything has to be registered.
-pub fn is_needed(plan: &Plan) -> bool {
+pub fn is_needed(plan: &LoadPlan) -> bool {
     let fleets = plan.loaded.scenario.fleet.iter().enumerate();
     plan.loaded.scenario.target.kind == TargetKind::Holdfast
         && fleets.into_iter().any(|(at, fleet)| {
             plan.loaded.profile(at).gateway.is_some()
-                || fleet.protocols.contains_key(&Protocol::Http)
-                || registers(fleet)
+                || fleet.protocols.contains_key(&DeviceProtocol::Http)
+                || registers_credentials(fleet)
         })
 }
 
 /// Its devices prove who they are, and the cluster does not know with what.
-fn registers(fleet: &Fleet) -> bool {
+fn registers_credentials(fleet: &ScenarioFleet) -> bool {
     fleet.credentials.as_ref().is_some_and(|with| with.register)
 }
 
@@ -42,16 +42,16 @@ fn registers(fleet: &Fleet) -> bool {
 ///
 /// # Errors
 /// A node refused one for good, or none answered.
-pub async fn provision(plan: &Plan, api: &Api, done: &AtomicU64) -> Result<(), ApiError> {
-    let wanted = (0..plan.roster.devices()).flat_map(|number| {
+pub async fn provision(plan: &LoadPlan, api: &SimApiClient, done: &AtomicU64) -> Result<(), SimApiError> {
+    let to_register = (0..plan.roster.devices()).flat_map(|number| {
         let device = plan.device(number);
-        let registers = registers(&plan.loaded.scenario.fleet[device.fleet]);
-        let itself = device.protocol == Protocol::Http || device.children > 0 || registers;
-        let subjects = (u32::from(!itself)..=device.children).map(move |child| device.subject + child);
+        let has_credentials = registers_credentials(&plan.loaded.scenario.fleet[device.fleet]);
+        let includes_device = device.protocol == DeviceProtocol::Http || device.children > 0 || has_credentials;
+        let subjects = (u32::from(!includes_device)..=device.children).map(move |child| device.subject + child);
         subjects.collect::<Vec<_>>()
     });
-    let requests = stream::iter(wanted).map(|subject| introduce(plan, api, subject, done));
-    let mut requests = requests.buffer_unordered(AT_ONCE);
+    let requests = stream::iter(to_register).map(|subject| register_subject(plan, api, subject, done));
+    let mut requests = requests.buffer_unordered(CONCURRENCY);
     while let Some(result) = requests.next().await {
         result?;
     }
@@ -59,7 +59,7 @@ pub async fn provision(plan: &Plan, api: &Api, done: &AtomicU64) -> Result<(), A
 }
 
 /// The tenants that fleets name.
-pub fn tenants(plan: &Plan) -> BTreeSet<&str> {
+pub fn tenants(plan: &LoadPlan) -> BTreeSet<&str> {
     let fleets = 0..plan.loaded.scenario.fleet.len();
     fleets.filter_map(|at| plan.tenant(at)).collect()
 }
@@ -68,15 +68,20 @@ pub fn tenants(plan: &Plan) -> BTreeSet<&str> {
 ///
 /// # Errors
 /// One is not, the token has no right to it, or no node answers.
-pub async fn look_for_tenants(plan: &Plan, api: &Api) -> Result<(), ApiError> {
+pub async fn check_tenants(plan: &LoadPlan, api: &SimApiClient) -> Result<(), SimApiError> {
     for tenant in tenants(plan) {
         let path = "/api/v1/devices?limit=1";
         let mut tries = 0;
         // A node may hear of a new tenant a moment after the others.
-        while api.of(Some(tenant)).get::<IgnoredAny>(path, PATIENCE).await?.is_none() {
+        while api
+            .for_tenant(Some(tenant))
+            .get::<IgnoredAny>(path, REQUEST_TIMEOUT)
+            .await?
+            .is_none()
+        {
             tries += 1;
             if tries > TENANT_TRIES {
-                return Err(ApiError::NoTenant(tenant.to_owned()));
+                return Err(SimApiError::NoTenant(tenant.to_owned()));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -84,7 +89,12 @@ pub async fn look_for_tenants(plan: &Plan, api: &Api) -> Result<(), ApiError> {
     Ok(())
 }
 
-async fn introduce(plan: &Plan, api: &Api, subject: u32, done: &AtomicU64) -> Result<(), ApiError> {
+async fn register_subject(
+    plan: &LoadPlan,
+    api: &SimApiClient,
+    subject: u32,
+    done: &AtomicU64,
+) -> Result<(), SimApiError> {
     let (id, gateway) = plan.roster.subject_id(&plan.loaded, subject);
     let path = format!("/api/v1/devices/{}", escape(&id));
     let is_child = gateway.is_some();
@@ -93,13 +103,16 @@ async fn introduce(plan: &Plan, api: &Api, subject: u32, done: &AtomicU64) -> Re
         None => json!({}),
     };
     let fleet = plan.roster.fleet_of_subject(subject);
-    let tenant_api = api.of(plan.tenant(fleet));
+    let tenant_api = api.for_tenant(plan.tenant(fleet));
     put(tenant_api, &path, &body).await?;
-    if registers(&plan.loaded.scenario.fleet[fleet]) && !is_child {
+    if registers_credentials(&plan.loaded.scenario.fleet[fleet]) && !is_child {
         let credentials = &plan.loaded.credentials[&fleet];
-        let body = match credentials.told(&id).map_err(ApiError::Credentials)? {
-            Told::Key(key) => json!({ "type": "keys", "primary_key": key }),
-            Told::Thumbprint(digest) => json!({ "type": "thumbprints", "primary_thumbprint": digest }),
+        let body = match credentials
+            .registered_credential(&id)
+            .map_err(SimApiError::Credentials)?
+        {
+            RegisteredCredential::SimDeviceKey(key) => json!({ "type": "keys", "primary_key": key }),
+            RegisteredCredential::Thumbprint(digest) => json!({ "type": "thumbprints", "primary_thumbprint": digest }),
         };
         put(tenant_api, &format!("{path}/credentials"), &body).await?;
     }
@@ -107,22 +120,22 @@ async fn introduce(plan: &Plan, api: &Api, subject: u32, done: &AtomicU64) -> Re
     Ok(())
 }
 
-async fn put(tenant_api: TenantApi<'_>, path: &str, body: &serde_json::Value) -> Result<(), ApiError> {
-    let began = Instant::now();
+async fn put(tenant_api: TenantApi<'_>, path: &str, body: &serde_json::Value) -> Result<(), SimApiError> {
+    let started = Instant::now();
     // Not known: a child whose gateway another node has only just heard of.
-    while began.elapsed() < DEADLINE {
-        let left = DEADLINE.saturating_sub(began.elapsed());
+    while started.elapsed() < DEADLINE {
+        let remaining = DEADLINE.saturating_sub(started.elapsed());
         let done = tenant_api
-            .insist(reqwest::Method::PUT, path, Some(body), left, Ok)
+            .send_with_retries(reqwest::Method::PUT, path, Some(body), remaining, Ok)
             .await?;
         if done.is_some() {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Err(ApiError::Deadline {
+    Err(SimApiError::Deadline {
         path: path.to_owned(),
-        waited: began.elapsed(),
+        waited: started.elapsed(),
         last: "status 404".into(),
     })
 }

@@ -7,30 +7,35 @@ use std::time::Duration;
 
 use super::api::runtime;
 use super::directory::RunFile;
-use crate::audit::{sample, Claims, Findings, HttpSource};
+use crate::audit::{sample, AuditFindings, AuditInput, HttpAuditSource};
 use crate::drive::Endpoints;
 use crate::payloads::seeded_rng::{salt, SeededRng};
-use crate::plan::Plan;
+use crate::plan::LoadPlan;
 
 /// A running sampler; dropping it ends it.
-pub struct Sampler {
+pub struct AuditSampler {
     stop: Arc<AtomicBool>,
-    found: Arc<Mutex<Vec<Findings>>>,
+    found: Arc<Mutex<Vec<AuditFindings>>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
-impl Sampler {
+impl AuditSampler {
     /// `None`: the scenario wants no samples.
     ///
     /// # Errors
     /// The thread or its client cannot be made.
-    pub fn start(plan: &Plan, endpoints: &Endpoints, history: PathBuf, run: &RunFile) -> std::io::Result<Option<Self>> {
+    pub fn start(
+        plan: &LoadPlan,
+        endpoints: &Endpoints,
+        history: PathBuf,
+        run: &RunFile,
+    ) -> std::io::Result<Option<Self>> {
         let audit = plan.loaded.scenario.audit.clone();
         if !audit.enabled || audit.sample_interval.0.is_zero() || endpoints.http.is_empty() {
             return Ok(None);
         }
-        let source = HttpSource::new(endpoints, audit.read_deadline.0).map_err(std::io::Error::other)?;
-        let (source, runs) = (source.during(run.begin_unix_us, 0), run.runs.clone());
+        let source = HttpAuditSource::new(endpoints, audit.read_deadline.0).map_err(std::io::Error::other)?;
+        let (source, runs) = (source.with_run_window(run.begin_unix_us, 0), run.runs.clone());
         let stop = Arc::new(AtomicBool::new(false));
         let found = Arc::new(Mutex::new(Vec::new()));
         let (stopped, shared, plan) = (stop.clone(), found.clone(), plan.clone());
@@ -41,7 +46,7 @@ impl Sampler {
                 let subjects: Vec<u32> = (0..audit.sample_devices)
                     .map(|_| rng.below(u64::from(plan.roster.subjects())) as u32)
                     .collect();
-                let claims = Claims {
+                let input = AuditInput {
                     plan: &plan,
                     history: &history,
                     runs: &runs,
@@ -51,7 +56,7 @@ impl Sampler {
                     read: &AtomicU64::new(0),
                 };
                 // A cluster that cannot be read just now is asked again next time.
-                if let Ok(findings) = runtime.block_on(sample(&claims, &source, &subjects)) {
+                if let Ok(findings) = runtime.block_on(sample(&input, &source, &subjects)) {
                     if let Ok(mut shared) = shared.lock() {
                         shared.push(findings);
                     }
@@ -66,7 +71,7 @@ impl Sampler {
     }
 
     /// What was found since the last time.
-    pub fn take(&self) -> Vec<Findings> {
+    pub fn take(&self) -> Vec<AuditFindings> {
         self.found
             .lock()
             .map(|mut found| std::mem::take(&mut *found))
@@ -74,7 +79,7 @@ impl Sampler {
     }
 }
 
-impl Drop for Sampler {
+impl Drop for AuditSampler {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -84,12 +89,12 @@ impl Drop for Sampler {
 }
 
 /// `true`: it shall end.
-fn wait(long: Duration, stop: &AtomicBool) -> bool {
-    let mut left = long;
-    while !left.is_zero() && !stop.load(Ordering::Relaxed) {
-        let step = left.min(Duration::from_millis(100));
+fn wait(duration: Duration, stop: &AtomicBool) -> bool {
+    let mut remaining = duration;
+    while !remaining.is_zero() && !stop.load(Ordering::Relaxed) {
+        let step = remaining.min(Duration::from_millis(100));
         std::thread::sleep(step);
-        left -= step;
+        remaining -= step;
     }
     stop.load(Ordering::Relaxed)
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::drive::tally::{histogram, Counts, States, Tally};
+use crate::drive::stats::{histogram, DeviceStateCounts, LoadCounters, LoadStats};
 
 /// A histogram of µs as (value, count) pairs; gives back the same histogram.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Pairs(pub Vec<(u64, u64)>);
+pub struct HistogramPairs(pub Vec<(u64, u64)>);
 
-impl From<&Histogram<u64>> for Pairs {
+impl From<&Histogram<u64>> for HistogramPairs {
     fn from(histogram: &Histogram<u64>) -> Self {
         let pairs = histogram.iter_recorded();
         Self(
@@ -23,7 +23,7 @@ impl From<&Histogram<u64>> for Pairs {
     }
 }
 
-impl Pairs {
+impl HistogramPairs {
     pub fn add_to(&self, into: &mut Histogram<u64>) {
         for (value, count) in &self.0 {
             let _ = into.record_n(*value, *count);
@@ -31,34 +31,34 @@ impl Pairs {
     }
 
     pub fn histogram(&self) -> Histogram<u64> {
-        let mut whole = histogram();
-        self.add_to(&mut whole);
-        whole
+        let mut full = histogram();
+        self.add_to(&mut full);
+        full
     }
 }
 
 /// What happened from `from_us` to `to_us`, real µs since the run began.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Window {
+pub struct StatsWindow {
     pub from_us: u64,
     pub to_us: u64,
-    pub counts: Counts,
-    pub states: States,
-    pub latency: Pairs,
-    pub lag: Pairs,
+    pub counts: LoadCounters,
+    pub states: DeviceStateCounts,
+    pub latency: HistogramPairs,
+    pub lag: HistogramPairs,
     /// How long messages had waited when they were given up.
     #[serde(default)]
-    pub waited: Pairs,
+    pub waited: HistogramPairs,
     #[serde(default)]
-    pub report_latency: Pairs,
+    pub report_latency: HistogramPairs,
     #[serde(default)]
-    pub connect_time: Pairs,
+    pub connect_time: HistogramPairs,
     #[serde(default)]
     pub errors: BTreeMap<String, u64>,
 }
 
-impl Window {
-    pub fn of(tally: &Tally, states: States, from_us: u64, to_us: u64) -> Self {
+impl StatsWindow {
+    pub fn of(tally: &LoadStats, states: DeviceStateCounts, from_us: u64, to_us: u64) -> Self {
         Self {
             from_us,
             to_us,
@@ -74,7 +74,7 @@ impl Window {
     }
 
     /// Adds what was counted to `into`.
-    pub fn add_to(&self, into: &mut Tally) {
+    pub fn add_to(&self, into: &mut LoadStats) {
         into.counts.add(&self.counts);
         self.latency.add_to(&mut into.latency);
         self.lag.add_to(&mut into.lag);
@@ -98,14 +98,14 @@ mod tests {
 
     /// What goes through a file or another process gives the same percentiles.
     #[test]
-    fn histograms_survive_as_pairs() {
+    fn histograms_round_trip_as_pairs() {
         let mut rng = SeededRng::new(4);
-        let mut whole = histogram();
+        let mut full = histogram();
         for _ in 0..20_000 {
-            whole.saturating_record((rng.exponential() * 5_000.0) as u64 + 1);
+            full.saturating_record((rng.exponential() * 5_000.0) as u64 + 1);
         }
-        let text = serde_json::to_string(&Pairs::from(&whole)).unwrap();
-        let again = serde_json::from_str::<Pairs>(&text).unwrap().histogram();
-        assert_eq!(again, whole);
+        let text = serde_json::to_string(&HistogramPairs::from(&full)).unwrap();
+        let decoded = serde_json::from_str::<HistogramPairs>(&text).unwrap().histogram();
+        assert_eq!(decoded, full);
     }
 }

@@ -5,27 +5,27 @@ use std::collections::{BTreeSet, HashMap};
 
 use toml_edit::{Document, DocumentMut, Item, Table, Value};
 
-use super::shape::FOUND_MAX;
-use super::Problem;
+use super::shape::ERRORS_MAX;
+use super::FileValidationError;
 
 /// No limit of a scenario is beyond this.
 const NUMBER_MAX: f64 = 1e15;
 
-pub struct Locator<'a> {
+pub struct TomlLocator<'a> {
     text: &'a str,
-    entries: Vec<Entry>,
+    entries: Vec<TomlKeyLocation>,
     /// Places in `entries`.
     by_path: HashMap<String, usize>,
 }
 
 /// One key of the document, with where it and its value stand.
-struct Entry {
+struct TomlKeyLocation {
     path: String,
     start: usize,
     end: usize,
 }
 
-impl<'a> Locator<'a> {
+impl<'a> TomlLocator<'a> {
     pub fn new(text: &'a str) -> Self {
         let mut entries = Vec::new();
         if let Ok(document) = Document::parse(text) {
@@ -40,25 +40,25 @@ impl<'a> Locator<'a> {
 
     /// The line of the key, or of the nearest one above it that exists; 1 when there is none.
     pub fn line(&self, path: &str) -> usize {
-        let mut wanted = path;
+        let mut current = path;
         loop {
-            if let Some(at) = self.by_path.get(wanted) {
+            if let Some(at) = self.by_path.get(current) {
                 return line_of(self.text, self.entries[*at].start);
             }
-            match wanted.rfind(['.', '[']) {
-                Some(at) => wanted = &wanted[..at],
+            match current.rfind(['.', '[']) {
+                Some(at) => current = &current[..at],
                 None => return 1,
             }
         }
     }
 
     /// Keys and reasons with their lines, in the order of the file; of each key the first.
-    pub fn problems(&self, found: Vec<(String, String)>) -> Vec<Problem> {
+    pub fn problems(&self, found: Vec<(String, String)>) -> Vec<FileValidationError> {
         let mut seen = BTreeSet::new();
         let found = found.into_iter().filter(|(key, _)| seen.insert(key.clone()));
-        let mut problems: Vec<Problem> = found
-            .take(FOUND_MAX)
-            .map(|(key, reason)| Problem {
+        let mut problems: Vec<FileValidationError> = found
+            .take(ERRORS_MAX)
+            .map(|(key, reason)| FileValidationError {
                 line: self.line(&key),
                 key,
                 reason,
@@ -70,17 +70,17 @@ impl<'a> Locator<'a> {
 
     /// The innermost key whose text holds `offset`.
     pub fn key_at(&self, offset: usize) -> Option<String> {
-        let holding = self
+        let containing = self
             .entries
             .iter()
             .filter(|entry| (entry.start..=entry.end).contains(&offset));
-        let innermost = holding.max_by_key(|entry| entry.path.len());
+        let innermost = containing.max_by_key(|entry| entry.path.len());
         innermost.map(|entry| entry.path.clone())
     }
 
     /// Keys directly below another.
-    pub fn below(&self, path: &str) -> Vec<String> {
-        let inside = |entry: &Entry| {
+    pub fn children(&self, path: &str) -> Vec<String> {
+        let inside = |entry: &TomlKeyLocation| {
             let name = entry.path.strip_prefix(path)?.strip_prefix('.')?;
             (!name.contains(['.', '['])).then(|| entry.path.clone())
         };
@@ -88,7 +88,7 @@ impl<'a> Locator<'a> {
     }
 
     /// Numbers that are none, or that no limit here allows, by key.
-    pub fn absurd(&self) -> Vec<(String, String)> {
+    pub fn implausible_numbers(&self) -> Vec<(String, String)> {
         let mut found = Vec::new();
         for entry in self.entries.iter().filter(|entry| entry.path != "seed") {
             let text = &self.text[entry.start..entry.end];
@@ -112,7 +112,7 @@ fn join(path: &str, key: &str) -> String {
     }
 }
 
-fn table(table: &Table, path: &str, found: &mut Vec<Entry>) {
+fn table(table: &Table, path: &str, found: &mut Vec<TomlKeyLocation>) {
     for (key, item) in table.iter() {
         let path = join(path, key);
         let key_span = table.key(key).and_then(|key| key.span());
@@ -133,7 +133,7 @@ fn table(table: &Table, path: &str, found: &mut Vec<Entry>) {
     }
 }
 
-fn value(value: &Value, path: &str, found: &mut Vec<Entry>) {
+fn value(value: &Value, path: &str, found: &mut Vec<TomlKeyLocation>) {
     match value {
         Value::InlineTable(below) => {
             for (key, item) in below.iter() {
@@ -154,12 +154,12 @@ fn value(value: &Value, path: &str, found: &mut Vec<Entry>) {
     }
 }
 
-fn push(path: &str, spans: &[Option<std::ops::Range<usize>>], found: &mut Vec<Entry>) {
+fn push(path: &str, spans: &[Option<std::ops::Range<usize>>], found: &mut Vec<TomlKeyLocation>) {
     let known = || spans.iter().flatten();
     let (Some(start), Some(end)) = (known().map(|s| s.start).min(), known().map(|s| s.end).max()) else {
         return;
     };
-    found.push(Entry {
+    found.push(TomlKeyLocation {
         path: path.to_owned(),
         start,
         end,
@@ -201,18 +201,18 @@ fn numbered(name: &str, rows: &[(String, usize)]) -> String {
 }
 
 /// The text without a key; `None`: it is not there.
-pub fn without(text: &str, path: &str) -> Option<String> {
+pub fn without_key(text: &str, path: &str) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
-    let (above, key) = path.rsplit_once('.').unwrap_or(("", path));
+    let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
     let mut item = document.as_item_mut();
-    for part in above.split('.').filter(|part| !part.is_empty()) {
-        let (name, place) = match part.split_once('[') {
-            Some((name, place)) => (name, place.trim_end_matches(']').parse::<usize>().ok()),
+    for part in parent.split('.').filter(|part| !part.is_empty()) {
+        let (name, index) = match part.split_once('[') {
+            Some((name, index)) => (name, index.trim_end_matches(']').parse::<usize>().ok()),
             None => (part, None),
         };
         item = item.get_mut(name)?;
-        if let Some(place) = place {
-            item = item.get_mut(place)?;
+        if let Some(index) = index {
+            item = item.get_mut(index)?;
         }
     }
     item.as_table_like_mut()?.remove(key)?;
@@ -230,8 +230,8 @@ mod tests {
     const TEXT: &str = "name = \"x\"\n\n[run]\nthreads = 2\n\n[[fleet]]\nname = \"a\"\n[[fleet]]\nname = \"b\"\nprotocols = { mqtt5 = 1 }\n";
 
     #[test]
-    fn keys_have_lines() {
-        let locator = Locator::new(TEXT);
+    fn maps_keys_to_lines() {
+        let locator = TomlLocator::new(TEXT);
         for (key, line) in [
             ("name", 1),
             ("run.threads", 4),
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_found_where_the_text_is_no_document() {
+    fn finds_keys_in_unparsable_text() {
         let text = format!("{TEXT}[fleet.replay]\nspeed = 99999999999999999999\n[[phase]]\nduration = \n");
         let at = |needle: &str| key_by_text(&text, text.find(needle).unwrap());
         assert_eq!(at("9999").as_deref(), Some("fleet[1].replay.speed"));
@@ -256,8 +256,8 @@ mod tests {
     }
 
     #[test]
-    fn places_have_keys() {
-        let locator = Locator::new(TEXT);
+    fn maps_offsets_to_keys() {
+        let locator = TomlLocator::new(TEXT);
         let at = |needle: &str| locator.key_at(TEXT.find(needle).unwrap());
         assert_eq!(at("2\n").as_deref(), Some("run.threads"));
         assert_eq!(at("\"b\"").as_deref(), Some("fleet[1].name"));

@@ -16,43 +16,44 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 pub use model::{
-    AbortOn, Audit, CredentialsSpec, Fleet, HistoryKeep, Job, Limits, LoopMode, Operator, Overflow, Phase, PhaseWord,
-    Present, Protocol, Replay, Run, Scenario, Target, TargetKind, Thresholds, Tls,
+    AbortOn, CredentialsSpec, DeviceProtocol, GeneratorSettings, HistoryRetention, KeyPresentation, LoadPhase,
+    LoadPhaseKind, LoadScenario, LoopMode, OperatorSettings, ReplaySpec, RunThresholds, ScenarioAudit, ScenarioFleet,
+    ScenarioJob, ScenarioTarget, ScenarioTls, ScopedThresholds, TargetKind, WindowOverflow,
 };
-pub use overrides::Overrides;
-pub use span::{BadSpan, Span};
-pub use starter::{SHIPPED, STARTER};
+pub use overrides::ScenarioOverrides;
+pub use span::{HumanDuration, ParseDurationError};
+pub use starter::{STARTER, STARTERS};
 
-use crate::credentials::Credentials;
-use crate::profiles::{self, Profile};
-use crate::trace::{self, Trace};
-use locate::Locator;
+use crate::credentials::FleetCredentials;
+use crate::profiles::{self, DeviceProfile};
+use crate::trace::{self, ReplayTrace};
+use locate::TomlLocator;
 
 /// A scenario that makes sense, with everything it refers to.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedScenario {
     pub path: PathBuf,
     pub text: String,
-    pub scenario: Scenario,
+    pub scenario: LoadScenario,
     /// Every profile a fleet uses, shipped or its own.
-    pub profiles: BTreeMap<String, Profile>,
+    pub profiles: BTreeMap<String, DeviceProfile>,
     /// Traces of the fleets that replay one, by fleet.
-    pub traces: BTreeMap<usize, Trace>,
+    pub traces: BTreeMap<usize, ReplayTrace>,
     /// Secrets of the fleets that have some, by fleet.
-    pub credentials: BTreeMap<usize, Credentials>,
+    pub credentials: BTreeMap<usize, FleetCredentials>,
 }
 
 /// Something wrong in a file.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub struct Problem {
+pub struct FileValidationError {
     pub line: usize,
     pub key: String,
     pub reason: String,
 }
 
-impl Problem {
+impl FileValidationError {
     /// One of the file itself.
-    pub fn whole(reason: String) -> Self {
+    pub fn for_file(reason: String) -> Self {
         Self {
             line: 1,
             key: String::new(),
@@ -61,7 +62,7 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for FileValidationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.key.as_str() {
             "" => write!(f, "{}: {}", self.line, self.reason),
@@ -71,7 +72,7 @@ impl fmt::Display for Problem {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum LoadError {
+pub enum ScenarioLoadError {
     /// The file cannot be read.
     #[error("{path} cannot be read: {source}")]
     Unreadable {
@@ -81,13 +82,16 @@ pub enum LoadError {
     },
     /// It makes no sense; lines are those of the file.
     #[error("{}", lines(path, problems))]
-    Refused { path: PathBuf, problems: Vec<Problem> },
+    Invalid {
+        path: PathBuf,
+        problems: Vec<FileValidationError>,
+    },
 }
 
-fn lines(path: &Path, problems: &[Problem]) -> String {
-    let line = |problem: &Problem| format!("{}:{problem}", path.display());
+fn lines(path: &Path, problems: &[FileValidationError]) -> String {
+    let line = |problem: &FileValidationError| format!("{}:{problem}", path.display());
     let mut lines: Vec<String> = problems.iter().map(line).collect();
-    if problems.len() >= shape::FOUND_MAX {
+    if problems.len() >= shape::ERRORS_MAX {
         lines.push("further mistakes are not told".to_owned());
     }
     lines.join("\n")
@@ -96,35 +100,43 @@ fn lines(path: &Path, problems: &[Problem]) -> String {
 /// Reads and checks a scenario, its own profiles, and the traces it replays.
 ///
 /// # Errors
-/// See [`LoadError`].
-pub fn load(path: &Path) -> Result<Loaded, LoadError> {
+/// See [`ScenarioLoadError`].
+pub fn load(path: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
     parse(path, contents(path)?)
 }
 
 /// The same scenario with another text, whose traces and secrets are those that were read already.
 ///
 /// # Errors
-/// See [`LoadError`].
-pub fn change(loaded: Loaded, text: String) -> Result<Loaded, LoadError> {
-    read(&loaded.path, text, Files::Known(loaded.traces, loaded.credentials))
+/// See [`ScenarioLoadError`].
+pub fn reload_with_text(loaded: LoadedScenario, text: String) -> Result<LoadedScenario, ScenarioLoadError> {
+    read(
+        &loaded.path,
+        text,
+        ReferencedFiles::Known(loaded.traces, loaded.credentials),
+    )
 }
 
 /// The scenario of a run that was driven: what its devices proved or replayed need not be there any
 /// more.
 ///
 /// # Errors
-/// See [`LoadError`].
-pub fn recall(path: &Path) -> Result<Loaded, LoadError> {
-    read(path, contents(path)?, Files::Known(BTreeMap::new(), BTreeMap::new()))
+/// See [`ScenarioLoadError`].
+pub fn load_without_files(path: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
+    read(
+        path,
+        contents(path)?,
+        ReferencedFiles::Known(BTreeMap::new(), BTreeMap::new()),
+    )
 }
 
-fn contents(path: &Path) -> Result<String, LoadError> {
+fn contents(path: &Path) -> Result<String, ScenarioLoadError> {
     text::read(path, limits::FILE_BYTES_MAX).map_err(|source| match source.kind() {
-        std::io::ErrorKind::InvalidData => LoadError::Refused {
+        std::io::ErrorKind::InvalidData => ScenarioLoadError::Invalid {
             path: path.to_owned(),
-            problems: vec![Problem::whole(source.to_string())],
+            problems: vec![FileValidationError::for_file(source.to_string())],
         },
-        _ => LoadError::Unreadable {
+        _ => ScenarioLoadError::Unreadable {
             path: path.to_owned(),
             source,
         },
@@ -132,44 +144,45 @@ fn contents(path: &Path) -> Result<String, LoadError> {
 }
 
 /// What a scenario refers to.
-enum Files {
+enum ReferencedFiles {
     Read,
-    Known(BTreeMap<usize, Trace>, BTreeMap<usize, Credentials>),
+    Known(BTreeMap<usize, ReplayTrace>, BTreeMap<usize, FleetCredentials>),
 }
 
 /// As [`load`], of a text; `path` is for messages, and where traces are looked for.
 ///
 /// # Errors
-/// See [`LoadError`].
-pub fn parse(path: &Path, text: String) -> Result<Loaded, LoadError> {
-    read(path, text, Files::Read)
+/// See [`ScenarioLoadError`].
+pub fn parse(path: &Path, text: String) -> Result<LoadedScenario, ScenarioLoadError> {
+    read(path, text, ReferencedFiles::Read)
 }
 
-fn read(path: &Path, text: String, files: Files) -> Result<Loaded, LoadError> {
-    let locator = Locator::new(&text);
-    let refused = |problems| LoadError::Refused {
+fn read(path: &Path, text: String, files: ReferencedFiles) -> Result<LoadedScenario, ScenarioLoadError> {
+    let locator = TomlLocator::new(&text);
+    let invalid = |problems| ScenarioLoadError::Invalid {
         path: path.to_owned(),
         problems,
     };
-    let misshapen = toml::from_str(&text).map(|document| shape::problems(&document, &SCHEMA));
-    if let Some(found) = misshapen.ok().filter(|found| !found.is_empty()) {
-        return Err(refused(locator.problems(found)));
+    let schema_errors = toml::from_str(&text).map(|document| shape::problems(&document, &SCHEMA));
+    if let Some(found) = schema_errors.ok().filter(|found| !found.is_empty()) {
+        return Err(invalid(locator.problems(found)));
     }
-    let scenario: Scenario = toml::from_str(&text).map_err(|error| refused(vec![syntax(&text, &locator, &error)]))?;
+    let scenario: LoadScenario =
+        toml::from_str(&text).map_err(|error| invalid(vec![syntax_error(&text, &locator, &error)]))?;
     // Which limit a number breaks says more than that it is absurd.
     let mut found = check::problems(&scenario);
-    found.extend(locator.absurd());
+    found.extend(locator.implausible_numbers());
     let (traces, credentials) = match files {
-        Files::Known(traces, credentials) => (traces, credentials),
-        Files::Read => referred(path, &scenario, &mut found),
+        ReferencedFiles::Known(traces, credentials) => (traces, credentials),
+        ReferencedFiles::Read => read_referenced_files(path, &scenario, &mut found),
     };
     if !found.is_empty() {
-        return Err(refused(locator.problems(found)));
+        return Err(invalid(locator.problems(found)));
     }
-    let mut profiles = profiles::shipped();
+    let mut profiles = profiles::builtin_profiles();
     profiles.extend(scenario.profile.clone());
     profiles.retain(|name, _| scenario.fleet.iter().any(|fleet| fleet.profile == *name));
-    Ok(Loaded {
+    Ok(LoadedScenario {
         path: path.to_owned(),
         text,
         scenario,
@@ -180,21 +193,21 @@ fn read(path: &Path, text: String, files: Files) -> Result<Loaded, LoadError> {
 }
 
 /// Traces and secrets of the fleets; a trace of several is read once.
-fn referred(
+fn read_referenced_files(
     path: &Path,
-    scenario: &Scenario,
-    found: &mut Vec<check::Found>,
-) -> (BTreeMap<usize, Trace>, BTreeMap<usize, Credentials>) {
+    scenario: &LoadScenario,
+    found: &mut Vec<check::KeyedError>,
+) -> (BTreeMap<usize, ReplayTrace>, BTreeMap<usize, FleetCredentials>) {
     let (mut traces, mut credentials) = (BTreeMap::new(), BTreeMap::new());
     let base = path.parent().unwrap_or(Path::new("."));
     for (at, fleet) in scenario.fleet.iter().enumerate().take(limits::FLEETS_MAX) {
         let Some(spec) = &fleet.credentials else { continue };
-        match Credentials::load(spec, base) {
+        match FleetCredentials::load(spec, base) {
             Ok(loaded) => drop(credentials.insert(at, loaded)),
             Err((key, reason)) => found.push((format!("fleet[{at}].credentials{key}"), reason)),
         }
     }
-    let mut known: BTreeMap<(&str, Option<trace::TimeWord>), usize> = BTreeMap::new();
+    let mut known: BTreeMap<(&str, Option<trace::TraceTimeFormat>), usize> = BTreeMap::new();
     for (at, fleet) in scenario.fleet.iter().enumerate().take(limits::FLEETS_MAX) {
         let Some(replay) = &fleet.replay else { continue };
         let key = format!("fleet[{at}].replay.file");
@@ -214,21 +227,21 @@ fn referred(
     (traces, credentials)
 }
 
-fn syntax(text: &str, locator: &Locator<'_>, error: &toml::de::Error) -> Problem {
+fn syntax_error(text: &str, locator: &TomlLocator<'_>, error: &toml::de::Error) -> FileValidationError {
     let offset = error.span().map(|span| span.start);
     let key = offset.and_then(|at| locator.key_at(at).or_else(|| locate::key_by_text(text, at)));
     let message = error.message().lines().collect::<Vec<_>>().join("; ");
     let reason = match message.contains("as i128") {
         true => "is a whole number far beyond every limit".to_owned(),
-        false => message + &offset.and_then(|at| meant(text, at)).unwrap_or_default(),
+        false => message + &offset.and_then(|at| suggest_fix(text, at)).unwrap_or_default(),
     };
-    match key.as_ref().and_then(|key| culprit(text, locator, key, error)) {
-        Some(key) => Problem {
+    match key.as_ref().and_then(|key| offending_key(text, locator, key, error)) {
+        Some(key) => FileValidationError {
             line: locator.line(&key),
             key,
             reason,
         },
-        None => Problem {
+        None => FileValidationError {
             line: offset.map_or(1, |at| locate::line_of(text, at)),
             key: key.unwrap_or_default(),
             reason,
@@ -238,41 +251,41 @@ fn syntax(text: &str, locator: &Locator<'_>, error: &toml::de::Error) -> Problem
 
 /// Of a table that is refused as a whole, as those with a `kind` are, the key without which it would
 /// not be refused for the same reason.
-fn culprit(text: &str, locator: &Locator<'_>, table: &str, error: &toml::de::Error) -> Option<String> {
+fn offending_key(text: &str, locator: &TomlLocator<'_>, table: &str, error: &toml::de::Error) -> Option<String> {
     // What is not there cannot be found by leaving something out; and the whole text is read for each key.
     if error.message().starts_with("missing field") || text.len() > 64 * 1024 {
         return None;
     }
-    let is_to_blame = |key: &String| {
-        let rest = locate::without(text, key).map(|rest| toml::from_str::<Scenario>(&rest));
+    let causes_error = |key: &String| {
+        let rest = locate::without_key(text, key).map(|rest| toml::from_str::<LoadScenario>(&rest));
         rest.is_some_and(|read| read.err().is_none_or(|other| other.message() != error.message()))
     };
-    let keys = locator.below(table).into_iter();
-    keys.filter(|key| !key.ends_with(".kind")).find(is_to_blame)
+    let keys = locator.children(table).into_iter();
+    keys.filter(|key| !key.ends_with(".kind")).find(causes_error)
 }
 
 /// What stands at a place where TOML cannot be read, as it should be written.
-fn meant(text: &str, offset: usize) -> Option<String> {
+fn suggest_fix(text: &str, offset: usize) -> Option<String> {
     let line = text.lines().nth(locate::line_of(text, offset) - 1)?;
     if line.contains(['“', '”', '„', '‘', '’']) {
         return Some("; write straight quotes, not curly ones".to_owned());
     }
     let value = line.split_once('=')?.1.split('#').next()?.trim();
     let number = shape::number(value).filter(|number| number != value);
-    let written = shape::truth(value).map(str::to_owned).or(number);
-    let written = written.or_else(|| value.parse::<Span>().ok().map(|_| format!("{value:?}")));
-    written.map(|written| format!("; write {written}"))
+    let suggestion = shape::parse_boolean(value).map(str::to_owned).or(number);
+    let suggestion = suggestion.or_else(|| value.parse::<HumanDuration>().ok().map(|_| format!("{value:?}")));
+    suggestion.map(|suggestion| format!("; write {suggestion}"))
 }
 
 /// The JSON schema of a scenario file, for editors.
 pub fn schema() -> serde_json::Value {
-    schemars::schema_for!(Scenario).to_value()
+    schemars::schema_for!(LoadScenario).to_value()
 }
 
 static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(schema);
 
-impl Loaded {
-    pub fn profile(&self, fleet: usize) -> &Profile {
+impl LoadedScenario {
+    pub fn profile(&self, fleet: usize) -> &DeviceProfile {
         &self.profiles[&self.scenario.fleet[fleet].profile]
     }
 
@@ -297,11 +310,11 @@ impl Loaded {
         for (at, trace) in &self.traces {
             let fleet = &self.scenario.fleet[*at];
             let file = fleet.replay.as_ref().map_or("", |replay| replay.file.as_str());
-            notes.extend(trace.about.notes.iter().map(|note| format!("{file}: {note}")));
-            if (fleet.count as usize) < trace.lanes.len() {
+            notes.extend(trace.summary.notes.iter().map(|note| format!("{file}: {note}")));
+            if (fleet.count as usize) < trace.series.len() {
                 notes.push(format!(
                     "{file}: has {} devices, and the fleet {:?} plays the first {} of them",
-                    trace.lanes.len(),
+                    trace.series.len(),
                     fleet.name,
                     fleet.count
                 ));

@@ -10,14 +10,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::limits::{DEVICES_MAX, FLEETS_MAX, JOBS_MAX, OFFLINE_QUEUE_MAX, PAYLOAD_BYTES_MAX, PHASES_MAX, WINDOW_MAX};
-use super::span::Span;
-use crate::profiles::Profile;
-use crate::trace::TimeWord;
+use super::span::HumanDuration;
+use crate::profiles::DeviceProfile;
+use crate::trace::TraceTimeFormat;
 
 /// A fleet and its load over time, and what must hold in the end.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Scenario {
+#[schemars(rename = "Scenario")]
+pub struct LoadScenario {
     /// Shown in every report.
     pub name: String,
     #[serde(default, alias = "title")]
@@ -30,34 +31,34 @@ pub struct Scenario {
     #[serde(default = "unit")]
     pub compression: f64,
     #[serde(default)]
-    pub target: Target,
+    pub target: ScenarioTarget,
     #[serde(default)]
-    pub run: Run,
+    pub run: GeneratorSettings,
     /// Profiles of your own, or changed ones, by name; `sim profiles` lists those that ship.
     #[serde(default)]
-    pub profile: BTreeMap<String, Profile>,
+    pub profile: BTreeMap<String, DeviceProfile>,
     #[serde(default)]
     #[schemars(length(max = FLEETS_MAX))]
-    pub fleet: Vec<Fleet>,
+    pub fleet: Vec<ScenarioFleet>,
     #[serde(default)]
     #[schemars(length(max = PHASES_MAX))]
-    pub phase: Vec<Phase>,
+    pub phase: Vec<LoadPhase>,
     #[serde(default)]
-    pub operator: Operator,
+    pub operator: OperatorSettings,
     #[serde(default)]
     #[schemars(length(max = JOBS_MAX))]
-    pub job: Vec<Job>,
+    pub job: Vec<ScenarioJob>,
     #[serde(default)]
-    pub thresholds: Thresholds,
+    pub thresholds: RunThresholds,
     #[serde(default)]
-    pub audit: Audit,
+    pub audit: ScenarioAudit,
     #[serde(default)]
-    pub history: HistoryKeep,
+    pub history: HistoryRetention,
 }
 
-impl Scenario {
+impl LoadScenario {
     /// The tenant of a fleet's devices; `None`: the cluster's default.
-    pub fn tenant<'a>(&'a self, fleet: &'a Fleet) -> Option<&'a str> {
+    pub fn tenant<'a>(&'a self, fleet: &'a ScenarioFleet) -> Option<&'a str> {
         fleet.tenant.as_deref().or(self.target.tenant.as_deref())
     }
 }
@@ -65,7 +66,8 @@ impl Scenario {
 /// What the fleet talks to.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Target {
+#[schemars(rename = "Target")]
+pub struct ScenarioTarget {
     /// `holdfast`, or `mqtt` for any broker: telemetry only, no audit.
     #[serde(default)]
     pub kind: TargetKind,
@@ -75,7 +77,7 @@ pub struct Target {
     /// TLS. Where this table is, even an empty one, a `cluster.json` gives its TLS listeners and their
     /// roots, and an endpoint without a scheme speaks TLS.
     #[serde(default)]
-    pub tls: Option<Tls>,
+    pub tls: Option<ScenarioTls>,
     /// MQTT over TCP or TLS: `host:port`, `mqtt://host:port` or `mqtts://host:port`.
     #[serde(default)]
     pub mqtt: Vec<String>,
@@ -102,7 +104,8 @@ pub struct Target {
 /// Whom TLS clients trust, and what they remember.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Tls {
+#[schemars(rename = "Tls")]
+pub struct ScenarioTls {
     /// PEM file of the roots that may vouch for servers, relative to the scenario. Default: the
     /// `ca` of the `cluster.json`; where there is none, this is required.
     pub roots_file: Option<String>,
@@ -115,7 +118,7 @@ pub struct Tls {
     pub insecure_accept_any_certificate: bool,
 }
 
-impl Default for Tls {
+impl Default for ScenarioTls {
     fn default() -> Self {
         Self {
             roots_file: None,
@@ -137,7 +140,8 @@ pub enum TargetKind {
 /// How the fleet is driven. These times are real time.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Run {
+#[schemars(rename = "Run")]
+pub struct GeneratorSettings {
     /// `open`: every send has its intended time. `closed`: each device keeps its window full,
     /// which hides stalls and is labelled as such.
     #[serde(rename = "loop")]
@@ -149,24 +153,24 @@ pub struct Run {
     /// Connections opened a second, over all workers, outside ramps and storms.
     pub connect_rate: f64,
     /// TCP connect, CONNECT and CONNACK together.
-    pub connect_timeout: Span,
+    pub connect_timeout: HumanDuration,
     /// Silence on something awaited, after which a connection is given up and the rest sent again.
-    pub ack_timeout: Span,
+    pub ack_timeout: HumanDuration,
     /// Full-jitter back-off: each wait is a random part of this, doubled per failure …
-    pub backoff: Span,
+    pub backoff: HumanDuration,
     /// … up to this.
-    pub backoff_max: Span,
+    pub backoff_max: HumanDuration,
     /// How long unanswered operations may take after the last phase.
-    pub drain: Span,
+    pub drain: HumanDuration,
     /// Source addresses to connect from, in turn: addresses, ranges such as `127.0.1.0/24`, or the
     /// names of interfaces, which stand for their IPv4 addresses.
     pub source_addresses: Vec<String>,
     /// Serves `/metrics` of the simulator here, e.g. `127.0.0.1:9464`.
     pub metrics: Option<String>,
     /// How often `/metrics` of every node is read.
-    pub scrape_interval: Span,
+    pub scrape_interval: HumanDuration,
     /// Scenario time from which devices with `[connectivity]` stay online. Default: they never do.
-    pub outages_until: Option<Span>,
+    pub outages_until: Option<HumanDuration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -186,21 +190,21 @@ impl LoopMode {
     }
 }
 
-impl Default for Run {
+impl Default for GeneratorSettings {
     fn default() -> Self {
         Self {
             mode: LoopMode::Open,
             workers: 1,
             threads: 1,
             connect_rate: 500.0,
-            connect_timeout: Span::secs(5),
-            ack_timeout: Span::secs(10),
-            backoff: Span::millis(100),
-            backoff_max: Span::secs(10),
-            drain: Span::secs(20),
+            connect_timeout: HumanDuration::secs(5),
+            ack_timeout: HumanDuration::secs(10),
+            backoff: HumanDuration::millis(100),
+            backoff_max: HumanDuration::secs(10),
+            drain: HumanDuration::secs(20),
             source_addresses: Vec::new(),
             metrics: None,
-            scrape_interval: Span::secs(5),
+            scrape_interval: HumanDuration::secs(5),
             outages_until: None,
         }
     }
@@ -209,7 +213,8 @@ impl Default for Run {
 /// Many devices of one profile.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Fleet {
+#[schemars(rename = "Fleet")]
+pub struct ScenarioFleet {
     pub name: String,
     pub profile: String,
     /// 1..=1000000 over all fleets.
@@ -223,7 +228,7 @@ pub struct Fleet {
     pub first: u32,
     /// How they speak, with weights: `{ mqtt5 = 3, mqtt311 = 1, http = 1 }`.
     #[serde(default = "mqtt5_only")]
-    pub protocols: BTreeMap<Protocol, u32>,
+    pub protocols: BTreeMap<DeviceProtocol, u32>,
     /// Places in the target's lists, from 0, that these devices use; default all. A device begins at
     /// its own and goes round when it fails.
     #[serde(default)]
@@ -245,7 +250,7 @@ pub struct Fleet {
     pub rate: Option<f64>,
     /// Between two messages of a device; instead of the profile's.
     #[serde(default)]
-    pub interval: Option<Span>,
+    pub interval: Option<HumanDuration>,
     /// Payloads are padded to this. Instead of the profile's size. 0..=262144.
     #[serde(default)]
     #[schemars(range(max = PAYLOAD_BYTES_MAX))]
@@ -259,10 +264,10 @@ pub struct Fleet {
     pub window: u16,
     /// What becomes of a message that falls due while the window is full.
     #[serde(default)]
-    pub overflow: Overflow,
+    pub overflow: WindowOverflow,
     /// With `overflow = "drop"`: how long a message waits for room before it is dropped. 0s..=1h.
     #[serde(default)]
-    pub stale_after: Option<Span>,
+    pub stale_after: Option<HumanDuration>,
     /// Whether messages carry ids, so that repetitions are stored once. Instead of the profile's.
     #[serde(default)]
     pub message_ids: Option<bool>,
@@ -272,23 +277,23 @@ pub struct Fleet {
     pub offline_queue: Option<u32>,
     /// 2s..=18h.
     #[serde(default = "keep_alive")]
-    pub keep_alive: Span,
+    pub keep_alive: HumanDuration,
     #[serde(default = "session_expiry")]
-    pub session_expiry: Span,
+    pub session_expiry: HumanDuration,
     /// When its devices connect, from the beginning of the run, at the connect rate. Default: with
     /// the others.
     #[serde(default)]
-    pub joins: Option<Span>,
+    pub joins: Option<HumanDuration>,
     /// When they say goodbye, from the beginning of the run. Default: at its end.
     #[serde(default)]
-    pub leaves: Option<Span>,
+    pub leaves: Option<HumanDuration>,
     /// CSV of a recorded trace: `device,time,payload`; instead of the profile's streams. Relative
     /// to the scenario file.
     #[serde(default)]
-    pub replay: Option<Replay>,
+    pub replay: Option<ReplaySpec>,
     /// What this fleet is held to by itself, beside the thresholds of the whole run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub thresholds: Option<Limits>,
+    pub thresholds: Option<ScopedThresholds>,
 }
 
 /// Where the secrets of a fleet's devices come from: one of `group_key_file`, `group_key_env`,
@@ -309,9 +314,9 @@ pub struct CredentialsSpec {
     pub certificates: Option<String>,
     /// How a key is presented.
     #[serde(rename = "as")]
-    pub present: Present,
+    pub present: KeyPresentation,
     /// How long a token counts from when the device connects. 1m..=366d.
-    pub token_lifetime: Span,
+    pub token_lifetime: HumanDuration,
     /// Before the run, registers every device and tells the cluster its key or certificate over HTTP.
     pub register: bool,
 }
@@ -323,8 +328,8 @@ impl Default for CredentialsSpec {
             group_key_env: None,
             keys_file: None,
             certificates: None,
-            present: Present::Token,
-            token_lifetime: Span::secs(3_600),
+            present: KeyPresentation::Token,
+            token_lifetime: HumanDuration::secs(3_600),
             register: false,
         }
     }
@@ -332,7 +337,8 @@ impl Default for CredentialsSpec {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Present {
+#[schemars(rename = "Present")]
+pub enum KeyPresentation {
     /// A shared access signature that the key has signed.
     #[default]
     Token,
@@ -343,7 +349,8 @@ pub enum Present {
 /// A device's way with more than the server takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Overflow {
+#[schemars(rename = "Overflow")]
+pub enum WindowOverflow {
     /// It is sent as soon as there is room, and its latency counts from when it was due. After a
     /// refusal the device pauses.
     #[default]
@@ -356,11 +363,12 @@ pub enum Overflow {
 /// A recorded trace and how fast it is played.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Replay {
+#[schemars(rename = "Replay")]
+pub struct ReplaySpec {
     pub file: String,
     /// Unit or form of the times, where the trace leaves it open.
     #[serde(default)]
-    pub time: Option<TimeWord>,
+    pub time: Option<TraceTimeFormat>,
     /// 2 plays twice as fast. 0.001..=100000.
     #[serde(default = "unit")]
     pub speed: f64,
@@ -371,7 +379,8 @@ pub struct Replay {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Protocol {
+#[schemars(rename = "Protocol")]
+pub enum DeviceProtocol {
     Mqtt5,
     Mqtt311,
     Mqtt5Ws,
@@ -379,8 +388,8 @@ pub enum Protocol {
     Http,
 }
 
-impl Protocol {
-    pub const ALL: [Protocol; 5] = [Self::Mqtt5, Self::Mqtt311, Self::Mqtt5Ws, Self::Mqtt311Ws, Self::Http];
+impl DeviceProtocol {
+    pub const ALL: [DeviceProtocol; 5] = [Self::Mqtt5, Self::Mqtt311, Self::Mqtt5Ws, Self::Mqtt311Ws, Self::Http];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -414,11 +423,12 @@ impl Protocol {
 /// Which of the optional keys belong to which kind is said beside them.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Phase {
-    pub kind: PhaseWord,
+#[schemars(rename = "Phase")]
+pub struct LoadPhase {
+    pub kind: LoadPhaseKind,
     #[serde(alias = "for")]
     #[schemars(extend("aliases" = ["for"]))]
-    pub duration: Span,
+    pub duration: HumanDuration,
     /// Shown in reports; default: the kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -433,10 +443,10 @@ pub struct Phase {
     pub factor: Option<f64>,
     /// burst: how long each lasts (required).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub length: Option<Span>,
+    pub length: Option<HumanDuration>,
     /// burst: from one to the next (required).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub every: Option<Span>,
+    pub every: Option<HumanDuration>,
     /// diurnal: the lowest factor (0.2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub low: Option<f64>,
@@ -445,24 +455,25 @@ pub struct Phase {
     pub high: Option<f64>,
     /// diurnal: from peak to peak (24h).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub period: Option<Span>,
+    pub period: Option<HumanDuration>,
     /// diurnal: when the first peak is, from the beginning of the phase (18h).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub peak: Option<Span>,
+    pub peak: Option<HumanDuration>,
     /// reconnect-storm: share of the devices that lose their connections (1).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<f64>,
     /// reconnect-storm: within which time they lose them (0s).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub over: Option<Span>,
+    pub over: Option<HumanDuration>,
     /// What the messages that fall due in this phase are held to, beside the thresholds of the whole run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub thresholds: Option<Limits>,
+    pub thresholds: Option<ScopedThresholds>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum PhaseWord {
+#[schemars(rename = "PhaseWord")]
+pub enum LoadPhaseKind {
     /// The factor goes evenly from one value to another; devices that are not connected yet
     /// connect evenly over it.
     Ramp,
@@ -477,7 +488,7 @@ pub enum PhaseWord {
     Drain,
 }
 
-impl PhaseWord {
+impl LoadPhaseKind {
     pub fn name(self) -> &'static str {
         match self {
             Self::Ramp => "ramp",
@@ -490,7 +501,7 @@ impl PhaseWord {
     }
 }
 
-impl Phase {
+impl LoadPhase {
     pub fn title(&self) -> &str {
         self.name.as_deref().unwrap_or(self.kind.name())
     }
@@ -499,7 +510,8 @@ impl Phase {
 /// What an operator does meanwhile over HTTP, a second, over all fleets that obey.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Operator {
+#[schemars(rename = "Operator")]
+pub struct OperatorSettings {
     /// Changes of desired properties.
     pub desired_rate: f64,
     /// Reads of twins, at any node.
@@ -512,9 +524,10 @@ pub struct Operator {
 
 /// A job that the operator begins. Beside these keys it has those of a file for `holdfast job run`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Job {
+#[schemars(rename = "Job")]
+pub struct ScenarioJob {
     /// When it begins, from the beginning of the run.
-    pub at: Span,
+    pub at: HumanDuration,
     /// For the devices of this fleet. Default: for all of the run; `where` or `devices` say it otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fleet: Option<String>,
@@ -528,19 +541,20 @@ pub struct Job {
 /// What decides pass or fail; what is left out is not judged.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Thresholds {
+#[schemars(rename = "Thresholds")]
+pub struct RunThresholds {
     /// Latency of telemetry from its intended time; what was never sent or answered counts with the time that
     /// it waited.
     #[serde(alias = "latency_p50_max")]
     #[schemars(extend("aliases" = ["latency_p50_max"]))]
-    pub latency_p50: Option<Span>,
+    pub latency_p50: Option<HumanDuration>,
     #[serde(alias = "latency_p99_max")]
     #[schemars(extend("aliases" = ["latency_p99_max"]))]
-    pub latency_p99: Option<Span>,
+    pub latency_p99: Option<HumanDuration>,
     #[serde(alias = "latency_p999_max")]
     #[schemars(extend("aliases" = ["latency_p999_max"]))]
-    pub latency_p999: Option<Span>,
-    pub latency_max: Option<Span>,
+    pub latency_p999: Option<HumanDuration>,
+    pub latency_max: Option<HumanDuration>,
     /// Acknowledged messages a second, mean over the phases that send.
     pub throughput_min: Option<f64>,
     /// Share of telemetry that was refused.
@@ -554,7 +568,7 @@ pub struct Thresholds {
     /// The 99th percentile of the generator's own delay.
     #[serde(alias = "send_lag_p99_max")]
     #[schemars(extend("aliases" = ["send_lag_p99_max"]))]
-    pub send_lag_p99: Option<Span>,
+    pub send_lag_p99: Option<HumanDuration>,
     /// Growth of resident memory of any node, MiB an hour, where the confidence allows a verdict.
     pub memory_growth_max: Option<f64>,
     /// Those of these limits that end the run as soon as they are broken. Judged once a second over everything so
@@ -562,32 +576,33 @@ pub struct Thresholds {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abort_on: Vec<AbortOn>,
     /// Real time.
-    pub abort_after: Option<Span>,
+    pub abort_after: Option<HumanDuration>,
 }
 
 /// What a fleet or a phase may be held to by itself; the keys mean what they mean for the whole run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Limits {
+#[schemars(rename = "Limits")]
+pub struct ScopedThresholds {
     #[serde(alias = "latency_p50_max")]
     #[schemars(extend("aliases" = ["latency_p50_max"]))]
-    pub latency_p50: Option<Span>,
+    pub latency_p50: Option<HumanDuration>,
     #[serde(alias = "latency_p99_max")]
     #[schemars(extend("aliases" = ["latency_p99_max"]))]
-    pub latency_p99: Option<Span>,
+    pub latency_p99: Option<HumanDuration>,
     #[serde(alias = "latency_p999_max")]
     #[schemars(extend("aliases" = ["latency_p999_max"]))]
-    pub latency_p999: Option<Span>,
-    pub latency_max: Option<Span>,
+    pub latency_p999: Option<HumanDuration>,
+    pub latency_max: Option<HumanDuration>,
     pub throughput_min: Option<f64>,
     pub refused_share_max: Option<f64>,
     pub unknown_share_max: Option<f64>,
 }
 
-impl Thresholds {
+impl RunThresholds {
     /// Those that a fleet or a phase may have as well.
-    pub fn limits(&self) -> Limits {
-        Limits {
+    pub fn limits(&self) -> ScopedThresholds {
+        ScopedThresholds {
             latency_p50: self.latency_p50,
             latency_p99: self.latency_p99,
             latency_p999: self.latency_p999,
@@ -614,26 +629,27 @@ pub enum AbortOn {
 /// Reading the cluster back.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Audit {
+#[schemars(rename = "Audit")]
+pub struct ScenarioAudit {
     pub enabled: bool,
     /// Samples during the run; `0s`: none.
-    pub sample_interval: Span,
+    pub sample_interval: HumanDuration,
     /// Devices per sample. 1..=1000.
     pub sample_devices: u32,
     /// For one request over all nodes.
-    pub read_deadline: Span,
+    pub read_deadline: HumanDuration,
     /// How long a desired change may take to reach a connected device.
-    pub desired_deadline: Span,
+    pub desired_deadline: HumanDuration,
 }
 
-impl Default for Audit {
+impl Default for ScenarioAudit {
     fn default() -> Self {
         Self {
             enabled: true,
-            sample_interval: Span::secs(0),
+            sample_interval: HumanDuration::secs(0),
             sample_devices: 20,
-            read_deadline: Span::secs(30),
-            desired_deadline: Span::secs(10),
+            read_deadline: HumanDuration::secs(30),
+            desired_deadline: HumanDuration::secs(10),
         }
     }
 }
@@ -641,7 +657,8 @@ impl Default for Audit {
 /// What is kept of the history while the run goes on.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct HistoryKeep {
+#[schemars(rename = "HistoryKeep")]
+pub struct HistoryRetention {
     /// Bytes on disk, e.g. `10000000000`; beyond, the oldest segments are deleted and not audited.
     /// Default: everything is kept.
     pub bytes_max: Option<u64>,
@@ -659,15 +676,15 @@ fn unit() -> f64 {
 fn window() -> u16 {
     16
 }
-fn keep_alive() -> Span {
-    Span::secs(60)
+fn keep_alive() -> HumanDuration {
+    HumanDuration::secs(60)
 }
-fn session_expiry() -> Span {
-    Span::secs(3_600)
+fn session_expiry() -> HumanDuration {
+    HumanDuration::secs(3_600)
 }
 fn broker_topic() -> String {
     "devices/${device}/telemetry".into()
 }
-fn mqtt5_only() -> BTreeMap<Protocol, u32> {
-    BTreeMap::from([(Protocol::Mqtt5, 1)])
+fn mqtt5_only() -> BTreeMap<DeviceProtocol, u32> {
+    BTreeMap::from([(DeviceProtocol::Mqtt5, 1)])
 }

@@ -7,7 +7,7 @@ use toml_edit::{value, Array, DocumentMut, Item, Table};
 
 /// `None`, or empty: as the file says.
 #[derive(Clone, Debug, Default)]
-pub struct Overrides {
+pub struct ScenarioOverrides {
     pub cluster: Option<PathBuf>,
     pub mqtt: Vec<String>,
     pub ws: Vec<String>,
@@ -29,7 +29,7 @@ pub struct Overrides {
     pub no_audit: bool,
 }
 
-impl Overrides {
+impl ScenarioOverrides {
     /// The scenario with its changes, and with the paths in it made absolute.
     ///
     /// # Errors
@@ -78,8 +78,8 @@ impl Overrides {
                 let credentials = fleet.get_mut("credentials").and_then(Item::as_table_like_mut);
                 if let Some(credentials) = credentials {
                     for key in ["group_key_file", "keys_file", "certificates"] {
-                        if let Some(place) = credentials.get(key).and_then(Item::as_str).map(&absolute) {
-                            credentials.insert(key, value(place));
+                        if let Some(resolved) = credentials.get(key).and_then(Item::as_str).map(&absolute) {
+                            credentials.insert(key, value(resolved));
                         }
                     }
                 }
@@ -90,8 +90,8 @@ impl Overrides {
 
     fn target(&self, target: &mut Table, absolute: &dyn Fn(&str) -> String) {
         if let Some(cluster) = &self.cluster {
-            let here = std::path::absolute(cluster).unwrap_or_else(|_| cluster.clone());
-            target["cluster"] = value(here.display().to_string());
+            let absolute_path = std::path::absolute(cluster).unwrap_or_else(|_| cluster.clone());
+            target["cluster"] = value(absolute_path.display().to_string());
             // What the file says of another cluster is of no use now.
             for key in ["mqtt", "ws", "http"] {
                 target.remove(key);
@@ -136,8 +136,8 @@ impl Overrides {
         }
         let tls = table(target, "tls");
         if let Some(roots) = &self.roots {
-            let here = std::path::absolute(roots).unwrap_or_else(|_| roots.clone());
-            tls["roots_file"] = value(here.display().to_string());
+            let absolute_path = std::path::absolute(roots).unwrap_or_else(|_| roots.clone());
+            tls["roots_file"] = value(absolute_path.display().to_string());
         }
     }
 
@@ -150,9 +150,9 @@ impl Overrides {
         let has_ws = target
             .and_then(|target| target.get("ws")?.as_array())
             .is_some_and(|list| !list.is_empty());
-        let mut moves = vec![("http", "mqtt5")];
+        let mut replacements = vec![("http", "mqtt5")];
         if !has_ws {
-            moves.extend([("mqtt5-ws", "mqtt5"), ("mqtt311-ws", "mqtt311")]);
+            replacements.extend([("mqtt5-ws", "mqtt5"), ("mqtt311-ws", "mqtt311")]);
         }
         let Some(fleets) = document.get_mut("fleet").and_then(Item::as_array_of_tables_mut) else {
             return;
@@ -167,7 +167,7 @@ impl Overrides {
             let Some(protocols) = fleet.get_mut("protocols").and_then(Item::as_table_like_mut) else {
                 continue;
             };
-            for (from, to) in &moves {
+            for (from, to) in &replacements {
                 let weight = |item: Option<&Item>| item.and_then(Item::as_integer).unwrap_or(0);
                 let Some(moved) = protocols.remove(from) else { continue };
                 let sum = weight(Some(&moved)) + weight(protocols.get(to));
@@ -193,8 +193,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_in_the_text() {
-        let overrides = Overrides {
+    fn overrides_are_written_to_the_text() {
+        let overrides = ScenarioOverrides {
             mqtt: vec!["h:1".into()],
             broker: true,
             seed: Some(9),
@@ -206,7 +206,7 @@ mod tests {
         let text = overrides
             .apply(super::super::STARTER, Path::new("/tmp/x.toml"))
             .unwrap();
-        let scenario: super::super::Scenario = toml::from_str(&text).unwrap();
+        let scenario: super::super::LoadScenario = toml::from_str(&text).unwrap();
         assert_eq!((scenario.seed, scenario.run.workers), (9, 2));
         assert_eq!(scenario.target.mqtt, ["h:1"]);
         assert_eq!(scenario.run.mode, super::super::LoopMode::Closed);
@@ -218,11 +218,11 @@ mod tests {
 
     /// The file that drives a Holdfast drives any broker: what only a Holdfast can do is left out.
     #[test]
-    fn a_broker_gets_the_telemetry_of_any_scenario() {
+    fn any_scenario_runs_against_a_plain_broker() {
         let text = "name = \"x\"\noperator = { read_rate = 1 }\n[target]\nws = [\"h:2\"]\nhttp = [\"h:3\"]\ntoken_env = \"T\"\n\
                     [[fleet]]\nname = \"a\"\nprofile = \"constant\"\ncount = 2\nprotocols = { mqtt5 = 1, http = 2, mqtt311-ws = 3 }\n\
                     [[fleet]]\nname = \"b\"\nprofile = \"gateway\"\ncount = 1\n[[phase]]\nkind = \"steady\"\nduration = \"1s\"\n";
-        let protocols = |overrides: Overrides| {
+        let protocols = |overrides: ScenarioOverrides| {
             let changed = overrides.apply(text, Path::new("/x.toml")).unwrap();
             let loaded = super::super::parse(Path::new("/x.toml"), changed).unwrap();
             assert!(loaded.scenario.target.http.is_empty());
@@ -232,7 +232,7 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" ")
         };
-        let broker = |ws: Vec<String>| Overrides {
+        let broker = |ws: Vec<String>| ScenarioOverrides {
             broker: true,
             mqtt: vec!["b:1".into()],
             ws,
@@ -246,7 +246,9 @@ mod tests {
     fn paths_become_absolute() {
         let text =
             "name = \"x\"\ntarget = { cluster = \"hf\" }\n[[fleet]]\nname = \"a\"\nreplay = { file = \"t.csv\" }\n";
-        let changed = Overrides::default().apply(text, Path::new("/data/s.toml")).unwrap();
+        let changed = ScenarioOverrides::default()
+            .apply(text, Path::new("/data/s.toml"))
+            .unwrap();
         assert!(
             changed.contains("\"/data/hf\"") && changed.contains("\"/data/t.csv\""),
             "{changed}"
@@ -258,7 +260,7 @@ mod tests {
     fn tls_follows_the_addresses() {
         let text = "name = \"x\"\n[target]\ncluster = \"hf\"\ntls = { roots_file = \"r.pem\", resume = false }\n\
                     [[fleet]]\nname = \"a\"\ncredentials = { group_key_file = \"g.key\" }\n";
-        let changed = |overrides: Overrides| {
+        let changed = |overrides: ScenarioOverrides| {
             let text = overrides.apply(text, Path::new("/data/s.toml")).unwrap();
             let parsed: toml::Value = toml::from_str(&text).unwrap();
             let target = parsed["target"].clone();
@@ -274,24 +276,27 @@ mod tests {
             |text: &str| Some(toml::Value::from(text)),
             Some(toml::Value::from(false)),
         );
-        assert_eq!(changed(Overrides::default()), Some((path("/data/r.pem"), no.clone())));
-        let to_cluster = Overrides {
+        assert_eq!(
+            changed(ScenarioOverrides::default()),
+            Some((path("/data/r.pem"), no.clone()))
+        );
+        let to_cluster = ScenarioOverrides {
             cluster: Some("/other".into()),
             ..Default::default()
         };
         assert_eq!(changed(to_cluster), Some((None, no.clone())));
-        let by_roots = Overrides {
+        let by_roots = ScenarioOverrides {
             mqtt: vec!["mqtts://h:1".into()],
             roots: Some("/mine.pem".into()),
             ..Default::default()
         };
         assert_eq!(changed(by_roots.clone()), Some((path("/mine.pem"), no)));
-        let to_broker = Overrides {
+        let to_broker = ScenarioOverrides {
             broker: true,
             ..by_roots
         };
         assert_eq!(changed(to_broker), Some((path("/mine.pem"), None)));
-        let plain = Overrides {
+        let plain = ScenarioOverrides {
             broker: true,
             mqtt: vec!["h:1".into()],
             ..Default::default()

@@ -5,35 +5,35 @@
 use serde_json::Value as Schema;
 use toml::{Table, Value};
 
-use super::{check::Found, Span};
+use super::{check::KeyedError, HumanDuration};
 
 /// Mistakes told of one file.
-pub const FOUND_MAX: usize = 100;
+pub const ERRORS_MAX: usize = 100;
 
 /// Keys are written as `fleet[1].count`.
-pub fn problems(document: &Table, schema: &Schema) -> Vec<Found> {
-    let mut walk = Walk {
+pub fn problems(document: &Table, schema: &Schema) -> Vec<KeyedError> {
+    let mut validator = SchemaValidator {
         root: schema,
         found: Vec::new(),
     };
-    walk.table(document, schema, "");
-    walk.found
+    validator.table(document, schema, "");
+    validator.found
 }
 
-struct Walk<'a> {
+struct SchemaValidator<'a> {
     root: &'a Schema,
-    found: Vec<Found>,
+    found: Vec<KeyedError>,
 }
 
-impl<'a> Walk<'a> {
-    fn refuse(&mut self, key: &str, reason: impl Into<String>) {
-        if self.found.len() < FOUND_MAX {
+impl<'a> SchemaValidator<'a> {
+    fn reject(&mut self, key: &str, reason: impl Into<String>) {
+        if self.found.len() < ERRORS_MAX {
             self.found.push((key.to_owned(), reason.into()));
         }
     }
 
     fn value(&mut self, value: &Value, schema: &'a Schema, path: &str) {
-        if self.found.len() >= FOUND_MAX {
+        if self.found.len() >= ERRORS_MAX {
             return;
         }
         if let Some(name) = schema["$ref"].as_str() {
@@ -48,7 +48,7 @@ impl<'a> Walk<'a> {
             return self.choice(value, choices, path);
         }
         if let Some(names) = schema["enum"].as_array() {
-            return self.word(value, names.iter().filter_map(Schema::as_str).collect(), path);
+            return self.enum_value(value, names.iter().filter_map(Schema::as_str).collect(), path);
         }
         // `["integer", "null"]` is what may be left out.
         let kind = match &schema["type"] {
@@ -60,32 +60,32 @@ impl<'a> Walk<'a> {
             (Some("array"), Value::Array(items)) => self.items(items, schema, path),
             (Some("array"), Value::Table(_)) => {
                 let name = path.rsplit('.').next().unwrap_or(path);
-                self.refuse(path, format!("is one table; there can be several: write [[{name}]]"));
+                self.reject(path, format!("is one table; there can be several: write [[{name}]]"));
             }
-            (Some("integer"), Value::Integer(number)) => self.whole(*number, schema, path),
+            (Some("integer"), Value::Integer(number)) => self.integer(*number, schema, path),
             (Some("string"), Value::String(_))
             | (Some("boolean"), Value::Boolean(_))
             | (Some("number"), Value::Integer(_) | Value::Float(_))
             | (None, _) => {}
-            (Some(kind), value) => self.refuse(path, other_kind(kind, value)),
+            (Some(kind), value) => self.reject(path, type_mismatch(kind, value)),
         }
     }
 
     fn span(&mut self, value: &Value, path: &str) {
         match value {
             Value::String(text) => {
-                if let Err(error) = text.parse::<Span>() {
-                    self.refuse(path, error.to_string());
+                if let Err(error) = text.parse::<HumanDuration>() {
+                    self.reject(path, error.to_string());
                 }
             }
             Value::Integer(_) | Value::Float(_) => {
-                self.refuse(path, format!("invalid type: {value} is no length of time without its unit; write \"{value}s\", or ms, m, h, d"));
+                self.reject(path, format!("invalid type: {value} is no length of time without its unit; write \"{value}s\", or ms, m, h, d"));
             }
-            value => self.refuse(path, other_kind("string", value)),
+            value => self.reject(path, type_mismatch("string", value)),
         }
     }
 
-    fn whole(&mut self, number: i64, schema: &Schema, path: &str) {
+    fn integer(&mut self, number: i64, schema: &Schema, path: &str) {
         let of_format = match schema["format"].as_str() {
             Some("uint8") => u64::from(u8::MAX),
             Some("uint16") => u64::from(u16::MAX),
@@ -96,13 +96,16 @@ impl<'a> Walk<'a> {
         let low = schema["minimum"].as_i64().unwrap_or(i64::MIN);
         // Within what the type holds, more is said where ranges are checked.
         if number < low.min(0) || number > 0 && number as u64 > of_format {
-            self.refuse(path, format!("is {number}, allowed is {low}..={high}"));
+            self.reject(path, format!("is {number}, allowed is {low}..={high}"));
         }
     }
 
     fn items(&mut self, items: &[Value], schema: &'a Schema, path: &str) {
-        if let Some(most) = schema["maxItems"].as_u64().filter(|most| items.len() as u64 > *most) {
-            return self.refuse(path, format!("there are {}, allowed is up to {most}", items.len()));
+        if let Some(max_items) = schema["maxItems"]
+            .as_u64()
+            .filter(|max_items| items.len() as u64 > *max_items)
+        {
+            return self.reject(path, format!("there are {}, allowed is up to {max_items}", items.len()));
         }
         for (at, item) in items.iter().enumerate() {
             self.value(item, &schema["items"], &format!("{path}[{at}]"));
@@ -120,22 +123,22 @@ impl<'a> Walk<'a> {
         let none = serde_json::Map::new();
         let known = schema["properties"].as_object();
         let names: Vec<&str> = known.unwrap_or(&none).keys().map(String::as_str).collect();
-        let mut meant = Vec::new();
+        let mut suggested = Vec::new();
         for (key, value) in table {
-            let older = |(_, schema): &(&String, &Schema)| {
+            let alias_match = |(_, schema): &(&String, &Schema)| {
                 let names = schema["aliases"].as_array();
                 names.is_some_and(|names| names.iter().any(|name| name == key))
             };
             let property = known.and_then(|known| {
                 known
                     .get(key)
-                    .or_else(|| known.iter().find(older).map(|(_, found)| found))
+                    .or_else(|| known.iter().find(alias_match).map(|(_, found)| found))
             });
             match (property, &schema["additionalProperties"]) {
                 (Some(property), _) => self.value(value, property, &join(key)),
                 (None, Schema::Bool(false)) => {
-                    meant.extend(nearest(key, &names));
-                    self.refuse(&join(key), unknown("field", key, &names));
+                    suggested.extend(nearest(key, &names));
+                    self.reject(&join(key), unknown("field", key, &names));
                 }
                 (None, any @ Schema::Object(_)) => self.value(value, any, &join(key)),
                 (None, _) => {}
@@ -147,14 +150,16 @@ impl<'a> Walk<'a> {
             .flatten()
             .filter_map(Schema::as_str)
         {
-            let older = known
+            let alias_match = known
                 .and_then(|known| known[name]["aliases"].as_array())
                 .into_iter()
                 .flatten();
-            let is_there =
-                table.contains_key(name) || older.filter_map(Schema::as_str).any(|name| table.contains_key(name));
-            if !is_there && !meant.contains(&name) {
-                self.refuse(path, format!("missing field `{name}`"));
+            let is_present = table.contains_key(name)
+                || alias_match
+                    .filter_map(Schema::as_str)
+                    .any(|name| table.contains_key(name));
+            if !is_present && !suggested.contains(&name) {
+                self.reject(path, format!("missing field `{name}`"));
             }
         }
     }
@@ -176,7 +181,7 @@ impl<'a> Walk<'a> {
             );
         }
         if names.len() >= choices.len() {
-            return self.word(value, names, path);
+            return self.enum_value(value, names, path);
         }
         // Tables that tell their kind. What has none of these shapes is left to whoever reads the types.
         let Some(kind) = value.get("kind").and_then(Value::as_str) else {
@@ -186,21 +191,21 @@ impl<'a> Walk<'a> {
             .iter()
             .filter_map(|choice| choice["properties"]["kind"]["const"].as_str())
             .collect();
-        let meant = choices
+        let suggested = choices
             .iter()
             .find(|choice| choice["properties"]["kind"]["const"] == kind);
-        match meant {
+        match suggested {
             Some(choice) => self.value(value, choice, path),
-            None if !kinds.is_empty() => self.refuse(&format!("{path}.kind"), unknown("variant", kind, &kinds)),
+            None if !kinds.is_empty() => self.reject(&format!("{path}.kind"), unknown("variant", kind, &kinds)),
             None => {}
         }
     }
 
-    fn word(&mut self, value: &Value, names: Vec<&str>, path: &str) {
+    fn enum_value(&mut self, value: &Value, names: Vec<&str>, path: &str) {
         match value {
             Value::String(word) if names.contains(&word.as_str()) => {}
-            Value::String(word) => self.refuse(path, unknown("variant", word, &names)),
-            value => self.refuse(path, other_kind("string", value)),
+            Value::String(word) => self.reject(path, unknown("variant", word, &names)),
+            value => self.reject(path, type_mismatch("string", value)),
         }
     }
 }
@@ -222,8 +227,8 @@ fn unknown(what: &str, name: &str, known: &[&str]) -> String {
     }
 }
 
-fn other_kind(wanted: &str, value: &Value) -> String {
-    let wanted = match wanted {
+fn type_mismatch(expected: &str, value: &Value) -> String {
+    let expected = match expected {
         "integer" => "a whole number",
         "number" => "a number",
         "boolean" => "true or false",
@@ -231,20 +236,22 @@ fn other_kind(wanted: &str, value: &Value) -> String {
         "array" => "a list in [ ]",
         _ => "a table",
     };
-    let meant = match value {
-        Value::String(text) => match wanted {
-            "true or false" => truth(text).map(str::to_owned),
+    let suggested = match value {
+        Value::String(text) => match expected {
+            "true or false" => parse_boolean(text).map(str::to_owned),
             "a number" | "a whole number" => number(text),
             _ => None,
         },
         _ => None,
     };
-    let hint = meant.map_or(String::new(), |meant| format!("; write {meant}, without quotes"));
-    let shown: String = value.to_string().chars().take(60).collect();
-    format!("invalid type: {shown} is not {wanted}{hint}")
+    let hint = suggested.map_or(String::new(), |suggested| {
+        format!("; write {suggested}, without quotes")
+    });
+    let excerpt: String = value.to_string().chars().take(60).collect();
+    format!("invalid type: {excerpt} is not {expected}{hint}")
 }
 
-pub fn truth(text: &str) -> Option<&'static str> {
+pub fn parse_boolean(text: &str) -> Option<&'static str> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" => Some("true"),
         "false" | "no" | "off" => Some("false"),
@@ -289,8 +296,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_as_people_write_them_are_understood() {
-        for (text, meant) in [
+    fn informal_numbers_are_understood() {
+        for (text, suggested) in [
             ("10k", Some("10000")),
             ("1_000", Some("1000")),
             ("4 KiB", Some("4096")),
@@ -301,7 +308,7 @@ mod tests {
             ("1,500", None),
             ("many", None),
         ] {
-            assert_eq!(number(text).as_deref(), meant, "{text}");
+            assert_eq!(number(text).as_deref(), suggested, "{text}");
         }
     }
 }

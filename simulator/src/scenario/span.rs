@@ -12,16 +12,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub const SPAN_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Span(pub Duration);
+pub struct HumanDuration(pub Duration);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no length of time: {why}, such as \"500ms\", \"15m\" or \"1h 30m\", up to 3650d")]
-pub struct BadSpan {
+#[error("{text:?} is no length of time: {reason}, such as \"500ms\", \"15m\" or \"1h 30m\", up to 3650d")]
+pub struct ParseDurationError {
     text: String,
-    why: &'static str,
+    reason: &'static str,
 }
 
-impl Span {
+impl HumanDuration {
     pub const fn secs(secs: u64) -> Self {
         Self(Duration::from_secs(secs))
     }
@@ -39,14 +39,14 @@ impl Span {
     }
 }
 
-impl FromStr for Span {
-    type Err = BadSpan;
+impl FromStr for HumanDuration {
+    type Err = ParseDurationError;
 
     /// One or more numbers, each with its unit.
-    fn from_str(text: &str) -> Result<Self, BadSpan> {
-        let bad = |why| BadSpan {
+    fn from_str(text: &str) -> Result<Self, ParseDurationError> {
+        let bad = |reason| ParseDurationError {
             text: text.chars().take(60).collect(),
-            why,
+            reason,
         };
         const UNITS: &str = "write a number and ms, s, m, h or d";
         let (mut rest, mut total) = (text.trim(), 0.0);
@@ -57,13 +57,13 @@ impl FromStr for Span {
             let end = rest
                 .find(char::is_alphabetic)
                 .ok_or_else(|| bad("it has no unit; write a number and ms, s, m, h or d"))?;
-            let (number, behind) = rest.split_at(end);
-            let end = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
-            let seconds = unit(&behind[..end]).ok_or_else(|| bad(UNITS))?;
+            let (number, remainder) = rest.split_at(end);
+            let end = remainder.find(|c: char| !c.is_alphabetic()).unwrap_or(remainder.len());
+            let seconds = unit(&remainder[..end]).ok_or_else(|| bad(UNITS))?;
             let number =
                 amount(number.trim()).ok_or_else(|| bad("write the number plainly, with a point for decimals"))?;
             total += number * seconds;
-            rest = behind[end..].trim_start();
+            rest = remainder[end..].trim_start();
         }
         if !(0.0..=SPAN_MAX.as_secs_f64()).contains(&total) {
             return Err(bad("write one that is not beyond the limit"));
@@ -101,7 +101,7 @@ fn amount(text: &str) -> Option<f64> {
     is_number(&plain).then(|| plain.parse().ok())?
 }
 
-impl fmt::Display for Span {
+impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = self.micros();
         for (unit, size) in [
@@ -122,20 +122,20 @@ impl fmt::Display for Span {
     }
 }
 
-impl<'de> Deserialize<'de> for Span {
+impl<'de> Deserialize<'de> for HumanDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         text.parse().map_err(serde::de::Error::custom)
     }
 }
 
-impl Serialize for Span {
+impl Serialize for HumanDuration {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl JsonSchema for Span {
+impl JsonSchema for HumanDuration {
     fn schema_name() -> Cow<'static, str> {
         "Span".into()
     }
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_read_and_written_with_their_unit() {
+    fn durations_parse_and_format_with_units() {
         for (text, millis, written) in [
             ("500ms", 500, "500ms"),
             ("1.5s", 1_500, "1500ms"),
@@ -171,7 +171,7 @@ mod tests {
             ("2 Hours", 7_200_000, "2h"),
             ("1w", 604_800_000, "7d"),
         ] {
-            let span: Span = text.parse().unwrap();
+            let span: HumanDuration = text.parse().unwrap();
             assert_eq!(
                 (span.0.as_millis(), span.to_string()),
                 (millis, written.to_owned()),
@@ -181,7 +181,7 @@ mod tests {
         for bad in [
             "", "5", "s", "-1s", "1,500s", "5M", "5 Monde", "99999d", "1e400s", "nan s", "1s2", "1.2.3s",
         ] {
-            assert!(bad.parse::<Span>().is_err(), "{bad}");
+            assert!(bad.parse::<HumanDuration>().is_err(), "{bad}");
         }
     }
 }

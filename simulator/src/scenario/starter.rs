@@ -4,7 +4,7 @@
 pub const STARTER: &str = include_str!("../../profiles/starter/scenario.toml");
 
 /// All that ship, by name.
-pub const SHIPPED: [(&str, &str); 2] = [
+pub const STARTERS: [(&str, &str); 2] = [
     ("fleet", STARTER),
     ("firmware", include_str!("../../profiles/starter/firmware.toml")),
 ];

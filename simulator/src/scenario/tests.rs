@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn refused(text: &str) -> Vec<Problem> {
+fn errors_of(text: &str) -> Vec<FileValidationError> {
     match parse(Path::new("x.toml"), text.to_owned()) {
-        Err(LoadError::Refused { problems, .. }) => problems,
+        Err(ScenarioLoadError::Invalid { problems, .. }) => problems,
         other => panic!("{other:?} for {text}"),
     }
 }
 
-const SOUND: &str = r#"name = "t"
+const VALID: &str = r#"name = "t"
 [target]
 mqtt = ["127.0.0.1:1883"]
 [[fleet]]
@@ -23,8 +23,8 @@ duration = "10s"
 
 /// Rows: a job's keys, and a word of what is said of them.
 #[test]
-fn a_job_names_its_fleet_and_its_work() {
-    for (keys, why) in [
+fn job_keys_are_validated() {
+    for (keys, expected) in [
         ("at = \"5s\"\ndo = { method = { name = \"x\" } }", ""),
         ("at = \"5s\"\nfleet = \"a\"\nuntil = \"1m\"\ndo = { delete = true }", ""),
         ("at = \"5s\"", "missing field `do`"),
@@ -32,34 +32,36 @@ fn a_job_names_its_fleet_and_its_work() {
         ("at = \"5s\"\nfleet = \"b\"\ndo = { delete = true }", "names no fleet"),
         ("do = { delete = true }", "missing field `at`"),
     ] {
-        let text = format!("{SOUND}[[job]]\n{keys}\n");
-        if why.is_empty() {
+        let text = format!("{VALID}[[job]]\n{keys}\n");
+        if expected.is_empty() {
             let loaded = parse(Path::new("x.toml"), text).unwrap();
             assert!(loaded.scenario.job[0].order.contains_key("do"));
         } else {
-            let said = refused(&text)[0].to_string();
+            let message = errors_of(&text)[0].to_string();
             assert!(
-                said.starts_with("11: job[0]") || said.starts_with("12: job[0]") || said.starts_with("13: job[0]"),
-                "{said}"
+                message.starts_with("11: job[0]")
+                    || message.starts_with("12: job[0]")
+                    || message.starts_with("13: job[0]"),
+                "{message}"
             );
-            assert!(said.contains(why), "{said}");
+            assert!(message.contains(expected), "{message}");
         }
     }
 }
 
 #[test]
-fn the_starters_are_sound() {
-    for (name, text) in SHIPPED {
+fn starter_scenarios_are_valid() {
+    for (name, text) in STARTERS {
         assert!(parse(Path::new(name), text.to_owned()).is_ok(), "{name}");
     }
     let loaded = parse(Path::new("x.toml"), STARTER.to_owned()).unwrap();
     assert!(loaded.scenario.fleet.len() >= 3);
-    assert!(parse(Path::new("x.toml"), SOUND.to_owned()).is_ok());
+    assert!(parse(Path::new("x.toml"), VALID.to_owned()).is_ok());
 }
 
 /// Rows: what is changed in a sound file, the line and key of the problem, a word of the reason.
 #[test]
-fn problems_have_line_and_key() {
+fn errors_have_line_and_key() {
     let rows = [
         ("count = 10", "count = 0", 7, "fleet[0].count", "1..="),
         ("count = 10", "count = 9000000", 7, "fleet[0].count", "1000000"),
@@ -144,7 +146,7 @@ fn problems_have_line_and_key() {
         ("[target]", "[target", 2, "", ""),
     ];
     for (from, to, line, key, reason) in rows {
-        let problems = refused(&SOUND.replacen(from, to, 1));
+        let problems = errors_of(&VALID.replacen(from, to, 1));
         let found = &problems[0];
         assert_eq!((found.line, found.key.as_str()), (line, key), "{to}: {problems:?}");
         assert!(found.reason.contains(reason), "{to}: {}", found.reason);
@@ -152,18 +154,18 @@ fn problems_have_line_and_key() {
 }
 
 #[test]
-fn all_problems_are_told_at_once() {
-    let text = SOUND
+fn all_errors_are_reported_together() {
+    let text = VALID
         .replace("count = 10", "count = 0\nwindow = 0")
         .replace("10s", "0s");
-    assert_eq!(refused(&text).len(), 3);
+    assert_eq!(errors_of(&text).len(), 3);
 }
 
 #[test]
-fn own_profiles_are_checked_and_win() {
+fn custom_profiles_are_validated_and_used() {
     let own = "[profile.mine]\ntitle = \"x\"\n[[profile.mine.stream]]\ninterval = \"1s\"\npayload = \"${nix}\"\n";
-    let text = format!("{}{own}", SOUND.replace("\"constant\"", "\"mine\""));
-    let problems = refused(&text);
+    let text = format!("{}{own}", VALID.replace("\"constant\"", "\"mine\""));
+    let problems = errors_of(&text);
     assert_eq!(problems[0].key, "profile.mine.stream[0].payload");
     assert_eq!(problems[0].line, 15);
     let loaded = parse(Path::new("x.toml"), text.replace("${nix}", "${n}")).unwrap();
@@ -172,10 +174,10 @@ fn own_profiles_are_checked_and_win() {
 
 /// Serde says of a variable only that something in it is wrong.
 #[test]
-fn mistakes_in_variables_have_their_key() {
+fn variable_errors_name_their_key() {
     let own = "[profile.mine]\ntitle = \"x\"\n[[profile.mine.stream]]\ninterval = \"1s\"\npayload = \"${v}\"\n\
                [profile.mine.var.v]\nkind = \"walk\"\nstart = 1\nstep = 1\n";
-    let text = format!("{}{own}", SOUND.replace("\"constant\"", "\"mine\""));
+    let text = format!("{}{own}", VALID.replace("\"constant\"", "\"mine\""));
     assert!(parse(Path::new("x.toml"), text.clone()).is_ok());
     for (from, to, line, key) in [
         ("start = 1", "start = \"x\"", 18, "start"),
@@ -183,7 +185,7 @@ fn mistakes_in_variables_have_their_key() {
         ("step = 1", "step = inf", 19, "step"),
         ("kind = \"walk\"", "kind = \"wlak\"", 17, "kind"),
     ] {
-        let problems = refused(&text.replace(from, to));
+        let problems = errors_of(&text.replace(from, to));
         let found = (problems[0].line, problems[0].key.as_str());
         assert_eq!(found, (line, format!("profile.mine.var.v.{key}").as_str()), "{to}");
     }
@@ -198,25 +200,25 @@ fn the_schema_names_every_table() {
 }
 
 #[test]
-fn unknown_keys_are_told_at_once_with_what_was_meant() {
+fn unknown_keys_are_reported_with_suggestions() {
     let text =
-        SOUND.replace("count = 10", "cuont = 10\ncount = 10\nwindw = 3") + "[thresholds]\nlatency_p95 = \"1s\"\n";
-    let problems = refused(&text);
-    for (problem, (key, meant)) in problems.iter().zip([
+        VALID.replace("count = 10", "cuont = 10\ncount = 10\nwindw = 3") + "[thresholds]\nlatency_p95 = \"1s\"\n";
+    let problems = errors_of(&text);
+    for (problem, (key, suggestion)) in problems.iter().zip([
         ("fleet[0].cuont", "`count`"),
         ("fleet[0].windw", "`window`"),
         ("thresholds.latency_p95", "latency_p50, latency_p99"),
     ]) {
         assert_eq!(problem.key, key);
-        assert!(problem.reason.contains(meant), "{problem}");
+        assert!(problem.reason.contains(suggestion), "{problem}");
     }
     assert_eq!(problems.len(), 3);
 }
 
 /// Rows: what people write, and what the message tells them to.
 #[test]
-fn values_in_other_forms_are_refused_with_the_right_one() {
-    for (from, to, meant) in [
+fn malformed_values_get_a_correction() {
+    for (from, to, suggestion) in [
         ("count = 10", "count = \"10k\"", "10000"),
         ("count = 10", "count = 10k", "10000"),
         ("count = 10", "count = 1000000000000", "1..=1000000"),
@@ -227,25 +229,25 @@ fn values_in_other_forms_are_refused_with_the_right_one() {
         ("\"constant\"", "“constant”", "straight quotes"),
         ("[[phase]]", "[phase]", "[[phase]]"),
     ] {
-        let problems = refused(&SOUND.replacen(from, to, 1));
-        assert!(problems[0].reason.contains(meant), "{to}: {}", problems[0]);
+        let problems = errors_of(&VALID.replacen(from, to, 1));
+        assert!(problems[0].reason.contains(suggestion), "{to}: {}", problems[0]);
     }
 }
 
 /// What drills call otherwise is understood here as well.
 #[test]
-fn keys_of_drills_are_understood() {
-    let text = SOUND.replace("duration", "for") + "[thresholds]\nlatency_p99_max = \"1s\"\n";
+fn drill_key_aliases_are_accepted() {
+    let text = VALID.replace("duration", "for") + "[thresholds]\nlatency_p99_max = \"1s\"\n";
     let scenario = parse(Path::new("x.toml"), text).unwrap().scenario;
-    assert_eq!(scenario.phase[0].duration, Span::secs(10));
-    assert_eq!(scenario.thresholds.latency_p99, Some(Span::secs(1)));
+    assert_eq!(scenario.phase[0].duration, HumanDuration::secs(10));
+    assert_eq!(scenario.thresholds.latency_p99, Some(HumanDuration::secs(1)));
 }
 
 /// Sixty thousand fleets are counted, not looked at.
 #[test]
-fn a_limit_is_told_by_name_and_alone() {
+fn too_many_entries_give_one_error() {
     let fleet = "[[fleet]]\nname = \"a\"\nprofile = \"nobody\"\ncount = 0\n";
-    let problems = refused(&(SOUND.to_owned() + &fleet.repeat(60_000)));
+    let problems = errors_of(&(VALID.to_owned() + &fleet.repeat(60_000)));
     assert_eq!(problems.len(), 1);
     assert_eq!((problems[0].line, problems[0].key.as_str()), (4, "fleet"));
     assert!(
@@ -253,8 +255,8 @@ fn a_limit_is_told_by_name_and_alone() {
         "{}",
         problems[0]
     );
-    let problems = refused(&(SOUND.to_owned() + &(0..1_000).map(|n| format!("k{n} = 1\n")).collect::<String>()));
-    assert_eq!(problems.len(), shape::FOUND_MAX);
+    let problems = errors_of(&(VALID.to_owned() + &(0..1_000).map(|n| format!("k{n} = 1\n")).collect::<String>()));
+    assert_eq!(problems.len(), shape::ERRORS_MAX);
 }
 
 /// The rate of a replayed fleet is that of its trace.
@@ -265,7 +267,7 @@ fn a_replayed_fleet_has_the_rate_of_its_trace() {
         .map(|n| format!("d{},{},x\n", n % 10, f64::from(n) / 100.0))
         .collect();
     std::fs::write(dir.path().join("t.csv"), format!("device,time,payload\n{rows}")).unwrap();
-    let text = SOUND.replace("count = 10", "count = 10\nreplay = { file = \"t.csv\", speed = 2 }");
+    let text = VALID.replace("count = 10", "count = 10\nreplay = { file = \"t.csv\", speed = 2 }");
     let loaded = parse(&dir.path().join("s.toml"), text.clone()).unwrap();
     assert!((loaded.rate(0) - 200.2).abs() < 0.01, "{}", loaded.rate(0));
     assert_eq!(loaded.notes(), [""; 0]);

@@ -7,14 +7,14 @@ use std::path::Path;
 /// # Errors
 /// It cannot be read; or, as [`ErrorKind::InvalidData`], it has more than `bytes_max` bytes or is no text.
 pub fn read(path: &Path, bytes_max: u64) -> std::io::Result<String> {
-    let refuse = |reason: String| Error::new(ErrorKind::InvalidData, reason);
-    let about = fs::metadata(path)?;
-    if about.is_dir() {
+    let invalid = |reason: String| Error::new(ErrorKind::InvalidData, reason);
+    let metadata = fs::metadata(path)?;
+    if metadata.is_dir() {
         return Err(Error::other("is a directory; name the file in it"));
     }
-    let too_large = |bytes: u64| refuse(format!("has {bytes} bytes, the limit is {bytes_max}"));
-    if about.len() > bytes_max {
-        return Err(too_large(about.len()));
+    let too_large = |bytes: u64| invalid(format!("has {bytes} bytes, the limit is {bytes_max}"));
+    if metadata.len() > bytes_max {
+        return Err(too_large(metadata.len()));
     }
     // What is no regular file does not tell its length.
     let mut bytes = Vec::new();
@@ -22,7 +22,7 @@ pub fn read(path: &Path, bytes_max: u64) -> std::io::Result<String> {
     if bytes.len() as u64 > bytes_max {
         return Err(too_large(bytes.len() as u64));
     }
-    decode(bytes).map_err(refuse)
+    decode(bytes).map_err(invalid)
 }
 
 fn decode(bytes: Vec<u8>) -> Result<String, String> {
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_all_editors_are_text() {
+    fn decodes_common_encodings_and_line_endings() {
         let text = "name = \"ü\"\nseed = 1\n";
         let utf16 = format!("\u{feff}{text}")
             .encode_utf16()
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_told_before_the_file_is_read() {
+    fn size_limit_is_checked_before_reading() {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(50_000_000).unwrap();
         let error = read(file.path(), 1 << 20).unwrap_err().to_string();

@@ -1,26 +1,26 @@
 //! Rows of a table out of lines: RFC 4180 with any separator, and strict where a mistake would move
 //! text from one cell to another.
 
-use super::source::Lines;
-use super::BadTable;
+use super::source::CsvLineReader;
+use super::CsvTableError;
 
 /// One row. The same one is filled again and again.
 #[derive(Clone, Debug, Default)]
-pub struct Row {
+pub struct CsvTableRow {
     /// The line it begins on.
     pub line: u64,
     text: String,
-    cells: Vec<Cell>,
+    cells: Vec<CsvCellRange>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Cell {
+struct CsvCellRange {
     start: usize,
     end: usize,
     is_quoted: bool,
 }
 
-impl Row {
+impl CsvTableRow {
     /// Without what stands around it; within quotes everything counts.
     pub fn cell(&self, at: usize) -> Option<&str> {
         self.cells.get(at).map(|cell| &self.text[cell.start..cell.end])
@@ -43,7 +43,7 @@ impl Row {
     fn push(&mut self, text: &str, is_quoted: bool) {
         let start = self.text.len();
         self.text.push_str(text);
-        self.cells.push(Cell {
+        self.cells.push(CsvCellRange {
             start,
             end: self.text.len(),
             is_quoted,
@@ -51,14 +51,14 @@ impl Row {
     }
 }
 
-pub struct Rows {
-    lines: Lines,
+pub struct CsvRowReader {
+    lines: CsvLineReader,
     separator: char,
     raw: String,
 }
 
-impl Rows {
-    pub fn new(lines: Lines, separator: char) -> Self {
+impl CsvRowReader {
+    pub fn new(lines: CsvLineReader, separator: char) -> Self {
         Self {
             lines,
             separator,
@@ -69,8 +69,8 @@ impl Rows {
     /// Goes over lines without looking at them.
     ///
     /// # Errors
-    /// See [`Lines::next`].
-    pub fn skip(&mut self, lines: u64) -> Result<(), BadTable> {
+    /// See [`CsvLineReader::next`].
+    pub fn skip(&mut self, lines: u64) -> Result<(), CsvTableError> {
         for _ in 0..lines {
             self.raw.clear();
             self.lines.next(&mut self.raw)?;
@@ -82,7 +82,7 @@ impl Rows {
     ///
     /// # Errors
     /// The file cannot be read, or quotes in it are not those of CSV.
-    pub fn next(&mut self, row: &mut Row) -> Result<bool, BadTable> {
+    pub fn next(&mut self, row: &mut CsvTableRow) -> Result<bool, CsvTableError> {
         loop {
             self.raw.clear();
             if !self.lines.next(&mut self.raw)? {
@@ -98,19 +98,19 @@ impl Rows {
         }
     }
 
-    fn split(&mut self, row: &mut Row) -> Result<(), BadTable> {
+    fn split(&mut self, row: &mut CsvTableRow) -> Result<(), CsvTableError> {
         let mut at = 0;
         loop {
-            let begin = at + self.blank(at);
-            if self.raw[begin..].starts_with('"') {
-                at = self.quoted(begin + 1, row)?;
+            let cell_start = at + self.whitespace_len(at);
+            if self.raw[cell_start..].starts_with('"') {
+                at = self.quoted(cell_start + 1, row)?;
             } else {
                 let rest = &self.raw[at..];
                 let end = rest.find(self.separator).map_or(self.raw.len(), |end| at + end);
                 let cell = self.raw[at..end].trim();
                 // A spreadsheet's way of keeping a number as it is.
-                let kept = cell.strip_prefix("=\"").and_then(|cell| cell.strip_suffix('"'));
-                row.push(kept.unwrap_or(cell), false);
+                let literal = cell.strip_prefix("=\"").and_then(|cell| cell.strip_suffix('"'));
+                row.push(literal.unwrap_or(cell), false);
                 at = end;
             }
             if at >= self.raw.len() {
@@ -121,7 +121,7 @@ impl Rows {
     }
 
     /// A cell whose text begins at `from`, behind its quote. Returns where its separator is, or the end.
-    fn quoted(&mut self, from: usize, row: &mut Row) -> Result<usize, BadTable> {
+    fn quoted(&mut self, from: usize, row: &mut CsvTableRow) -> Result<usize, CsvTableError> {
         let (mut at, start) = (from, row.text.len());
         loop {
             let Some(quote) = self.raw[at..].find('"').map(|quote| at + quote) else {
@@ -130,7 +130,7 @@ impl Rows {
                 let more = self.lines.next(&mut self.raw);
                 if !matches!(more, Ok(true)) {
                     let reason = "a quote is opened and never closed; inside quotes, write \"\" for one";
-                    return Err(BadTable::at(row.line, reason));
+                    return Err(CsvTableError::at(row.line, reason));
                 }
                 continue;
             };
@@ -142,22 +142,22 @@ impl Rows {
             row.text.push('"');
             at += 1;
         }
-        row.cells.push(Cell {
+        row.cells.push(CsvCellRange {
             start,
             end: row.text.len(),
             is_quoted: true,
         });
-        let behind = at + self.blank(at);
-        let rest = &self.raw[behind..];
+        let after = at + self.whitespace_len(at);
+        let rest = &self.raw[after..];
         if rest.is_empty() || rest.starts_with(self.separator) {
-            return Ok(behind);
+            return Ok(after);
         }
         let reason = "there is text behind a closing quote; put a cell that holds quotes or separators in quotes as a whole, and write \"\" for each quote in it";
-        Err(BadTable::at(row.line, reason))
+        Err(CsvTableError::at(row.line, reason))
     }
 
     /// How much white space stands there, separators not counted.
-    fn blank(&self, at: usize) -> usize {
+    fn whitespace_len(&self, at: usize) -> usize {
         let rest = &self.raw[at..];
         let is_blank = |c: char| c.is_whitespace() && c != self.separator;
         rest.len() - rest.trim_start_matches(is_blank).len()

@@ -2,41 +2,41 @@
 
 use std::path::Path;
 
-use super::cells::{Row, Rows};
+use super::cells::{CsvRowReader, CsvTableRow};
 use super::header::{self, SEPARATORS};
-use super::source::Source;
-use super::{BadTable, Wanted};
+use super::source::CsvTextFile;
+use super::{CsvColumnSpec, CsvTableError};
 
 /// Lines and texts of the cells that hold something, in the order of the file.
 ///
 /// # Errors
 /// The file is no text, holds more than `most` entries, or has several columns and none is called as wanted.
-pub fn column(path: &Path, wanted: Wanted, most: usize) -> Result<Vec<(u64, String)>, BadTable> {
-    let source = Source::look(path)?;
-    let table = match header::find(source.clone(), &[wanted]) {
+pub fn column(path: &Path, spec: CsvColumnSpec, limit: usize) -> Result<Vec<(u64, String)>, CsvTableError> {
+    let source = CsvTextFile::inspect(path)?;
+    let table = match header::find(source.clone(), &[spec]) {
         Ok(table) => table,
-        Err(nameless) => return list(&source, most)?.ok_or(nameless),
+        Err(header_error) => return list(&source, limit)?.ok_or(header_error),
     };
     let mut rows = table.rows()?;
-    let (mut row, mut found) = (Row::default(), Vec::new());
+    let (mut row, mut found) = (CsvTableRow::default(), Vec::new());
     while rows.next(&mut row)? {
-        table.fits(&row)?;
-        take(&row, table.columns[0], most, &mut found)?;
+        table.check_width(&row)?;
+        push_cell(&row, table.columns[0], limit, &mut found)?;
     }
     Ok(found)
 }
 
 /// `None`: its lines have several cells, and nobody says which one is meant.
-fn list(source: &Source, most: usize) -> Result<Option<Vec<(u64, String)>>, BadTable> {
+fn list(source: &CsvTextFile, limit: usize) -> Result<Option<Vec<(u64, String)>>, CsvTableError> {
     let mut shortest: Option<(usize, Vec<(u64, String)>)> = None;
     for separator in SEPARATORS {
-        let mut rows = Rows::new(source.lines()?, separator);
-        let (mut row, mut found) = (Row::default(), Vec::new());
+        let mut rows = CsvRowReader::new(source.lines()?, separator);
+        let (mut row, mut found) = (CsvTableRow::default(), Vec::new());
         while rows.next(&mut row)? {
             if row.width() > 1 {
                 return Ok(None);
             }
-            take(&row, 0, most, &mut found)?;
+            push_cell(&row, 0, limit, &mut found)?;
         }
         // Spreadsheets leave separators behind the only cell of a line; with the right one they are gone.
         let bytes = found.iter().map(|(_, text)| text.len()).sum();
@@ -47,15 +47,15 @@ fn list(source: &Source, most: usize) -> Result<Option<Vec<(u64, String)>>, BadT
     Ok(shortest.map(|(_, found)| found))
 }
 
-fn take(row: &Row, at: usize, most: usize, found: &mut Vec<(u64, String)>) -> Result<(), BadTable> {
+fn push_cell(row: &CsvTableRow, at: usize, limit: usize, found: &mut Vec<(u64, String)>) -> Result<(), CsvTableError> {
     let cell = row.cell(at).map_or("", str::trim);
     if cell.is_empty() {
         return Ok(());
     }
-    if found.len() == most {
-        return Err(BadTable::at(
+    if found.len() == limit {
+        return Err(CsvTableError::at(
             row.line,
-            format!("is one more than the {most} that are allowed"),
+            format!("is one more than the {limit} that are allowed"),
         ));
     }
     found.push((row.line, cell.to_owned()));
@@ -68,20 +68,20 @@ mod tests {
 
     use super::*;
 
-    const WANTED: Wanted = Wanted {
+    const DEVICE_COLUMN: CsvColumnSpec = CsvColumnSpec {
         name: "device",
-        others: &["deviceid", "id"],
+        aliases: &["deviceid", "id"],
     };
 
     fn read(bytes: &[u8]) -> Result<Vec<String>, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), bytes).unwrap();
-        let found = column(file.path(), WANTED, 3).map_err(|error| error.to_string())?;
+        let found = column(file.path(), DEVICE_COLUMN, 3).map_err(|error| error.to_string())?;
         Ok(found.into_iter().map(|(_, text)| text).collect())
     }
 
     #[test]
-    fn a_list_reads_the_same_however_it_was_saved() {
+    fn list_is_read_in_any_format() {
         let utf16: Vec<u8> = "\u{feff}a-1\r\nb:2\r\n"
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
@@ -99,22 +99,22 @@ mod tests {
             b"site\tdeviceId\nn\ta-1\nn\tb:2\n",
             &utf16,
         ] {
-            let shown = String::from_utf8_lossy(bytes);
-            assert_eq!(read(bytes), Ok(vec!["a-1".to_owned(), "b:2".to_owned()]), "{shown}");
+            let input = String::from_utf8_lossy(bytes);
+            assert_eq!(read(bytes), Ok(vec!["a-1".to_owned(), "b:2".to_owned()]), "{input}");
         }
     }
 
     #[test]
-    fn what_could_be_read_in_two_ways_is_refused_with_the_reason() {
-        for (bytes, why) in [
+    fn ambiguous_or_invalid_input_is_rejected() {
+        for (bytes, expected) in [
             (b"a-1,north\nb:2,south\n".as_slice(), "no column device"),
             (b"id,device id\n1,a-1\n", "could both be the device"),
             (b"PK\x03\x04....[Content_Types]....", "XLSX"),
             (b"a\nb\nc\nd\n", "line 4: is one more than the 3"),
             (b"device,site\na-1,x,y\n", "3 cells"),
         ] {
-            let said = read(bytes).unwrap_err();
-            assert!(said.contains(why), "{said}");
+            let message = read(bytes).unwrap_err();
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

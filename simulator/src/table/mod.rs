@@ -10,19 +10,19 @@ mod source;
 use std::fmt;
 use std::path::Path;
 
-pub use cells::{Row, Rows};
+pub use cells::{CsvRowReader, CsvTableRow};
 pub use column::column;
-pub use header::{short, words, Wanted};
+pub use header::{excerpt, words, CsvColumnSpec};
 
 /// Why a file is no table, or not the one that is wanted.
 #[derive(Debug)]
-pub struct BadTable {
+pub struct CsvTableError {
     /// 0: the file as a whole.
     line: u64,
     reason: String,
 }
 
-impl BadTable {
+impl CsvTableError {
     pub fn new(reason: impl Into<String>) -> Self {
         Self::at(0, reason)
     }
@@ -35,7 +35,7 @@ impl BadTable {
     }
 }
 
-impl From<std::io::Error> for BadTable {
+impl From<std::io::Error> for CsvTableError {
     fn from(error: std::io::Error) -> Self {
         Self::new(match error.kind() {
             std::io::ErrorKind::NotFound => "is not there".to_owned(),
@@ -44,7 +44,7 @@ impl From<std::io::Error> for BadTable {
     }
 }
 
-impl fmt::Display for BadTable {
+impl fmt::Display for CsvTableError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
             0 => f.write_str(&self.reason),
@@ -53,12 +53,12 @@ impl fmt::Display for BadTable {
     }
 }
 
-impl std::error::Error for BadTable {}
+impl std::error::Error for CsvTableError {}
 
 /// A file whose columns are known, and that can be read any number of times.
 #[derive(Clone, Debug)]
-pub struct Table {
-    source: source::Source,
+pub struct CsvTable {
+    source: source::CsvTextFile,
     pub separator: char,
     /// Lines up to and with the one that names the columns.
     header_line: u64,
@@ -68,19 +68,19 @@ pub struct Table {
     pub columns: Vec<usize>,
 }
 
-impl Table {
+impl CsvTable {
     /// # Errors
     /// It is no text or no table, or one of the columns is not there or there twice.
-    pub fn open(path: &Path, wanted: &[Wanted]) -> Result<Self, BadTable> {
-        header::find(source::Source::look(path)?, wanted)
+    pub fn open(path: &Path, required: &[CsvColumnSpec]) -> Result<Self, CsvTableError> {
+        header::find(source::CsvTextFile::inspect(path)?, required)
     }
 
     /// One whose columns nobody knows beforehand: the first row with several cells names them.
     ///
     /// # Errors
     /// It is no text or no table.
-    pub fn any(path: &Path) -> Result<Self, BadTable> {
-        header::any(source::Source::look(path)?)
+    pub fn open_any(path: &Path) -> Result<Self, CsvTableError> {
+        header::find_any(source::CsvTextFile::inspect(path)?)
     }
 
     pub fn encoding(&self) -> &'static str {
@@ -91,8 +91,8 @@ impl Table {
     ///
     /// # Errors
     /// The file cannot be read any more.
-    pub fn rows(&self) -> Result<Rows, BadTable> {
-        let mut rows = Rows::new(self.source.lines()?, self.separator);
+    pub fn rows(&self) -> Result<CsvRowReader, CsvTableError> {
+        let mut rows = CsvRowReader::new(self.source.lines()?, self.separator);
         rows.skip(self.header_line)?;
         Ok(rows)
     }
@@ -101,11 +101,11 @@ impl Table {
     ///
     /// # Errors
     /// It has.
-    pub fn fits(&self, row: &Row) -> Result<(), BadTable> {
+    pub fn check_width(&self, row: &CsvTableRow) -> Result<(), CsvTableError> {
         if row.width() <= self.names.len() {
             return Ok(());
         }
-        Err(BadTable::at(
+        Err(CsvTableError::at(
             row.line,
             format!(
                 "has {} cells, the names of the columns are {}; put a cell with {:?} in it in quotes, and write \"\" for a quote inside them",

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use encoding_rs::{Decoder, Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-use super::BadTable;
+use super::CsvTableError;
 
 /// Bytes of a file; beyond, nothing of it is read.
 pub const FILE_BYTES_MAX: u64 = 2 << 30;
@@ -17,37 +17,37 @@ const CHUNK: usize = 256 * 1024;
 
 /// A file that was looked at, and can be read any number of times.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct CsvTextFile {
     path: PathBuf,
     /// `None`: it is UTF-8 as it stands.
     encoding: Option<&'static Encoding>,
     newline: u8,
 }
 
-impl Source {
+impl CsvTextFile {
     /// # Errors
     /// It cannot be read, is too large, or is no text.
-    pub fn look(path: &Path) -> Result<Self, BadTable> {
-        let about = fs::metadata(path)?;
-        if !about.is_file() {
-            let what = if about.is_dir() {
+    pub fn inspect(path: &Path) -> Result<Self, CsvTableError> {
+        let metadata = fs::metadata(path)?;
+        if !metadata.is_file() {
+            let what = if metadata.is_dir() {
                 "a directory"
             } else {
                 "no regular file"
             };
-            return Err(BadTable::new(format!("is {what}; name a CSV file")));
+            return Err(CsvTableError::new(format!("is {what}; name a CSV file")));
         }
-        if about.len() > FILE_BYTES_MAX {
+        if metadata.len() > FILE_BYTES_MAX {
             let reason = format!(
                 "has {} bytes, the limit is {FILE_BYTES_MAX}; cut it in pieces",
-                about.len()
+                metadata.len()
             );
-            return Err(BadTable::new(reason));
+            return Err(CsvTableError::new(reason));
         }
         let mut head = Vec::new();
         File::open(path)?.take(4096).read_to_end(&mut head)?;
-        if let Some(reason) = stranger(&head) {
-            return Err(BadTable::new(reason));
+        if let Some(reason) = non_csv_format(&head) {
+            return Err(CsvTableError::new(reason));
         }
         let encoding = match utf16(&head) {
             Some(encoding) => Some(encoding),
@@ -73,8 +73,8 @@ impl Source {
 
     /// # Errors
     /// The file is not there any more.
-    pub fn lines(&self) -> io::Result<Lines> {
-        Ok(Lines {
+    pub fn lines(&self) -> io::Result<CsvLineReader> {
+        Ok(CsvLineReader {
             text: BufReader::with_capacity(CHUNK, self.open()?),
             newline: self.newline,
             bytes: Vec::new(),
@@ -86,47 +86,49 @@ impl Source {
         let file = File::open(&self.path)?;
         Ok(match self.encoding {
             None => Box::new(file),
-            Some(encoding) => Box::new(Decoded::new(file, encoding)),
+            Some(encoding) => Box::new(Utf8Transcoder::new(file, encoding)),
         })
     }
 }
 
 /// Lines as they stand in the file, counted from 1.
-pub struct Lines {
+pub struct CsvLineReader {
     text: BufReader<Box<dyn Read>>,
     newline: u8,
     bytes: Vec<u8>,
     pub number: u64,
 }
 
-impl Lines {
+impl CsvLineReader {
     /// Appends the next line with its end; `false`: there is none.
     ///
     /// # Errors
     /// The file cannot be read, or the row that is put together gets longer than a row may be.
-    pub fn next(&mut self, out: &mut String) -> Result<bool, BadTable> {
+    pub fn next(&mut self, out: &mut String) -> Result<bool, CsvTableError> {
         self.bytes.clear();
-        let room = (ROW_BYTES_MAX + 1).saturating_sub(out.len()) as u64;
-        let got = (&mut self.text).take(room).read_until(self.newline, &mut self.bytes)?;
-        self.number += u64::from(got > 0);
-        if out.len() + got > ROW_BYTES_MAX {
+        let remaining = (ROW_BYTES_MAX + 1).saturating_sub(out.len()) as u64;
+        let read_bytes = (&mut self.text)
+            .take(remaining)
+            .read_until(self.newline, &mut self.bytes)?;
+        self.number += u64::from(read_bytes > 0);
+        if out.len() + read_bytes > ROW_BYTES_MAX {
             let reason = format!("the row has more than {ROW_BYTES_MAX} bytes");
-            return Err(BadTable::at(self.number, reason));
+            return Err(CsvTableError::at(self.number, reason));
         }
-        let line = std::str::from_utf8(&self.bytes).map_err(|_| BadTable::at(self.number, "is no UTF-8"))?;
-        let begins = self.number == 1;
-        out.push_str(if begins {
+        let line = std::str::from_utf8(&self.bytes).map_err(|_| CsvTableError::at(self.number, "is no UTF-8"))?;
+        let is_first_line = self.number == 1;
+        out.push_str(if is_first_line {
             line.trim_start_matches('\u{feff}')
         } else {
             line
         });
-        Ok(got > 0)
+        Ok(read_bytes > 0)
     }
 }
 
 /// What a file is that is no table in text, and what to do with it.
-fn stranger(head: &[u8]) -> Option<String> {
-    let holds = |text: &[u8]| head.windows(text.len()).any(|part| part == text);
+fn non_csv_format(head: &[u8]) -> Option<String> {
+    let contains = |text: &[u8]| head.windows(text.len()).any(|part| part == text);
     let save = "open it in a spreadsheet and save the table as \"CSV UTF-8\"";
     let known: [(&[u8], &str); 9] = [
         (b"\x1f\x8b", "is compressed by gzip; unpack it first: gunzip FILE"),
@@ -149,7 +151,10 @@ fn stranger(head: &[u8]) -> Option<String> {
         ),
     ];
     if head.starts_with(b"PK\x03\x04") {
-        let kind = match (holds(b"opendocument"), holds(b"[Content_Types]") || holds(b"xl/")) {
+        let kind = match (
+            contains(b"opendocument"),
+            contains(b"[Content_Types]") || contains(b"xl/"),
+        ) {
             (true, _) => "is a spreadsheet (ODS)",
             (_, true) => "is a spreadsheet (XLSX)",
             _ => "is a ZIP archive or a spreadsheet",
@@ -185,26 +190,26 @@ fn utf16(head: &[u8]) -> Option<&'static Encoding> {
 }
 
 /// Whether all of it is UTF-8 (`None`), or else text of a Western Windows.
-fn scan(path: &Path) -> Result<Option<&'static Encoding>, BadTable> {
+fn scan(path: &Path) -> Result<Option<&'static Encoding>, CsvTableError> {
     let mut file = File::open(path)?;
-    let (mut chunk, mut kept) = (vec![0; CHUNK], 0);
-    let (mut line, mut has_utf8, mut foreign, mut has_controls) = (1u64, false, None, false);
+    let (mut chunk, mut carried) = (vec![0; CHUNK], 0);
+    let (mut line, mut has_utf8, mut first_invalid_line, mut has_controls) = (1u64, false, None, false);
     loop {
-        let got = file.read(&mut chunk[kept..])?;
-        let end = kept + got;
+        let read_bytes = file.read(&mut chunk[carried..])?;
+        let end = carried + read_bytes;
         let mut rest = &chunk[..end];
         if let Some(at) = rest.iter().position(|byte| *byte == 0) {
             let reason = "holds a zero byte: the file is damaged, or no text";
-            return Err(BadTable::at(line + newlines(&rest[..at]), reason));
+            return Err(CsvTableError::at(line + newlines(&rest[..at]), reason));
         }
-        kept = 0;
+        carried = 0;
         while !rest.is_empty() {
             let (valid, bad) = match std::str::from_utf8(rest) {
                 Ok(_) => (rest.len(), 0),
                 // Half a character at the end of the chunk belongs to the next one.
-                Err(error) if error.error_len().is_none() && got > 0 => {
-                    kept = rest.len() - error.valid_up_to();
-                    (error.valid_up_to(), kept)
+                Err(error) if error.error_len().is_none() && read_bytes > 0 => {
+                    carried = rest.len() - error.valid_up_to();
+                    (error.valid_up_to(), carried)
                 }
                 Err(error) => (
                     error.valid_up_to(),
@@ -213,26 +218,26 @@ fn scan(path: &Path) -> Result<Option<&'static Encoding>, BadTable> {
             };
             has_utf8 |= !rest[..valid].is_ascii();
             line += newlines(&rest[..valid]);
-            if bad > 0 && kept == 0 {
-                foreign.get_or_insert(line);
+            if bad > 0 && carried == 0 {
+                first_invalid_line.get_or_insert(line);
             }
             rest = &rest[valid + bad..];
         }
-        if foreign.is_some() {
+        if first_invalid_line.is_some() {
             let is_control = |byte: &u8| *byte < b' ' && !matches!(byte, b'\t' | b'\r' | b'\n');
             has_controls |= chunk[..end].iter().any(is_control);
         }
-        if got == 0 {
+        if read_bytes == 0 {
             break;
         }
-        chunk.copy_within(end - kept..end, 0);
+        chunk.copy_within(end - carried..end, 0);
     }
-    match foreign {
+    match first_invalid_line {
         None => Ok(None),
-        Some(line) if has_controls => Err(BadTable::at(line, "holds binary data; a table is text")),
+        Some(line) if has_controls => Err(CsvTableError::at(line, "holds binary data; a table is text")),
         Some(line) if has_utf8 => {
             let reason = "is no UTF-8, though other lines are; save the whole file in one encoding";
-            Err(BadTable::at(line, reason))
+            Err(CsvTableError::at(line, reason))
         }
         Some(_) => Ok(Some(WINDOWS_1252)),
     }
@@ -243,16 +248,16 @@ fn newlines(bytes: &[u8]) -> u64 {
 }
 
 /// Another encoding, read as UTF-8.
-struct Decoded<R> {
+struct Utf8Transcoder<R> {
     inner: R,
     decoder: Decoder,
     raw: Vec<u8>,
     text: Vec<u8>,
     at: usize,
-    is_over: bool,
+    is_finished: bool,
 }
 
-impl<R: Read> Decoded<R> {
+impl<R: Read> Utf8Transcoder<R> {
     fn new(inner: R, encoding: &'static Encoding) -> Self {
         Self {
             inner,
@@ -260,22 +265,22 @@ impl<R: Read> Decoded<R> {
             raw: vec![0; 16 * 1024],
             text: Vec::new(),
             at: 0,
-            is_over: false,
+            is_finished: false,
         }
     }
 }
 
-impl<R: Read> Read for Decoded<R> {
+impl<R: Read> Read for Utf8Transcoder<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.text.len() && !self.is_over {
-            let got = self.inner.read(&mut self.raw)?;
-            self.is_over = got == 0;
+        while self.at == self.text.len() && !self.is_finished {
+            let read_bytes = self.inner.read(&mut self.raw)?;
+            self.is_finished = read_bytes == 0;
             // Three bytes for each that comes in, and for one that was left over.
-            self.text.resize(3 * got + 16, 0);
-            let (_, _, written, is_damaged) =
+            self.text.resize(3 * read_bytes + 16, 0);
+            let (_, _, written, had_errors) =
                 self.decoder
-                    .decode_to_utf8(&self.raw[..got], &mut self.text, self.is_over);
-            if is_damaged {
+                    .decode_to_utf8(&self.raw[..read_bytes], &mut self.text, self.is_finished);
+            if had_errors {
                 let reason = format!("is damaged: not all of it is {}", self.decoder.encoding().name());
                 return Err(io::Error::other(reason));
             }

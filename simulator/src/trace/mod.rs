@@ -12,7 +12,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 pub use reading::read;
-pub use times::TimeWord;
+pub use times::TraceTimeFormat;
 
 /// Rows one trace may have.
 pub const ROWS_MAX: usize = 5_000_000;
@@ -21,7 +21,7 @@ pub const TRACE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// One message of a lane.
 #[derive(Clone, Copy, Debug)]
-pub struct Sent {
+pub struct TraceMessage {
     /// Since the first row of the whole trace.
     pub at_us: u64,
     start: u32,
@@ -30,18 +30,18 @@ pub struct Sent {
 
 /// The rows of each recorded device.
 #[derive(Clone, Debug, Default)]
-pub struct Trace {
-    pub lanes: Arc<[Vec<Sent>]>,
+pub struct ReplayTrace {
+    pub series: Arc<[Vec<TraceMessage>]>,
     /// Of all rows, one behind the other.
     payloads: Arc<Vec<u8>>,
     /// From the first row to the last.
     pub length_us: u64,
-    pub about: Arc<About>,
+    pub summary: Arc<TraceSummary>,
 }
 
 /// How a trace was understood, for people.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct About {
+pub struct TraceSummary {
     pub rows: usize,
     pub devices: usize,
     /// From the first row to the last.
@@ -54,13 +54,13 @@ pub struct About {
     pub zone: Option<&'static str>,
     pub encoding: &'static str,
     pub separator: char,
-    pub first: Vec<Shown>,
+    pub first: Vec<TracePreviewRow>,
     /// What was taken in another way than it stands, or looks like a mistake.
     pub notes: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Shown {
+pub struct TracePreviewRow {
     /// As a date where the trace has dates, else since its first row.
     pub when: String,
     pub device: String,
@@ -70,17 +70,17 @@ pub struct Shown {
     at_us: i64,
 }
 
-impl Trace {
+impl ReplayTrace {
     /// How many messages a fleet of this size sends when it plays the trace once.
     pub fn rows_of(&self, devices: u32) -> usize {
-        let (devices, lanes) = (devices as usize, self.lanes.len().max(1));
-        let rows = |lanes: &[Vec<Sent>]| lanes.iter().map(Vec::len).sum::<usize>();
-        devices / lanes * rows(&self.lanes) + rows(&self.lanes[..devices % lanes])
+        let (devices, series) = (devices as usize, self.series.len().max(1));
+        let rows = |series: &[Vec<TraceMessage>]| series.iter().map(Vec::len).sum::<usize>();
+        devices / series * rows(&self.series) + rows(&self.series[..devices % series])
     }
 
-    pub fn payload(&self, sent: &Sent) -> &[u8] {
-        let start = sent.start as usize;
-        &self.payloads[start..start + sent.length as usize]
+    pub fn payload(&self, message: &TraceMessage) -> &[u8] {
+        let start = message.start as usize;
+        &self.payloads[start..start + message.length as usize]
     }
 }
 

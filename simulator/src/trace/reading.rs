@@ -9,20 +9,20 @@ use serde::de::IgnoredAny;
 use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
 
-use super::times::{Clock, Survey, TimeWord, Unit};
-use super::{About, Sent, Shown, Trace, ROWS_MAX, TRACE_BYTES_MAX};
+use super::times::{TimeFormatDetector, TraceTimeFormat, TraceTimeParser, TraceTimeUnit};
+use super::{ReplayTrace, TraceMessage, TracePreviewRow, TraceSummary, ROWS_MAX, TRACE_BYTES_MAX};
 use crate::scenario::limits::{DEVICES_MAX, PAYLOAD_BYTES_MAX};
-use crate::table::{short, words, BadTable, Row, Table, Wanted};
+use crate::table::{excerpt, words, CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 
 /// Bytes of a device's name.
 const NAME_BYTES_MAX: usize = 1_024;
 /// How many messages are shown.
-const SHOWN: usize = 3;
+const PREVIEW_ROWS: usize = 3;
 
-const COLUMNS: [Wanted; 3] = [
-    Wanted {
+const COLUMNS: [CsvColumnSpec; 3] = [
+    CsvColumnSpec {
         name: "device",
-        others: &[
+        aliases: &[
             "deviceid",
             "devicename",
             "client",
@@ -34,9 +34,9 @@ const COLUMNS: [Wanted; 3] = [
             "machine",
         ],
     },
-    Wanted {
+    CsvColumnSpec {
         name: "time",
-        others: &[
+        aliases: &[
             "timestamp",
             "ts",
             "datetime",
@@ -52,9 +52,9 @@ const COLUMNS: [Wanted; 3] = [
             "unixms",
         ],
     },
-    Wanted {
+    CsvColumnSpec {
         name: "payload",
-        others: &[
+        aliases: &[
             "message",
             "msg",
             "value",
@@ -71,26 +71,26 @@ const COLUMNS: [Wanted; 3] = [
 ///
 /// # Errors
 /// The file is no such trace, could be read in two ways, or is too large.
-pub fn read(path: &Path, word: Option<TimeWord>) -> Result<Trace, BadTable> {
-    let table = Table::open(path, &COLUMNS)?;
+pub fn read(path: &Path, time_format: Option<TraceTimeFormat>) -> Result<ReplayTrace, CsvTableError> {
+    let table = CsvTable::open(path, &COLUMNS)?;
     let [device, time, payload] = table.columns[..] else {
-        return Err(BadTable::new("is empty"));
+        return Err(CsvTableError::new("is empty"));
     };
     let date = table.names.iter().position(|name| words(name).concat() == "date");
-    let recorded = Recorded {
+    let columns = TraceColumns {
         table,
         device,
         time,
         payload,
         date,
     };
-    let first = First::pass(&recorded, word)?;
-    Second::pass(&recorded, first)
+    let first = TraceFirstPass::pass(&columns, time_format)?;
+    TraceSecondPass::pass(&columns, first)
 }
 
 /// The table, and where in it is what.
-struct Recorded {
-    table: Table,
+struct TraceColumns {
+    table: CsvTable,
     device: usize,
     time: usize,
     payload: usize,
@@ -99,25 +99,25 @@ struct Recorded {
 }
 
 /// The cells of a row that count.
-struct Message<'a> {
+struct TraceRowCells<'a> {
     device: &'a str,
     time: Cow<'a, str>,
     payload: Cow<'a, str>,
     has_decimal_comma: bool,
 }
 
-impl Recorded {
-    fn message<'a>(&self, row: &'a Row) -> Result<Message<'a>, BadTable> {
-        let refuse = |reason: String| BadTable::at(row.line, reason);
-        self.table.fits(row)?;
+impl TraceColumns {
+    fn message<'a>(&self, row: &'a CsvTableRow) -> Result<TraceRowCells<'a>, CsvTableError> {
+        let reject = |reason: String| CsvTableError::at(row.line, reason);
+        self.table.check_width(row)?;
         let cell = |at: usize, name: &str| {
-            let missing = || refuse(format!("has {} cells and no {name}", row.width()));
+            let missing = || reject(format!("has {} cells and no {name}", row.width()));
             row.cell(at).ok_or_else(missing)
         };
         let device = cell(self.device, "device")?.trim();
         let device = device.strip_prefix('\u{feff}').unwrap_or(device);
         if device.is_empty() {
-            return Err(refuse(
+            return Err(reject(
                 "the cell of the device is empty; fill it in, or delete the row".into(),
             ));
         }
@@ -126,7 +126,7 @@ impl Recorded {
                 "the device's name has {} bytes, allowed are {NAME_BYTES_MAX}",
                 device.len()
             );
-            return Err(refuse(reason));
+            return Err(reject(reason));
         }
         let time = cell(self.time, "time")?.trim();
         let date = self
@@ -139,21 +139,21 @@ impl Recorded {
                 "the payload has {} bytes, allowed are {PAYLOAD_BYTES_MAX}",
                 payload.len()
             );
-            return Err(refuse(reason));
+            return Err(reject(reason));
         }
         for text in [device, time, payload] {
             // Around a whole cell, or in a document that has no others.
             let is_curly = |c: char| matches!(c, '“' | '”' | '„');
             let is_json = text.starts_with(['{', '[']) && !text.contains('"');
             if text.starts_with(is_curly) || is_json && text.contains(is_curly) {
-                return Err(refuse(format!(
+                return Err(reject(format!(
                     "{:?} has curly quotes, which mean nothing to a program; write straight ones",
-                    short(text)
+                    excerpt(text)
                 )));
             }
         }
         let has_decimal_comma = self.table.separator != ',' && !row.is_quoted(self.payload) && is_comma_number(payload);
-        Ok(Message {
+        Ok(TraceRowCells {
             device,
             time: match date {
                 Some(date) if !date.is_empty() => format!("{date} {time}").into(),
@@ -176,8 +176,8 @@ fn is_comma_number(text: &str) -> bool {
 }
 
 /// What a first look at all rows finds out.
-struct First {
-    clock: Clock,
+struct TraceFirstPass {
+    clock: TraceTimeParser,
     /// By name: the lane, and its rows.
     names: BTreeMap<String, usize>,
     counts: Vec<u32>,
@@ -185,31 +185,31 @@ struct First {
     bytes: usize,
 }
 
-impl First {
-    fn pass(recorded: &Recorded, word: Option<TimeWord>) -> Result<Self, BadTable> {
-        let table = &recorded.table;
+impl TraceFirstPass {
+    fn pass(columns: &TraceColumns, time_format: Option<TraceTimeFormat>) -> Result<Self, CsvTableError> {
+        let table = &columns.table;
         // `time_ms`, `Time [s]`
-        let name = words(&table.names[recorded.time]);
-        let unit = name
-            .last()
-            .and_then(|word| Unit::parse(word).or(word.ends_with("ms").then_some(Unit::Millis)));
-        let mut survey = Survey::new(table.separator, unit, word);
+        let name = words(&table.names[columns.time]);
+        let unit = name.last().and_then(|time_format| {
+            TraceTimeUnit::parse(time_format).or(time_format.ends_with("ms").then_some(TraceTimeUnit::Millis))
+        });
+        let mut survey = TimeFormatDetector::new(table.separator, unit, time_format);
         let (mut names, mut counts) = (BTreeMap::<String, usize>::new(), Vec::new());
         let (mut rows, mut bytes) = (0, 0);
-        let (mut reader, mut row) = (table.rows()?, Row::default());
+        let (mut reader, mut row) = (table.rows()?, CsvTableRow::default());
         while reader.next(&mut row)? {
-            let message = recorded.message(&row)?;
+            let message = columns.message(&row)?;
             survey.row(row.line, &message.time)?;
             (rows, bytes) = (rows + 1, bytes + message.payload.len());
-            let lane = match names.get(message.device) {
-                Some(lane) => *lane,
+            let series_index = match names.get(message.device) {
+                Some(series_index) => *series_index,
                 None => {
                     names.insert(message.device.to_owned(), counts.len());
                     counts.push(0u32);
                     counts.len() - 1
                 }
             };
-            counts[lane] += 1;
+            counts[series_index] += 1;
             for (count, limit, what) in [
                 (rows, ROWS_MAX, "rows"),
                 (bytes, TRACE_BYTES_MAX, "bytes of payloads"),
@@ -217,12 +217,12 @@ impl First {
             ] {
                 if count > limit {
                     let reason = format!("is larger than the limit of {limit} {what}; cut it in pieces");
-                    return Err(BadTable::new(reason));
+                    return Err(CsvTableError::new(reason));
                 }
             }
         }
         Ok(Self {
-            clock: survey.conclude(counts.len())?,
+            clock: survey.finish(counts.len())?,
             names,
             counts,
             rows,
@@ -233,16 +233,16 @@ impl First {
 
 /// A finding of which only the first one is shown.
 #[derive(Default)]
-struct Count {
+struct TraceAnomalyCount {
     count: usize,
     line: u64,
     example: String,
 }
 
-impl Count {
+impl TraceAnomalyCount {
     fn add(&mut self, line: u64, example: &str) {
         if self.count == 0 {
-            (self.line, self.example) = (line, short(example));
+            (self.line, self.example) = (line, excerpt(example));
         }
         self.count += 1;
     }
@@ -254,78 +254,85 @@ impl Count {
 
 /// The rows themselves.
 #[derive(Default)]
-struct Second {
+struct TraceSecondPass {
     payloads: Vec<u8>,
     /// When, and where the payload is.
-    lanes: Vec<Vec<(i64, u32, u32)>>,
-    shown: Vec<Shown>,
-    unsorted: Count,
-    repeated: Count,
-    commas: Count,
-    broken: Count,
+    series: Vec<Vec<(i64, u32, u32)>>,
+    preview: Vec<TracePreviewRow>,
+    unsorted: TraceAnomalyCount,
+    repeated: TraceAnomalyCount,
+    commas: TraceAnomalyCount,
+    invalid_json: TraceAnomalyCount,
 }
 
-impl Second {
-    fn pass(recorded: &Recorded, first: First) -> Result<Trace, BadTable> {
+impl TraceSecondPass {
+    fn pass(columns: &TraceColumns, first: TraceFirstPass) -> Result<ReplayTrace, CsvTableError> {
         let mut this = Self {
             payloads: Vec::with_capacity(first.bytes),
-            lanes: first
+            series: first
                 .counts
                 .iter()
                 .map(|count| Vec::with_capacity(*count as usize))
                 .collect(),
             ..Self::default()
         };
-        let (mut reader, mut row) = (recorded.table.rows()?, Row::default());
+        let (mut reader, mut row) = (columns.table.rows()?, CsvTableRow::default());
         while reader.next(&mut row)? {
-            let message = recorded.message(&row)?;
-            let changed = || BadTable::at(row.line, "was changed while it was read; try again");
+            let message = columns.message(&row)?;
+            let changed = || CsvTableError::at(row.line, "was changed while it was read; try again");
             let at = first.clock.micros(&message.time).ok_or_else(|| {
-                let reason = format!("{:?} is no time that can be counted", short(&message.time));
-                BadTable::at(row.line, reason)
+                let reason = format!("{:?} is no time that can be counted", excerpt(&message.time));
+                CsvTableError::at(row.line, reason)
             })?;
-            let lane = *first.names.get(message.device).ok_or_else(changed)?;
+            let series_index = *first.names.get(message.device).ok_or_else(changed)?;
             if this.payloads.len() + message.payload.len() > first.bytes {
                 return Err(changed());
             }
-            this.row(row.line, lane, at, &message, first.clock.is_time_of_day())?;
+            this.row(row.line, series_index, at, &message, first.clock.is_time_of_day())?;
         }
-        let lowest = this.lanes.iter().flatten().map(|row| row.0).min();
-        let highest = this.lanes.iter().flatten().map(|row| row.0).max();
+        let lowest = this.series.iter().flatten().map(|row| row.0).min();
+        let highest = this.series.iter().flatten().map(|row| row.0).max();
         let (Some(lowest), Some(highest)) = (lowest, highest) else {
-            return Err(BadTable::new("is empty"));
+            return Err(CsvTableError::new("is empty"));
         };
         let since = |at: i64| at.abs_diff(lowest);
         let length_us = since(highest);
-        let about = this.about(&recorded.table, &first, lowest, length_us);
-        let lanes = this.lanes.into_iter().map(|mut lane| {
-            if !lane.is_sorted_by_key(|row| row.0) {
-                lane.sort_by_key(|row| row.0);
+        let summary = this.summary(&columns.table, &first, lowest, length_us);
+        let series = this.series.into_iter().map(|mut series_index| {
+            if !series_index.is_sorted_by_key(|row| row.0) {
+                series_index.sort_by_key(|row| row.0);
             }
-            let sent = |(at, start, length)| Sent {
+            let to_message = |(at, start, length)| TraceMessage {
                 at_us: since(at),
                 start,
                 length,
             };
-            lane.into_iter().map(sent).collect()
+            series_index.into_iter().map(to_message).collect()
         });
-        Ok(Trace {
-            lanes: lanes.collect(),
+        Ok(ReplayTrace {
+            series: series.collect(),
             payloads: Arc::new(this.payloads),
             length_us,
-            about: Arc::new(about),
+            summary: Arc::new(summary),
         })
     }
 
-    fn row(&mut self, line: u64, lane: usize, at: i64, message: &Message<'_>, is_of_day: bool) -> Result<(), BadTable> {
+    fn row(
+        &mut self,
+        line: u64,
+        series_index: usize,
+        at: i64,
+        message: &TraceRowCells<'_>,
+        is_of_day: bool,
+    ) -> Result<(), CsvTableError> {
         let payload = message.payload.as_bytes();
-        if let Some((before, start, length)) = self.lanes[lane].last().copied() {
+        if let Some((before, start, length)) = self.series[series_index].last().copied() {
             if before > at && is_of_day {
                 let reason = format!(
                     "{:?} goes back in time for device {:?}; times of more than a day need their date",
                     message.time, message.device
                 );
-                return Err(BadTable::at(line, reason));
+                return Err(CsvTableError::at(line, reason));
             }
             if before > at {
                 self.unsorted.add(line, message.device);
@@ -339,43 +346,45 @@ impl Second {
             self.commas.add(line, &message.payload);
         }
         if message.payload.starts_with(['{', '[']) && serde_json::from_slice::<IgnoredAny>(payload).is_err() {
-            self.broken.add(line, &message.payload);
+            self.invalid_json.add(line, &message.payload);
         }
-        let place = u32::try_from(self.payloads.len()).unwrap_or(u32::MAX);
-        self.lanes[lane].push((at, place, payload.len() as u32));
+        let offset = u32::try_from(self.payloads.len()).unwrap_or(u32::MAX);
+        self.series[series_index].push((at, offset, payload.len() as u32));
         self.payloads.extend_from_slice(payload);
-        let is_early = self.shown.len() < SHOWN || self.shown.last().is_some_and(|last| at < last.at_us);
+        let is_early = self.preview.len() < PREVIEW_ROWS || self.preview.last().is_some_and(|last| at < last.at_us);
         if is_early {
-            let behind = self.shown.partition_point(|shown| shown.at_us <= at);
-            let shown = Shown {
+            let position = self.preview.partition_point(|preview| preview.at_us <= at);
+            let preview = TracePreviewRow {
                 when: String::new(),
-                device: short(message.device),
-                payload: short(&message.payload),
+                device: excerpt(message.device),
+                payload: excerpt(&message.payload),
                 at_us: at,
             };
-            self.shown.insert(behind, shown);
-            self.shown.truncate(SHOWN);
+            self.preview.insert(position, preview);
+            self.preview.truncate(PREVIEW_ROWS);
         }
         Ok(())
     }
 
-    fn about(&mut self, table: &Table, first: &First, lowest: i64, length_us: u64) -> About {
+    fn summary(&mut self, table: &CsvTable, first: &TraceFirstPass, lowest: i64, length_us: u64) -> TraceSummary {
         let when = |at: i64| match first.clock.is_dated() {
             true => date(at, first.clock.zone().is_some()),
             false => format!("+{:.3} s", (at - lowest) as f64 / 1e6),
         };
-        let mut shown = std::mem::take(&mut self.shown);
-        shown.iter_mut().for_each(|shown| shown.when = when(shown.at_us));
+        let mut preview = std::mem::take(&mut self.preview);
+        preview
+            .iter_mut()
+            .for_each(|preview| preview.when = when(preview.at_us));
         let is_instant = length_us == 0 && first.rows > 1;
         let notes = [
             is_instant.then(|| "all rows have the same time, and are sent at once".to_owned()),
             self.unsorted.note(|found| format!("{} rows, the first of them on line {}, stand behind later ones of their device; they are played by their times", found.count, found.line)),
             self.repeated.note(|found| format!("{} rows, the first of them on line {}, repeat the one before of their device; they are sent again", found.count, found.line)),
             self.commas.note(|found| format!("{} payloads are numbers with a decimal comma and are sent with a point, such as {} of line {}; what is in quotes is sent as it stands", found.count, found.example, found.line)),
-            self.broken.note(|found| format!("{} payloads begin like JSON and are none, the first of them on line {}: {}", found.count, found.line, found.example)),
+            self.invalid_json.note(|found| format!("{} payloads begin like JSON and are none, the first of them on line {}: {}", found.count, found.line, found.example)),
         ];
         let seconds = length_us as f64 / 1e6;
-        About {
+        TraceSummary {
             rows: first.rows,
             devices: first.counts.len(),
             seconds,
@@ -384,7 +393,7 @@ impl Second {
             zone: first.clock.zone(),
             encoding: table.encoding(),
             separator: table.separator,
-            first: shown,
+            first: preview,
             notes: notes.into_iter().flatten().collect(),
         }
     }
@@ -392,9 +401,9 @@ impl Second {
 
 /// As RFC 3339, without the zone where there is none.
 fn date(at_us: i64, has_zone: bool) -> String {
-    let moment = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_us) * 1_000).ok();
-    let text = moment
-        .and_then(|moment| moment.format(&Rfc3339).ok())
+    let timestamp = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_us) * 1_000).ok();
+    let text = timestamp
+        .and_then(|timestamp| timestamp.format(&Rfc3339).ok())
         .unwrap_or_default();
     match has_zone {
         true => text,

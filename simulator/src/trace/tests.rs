@@ -4,26 +4,29 @@ use std::path::Path;
 
 use super::*;
 use crate::scenario::limits::PAYLOAD_BYTES_MAX;
-use crate::table::BadTable;
+use crate::table::CsvTableError;
 
-fn bytes(text: &[u8]) -> Result<Trace, BadTable> {
+fn bytes(text: &[u8]) -> Result<ReplayTrace, CsvTableError> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), text).unwrap();
     read(file.path(), None)
 }
 
-fn rows(trace: &Trace) -> Vec<(usize, u64, String)> {
-    let lanes = trace.lanes.iter().enumerate();
-    let of = |(at, lane): (usize, &Vec<Sent>)| {
-        let text = |sent: &Sent| String::from_utf8(trace.payload(sent).to_vec()).unwrap();
-        lane.iter().map(|sent| (at, sent.at_us, text(sent))).collect::<Vec<_>>()
+fn rows(trace: &ReplayTrace) -> Vec<(usize, u64, String)> {
+    let all_series = trace.series.iter().enumerate();
+    let of = |(at, series): (usize, &Vec<TraceMessage>)| {
+        let text = |message: &TraceMessage| String::from_utf8(trace.payload(message).to_vec()).unwrap();
+        series
+            .iter()
+            .map(|message| (at, message.at_us, text(message)))
+            .collect::<Vec<_>>()
     };
-    lanes.flat_map(of).collect()
+    all_series.flat_map(of).collect()
 }
 
 const PLAIN: &str = "device,time,payload\nküche,0,21.5\nflur,0.25,\"{\"\"t\"\":1}\"\nküche,1.5,x\n";
 
-fn meant() -> Vec<(usize, u64, String)> {
+fn expected_rows() -> Vec<(usize, u64, String)> {
     vec![
         (0, 0, "21.5".into()),
         (0, 1_500_000, "x".into()),
@@ -33,7 +36,7 @@ fn meant() -> Vec<(usize, u64, String)> {
 
 /// The same trace, however it was saved.
 #[test]
-fn a_trace_is_read_as_people_save_it() {
+fn trace_is_read_in_any_format() {
     let semicolons = "device;time;payload\nküche;0;21,5\nflur;0,25;\"{\"\"t\"\":1}\"\nküche;1,5;x\n";
     let utf16 = |text: &str| -> Vec<u8> { text.encode_utf16().flat_map(u16::to_le_bytes).collect() };
     let latin1 = |text: &str| -> Vec<u8> { text.chars().map(|c| c as u8).collect() };
@@ -61,23 +64,23 @@ fn a_trace_is_read_as_people_save_it() {
         ("newest first", "device,time,payload\nküche,1.5,x\nflur,0.25,\"{\"\"t\"\":1}\"\nküche,0,21.5\n".into()),
         ("a date beside", "device,date,time,payload\nküche,2026-03-01,23:59:59,21.5\nflur,2026-03-01,23:59:59.25,\"{\"\"t\"\":1}\"\nküche,2026-03-02,00:00:00.5,x\n".into()),
     ];
-    for (what, text) in texts {
-        let trace = bytes(&text).unwrap_or_else(|error| panic!("{what}: {error}"));
-        assert_eq!(rows(&trace), meant(), "{what}");
-        assert_eq!(trace.length_us, 1_500_000, "{what}");
+    for (case, text) in texts {
+        let trace = bytes(&text).unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(rows(&trace), expected_rows(), "{case}");
+        assert_eq!(trace.length_us, 1_500_000, "{case}");
     }
 }
 
 #[test]
-fn two_names_are_two_devices_in_any_encoding() {
+fn distinct_names_survive_decoding() {
     let trace = bytes(b"device,time,payload\nK\xfcche,0,1\nK\xf6che,0,2\n").unwrap();
-    let first: Vec<&str> = trace.about.first.iter().map(|shown| shown.device.as_str()).collect();
-    assert_eq!((trace.lanes.len(), first), (2, vec!["Küche", "Köche"]));
+    let first: Vec<&str> = trace.summary.first.iter().map(|row| row.device.as_str()).collect();
+    assert_eq!((trace.series.len(), first), (2, vec!["Küche", "Köche"]));
 }
 
 /// Rows: the file, and words of the reason.
 #[test]
-fn what_is_no_trace_says_so() {
+fn invalid_traces_are_rejected_with_a_reason() {
     let table = |rows: &str| format!("device,time,payload\n{rows}").into_bytes();
     let large = "x".repeat(PAYLOAD_BYTES_MAX as usize + 1);
     for (text, reason) in [
@@ -128,9 +131,9 @@ fn what_is_no_trace_says_so() {
 }
 
 #[test]
-fn a_trace_tells_how_it_was_understood() {
+fn trace_summary_describes_the_interpretation() {
     let text = "device;time;payload\nb;2026-03-01 08:00:01;{\"t\"\na;2026-03-01 08:00:00;21,5\na;2026-03-01 08:00:00;21,5\nb;2026-03-01 08:00:00;1\n";
-    let about = bytes(text.as_bytes()).unwrap().about;
+    let about = bytes(text.as_bytes()).unwrap().summary;
     assert_eq!((about.rows, about.devices, about.seconds, about.rate), (4, 2, 1.0, 4.0));
     assert_eq!(
         (about.time.as_str(), about.zone, about.separator),
@@ -155,7 +158,7 @@ fn a_trace_tells_how_it_was_understood() {
 
 /// A payload of exactly the allowed size is one.
 #[test]
-fn the_largest_payload_is_taken() {
+fn maximum_payload_is_accepted() {
     let text = format!(
         "device,time,payload\na,0,\"{}\"\n",
         "x".repeat(PAYLOAD_BYTES_MAX as usize)

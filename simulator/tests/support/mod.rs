@@ -11,18 +11,18 @@ use std::time::{Duration, Instant};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
 use simulator::run::directory::RunFile;
-use simulator::run::{Options, RunControl, View, Watcher};
+use simulator::run::{RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario;
 
 /// How a stub server treats its clients.
 #[derive(Clone, Default)]
-pub struct Manner {
+pub struct StubBehavior {
     /// (every, long): does nothing at all for `long` out of `every`.
     pub stall: Option<(Duration, Duration)>,
     /// Answers CONNECT of ids ending in an odd digit with this code.
     pub refuse_odd: Option<u8>,
     /// Tells every so many publishes of MQTT 5 that another client has the session now.
-    pub takes_over: Option<u64>,
+    pub takeover_every: Option<u64>,
 }
 
 /// An MQTT server of one thread that acknowledges everything and keeps nothing. Dropping it ends it.
@@ -35,7 +35,7 @@ pub struct Stub {
 }
 
 impl Stub {
-    pub fn start(manner: Manner) -> Stub {
+    pub fn start(behavior: StubBehavior) -> Stub {
         let mut listener = TcpListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
         let (publishes, duplicates) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -46,18 +46,18 @@ impl Stub {
             poll.registry()
                 .register(&mut listener, Token(usize::MAX), Interest::READABLE)
                 .unwrap();
-            let mut server = Server {
+            let mut server = StubServerState {
                 clients: Vec::new(),
                 scratch: vec![0; 256 * 1024],
                 publishes: shared.0,
                 duplicates: shared.1,
-                manner,
+                behavior,
             };
-            let (began, mut events) = (Instant::now(), Events::with_capacity(1_024));
+            let (started, mut events) = (Instant::now(), Events::with_capacity(1_024));
             while !shared.2.load(Ordering::Relaxed) {
-                if let Some((every, long)) = server.manner.stall {
-                    let into = Duration::from_nanos((began.elapsed().as_nanos() % every.as_nanos()) as u64);
-                    if every - into <= long {
+                if let Some((every, duration)) = server.behavior.stall {
+                    let into = Duration::from_nanos((started.elapsed().as_nanos() % every.as_nanos()) as u64);
+                    if every - into <= duration {
                         std::thread::sleep(every - into);
                     }
                 }
@@ -91,22 +91,22 @@ impl Drop for Stub {
     }
 }
 
-struct Client {
+struct StubConnection {
     stream: TcpStream,
     input: Vec<u8>,
     out: Vec<u8>,
     v5: bool,
 }
 
-struct Server {
-    clients: Vec<Option<Client>>,
+struct StubServerState {
+    clients: Vec<Option<StubConnection>>,
     scratch: Vec<u8>,
     publishes: Arc<AtomicU64>,
     duplicates: Arc<AtomicU64>,
-    manner: Manner,
+    behavior: StubBehavior,
 }
 
-impl Server {
+impl StubServerState {
     fn accept(&mut self, listener: &TcpListener, poll: &Poll) {
         while let Ok((mut stream, _)) = listener.accept() {
             let _ = stream.set_nodelay(true);
@@ -114,7 +114,7 @@ impl Server {
             poll.registry()
                 .register(&mut stream, token, Interest::READABLE)
                 .unwrap();
-            self.clients.push(Some(Client {
+            self.clients.push(Some(StubConnection {
                 stream,
                 input: Vec::new(),
                 out: Vec::new(),
@@ -133,22 +133,22 @@ impl Server {
                 Err(_) => break true,
             }
         };
-        let mut taken = 0;
+        let mut consumed = 0;
         let mut closes = false;
-        while let Some((head, length)) = whole(&client.input[taken..]) {
-            let packet = &client.input[taken..taken + head + length];
-            closes |= answer(
+        while let Some((head, length)) = complete_packet_lengths(&client.input[consumed..]) {
+            let packet = &client.input[consumed..consumed + head + length];
+            closes |= handle_packet(
                 packet,
                 head,
                 &mut client.out,
                 &mut client.v5,
-                &self.manner,
+                &self.behavior,
                 &self.publishes,
                 &self.duplicates,
             );
-            taken += head + length;
+            consumed += head + length;
         }
-        client.input.drain(..taken);
+        client.input.drain(..consumed);
         // What a test server sends is small; a socket that does not take it ends the client.
         let failed = !client.out.is_empty() && client.stream.write_all(&client.out).is_err();
         client.out.clear();
@@ -159,7 +159,7 @@ impl Server {
 }
 
 /// Length of the fixed header and of the rest, if the packet is whole.
-fn whole(input: &[u8]) -> Option<(usize, usize)> {
+fn complete_packet_lengths(input: &[u8]) -> Option<(usize, usize)> {
     let mut length = 0usize;
     for (at, byte) in input.iter().skip(1).take(4).enumerate() {
         length |= usize::from(byte & 0x7f) << (7 * at);
@@ -172,12 +172,12 @@ fn whole(input: &[u8]) -> Option<(usize, usize)> {
 }
 
 /// `true`: the connection closes.
-fn answer(
+fn handle_packet(
     packet: &[u8],
     head: usize,
     out: &mut Vec<u8>,
     v5: &mut bool,
-    manner: &Manner,
+    behavior: &StubBehavior,
     publishes: &AtomicU64,
     duplicates: &AtomicU64,
 ) -> bool {
@@ -186,7 +186,7 @@ fn answer(
         1 => {
             *v5 = body[6] == 5;
             let odd = packet.last().is_some_and(|last| last % 2 == 1);
-            if let (Some(code), true) = (manner.refuse_odd, odd) {
+            if let (Some(code), true) = (behavior.refuse_odd, odd) {
                 match *v5 {
                     true => out.extend_from_slice(&[0x20, 3, 0, code, 0]),
                     false => out.extend_from_slice(&[0x20, 2, 0, code]),
@@ -200,7 +200,7 @@ fn answer(
         }
         3 => {
             let before = publishes.fetch_add(1, Ordering::Relaxed);
-            if manner.takes_over.is_some_and(|every| before % every == every - 1) {
+            if behavior.takeover_every.is_some_and(|every| before % every == every - 1) {
                 out.extend_from_slice(&[0xe0, 1, 0x8e]);
                 return true;
             }
@@ -227,16 +227,16 @@ fn answer(
 
 /// Watches without a word; stops or aborts when told.
 #[derive(Default)]
-pub struct Quiet {
+pub struct SilentWatcher {
     pub stop_after_us: Option<u64>,
     pub elapsed_us: u64,
     pub notes: Vec<String>,
 }
 
-impl Watcher for Quiet {
+impl RunObserver for SilentWatcher {
     fn prepared(&mut self, _: &str) {}
 
-    fn update(&mut self, view: &View<'_>) {
+    fn update(&mut self, view: &RunProgress<'_>) {
         self.elapsed_us = view.elapsed_us;
         if std::env::var_os("HOLDFAST_SHOW").is_some() {
             eprintln!("{}", simulator::report::live::screen(view, 120).join("\n"));
@@ -256,12 +256,12 @@ impl Watcher for Quiet {
 }
 
 /// Runs a scenario given as text; its directory is `out`.
-pub fn drive(text: &str, out: &Path, watcher: &mut Quiet) -> RunFile {
+pub fn run_scenario(text: &str, out: &Path, watcher: &mut SilentWatcher) -> RunFile {
     let loaded = match scenario::parse(&out.join("scenario.toml"), text.to_owned()) {
         Ok(loaded) => loaded,
         Err(error) => panic!("{error}"),
     };
-    let options = Options {
+    let options = SimRunOptions {
         out: out.to_owned(),
         run: 7,
         worker: Vec::new(),
@@ -271,16 +271,16 @@ pub fn drive(text: &str, out: &Path, watcher: &mut Quiet) -> RunFile {
     simulator::run::run(loaded, &options, watcher).unwrap()
 }
 
-pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(Instant::now() < end, "{what}");
+        assert!(Instant::now() < end, "{description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 /// Resident memory of this process, bytes.
-pub fn resident() -> u64 {
+pub fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();
     text.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 4_096
 }

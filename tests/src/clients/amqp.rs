@@ -4,7 +4,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 pub const BEGIN: u8 = 0x11;
 pub const ATTACH: u8 = 0x12;
@@ -24,7 +24,7 @@ pub struct Amqp {
 
 /// The options of a receiver link.
 #[derive(Clone, Copy, Default)]
-pub struct Receiver<'a> {
+pub struct ReceiverLinkOptions<'a> {
     /// The offset after which it starts.
     pub after: Option<&'a str>,
     pub epoch: Option<u8>,
@@ -68,7 +68,7 @@ impl Amqp {
     /// The SASL outcome, or the text of the close frame.
     pub fn sign_in(address: SocketAddr, token: &str) -> Result<Self, String> {
         let stream = TcpStream::connect(address).map_err(|error| error.to_string())?;
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
         let mut client = Self {
             stream,
             handles: 0,
@@ -137,7 +137,7 @@ impl Amqp {
         }
     }
 
-    fn attach(&mut self, role: u8, terminus: [Vec<u8>; 2], options: Receiver<'_>) -> Result<u32, String> {
+    fn attach(&mut self, role: u8, terminus: [Vec<u8>; 2], options: ReceiverLinkOptions<'_>) -> Result<u32, String> {
         let handle = self.handles;
         self.handles += 1;
         let mut fields = vec![vec![NULL]; 14];
@@ -159,7 +159,7 @@ impl Amqp {
     ///
     /// # Errors
     /// The text of the detach frame.
-    pub fn receiver(&mut self, address: &str, options: Receiver<'_>) -> Result<u32, String> {
+    pub fn receiver(&mut self, address: &str, options: ReceiverLinkOptions<'_>) -> Result<u32, String> {
         let mut source = vec![vec![NULL]; 8];
         source[0] = string(address);
         if let Some(offset) = options.after {
@@ -175,7 +175,7 @@ impl Amqp {
     /// The text of the detach frame.
     pub fn sender(&mut self, address: &str) -> Result<u32, String> {
         let terminus = [described(0x28, &[]), described(0x29, &[string(address)])];
-        self.attach(FALSE, terminus, Receiver::default())
+        self.attach(FALSE, terminus, ReceiverLinkOptions::default())
     }
 
     /// Gives a receiver link its first credit.

@@ -21,16 +21,16 @@ pub fn text(path: &str) -> String {
 ///
 /// # Panics
 /// With the line that installs it, when it is missing.
-pub fn tool(below_cache: &str, name: &str) -> PathBuf {
-    let kept = super::lab::cache().join(below_cache).join(name);
-    if kept.is_file() {
-        return kept;
+pub fn tool(cache_subdir: &str, name: &str) -> PathBuf {
+    let cached = super::lab::cache().join(cache_subdir).join(name);
+    if cached.is_file() {
+        return cached;
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
         .map(|dir| dir.join(name))
         .find(|file| file.is_file());
-    found.unwrap_or_else(|| panic!("{name} is missing, also in {}; run .ci/setup.sh", kept.display()))
+    found.unwrap_or_else(|| panic!("{name} is missing, also in {}; run .ci/setup.sh", cached.display()))
 }
 
 /// Runs a program to its end: whether it succeeded, and both outputs as one text.
@@ -38,9 +38,9 @@ pub fn tool(below_cache: &str, name: &str) -> PathBuf {
 /// # Panics
 /// When it cannot be started.
 pub fn run(command: &mut Command) -> (bool, String) {
-    let ended = command
+    let output = command
         .output()
         .unwrap_or_else(|error| panic!("{command:?} cannot be started: {error}"));
-    let text = [&ended.stdout[..], &ended.stderr[..]].concat();
-    (ended.status.success(), String::from_utf8_lossy(&text).into_owned())
+    let text = [&output.stdout[..], &output.stderr[..]].concat();
+    (output.status.success(), String::from_utf8_lossy(&text).into_owned())
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tempfile::TempDir;
 
-use super::http::Http;
+use super::http::TestHttpClient;
 
 /// The program under test.
 ///
@@ -43,7 +43,7 @@ pub fn holdfast<S: AsRef<std::ffi::OsStr>>(args: &[S]) -> Output {
 }
 
 /// Exit code, and both outputs as one text.
-pub fn told(output: &Output) -> (i32, String) {
+pub fn exit_and_output(output: &Output) -> (i32, String) {
     let text = [&output.stdout[..], &output.stderr[..]].concat();
     (
         output.status.code().unwrap_or(-1),
@@ -67,15 +67,15 @@ pub fn free_ports(count: u16) -> u16 {
     });
     let range = own.unwrap_or(PORTS);
     // However many are asked for, nobody is shown the ports of others before all were shown once.
-    let places = range.len() / 10 * 10;
+    let range_len = range.len() / 10 * 10;
     let start = std::process::id() as usize % 1_000 * 10;
     for _ in 0..1_000 {
         let offset = NEXT.fetch_add(count.next_multiple_of(10), Ordering::Relaxed);
-        let place = (start + usize::from(offset)) % places;
-        if place + usize::from(count) > places {
+        let position = (start + usize::from(offset)) % range_len;
+        if position + usize::from(count) > range_len {
             continue;
         }
-        let base = range.start + place as u16;
+        let base = range.start + position as u16;
         let free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
         if (base..base + count).all(free) {
             return base;
@@ -86,7 +86,7 @@ pub fn free_ports(count: u16) -> u16 {
 
 /// One node as `cluster.json` describes it.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Node {
+pub struct DevClusterNode {
     pub id: u64,
     pub pid: Option<i32>,
     pub pid_started: Option<u64>,
@@ -105,8 +105,8 @@ pub struct Node {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct ClusterFile {
-    pub nodes: Vec<Node>,
+pub struct DevClusterFile {
+    pub nodes: Vec<DevClusterNode>,
     /// What clients of TLS listeners trust.
     pub ca: PathBuf,
     pub token: String,
@@ -115,11 +115,11 @@ pub struct ClusterFile {
 }
 
 /// A running local cluster in a temporary directory.
-pub struct Cluster {
+pub struct DevCluster {
     dir: TempDir,
 }
 
-impl Cluster {
+impl DevCluster {
     /// Starts `nodes` nodes and returns when every shard has a leader.
     ///
     /// # Panics
@@ -149,7 +149,7 @@ impl Cluster {
     /// # Panics
     /// As [`Self::up`].
     pub fn up_with_spare_ports((nodes, spare): (u16, u16), options: &[&str], env: &[(&str, &str)]) -> Self {
-        let mut said = String::new();
+        let mut last_error = String::new();
         // Another program may take a port between the look and the start.
         for _ in 0..5 {
             let cluster = Self {
@@ -166,14 +166,14 @@ impl Cluster {
                 .arg(cluster.path())
                 .envs(env.iter().copied())
                 .output();
-            let (code, text) = told(&up.expect("the program can be started"));
+            let (code, text) = exit_and_output(&up.expect("the program can be started"));
             match code {
                 0 => return cluster,
-                69 if text.contains("port") => said = text,
+                69 if text.contains("port") => last_error = text,
                 _ => panic!("cluster up ended with {code}: {text}"),
             }
         }
-        panic!("no free ports: {said}");
+        panic!("no free ports: {last_error}");
     }
 
     /// Starts the cluster that lies in a directory, with variables that the nodes see.
@@ -187,7 +187,7 @@ impl Cluster {
             .arg(cluster.path())
             .envs(env.iter().copied())
             .output();
-        let (code, text) = told(&up.expect("the program can be started"));
+        let (code, text) = exit_and_output(&up.expect("the program can be started"));
         assert_eq!(code, 0, "{text}");
         cluster
     }
@@ -195,7 +195,7 @@ impl Cluster {
     /// The cluster that the tests of one file share while any of them runs.
     #[track_caller]
     pub fn shared(nodes: u16) -> Arc<Self> {
-        static SHARED: Mutex<BTreeMap<&str, Weak<Cluster>>> = Mutex::new(BTreeMap::new());
+        static SHARED: Mutex<BTreeMap<&str, Weak<DevCluster>>> = Mutex::new(BTreeMap::new());
         let file = std::panic::Location::caller().file();
         let mut shared = SHARED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if let Some(running) = shared.get(file).and_then(Weak::upgrade) {
@@ -216,25 +216,25 @@ impl Cluster {
         all.extend_from_slice(args);
         let dir = self.path().to_str().expect("temporary paths are text");
         all.extend_from_slice(&["--dir", dir]);
-        told(&holdfast(&all))
+        exit_and_output(&holdfast(&all))
     }
 
     /// # Panics
     /// When `cluster.json` cannot be read.
-    pub fn file(&self) -> ClusterFile {
+    pub fn file(&self) -> DevClusterFile {
         let text = std::fs::read_to_string(self.path().join("cluster.json")).expect("cluster.json");
         serde_json::from_str(&text).expect("cluster.json as documented")
     }
 
     /// Node `id`, from 1.
-    pub fn node(&self, id: usize) -> Node {
+    pub fn node(&self, id: usize) -> DevClusterNode {
         self.file().nodes[id - 1].clone()
     }
 
     /// Talks to the HTTP API of node `id`.
-    pub fn http(&self, id: usize) -> Http {
+    pub fn http(&self, id: usize) -> TestHttpClient {
         let file = self.file();
-        Http::new(file.nodes[id - 1].http, &file.token)
+        TestHttpClient::new(file.nodes[id - 1].http, &file.token)
     }
 
     pub fn kill(&self, id: usize) {
@@ -281,7 +281,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         if !self.path().join("cluster.json").exists() {
             return;
@@ -310,13 +310,13 @@ fn started(pid: i32) -> Option<u64> {
     (state != "Z").then_some(started)
 }
 
-fn is_ours(node: &Node) -> bool {
+fn is_ours(node: &DevClusterNode) -> bool {
     node.pid
         .is_some_and(|pid| started(pid).is_some() && started(pid) == node.pid_started)
 }
 
 /// `kill -9`, and waits until the process is gone.
-fn kill(node: &Node) {
+fn kill(node: &DevClusterNode) {
     if !is_ours(node) {
         return;
     }

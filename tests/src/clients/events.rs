@@ -4,17 +4,17 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 /// An open feed. Read on demand only: one that is not asked is a slow reader.
-pub struct Feed {
+pub struct EventStreamClient {
     runtime: tokio::runtime::Runtime,
     response: reqwest::Response,
     input: Vec<u8>,
     id: String,
 }
 
-impl Feed {
+impl EventStreamClient {
     /// Returns once the node has begun to watch.
     ///
     /// # Panics
@@ -85,7 +85,7 @@ impl Feed {
             let response = &mut self.response;
             let chunk = self
                 .runtime
-                .block_on(async { tokio::time::timeout(PATIENCE, response.chunk()).await })
+                .block_on(async { tokio::time::timeout(WAIT_TIMEOUT, response.chunk()).await })
                 .expect("something comes");
             self.input.extend_from_slice(&chunk.ok()??);
         }

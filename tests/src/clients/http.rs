@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 /// One node's API, with the operator's token unless told otherwise.
-pub struct Http {
+pub struct TestHttpClient {
     runtime: tokio::runtime::Runtime,
     client: reqwest::Client,
     base: String,
@@ -16,13 +16,13 @@ pub struct Http {
 
 /// A whole answer.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestHttpResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl TestHttpResponse {
     /// # Panics
     /// When the body is not JSON.
     pub fn json(&self) -> Value {
@@ -62,7 +62,7 @@ impl Answer {
     }
 }
 
-impl Http {
+impl TestHttpClient {
     /// # Panics
     /// When no runtime can be made.
     pub fn new(address: SocketAddr, token: &str) -> Self {
@@ -70,7 +70,7 @@ impl Http {
         Self {
             runtime: runtime.expect("a runtime"),
             client: reqwest::Client::builder()
-                .timeout(super::PATIENCE)
+                .timeout(super::WAIT_TIMEOUT)
                 .pool_max_idle_per_host(1)
                 .build()
                 .expect("a client"),
@@ -86,7 +86,13 @@ impl Http {
     }
 
     /// `None` when the node does not answer at all.
-    pub fn try_send(&self, method: Method, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Option<Answer> {
+    pub fn try_send(
+        &self,
+        method: Method,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Vec<u8>,
+    ) -> Option<TestHttpResponse> {
         let mut all = HeaderMap::new();
         if let Some(token) = &self.token {
             all.insert(
@@ -110,19 +116,25 @@ impl Http {
             let response = request.send().await.ok()?;
             let (status, headers) = (response.status().as_u16(), response.headers().clone());
             let body = response.bytes().await.ok()?.to_vec();
-            Some(Answer { status, headers, body })
+            Some(TestHttpResponse { status, headers, body })
         })
     }
 
     /// # Panics
     /// When the node does not answer.
-    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: impl Into<Vec<u8>>) -> Answer {
+    pub fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Vec<u8>>,
+    ) -> TestHttpResponse {
         let method = Method::from_bytes(method.as_bytes()).expect("a method");
         self.try_send(method.clone(), path, headers, body.into())
             .unwrap_or_else(|| panic!("{}: no answer to {method} {path}", self.base))
     }
 
-    pub fn get(&self, path: &str) -> Answer {
+    pub fn get(&self, path: &str) -> TestHttpResponse {
         self.send("GET", path, &[], "")
     }
 

@@ -4,16 +4,16 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use super::raw::text;
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 pub const TOPIC: &str = "telemetry";
 
-pub struct Kafka(TcpStream);
+pub struct RawKafkaClient(TcpStream);
 
 /// A response body, read from the front. Its methods panic when it ends early.
-pub struct Response(pub Vec<u8>);
+pub struct RawKafkaResponse(pub Vec<u8>);
 
-impl Response {
+impl RawKafkaResponse {
     pub fn skip(&mut self, bytes: usize) -> &mut Self {
         self.0.drain(..bytes);
         self
@@ -72,12 +72,12 @@ pub fn fetch_request(offset: i64, bytes_max: i32) -> Vec<u8> {
     [head, vec![0], partition(&fields)].concat()
 }
 
-impl Kafka {
+impl RawKafkaClient {
     /// # Errors
     /// The error code of the authentication; `None`: the node closed the connection, or is not listening.
     pub fn sign_in(address: SocketAddr, token: &str) -> Result<Self, Option<i16>> {
         let stream = TcpStream::connect(address).map_err(|_| None)?;
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
         let mut client = Self(stream);
         client.request((17, 1), &text("PLAIN")).ok_or(None)?;
         let plain = blob(format!("\0test\0{token}").as_bytes());
@@ -98,11 +98,11 @@ impl Kafka {
     ///
     /// # Panics
     /// When the node neither responds nor closes.
-    pub fn receive(&mut self) -> Option<Response> {
+    pub fn receive(&mut self) -> Option<RawKafkaResponse> {
         let mut read = |length: usize| {
             let mut bytes = vec![0; length];
             match self.0.read_exact(&mut bytes) {
-                Ok(()) => Some(Response(bytes)),
+                Ok(()) => Some(RawKafkaResponse(bytes)),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                     panic!("the node neither responds nor closes")
                 }
@@ -120,12 +120,12 @@ impl Kafka {
         self.0.peek(&mut [0]).expect("a response");
     }
 
-    pub fn request(&mut self, api: (i16, i16), body: &[u8]) -> Option<Response> {
+    pub fn request(&mut self, api: (i16, i16), body: &[u8]) -> Option<RawKafkaResponse> {
         self.send(api, body);
         self.receive()
     }
 
-    fn call(&mut self, api: (i16, i16), body: &[u8]) -> Response {
+    fn call(&mut self, api: (i16, i16), body: &[u8]) -> RawKafkaResponse {
         self.request(api, body).expect("a response")
     }
 

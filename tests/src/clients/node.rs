@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::dev::Cluster;
-use super::python::play;
+use super::dev::DevCluster;
+use super::python::run_script;
 
 /// Runs one scenario of a script against the cluster.
 ///
 /// # Panics
 /// With what the script said, when it ends with anything but 0; or when what the scripts need is not there.
-pub fn run(cluster: &Cluster, script: &str, scenario: &str) {
+pub fn run(cluster: &DevCluster, script: &str, scenario: &str) {
     if !super::lab::has(super::lab::NODE) {
         return;
     }
@@ -27,5 +27,5 @@ pub fn run(cluster: &Cluster, script: &str, scenario: &str) {
         // The SDK for programs has no other way to be told whom to trust.
         .env("NODE_EXTRA_CA_CERTS", cluster.path().join("ca/ca.pem"))
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("node").join(script));
-    play(command, cluster, (script, scenario), |_| false);
+    run_script(command, cluster, (script, scenario), |_| false);
 }

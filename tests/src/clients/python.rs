@@ -7,13 +7,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::dev::Cluster;
+use super::dev::DevCluster;
 
 /// Runs one scenario of a script against the cluster.
 ///
 /// # Panics
 /// With what the script said, when it ends with anything but 0.
-pub fn run(cluster: &Cluster, script: &str, scenario: &str) {
+pub fn run(cluster: &DevCluster, script: &str, scenario: &str) {
     run_with(cluster, script, scenario, |_| false);
 }
 
@@ -22,16 +22,16 @@ pub fn run(cluster: &Cluster, script: &str, scenario: &str) {
 ///
 /// # Panics
 /// As [`run`].
-pub fn run_with(cluster: &Cluster, script: &str, scenario: &str, asked: impl FnMut(&str) -> bool) {
+pub fn run_with(cluster: &DevCluster, script: &str, scenario: &str, on_request: impl FnMut(&str) -> bool) {
     let python = interpreter("HOLDFAST_PYTHON", "paho.mqtt.client");
-    run_by(&python, cluster, (script, scenario), asked);
+    run_python(&python, cluster, (script, scenario), on_request);
 }
 
 /// As [`run`], for scripts that use Azure's SDK, which wants another version of paho-mqtt.
 ///
 /// # Panics
 /// As [`run`].
-pub fn run_azure(cluster: &Cluster, script: &str, scenario: &str) {
+pub fn run_azure(cluster: &DevCluster, script: &str, scenario: &str) {
     run_azure_with(cluster, script, scenario, |_| false);
 }
 
@@ -39,23 +39,28 @@ pub fn run_azure(cluster: &Cluster, script: &str, scenario: &str) {
 ///
 /// # Panics
 /// As [`run`].
-pub fn run_azure_with(cluster: &Cluster, script: &str, scenario: &str, asked: impl FnMut(&str) -> bool) {
+pub fn run_azure_with(cluster: &DevCluster, script: &str, scenario: &str, on_request: impl FnMut(&str) -> bool) {
     let python = interpreter("HOLDFAST_PYTHON_AZURE", "azure.iot.device");
-    run_by(&python, cluster, (script, scenario), asked);
+    run_python(&python, cluster, (script, scenario), on_request);
 }
 
-fn run_by(python: &str, cluster: &Cluster, (script, scenario): (&str, &str), asked: impl FnMut(&str) -> bool) {
+fn run_python(
+    python: &str,
+    cluster: &DevCluster,
+    (script, scenario): (&str, &str),
+    on_request: impl FnMut(&str) -> bool,
+) {
     let mut command = Command::new(python);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script));
-    play(command, cluster, (script, scenario), asked);
+    run_script(command, cluster, (script, scenario), on_request);
 }
 
 /// Runs a script of any language, which is given the scenario and the cluster's file.
-pub(super) fn play(
+pub(super) fn run_script(
     mut command: Command,
-    cluster: &Cluster,
+    cluster: &DevCluster,
     (script, scenario): (&str, &str),
-    mut asked: impl FnMut(&str) -> bool,
+    mut on_request: impl FnMut(&str) -> bool,
 ) {
     let mut child = command
         .arg(scenario)
@@ -65,31 +70,31 @@ pub(super) fn play(
         .stderr(Stdio::piped())
         .spawn()
         .unwrap_or_else(|error| panic!("{script} cannot be started: {error}"));
-    let mut answers = child.stdin.take().expect("piped");
+    let mut stdin = child.stdin.take().expect("piped");
     let mut errors = child.stderr.take().expect("piped");
     let errors = std::thread::spawn(move || {
         let mut text = String::new();
         let _ = std::io::Read::read_to_string(&mut errors, &mut text);
         text
     });
-    let mut said = String::new();
+    let mut report = String::new();
     for line in BufReader::new(child.stdout.take().expect("piped")).lines() {
         let line = line.expect("text");
         match line.split_once(' ') {
             Some(("kill", id)) => cluster.kill(id.parse().expect("a node id")),
             Some(("start", id)) => cluster.start(id.parse().expect("a node id")),
-            _ if asked(&line) => {}
+            _ if on_request(&line) => {}
             _ => {
-                said.push_str(&line);
-                said.push('\n');
+                report.push_str(&line);
+                report.push('\n');
                 continue;
             }
         }
-        writeln!(answers, "ok").expect("the script listens");
+        writeln!(stdin, "ok").expect("the script listens");
     }
     let status = child.wait().expect("waited for");
     let errors = errors.join().expect("the reader does not panic");
-    assert!(status.success(), "{script} {scenario}: {status}\n{said}{errors}");
+    assert!(status.success(), "{script} {scenario}: {status}\n{report}{errors}");
 }
 
 fn interpreter(variable: &str, module: &str) -> String {
@@ -97,9 +102,9 @@ fn interpreter(variable: &str, module: &str) -> String {
         panic!("{variable} names a python that can import {module}; `make test` sets it, `.ci/setup.sh` prepares it")
     });
     let import = format!("import {module}");
-    let can = Command::new(&python).args(["-c", &import]).output();
+    let import_result = Command::new(&python).args(["-c", &import]).output();
     assert!(
-        can.is_ok_and(|output| output.status.success()),
+        import_result.is_ok_and(|output| output.status.success()),
         "{python} cannot import {module}; run .ci/setup.sh"
     );
     python

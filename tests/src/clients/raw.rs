@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 /// A packet: type and flags, remaining length, body.
 pub fn packet(first: u8, body: &[u8]) -> Vec<u8> {
@@ -91,13 +91,13 @@ pub fn subscribe(version: u8, packet_id: u16, filter: impl AsRef<[u8]>, options:
 }
 
 /// A connection on which anything may be sent.
-pub struct Raw {
+pub struct RawMqttClient {
     stream: TcpStream,
     /// Taken in and not looked at yet.
     input: Vec<u8>,
 }
 
-impl Raw {
+impl RawMqttClient {
     /// # Panics
     /// When the server does not accept.
     pub fn open(address: SocketAddr) -> Self {
@@ -110,8 +110,8 @@ impl Raw {
     /// When the socket takes no time-outs.
     pub fn try_open(address: SocketAddr) -> Option<Self> {
         let stream = TcpStream::connect(address).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
+        stream.set_write_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
         Some(Self {
             stream,
             input: Vec::new(),
@@ -139,8 +139,8 @@ impl Raw {
     ///
     /// # Panics
     /// When the socket is gone.
-    pub fn write_patience(&self, patience: std::time::Duration) {
-        self.stream.set_write_timeout(Some(patience)).expect("a timeout");
+    pub fn set_write_timeout(&self, timeout: std::time::Duration) {
+        self.stream.set_write_timeout(Some(timeout)).expect("a timeout");
     }
 
     /// Whether all of it could be written in time.
@@ -159,7 +159,7 @@ impl Raw {
     /// When nothing comes and the connection stays open.
     pub fn next_packet(&mut self) -> Option<(u8, Vec<u8>)> {
         loop {
-            if let Some((first, header, length)) = front(&self.input) {
+            if let Some((first, header, length)) = parse_fixed_header(&self.input) {
                 if self.input.len() >= header + length {
                     let body = self.input[header..header + length].to_vec();
                     self.input.drain(..header + length);
@@ -186,12 +186,12 @@ impl Raw {
     /// # Panics
     /// When the socket takes no time-outs.
     pub fn poll_packet(&mut self) -> Option<Option<(u8, Vec<u8>)>> {
-        const MOMENT: std::time::Duration = std::time::Duration::from_millis(50);
-        if front(&self.input).is_none_or(|(_, header, length)| self.input.len() < header + length) {
-            self.stream.set_read_timeout(Some(MOMENT)).expect("a timeout");
+        const POLL_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(50);
+        if parse_fixed_header(&self.input).is_none_or(|(_, header, length)| self.input.len() < header + length) {
+            self.stream.set_read_timeout(Some(POLL_TIMEOUT)).expect("a timeout");
             let mut buffer = [0; 16 * 1024];
             let read = self.stream.read(&mut buffer);
-            self.stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+            self.stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
             match read {
                 Ok(0) => return None,
                 Ok(count) => self.input.extend_from_slice(&buffer[..count]),
@@ -199,7 +199,7 @@ impl Raw {
                 Err(_) => return None,
             }
         }
-        let Some((first, header, length)) = front(&self.input) else {
+        let Some((first, header, length)) = parse_fixed_header(&self.input) else {
             return Some(None);
         };
         if self.input.len() < header + length {
@@ -242,7 +242,7 @@ impl Raw {
     ///
     /// # Panics
     /// When the server closes without one.
-    pub fn goodbye(&mut self) -> u8 {
+    pub fn disconnect_reason(&mut self) -> u8 {
         loop {
             let (first, body) = self.next_packet().expect("a DISCONNECT before the end");
             if first == 0xe0 {
@@ -253,7 +253,7 @@ impl Raw {
 }
 
 /// First byte, length of the fixed header, remaining length.
-fn front(input: &[u8]) -> Option<(u8, usize, usize)> {
+fn parse_fixed_header(input: &[u8]) -> Option<(u8, usize, usize)> {
     let mut length = 0;
     for at in 1..=4 {
         let byte = *input.get(at)?;

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::{json, Value};
 
 use super::dev::free_ports;
-use super::http::Http;
+use super::http::TestHttpClient;
 use super::{deploy, eventually};
 
 const TOOLS: &str = "seaweedfs/bin";
@@ -20,7 +20,7 @@ pub const KEY_ID: &str = "holdfast";
 pub const SECRET: &str = "a-secret-by-chance";
 
 /// A running store, or one that is away for a while.
-pub struct Store {
+pub struct TestObjectStore {
     dir: tempfile::TempDir,
     base: u16,
     child: Option<Child>,
@@ -28,12 +28,12 @@ pub struct Store {
 
 /// An object in the bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Object {
+pub struct TestStoreObject {
     pub name: String,
     pub bytes: u64,
 }
 
-impl Store {
+impl TestObjectStore {
     /// # Panics
     /// When it does not come up.
     pub fn start() -> Self {
@@ -51,9 +51,9 @@ impl Store {
             base: free_ports(10),
             child: None,
         };
-        store.come_back();
-        let made = store.filer().send("POST", &format!("/buckets/{BUCKET}/"), &[], "");
-        assert!(made.status < 300, "the bucket: {}", made.status);
+        store.restart();
+        let created = store.filer().send("POST", &format!("/buckets/{BUCKET}/"), &[], "");
+        assert!(created.status < 300, "the bucket: {}", created.status);
         store
     }
 
@@ -61,7 +61,7 @@ impl Store {
     ///
     /// # Panics
     /// When it does not come up.
-    pub fn come_back(&mut self) {
+    pub fn restart(&mut self) {
         let port = |name: &str, offset: u16| format!("-{name}={}", self.base + offset);
         let log = File::create(self.dir.path().join("log")).expect("written");
         let child = Command::new(deploy::tool(TOOLS, "weed"))
@@ -96,7 +96,7 @@ impl Store {
     }
 
     /// `kill -9`: what asks it finds nobody.
-    pub fn go_away(&mut self) {
+    pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // It is our child and not reaped, so its pid is still its own.
             let _ = child.kill();
@@ -109,7 +109,7 @@ impl Store {
     }
 
     /// As people write it.
-    pub fn depot(&self, prefix: &str) -> String {
+    pub fn backup_url(&self, prefix: &str) -> String {
         format!("s3://{BUCKET}/{prefix}")
     }
 
@@ -123,7 +123,7 @@ impl Store {
     }
 
     /// Everything below a prefix, in the order of the names.
-    pub fn objects(&self, prefix: &str) -> Vec<Object> {
+    pub fn objects(&self, prefix: &str) -> Vec<TestStoreObject> {
         let mut found = Vec::new();
         let mut folders = vec![prefix.trim_matches('/').to_owned()];
         while let Some(folder) = folders.pop() {
@@ -137,7 +137,7 @@ impl Store {
                 let name = full.trim_start_matches(&format!("/buckets/{BUCKET}/")).to_owned();
                 match is_folder(entry) {
                     true => folders.push(name),
-                    false => found.push(Object {
+                    false => found.push(TestStoreObject {
                         name,
                         bytes: entry["FileSize"].as_u64().unwrap_or(0),
                     }),
@@ -168,14 +168,14 @@ impl Store {
     }
 
     /// Its files without S3 in front: what a test does here, no client has to sign.
-    fn filer(&self) -> Http {
-        Http::new(SocketAddr::from((HOST, self.base + 6)), "none").without_token()
+    fn filer(&self) -> TestHttpClient {
+        TestHttpClient::new(SocketAddr::from((HOST, self.base + 6)), "none").without_token()
     }
 }
 
-impl Drop for Store {
+impl Drop for TestObjectStore {
     fn drop(&mut self) {
-        self.go_away();
+        self.kill();
     }
 }
 

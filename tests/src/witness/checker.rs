@@ -18,7 +18,7 @@ const EXAMPLES_MAX: usize = 5;
 /// What must be true of every device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fact {
+pub enum WitnessInvariant {
     /// Each acknowledged message is stored.
     AckedSurvive,
     /// No message is stored twice.
@@ -39,18 +39,18 @@ pub enum Fact {
     RefusedAbsent,
 }
 
-impl fmt::Display for Fact {
+impl fmt::Display for WitnessInvariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Fact::AckedSurvive => "acked_survive",
-            Fact::StoredOnce => "stored_once",
-            Fact::InOrder => "in_order",
-            Fact::SeqGapFree => "seq_gap_free",
-            Fact::AckedTwinVersionsSurvive => "acked_twin_versions_survive",
-            Fact::PayloadIntact => "payload_intact",
-            Fact::ReceiptsTrue => "receipts_true",
-            Fact::AcksInOrder => "acks_in_order",
-            Fact::RefusedAbsent => "refused_absent",
+            WitnessInvariant::AckedSurvive => "acked_survive",
+            WitnessInvariant::StoredOnce => "stored_once",
+            WitnessInvariant::InOrder => "in_order",
+            WitnessInvariant::SeqGapFree => "seq_gap_free",
+            WitnessInvariant::AckedTwinVersionsSurvive => "acked_twin_versions_survive",
+            WitnessInvariant::PayloadIntact => "payload_intact",
+            WitnessInvariant::ReceiptsTrue => "receipts_true",
+            WitnessInvariant::AcksInOrder => "acks_in_order",
+            WitnessInvariant::RefusedAbsent => "refused_absent",
         })
     }
 }
@@ -72,13 +72,13 @@ pub struct StoredTwin {
 
 /// How often a fact did not hold, with a few examples.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Breach {
+pub struct WitnessViolation {
     pub count: u64,
     pub examples: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Findings {
+pub struct WitnessFindings {
     pub acknowledged: u64,
     pub twin_acknowledged: u64,
     pub stored: u64,
@@ -88,23 +88,23 @@ pub struct Findings {
     /// Stored messages of other runs on the same devices; not judged.
     pub other_runs: u64,
     pub devices: u64,
-    pub breaches: BTreeMap<Fact, Breach>,
+    pub breaches: BTreeMap<WitnessInvariant, WitnessViolation>,
 }
 
-impl Findings {
+impl WitnessFindings {
     pub fn lost(&self) -> u64 {
-        self.count(Fact::AckedSurvive)
+        self.count(WitnessInvariant::AckedSurvive)
     }
 
     pub fn duplicated(&self) -> u64 {
-        self.count(Fact::StoredOnce)
+        self.count(WitnessInvariant::StoredOnce)
     }
 
-    pub fn count(&self, fact: Fact) -> u64 {
-        self.breaches.get(&fact).map_or(0, |breach| breach.count)
+    pub fn count(&self, invariant: WitnessInvariant) -> u64 {
+        self.breaches.get(&invariant).map_or(0, |breach| breach.count)
     }
 
-    pub fn add(&mut self, other: Findings) {
+    pub fn add(&mut self, other: WitnessFindings) {
         self.acknowledged += other.acknowledged;
         self.twin_acknowledged += other.twin_acknowledged;
         self.stored += other.stored;
@@ -112,16 +112,16 @@ impl Findings {
         self.unknown_absent += other.unknown_absent;
         self.other_runs += other.other_runs;
         self.devices += other.devices;
-        for (fact, breach) in other.breaches {
-            let mine = self.breaches.entry(fact).or_default();
-            mine.count += breach.count;
-            mine.examples.extend(breach.examples);
-            mine.examples.truncate(EXAMPLES_MAX);
+        for (invariant, breach) in other.breaches {
+            let total = self.breaches.entry(invariant).or_default();
+            total.count += breach.count;
+            total.examples.extend(breach.examples);
+            total.examples.truncate(EXAMPLES_MAX);
         }
     }
 
-    fn breach(&mut self, fact: Fact, example: impl FnOnce() -> String) {
-        let breach = self.breaches.entry(fact).or_default();
+    fn breach(&mut self, invariant: WitnessInvariant, example: impl FnOnce() -> String) {
+        let breach = self.breaches.entry(invariant).or_default();
         breach.count += 1;
         if breach.examples.len() < EXAMPLES_MAX {
             breach.examples.push(example());
@@ -131,8 +131,8 @@ impl Findings {
 
 /// Judges one device. `stored` is everything stored of it, in the order it was read (by seq).
 /// `twin`: `None` when the device sent no reports.
-pub fn check_device(ledger: &DeviceLedger, stored: &[StoredMessage], twin: Option<&StoredTwin>) -> Findings {
-    let mut findings = Findings {
+pub fn check_device(ledger: &DeviceLedger, stored: &[StoredMessage], twin: Option<&StoredTwin>) -> WitnessFindings {
+    let mut findings = WitnessFindings {
         acknowledged: ledger.acks.len() as u64,
         twin_acknowledged: ledger.twin_acks.len() as u64,
         stored: stored.len() as u64,
@@ -140,16 +140,16 @@ pub fn check_device(ledger: &DeviceLedger, stored: &[StoredMessage], twin: Optio
         ..Default::default()
     };
     check_seq(ledger, stored, &mut findings);
-    let places = check_stored(ledger, stored, &mut findings);
-    check_acks(ledger, &places, &mut findings);
+    let seqs = check_stored(ledger, stored, &mut findings);
+    check_acks(ledger, &seqs, &mut findings);
     check_twin(ledger, twin, &mut findings);
     findings
 }
 
-fn check_seq(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut Findings) {
+fn check_seq(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut WitnessFindings) {
     for (expected, message) in (1u64..).zip(stored) {
         if message.seq != expected {
-            findings.breach(Fact::SeqGapFree, || {
+            findings.breach(WitnessInvariant::SeqGapFree, || {
                 format!("{}: seq {} where {expected} belongs", ledger.device, message.seq)
             });
             return; // everything after it is shifted and says nothing new
@@ -158,8 +158,8 @@ fn check_seq(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut Fin
 }
 
 /// Looks at what is stored; returns where each message of this run was first found (0: nowhere).
-fn check_stored(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut Findings) -> Vec<u64> {
-    let mut places = vec![0u64; ledger.sent as usize + 1];
+fn check_stored(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut WitnessFindings) -> Vec<u64> {
+    let mut seqs = vec![0u64; ledger.sent as usize + 1];
     let mut highest = 0u32;
     let mut expected = BytesMut::new();
     for message in stored {
@@ -167,7 +167,7 @@ fn check_stored(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut 
             message.body.get(name).and_then(serde_json::Value::as_u64)
         });
         if message.body.get("d").and_then(serde_json::Value::as_str) != Some(device) {
-            findings.breach(Fact::PayloadIntact, || {
+            findings.breach(WitnessInvariant::PayloadIntact, || {
                 format!("{device}: seq {} is not a message of this device", message.seq)
             });
             continue;
@@ -180,7 +180,7 @@ fn check_stored(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut 
             .and_then(|n| u32::try_from(n).ok())
             .filter(|n| (1..=ledger.sent).contains(n));
         let Some(n) = n else {
-            findings.breach(Fact::PayloadIntact, || {
+            findings.breach(WitnessInvariant::PayloadIntact, || {
                 format!("{device}: seq {} holds a message never sent", message.seq)
             });
             continue;
@@ -188,42 +188,42 @@ fn check_stored(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut 
         expected.clear();
         payload::telemetry(device, ledger.run, n, ledger.payload_bytes, &mut expected);
         if serde_json::from_slice::<serde_json::Value>(&expected).ok().as_ref() != Some(&message.body) {
-            findings.breach(Fact::PayloadIntact, || {
+            findings.breach(WitnessInvariant::PayloadIntact, || {
                 format!("{device}: message {n} was altered (seq {})", message.seq)
             });
         }
-        let place = &mut places[n as usize];
-        if *place != 0 {
-            findings.breach(Fact::StoredOnce, || {
-                format!("{device}: message {n} has seq {place} and {}", message.seq)
+        let stored_seq = &mut seqs[n as usize];
+        if *stored_seq != 0 {
+            findings.breach(WitnessInvariant::StoredOnce, || {
+                format!("{device}: message {n} has seq {stored_seq} and {}", message.seq)
             });
             continue; // a duplicate is reported as that, not as disorder as well
         }
-        *place = message.seq;
+        *stored_seq = message.seq;
         if n < highest {
-            findings.breach(Fact::InOrder, || {
+            findings.breach(WitnessInvariant::InOrder, || {
                 format!("{device}: message {n} is stored after {highest} (seq {})", message.seq)
             });
         }
         highest = highest.max(n);
     }
-    places
+    seqs
 }
 
-fn check_acks(ledger: &DeviceLedger, places: &[u64], findings: &mut Findings) {
+fn check_acks(ledger: &DeviceLedger, seqs: &[u64], findings: &mut WitnessFindings) {
     let device = &ledger.device;
-    let place = |n: u32| places.get(n as usize).copied().unwrap_or(0);
+    let stored_seq = |n: u32| seqs.get(n as usize).copied().unwrap_or(0);
     for ack in &ledger.acks {
-        let stored = place(ack.n);
+        let stored = stored_seq(ack.n);
         if stored == 0 {
-            findings.breach(Fact::AckedSurvive, || {
+            findings.breach(WitnessInvariant::AckedSurvive, || {
                 format!(
                     "{device}: message {} acknowledged at {} ms (seq {}) is not stored",
                     ack.n, ack.at_ms, ack.seq
                 )
             });
         } else if ack.seq != 0 && u64::from(ack.seq) != stored {
-            findings.breach(Fact::ReceiptsTrue, || {
+            findings.breach(WitnessInvariant::ReceiptsTrue, || {
                 format!(
                     "{device}: message {} has seq {stored}, its receipt says {}",
                     ack.n, ack.seq
@@ -232,7 +232,7 @@ fn check_acks(ledger: &DeviceLedger, places: &[u64], findings: &mut Findings) {
         }
     }
     for n in &ledger.unknown {
-        match place(*n) {
+        match stored_seq(*n) {
             0 => findings.unknown_absent += 1,
             _ => findings.unknown_stored += 1,
         }
@@ -241,23 +241,23 @@ fn check_acks(ledger: &DeviceLedger, places: &[u64], findings: &mut Findings) {
     for refusal in ledger
         .refused
         .iter()
-        .filter(|r| r.code == 0x97 && !r.resent && place(r.n) != 0)
+        .filter(|r| r.code == 0x97 && !r.resent && stored_seq(r.n) != 0)
     {
-        findings.breach(Fact::RefusedAbsent, || {
+        findings.breach(WitnessInvariant::RefusedAbsent, || {
             format!("{device}: message {} was refused and is stored", refusal.n)
         });
     }
-    if ledger.acks_out_of_order + ledger.acks_foreign > 0 {
-        findings.breach(Fact::AcksInOrder, || {
+    if ledger.acks_out_of_order + ledger.acks_unexpected > 0 {
+        findings.breach(WitnessInvariant::AcksInOrder, || {
             format!(
                 "{device}: {} out of order, {} of nothing sent",
-                ledger.acks_out_of_order, ledger.acks_foreign
+                ledger.acks_out_of_order, ledger.acks_unexpected
             )
         });
     }
 }
 
-fn check_twin(ledger: &DeviceLedger, twin: Option<&StoredTwin>, findings: &mut Findings) {
+fn check_twin(ledger: &DeviceLedger, twin: Option<&StoredTwin>, findings: &mut WitnessFindings) {
     let Some(newest) = ledger.twin_acks.iter().map(|ack| ack.k).max() else {
         return;
     };
@@ -265,14 +265,14 @@ fn check_twin(ledger: &DeviceLedger, twin: Option<&StoredTwin>, findings: &mut F
     let mut before = 0;
     for ack in ledger.twin_acks.iter().filter(|ack| ack.version != 0) {
         if ack.version <= before {
-            findings.breach(Fact::AckedTwinVersionsSurvive, || {
+            findings.breach(WitnessInvariant::AckedTwinVersionsSurvive, || {
                 format!("{device}: report {} got version {} after {before}", ack.k, ack.version)
             });
         }
         before = before.max(ack.version);
     }
     let Some(twin) = twin else {
-        findings.breach(Fact::AckedTwinVersionsSurvive, || {
+        findings.breach(WitnessInvariant::AckedTwinVersionsSurvive, || {
             format!("{device}: the twin could not be found")
         });
         return;
@@ -283,12 +283,12 @@ fn check_twin(ledger: &DeviceLedger, twin: Option<&StoredTwin>, findings: &mut F
         .unwrap_or(0);
     let sent = newest.max(ledger.twin_unknown.iter().copied().max().unwrap_or(0));
     if k < u64::from(newest) || k > u64::from(sent) {
-        findings.breach(Fact::AckedTwinVersionsSurvive, || {
+        findings.breach(WitnessInvariant::AckedTwinVersionsSurvive, || {
             format!("{device}: report {newest} was acknowledged, the twin holds {k}")
         });
     }
     if twin.version != 0 && twin.version < u64::from(before) {
-        findings.breach(Fact::AckedTwinVersionsSurvive, || {
+        findings.breach(WitnessInvariant::AckedTwinVersionsSurvive, || {
             format!(
                 "{device}: version {before} was acknowledged, the twin is at {}",
                 twin.version

@@ -1,7 +1,7 @@
 //! The checker must catch what is planted, and nothing else.
 
 use super::*;
-use crate::witness::ledger::{Ack, Refusal, TwinAck};
+use crate::witness::ledger::{Ack, RejectedPublish, TwinAck};
 
 fn ledger(sent: u32, acked: impl IntoIterator<Item = u32>) -> DeviceLedger {
     let acks = acked
@@ -37,11 +37,11 @@ fn stored(numbers: &[u32]) -> Vec<StoredMessage> {
 }
 
 #[track_caller]
-fn expect(findings: &Findings, breaches: &[(Fact, u64)]) {
-    let found: Vec<(Fact, u64)> = findings
+fn expect(findings: &WitnessFindings, breaches: &[(WitnessInvariant, u64)]) {
+    let found: Vec<(WitnessInvariant, u64)> = findings
         .breaches
         .iter()
-        .map(|(fact, breach)| (*fact, breach.count))
+        .map(|(invariant, breach)| (*invariant, breach.count))
         .collect();
     assert_eq!(found, breaches, "{:?}", findings.breaches);
 }
@@ -49,8 +49,8 @@ fn expect(findings: &Findings, breaches: &[(Fact, u64)]) {
 /// Rows: acknowledged of five sent, stored, and which facts break.
 #[test]
 fn planted_faults_are_caught() {
-    use Fact::{AckedSurvive, InOrder, StoredOnce};
-    type Row = (&'static [u32], &'static [u32], &'static [(Fact, u64)]);
+    use WitnessInvariant::{AckedSurvive, InOrder, StoredOnce};
+    type Row = (&'static [u32], &'static [u32], &'static [(WitnessInvariant, u64)]);
     let rows: [Row; 9] = [
         (&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5], &[]),
         (&[1, 2, 3], &[1, 2, 3], &[]),
@@ -86,7 +86,7 @@ fn unknown_is_not_lost() {
     });
     expect(
         &check_device(&ledger, &stored(&[1, 2, 3]), None),
-        &[(Fact::AckedSurvive, 1)],
+        &[(WitnessInvariant::AckedSurvive, 1)],
     );
 }
 
@@ -96,7 +96,7 @@ fn seq_gaps_are_caught() {
         let mut messages = stored(&[1, 2, 3]);
         messages[at].seq = seq;
         let findings = check_device(&ledger(3, [1, 2, 3]), &messages, None);
-        assert_eq!(findings.count(Fact::SeqGapFree), 1, "seq {seq} at {at}");
+        assert_eq!(findings.count(WitnessInvariant::SeqGapFree), 1, "seq {seq} at {at}");
     }
 }
 
@@ -107,12 +107,21 @@ fn altered_and_foreign_bodies_are_caught() {
         change(&mut messages[1].body);
         check_device(&ledger(3, [1, 3]), &messages, None)
     };
-    expect(&plant(|body| body["p"] = "y".into()), &[(Fact::PayloadIntact, 1)]);
-    expect(&plant(|body| body["d"] = "dev-2".into()), &[(Fact::PayloadIntact, 1)]);
-    expect(&plant(|body| body["n"] = 99.into()), &[(Fact::PayloadIntact, 1)]);
+    expect(
+        &plant(|body| body["p"] = "y".into()),
+        &[(WitnessInvariant::PayloadIntact, 1)],
+    );
+    expect(
+        &plant(|body| body["d"] = "dev-2".into()),
+        &[(WitnessInvariant::PayloadIntact, 1)],
+    );
+    expect(
+        &plant(|body| body["n"] = 99.into()),
+        &[(WitnessInvariant::PayloadIntact, 1)],
+    );
     expect(
         &plant(|body| *body = serde_json::Value::Null),
-        &[(Fact::PayloadIntact, 1)],
+        &[(WitnessInvariant::PayloadIntact, 1)],
     );
     let other_run = plant(|body| body["r"] = 6.into());
     expect(&other_run, &[]);
@@ -126,13 +135,13 @@ fn false_receipts_and_stray_acks_are_caught() {
     ledger.acks[2].seq = 3;
     expect(
         &check_device(&ledger, &stored(&[1, 2, 3]), None),
-        &[(Fact::ReceiptsTrue, 1)],
+        &[(WitnessInvariant::ReceiptsTrue, 1)],
     );
     ledger.acks[1].seq = 2;
     ledger.acks_out_of_order = 2;
     expect(
         &check_device(&ledger, &stored(&[1, 2, 3]), None),
-        &[(Fact::AcksInOrder, 1)],
+        &[(WitnessInvariant::AcksInOrder, 1)],
     );
 }
 
@@ -141,10 +150,10 @@ fn false_receipts_and_stray_acks_are_caught() {
 fn refused_and_stored_is_caught() {
     let mut ledger = ledger(2, [1]);
     for (code, resent, breaches) in [(0x97, false, 1), (0x97, true, 0), (0x80, false, 0)] {
-        ledger.refused = vec![Refusal { n: 2, code, resent }];
+        ledger.refused = vec![RejectedPublish { n: 2, code, resent }];
         let findings = check_device(&ledger, &stored(&[1, 2]), None);
         assert_eq!(
-            findings.count(Fact::RefusedAbsent),
+            findings.count(WitnessInvariant::RefusedAbsent),
             breaches,
             "code {code:#x} resent {resent}"
         );
@@ -177,7 +186,7 @@ fn twin_losses_are_caught() {
         version,
     };
     let count = |ledger: &DeviceLedger, twin: Option<&StoredTwin>| {
-        check_device(ledger, &[], twin).count(Fact::AckedTwinVersionsSurvive)
+        check_device(ledger, &[], twin).count(WitnessInvariant::AckedTwinVersionsSurvive)
     };
     assert_eq!(count(&ledger, Some(&twin(3, 7, 6))), 0);
     assert_eq!(
@@ -197,10 +206,13 @@ fn twin_losses_are_caught() {
 /// Findings of devices add up, and examples stay few.
 #[test]
 fn findings_add_up() {
-    let mut whole = Findings::default();
+    let mut total = WitnessFindings::default();
     for _ in 0..10 {
-        whole.add(check_device(&ledger(3, [1, 2, 3]), &stored(&[1]), None));
+        total.add(check_device(&ledger(3, [1, 2, 3]), &stored(&[1]), None));
     }
-    assert_eq!((whole.lost(), whole.acknowledged, whole.devices), (20, 30, 10));
-    assert_eq!(whole.breaches[&Fact::AckedSurvive].examples.len(), EXAMPLES_MAX);
+    assert_eq!((total.lost(), total.acknowledged, total.devices), (20, 30, 10));
+    assert_eq!(
+        total.breaches[&WitnessInvariant::AckedSurvive].examples.len(),
+        EXAMPLES_MAX
+    );
 }

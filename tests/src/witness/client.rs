@@ -16,23 +16,23 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::fleet::Load;
-use super::ledger::{DeviceLedger, Refusal};
-use super::link::{exchange, flush, Broken, Lane, Link};
-use super::progress::Progress;
-use super::protocol::{Incoming, Opening, Outcome, ProtocolError, Version};
-use super::session::{Sent, Session, WINDOW_MAX};
+use super::fleet::WitnessLoad;
+use super::ledger::{DeviceLedger, RejectedPublish};
+use super::link::{exchange, flush, WitnessConnection, WitnessConnectionError, WitnessWorker};
+use super::progress::WitnessProgress;
+use super::protocol::{PubackOutcome, WitnessConnect, WitnessMqttVersion, WitnessPacket, WitnessProtocolError};
+use super::session::{PublishContent, WitnessSession, WINDOW_MAX};
 
 /// How long an acknowledged twin report waits for its answer before it is recorded without one.
-const TWIN_ANSWER_WAIT: Duration = Duration::from_secs(2);
+const TWIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after a refused publish: the server asked for less.
-const REFUSED_PAUSE: Duration = Duration::from_millis(50);
+const REJECTION_BACKOFF: Duration = Duration::from_millis(50);
 /// Buffers that grew beyond this are given back when empty. Unit: bytes.
-const BUFFER_KEPT_MAX: usize = 16 * 1024;
+const BUFFER_RETAINED_MAX: usize = 16 * 1024;
 
 /// What a fleet is doing; each device follows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum WitnessPhase {
     /// Connect, publish nothing.
     Hold,
     Publish,
@@ -43,52 +43,52 @@ pub(crate) enum Phase {
 }
 
 #[derive(Deserialize)]
-struct TwinAnswer {
+struct WitnessTwinResponse {
     status: u16,
     #[serde(default)]
     version: u64,
 }
 
 /// The twin report under way; a device has one at a time.
-struct TwinFlight {
+struct InFlightTwinReport {
     k: u32,
     acknowledged: Option<Instant>,
     version: Option<u64>,
 }
 
-pub(crate) struct Device {
-    pub lane: Rc<Lane>,
-    pub session: Session,
-    pub version: Version,
+pub(crate) struct WitnessDevice {
+    pub lane: Rc<WitnessWorker>,
+    pub session: WitnessSession,
+    pub version: WitnessMqttVersion,
     pub shard: u16,
     pub rng: SmallRng,
     pub endpoint: usize,
-    pub phase: watch::Receiver<Phase>,
+    pub phase: watch::Receiver<WitnessPhase>,
     pub ledger: DeviceLedger,
     pub acks_max: usize,
     /// Open loop: when the next message should leave.
     pub next_due: Option<Instant>,
     pub twin_due: Option<Instant>,
-    link: Link,
-    twin: Option<TwinFlight>,
+    link: WitnessConnection,
+    twin: Option<InFlightTwinReport>,
     pause_until: Option<Instant>,
 }
 
-/// What a [`Device`] is made from.
-pub(crate) struct Seed {
-    pub lane: Rc<Lane>,
-    pub session: Session,
-    pub version: Version,
+/// What a [`WitnessDevice`] is made from.
+pub(crate) struct WitnessDeviceParams {
+    pub lane: Rc<WitnessWorker>,
+    pub session: WitnessSession,
+    pub version: WitnessMqttVersion,
     pub shard: u16,
     pub rng: SmallRng,
     pub endpoint: usize,
-    pub phase: watch::Receiver<Phase>,
+    pub phase: watch::Receiver<WitnessPhase>,
     pub acks_max: usize,
 }
 
-impl Device {
-    pub fn new(seed: Seed) -> Self {
-        let Seed {
+impl WitnessDevice {
+    pub fn new(params: WitnessDeviceParams) -> Self {
+        let WitnessDeviceParams {
             lane,
             session,
             version,
@@ -97,7 +97,7 @@ impl Device {
             endpoint,
             phase,
             acks_max,
-        } = seed;
+        } = params;
         let profile = &session.profile;
         let ledger = DeviceLedger {
             device: profile.device.clone(),
@@ -117,7 +117,7 @@ impl Device {
             acks_max,
             next_due: None,
             twin_due: None,
-            link: Link::new(version),
+            link: WitnessConnection::new(version),
             twin: None,
             pause_until: None,
         }
@@ -127,39 +127,39 @@ impl Device {
     pub async fn run(mut self) -> DeviceLedger {
         let mut abort = self.phase.clone();
         tokio::select! {
-            () = self.live() => {}
+            () = self.connection_loop() => {}
             // An error means the fleet is gone, which ends the device as well.
-            _ = abort.wait_for(|phase| *phase == Phase::Abort) => {}
+            _ = abort.wait_for(|phase| *phase == WitnessPhase::Abort) => {}
         }
         self.finish()
     }
 
-    async fn live(&mut self) {
+    async fn connection_loop(&mut self) {
         let mut failures = 0u32;
         let mut first = true;
         loop {
-            if self.done(*self.phase.borrow()) {
+            if self.is_done(*self.phase.borrow()) {
                 return;
             }
             match self.connect(first).await {
                 Ok(mut stream) => {
                     if !first {
                         self.ledger.reconnects += 1;
-                        Progress::add(&self.lane.progress.reconnects, 1);
+                        WitnessProgress::add(&self.lane.progress.reconnects, 1);
                     }
                     first = false;
-                    Progress::add(&self.lane.progress.connected, 1);
-                    let ended = self.serve(&mut stream).await;
+                    WitnessProgress::add(&self.lane.progress.connected, 1);
+                    let result = self.serve(&mut stream).await;
                     self.lane
                         .progress
                         .connected
                         .fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
-                    match ended {
+                    match result {
                         Ok(()) => return,
                         Err(error) => tracing::debug!(device = %self.ledger.device, %error, "connection lost"),
                     }
                     // A server that accepts and closes at once is as busy as one that refuses.
-                    failures = if self.link.useful { 0 } else { failures + 1 };
+                    failures = if self.link.made_progress { 0 } else { failures + 1 };
                 }
                 Err(error) => {
                     tracing::debug!(device = %self.ledger.device, %error, "connect failed");
@@ -181,29 +181,31 @@ impl Device {
         full.mul_f64(self.rng.random_range(0.5..1.0))
     }
 
-    async fn connect(&mut self, first: bool) -> Result<TcpStream, Broken> {
+    async fn connect(&mut self, first: bool) -> Result<TcpStream, WitnessConnectionError> {
         let lane = self.lane.clone();
-        let _turn = if first {
+        let _permit = if first {
             lane.connecting.acquire().await.ok()
         } else {
             None
         };
         let address = lane.endpoints[self.endpoint];
         let deadline = lane.timing.connect_timeout;
-        self.link = Link::new(self.version);
+        self.link = WitnessConnection::new(self.version);
         let attempt = async {
             let mut stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             self.open(&mut stream, first).await?;
             Ok(stream)
         };
-        timeout(deadline, attempt).await.unwrap_or(Err(Broken::Silent))
+        timeout(deadline, attempt)
+            .await
+            .unwrap_or(Err(WitnessConnectionError::Silent))
     }
 
     /// CONNECT, CONNACK; then queues the subscription and everything outstanding.
-    async fn open(&mut self, stream: &mut TcpStream, first: bool) -> Result<(), Broken> {
+    async fn open(&mut self, stream: &mut TcpStream, first: bool) -> Result<(), WitnessConnectionError> {
         let lane = self.lane.clone();
-        let opening = Opening {
+        let opening = WitnessConnect {
             client_id: &self.session.profile.device,
             clean_start: false,
             keep_alive_secs: lane.timing.keep_alive_secs,
@@ -212,17 +214,17 @@ impl Device {
         self.link.codec.connect(&opening, &mut self.link.out)?;
         let (present, receive_maximum) = loop {
             match self.link.codec.read(&mut self.link.input)? {
-                Some(Incoming::Connected {
+                Some(WitnessPacket::Connected {
                     session_present,
                     receive_maximum,
                 }) => break (session_present, receive_maximum),
-                Some(Incoming::ConnectRefused { code, is_final }) => {
+                Some(WitnessPacket::ConnectRefused { code, is_final }) => {
                     if is_final {
-                        Progress::add(&lane.progress.final_refusals, 1);
+                        WitnessProgress::add(&lane.progress.permanent_rejections, 1);
                     }
-                    return Err(Broken::Refused(code));
+                    return Err(WitnessConnectionError::Refused(code));
                 }
-                Some(other) => return Err(ProtocolError::Unreadable(format!("{other:?} before CONNACK")).into()),
+                Some(other) => return Err(WitnessProtocolError::Unreadable(format!("{other:?} before CONNACK")).into()),
                 None => exchange(stream, &lane, &mut self.link.input, &mut self.link.out).await?,
             }
         };
@@ -240,7 +242,7 @@ impl Device {
             let id = self.session.packet_id();
             self.link
                 .codec
-                .subscribe(id, &self.session.profile.twin_answers(), &mut self.link.out)?;
+                .subscribe(id, &self.session.profile.twin_response_filter(), &mut self.link.out)?;
         }
         self.shed(Instant::now());
         self.session.resend(&mut self.link.codec, &mut self.link.out)?;
@@ -250,17 +252,17 @@ impl Device {
         Ok(())
     }
 
-    async fn serve(&mut self, stream: &mut TcpStream) -> Result<(), Broken> {
+    async fn serve(&mut self, stream: &mut TcpStream) -> Result<(), WitnessConnectionError> {
         let lane = self.lane.clone();
         let mut timer = std::pin::pin!(sleep_until(Instant::now().into()));
         // What came together with the CONNACK is here already and wakes nobody.
-        self.take_packets()?;
+        self.process_packets()?;
         loop {
             let now = Instant::now();
             let phase = *self.phase.borrow_and_update();
             self.housekeeping(now)?;
             self.fill(phase, now)?;
-            if self.done(phase) {
+            if self.is_done(phase) {
                 self.link.codec.disconnect(&mut self.link.out)?;
                 flush(stream, &mut self.link.out).await;
                 return Ok(());
@@ -276,7 +278,7 @@ impl Device {
                 read = exchange(stream, &lane, &mut link.input, &mut link.out) => {
                     read?;
                     self.link.ping_sent = None;
-                    self.take_packets()?;
+                    self.process_packets()?;
                 }
                 () = &mut timer => {}
                 changed = self.phase.changed() => if changed.is_err() { return Ok(()) },
@@ -284,24 +286,24 @@ impl Device {
         }
     }
 
-    fn done(&self, phase: Phase) -> bool {
-        phase == Phase::Abort
-            || phase == Phase::Drain
+    fn is_done(&self, phase: WitnessPhase) -> bool {
+        phase == WitnessPhase::Abort
+            || phase == WitnessPhase::Drain
                 && self.session.outstanding().is_empty()
-                && self.twin.as_ref().is_none_or(|flight| flight.acknowledged.is_none())
+                && self.twin.as_ref().is_none_or(|report| report.acknowledged.is_none())
     }
 
     /// Writes what is due and fits the window.
-    fn fill(&mut self, phase: Phase, now: Instant) -> Result<(), Broken> {
+    fn fill(&mut self, phase: WitnessPhase, now: Instant) -> Result<(), WitnessConnectionError> {
         let before = self.link.out.len();
-        if phase == Phase::Publish && self.pause_until.is_none_or(|until| until <= now) {
+        if phase == WitnessPhase::Publish && self.pause_until.is_none_or(|until| until <= now) {
             if self.window_is_full() {
                 self.shed(now);
             }
             while let Some(intended) = self.next_telemetry(now) {
                 self.session
                     .publish_telemetry(intended, &mut self.link.codec, &mut self.link.out)?;
-                Progress::add(&self.lane.progress.published, 1);
+                WitnessProgress::add(&self.lane.progress.published, 1);
                 if let (Some(due), Some(interval)) = (&mut self.next_due, self.lane.load.interval()) {
                     *due += interval;
                 }
@@ -321,8 +323,8 @@ impl Device {
             return None;
         }
         match self.lane.load {
-            Load::Closed { .. } => Some(now),
-            Load::Open { .. } | Load::Shed { .. } => {
+            WitnessLoad::Closed { .. } => Some(now),
+            WitnessLoad::Open { .. } | WitnessLoad::Shed { .. } => {
                 // The phase within the interval is the device's own, so that a fleet does not beat.
                 let interval = self.lane.load.interval()?;
                 let due = *self
@@ -345,7 +347,7 @@ impl Device {
         let missed = now.duration_since(due).as_nanos() / interval.as_nanos().max(1) + 1;
         let missed = u32::try_from(missed).unwrap_or(u32::MAX);
         self.next_due = Some(due + interval * missed);
-        Progress::add(&self.lane.progress.held_back, u64::from(missed));
+        WitnessProgress::add(&self.lane.progress.dropped, u64::from(missed));
     }
 
     fn window_is_full(&self) -> bool {
@@ -353,25 +355,27 @@ impl Device {
     }
 
     fn may_publish(&self) -> bool {
-        let room = self.ledger.acks.len() + self.session.telemetry_outstanding() < self.acks_max;
-        room && !self.window_is_full() && self.session.telemetry_sent() < self.lane.timing.messages_per_device_max
+        let has_capacity = self.ledger.acks.len() + self.session.telemetry_outstanding() < self.acks_max;
+        has_capacity
+            && !self.window_is_full()
+            && self.session.telemetry_sent() < self.lane.timing.messages_per_device_max
     }
 
-    fn fill_twin(&mut self, now: Instant) -> Result<(), Broken> {
+    fn fill_twin(&mut self, now: Instant) -> Result<(), WitnessConnectionError> {
         let Some(due) = self.twin_due else { return Ok(()) };
         let pending = self
             .session
             .outstanding()
             .iter()
-            .any(|o| matches!(o.what, Sent::Twin { .. }));
-        let room = self.session.outstanding().len() < self.link.receive_maximum;
-        if due > now || self.twin.is_some() || pending || !room {
+            .any(|o| matches!(o.content, PublishContent::Twin { .. }));
+        let has_capacity = self.session.outstanding().len() < self.link.receive_maximum;
+        if due > now || self.twin.is_some() || pending || !has_capacity {
             return Ok(());
         }
         let k = self
             .session
             .publish_twin(now, &mut self.link.codec, &mut self.link.out)?;
-        self.twin = Some(TwinFlight {
+        self.twin = Some(InFlightTwinReport {
             k,
             acknowledged: None,
             version: None,
@@ -381,24 +385,24 @@ impl Device {
     }
 
     /// Deadlines and keep-alive.
-    fn housekeeping(&mut self, now: Instant) -> Result<(), Broken> {
+    fn housekeeping(&mut self, now: Instant) -> Result<(), WitnessConnectionError> {
         let timing = &self.lane.timing;
         let late = |since: Option<Instant>| since.is_some_and(|since| now >= since + timing.ack_timeout);
         if late(self.link.waiting_since) || late(self.link.ping_sent) {
-            return Err(Broken::Silent);
+            return Err(WitnessConnectionError::Silent);
         }
         if now >= self.link.last_write + timing.ping_interval() && self.link.ping_sent.is_none() {
             self.link.codec.ping(&mut self.link.out)?;
             (self.link.last_write, self.link.ping_sent) = (now, Some(now));
         }
-        let acknowledged = self.twin.as_ref().and_then(|flight| flight.acknowledged);
-        if acknowledged.is_some_and(|at| now >= at + TWIN_ANSWER_WAIT) {
-            self.land_twin(now);
+        let acknowledged = self.twin.as_ref().and_then(|report| report.acknowledged);
+        if acknowledged.is_some_and(|at| now >= at + TWIN_RESPONSE_TIMEOUT) {
+            self.complete_twin(now);
         }
         Ok(())
     }
 
-    fn wake(&self, phase: Phase, now: Instant) -> Instant {
+    fn wake(&self, phase: WitnessPhase, now: Instant) -> Instant {
         let timing = &self.lane.timing;
         let mut wake = self.link.last_write + timing.ping_interval();
         let mut earliest = |at: Option<Instant>| wake = wake.min(at.unwrap_or(wake));
@@ -408,9 +412,9 @@ impl Device {
             self.twin
                 .as_ref()
                 .and_then(|f| f.acknowledged)
-                .map(|at| at + TWIN_ANSWER_WAIT),
+                .map(|at| at + TWIN_RESPONSE_TIMEOUT),
         );
-        if phase == Phase::Publish {
+        if phase == WitnessPhase::Publish {
             earliest(self.pause_until.filter(|until| *until > now));
             // A full window is woken by its acknowledgements.
             earliest(self.next_due.filter(|_| !self.window_is_full()));
@@ -419,7 +423,7 @@ impl Device {
         wake.max(now + Duration::from_micros(500))
     }
 
-    fn take_packets(&mut self) -> Result<(), Broken> {
+    fn process_packets(&mut self) -> Result<(), WitnessConnectionError> {
         let now = Instant::now();
         if self.window_is_full() {
             // Before the answers make room for it.
@@ -427,18 +431,18 @@ impl Device {
         }
         while let Some(incoming) = self.link.codec.read(&mut self.link.input)? {
             match incoming {
-                Incoming::Acknowledged { packet_id, outcome } => {
+                WitnessPacket::Acknowledged { packet_id, outcome } => {
                     match self.session.settle(packet_id) {
-                        None => self.ledger.acks_foreign += 1,
+                        None => self.ledger.acks_unexpected += 1,
                         Some((settled, oldest)) => {
-                            self.link.useful = true;
+                            self.link.made_progress = true;
                             self.ledger.acks_out_of_order += u32::from(!oldest);
                             self.settled(settled, outcome, now);
                         }
                     }
                     self.link.waiting_since = (!self.session.outstanding().is_empty()).then_some(now);
                 }
-                Incoming::Message {
+                WitnessPacket::Message {
                     topic,
                     payload,
                     packet_id,
@@ -446,38 +450,38 @@ impl Device {
                     if let Some(id) = packet_id {
                         self.link.codec.acknowledge(id, &mut self.link.out)?;
                     }
-                    self.twin_answered(&topic, &payload, now);
+                    self.on_twin_response(&topic, &payload, now);
                 }
-                Incoming::Disconnected { code } => return Err(Broken::Disconnected(code)),
-                Incoming::Subscribed { refused: true } => {
+                WitnessPacket::Disconnected { code } => return Err(WitnessConnectionError::Disconnected(code)),
+                WitnessPacket::Subscribed { refused: true } => {
                     tracing::warn!(device = %self.ledger.device, "subscription refused")
                 }
                 _ => {}
             }
         }
         for buffer in [&mut self.link.input, &mut self.link.out] {
-            if buffer.is_empty() && buffer.capacity() > BUFFER_KEPT_MAX {
+            if buffer.is_empty() && buffer.capacity() > BUFFER_RETAINED_MAX {
                 *buffer = BytesMut::new();
             }
         }
         Ok(())
     }
 
-    fn settled(&mut self, settled: super::session::Outstanding, outcome: Outcome, now: Instant) {
+    fn settled(&mut self, settled: super::session::UnackedPublish, outcome: PubackOutcome, now: Instant) {
         let lane = self.lane.clone();
         let since_start = |at: Instant| at.saturating_duration_since(lane.progress.started);
-        match (settled.what, outcome) {
-            (Sent::Telemetry { n }, Outcome::Stored(receipt)) => {
+        match (settled.content, outcome) {
+            (PublishContent::Telemetry { n }, PubackOutcome::Stored(receipt)) => {
                 if lane.record {
                     self.ledger.record(n, since_start(now), receipt);
                 }
                 lane.record_latency(now.saturating_duration_since(settled.intended));
                 lane.progress.shard_acknowledged(self.shard, since_start(now));
-                Progress::add(&lane.progress.acknowledged, 1);
+                WitnessProgress::add(&lane.progress.acknowledged, 1);
             }
-            (Sent::Telemetry { n }, Outcome::Refused(code)) => {
+            (PublishContent::Telemetry { n }, PubackOutcome::Refused(code)) => {
                 if lane.record {
-                    self.ledger.refused.push(Refusal {
+                    self.ledger.refused.push(RejectedPublish {
                         n,
                         code,
                         resent: settled.sends > 1,
@@ -485,35 +489,35 @@ impl Device {
                 }
                 // Whoever tests a server's limits does not spare it.
                 if !lane.load.sheds() {
-                    self.pause_until = Some(now + REFUSED_PAUSE);
+                    self.pause_until = Some(now + REJECTION_BACKOFF);
                 }
-                Progress::add(&lane.progress.refused, 1);
+                WitnessProgress::add(&lane.progress.refused, 1);
             }
-            (Sent::Twin { k }, Outcome::Stored(_)) => {
-                if let Some(flight) = self.twin.as_mut().filter(|flight| flight.k == k) {
-                    flight.acknowledged = Some(now);
-                    if flight.version.is_some() {
-                        self.land_twin(now);
+            (PublishContent::Twin { k }, PubackOutcome::Stored(_)) => {
+                if let Some(report) = self.twin.as_mut().filter(|report| report.k == k) {
+                    report.acknowledged = Some(now);
+                    if report.version.is_some() {
+                        self.complete_twin(now);
                     }
                 }
             }
-            (Sent::Twin { .. }, Outcome::Refused(_)) => {
+            (PublishContent::Twin { .. }, PubackOutcome::Refused(_)) => {
                 self.twin = None;
             }
         }
     }
 
-    fn twin_answered(&mut self, topic: &ByteString, payload: &[u8], now: Instant) {
-        let Some(flight) = self.twin.as_mut() else { return };
-        let rid = format!("{}-{}", self.session.profile.run, flight.k);
+    fn on_twin_response(&mut self, topic: &ByteString, payload: &[u8], now: Instant) {
+        let Some(report) = self.twin.as_mut() else { return };
+        let rid = format!("{}-{}", self.session.profile.run, report.k);
         if topic.rsplit('/').next() != Some(rid.as_str()) {
             return;
         }
-        match serde_json::from_slice::<TwinAnswer>(payload) {
-            Ok(answer) if answer.status < 300 => {
-                flight.version = Some(answer.version);
-                if flight.acknowledged.is_some() {
-                    self.land_twin(now);
+        match serde_json::from_slice::<WitnessTwinResponse>(payload) {
+            Ok(response) if response.status < 300 => {
+                report.version = Some(response.version);
+                if report.acknowledged.is_some() {
+                    self.complete_twin(now);
                 }
             }
             _ => {
@@ -523,11 +527,11 @@ impl Device {
     }
 
     /// Records the twin report under way as acknowledged.
-    fn land_twin(&mut self, now: Instant) {
-        if let Some(flight) = self.twin.take() {
+    fn complete_twin(&mut self, now: Instant) {
+        if let Some(report) = self.twin.take() {
             let at = now.saturating_duration_since(self.lane.progress.started);
-            self.ledger.record_twin(flight.k, at, flight.version.unwrap_or(0));
-            Progress::add(&self.lane.progress.twin_acknowledged, 1);
+            self.ledger.record_twin(report.k, at, report.version.unwrap_or(0));
+            WitnessProgress::add(&self.lane.progress.twin_acknowledged, 1);
         }
     }
 
@@ -535,12 +539,12 @@ impl Device {
         let now = Instant::now();
         match &self.twin {
             // An answer says as much as a PUBACK: the report is durable.
-            Some(flight) if flight.acknowledged.is_some() || flight.version.is_some() => self.land_twin(now),
-            Some(flight) => self.ledger.twin_unknown.push(flight.k),
+            Some(report) if report.acknowledged.is_some() || report.version.is_some() => self.complete_twin(now),
+            Some(report) => self.ledger.twin_unknown.push(report.k),
             None => {}
         }
         for outstanding in self.session.outstanding() {
-            if let Sent::Telemetry { n } = outstanding.what {
+            if let PublishContent::Telemetry { n } = outstanding.content {
                 self.ledger.unknown.push(n);
             }
         }

@@ -18,12 +18,12 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{watch, Semaphore};
 use tokio::task::LocalSet;
 
-use super::client::{Device, Phase, Seed};
-use super::ledger::Ledger;
-use super::link::Lane;
-use super::progress::Progress;
-use super::protocol::Version;
-use super::session::{Profile, Session, WINDOW_MAX};
+use super::client::{WitnessDevice, WitnessDeviceParams, WitnessPhase};
+use super::ledger::WitnessLedger;
+use super::link::WitnessWorker;
+use super::progress::WitnessProgress;
+use super::protocol::WitnessMqttVersion;
+use super::session::{WitnessProfile, WitnessSession, WINDOW_MAX};
 
 /// Devices one fleet may have; each costs a socket.
 pub const DEVICES_MAX: usize = 100_000;
@@ -32,25 +32,25 @@ const LATENCY_MAX_US: u64 = 300_000_000;
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Load {
+pub enum WitnessLoad {
     /// Each device keeps `window` publishes outstanding.
     Closed { window: u16 },
     /// Each device publishes every `interval` from a phase of its own, whatever the answers do, up
     /// to `window` outstanding. A message that had to wait counts from when it was due.
     Open { interval: Duration, window: u16 },
-    /// As [`Load::Open`], by devices that keep no queue: what is due while the window is full is
-    /// not sent at all, and counted in [`Progress::held_back`]. For load beyond what a server takes.
+    /// As [`WitnessLoad::Open`], by devices that keep no queue: what is due while the window is full is
+    /// not sent at all, and counted in [`WitnessProgress::dropped`]. For load beyond what a server takes.
     Shed { interval: Duration, window: u16 },
 }
 
-impl Load {
+impl WitnessLoad {
     /// An open load of `per_second` messages over `devices`.
     pub fn open(per_second: f64, devices: usize, window: u16) -> Self {
         let interval = Duration::from_secs_f64(devices as f64 / per_second.max(0.001));
         Self::Open { interval, window }
     }
 
-    /// As [`Load::open`], shedding what finds no room.
+    /// As [`WitnessLoad::open`], shedding what finds no room.
     pub fn shed(per_second: f64, devices: usize, window: u16) -> Self {
         let interval = Duration::from_secs_f64(devices as f64 / per_second.max(0.001));
         Self::Shed { interval, window }
@@ -58,17 +58,19 @@ impl Load {
 
     pub(crate) fn window(&self) -> u16 {
         match self {
-            Load::Closed { window } | Load::Open { window, .. } | Load::Shed { window, .. } => *window,
+            WitnessLoad::Closed { window } | WitnessLoad::Open { window, .. } | WitnessLoad::Shed { window, .. } => {
+                *window
+            }
         }
     }
 
     pub(crate) fn sheds(&self) -> bool {
-        matches!(self, Load::Shed { .. })
+        matches!(self, WitnessLoad::Shed { .. })
     }
 
     pub(crate) fn interval(&self) -> Option<Duration> {
         match self {
-            Load::Open { interval, .. } | Load::Shed { interval, .. } => Some(*interval),
+            WitnessLoad::Open { interval, .. } | WitnessLoad::Shed { interval, .. } => Some(*interval),
             _ => None,
         }
     }
@@ -76,7 +78,7 @@ impl Load {
 
 /// Deadlines and periods of every device.
 #[derive(Clone, Debug)]
-pub struct Timing {
+pub struct WitnessTiming {
     /// TCP connect, CONNECT and CONNACK together. Default 5 s.
     pub connect_timeout: Duration,
     /// Silence on something awaited, after which the connection is given up. Default 3 s.
@@ -95,13 +97,13 @@ pub struct Timing {
     pub messages_per_device_max: u32,
 }
 
-impl Timing {
+impl WitnessTiming {
     pub(crate) fn ping_interval(&self) -> Duration {
         Duration::from_secs(u64::from(self.keep_alive_secs.max(2))) / 2
     }
 }
 
-impl Default for Timing {
+impl Default for WitnessTiming {
     fn default() -> Self {
         Self {
             connect_timeout: Duration::from_secs(5),
@@ -126,8 +128,8 @@ pub struct FleetConfig {
     pub device_prefix: String,
     /// Tells this run's messages from those of an earlier one on the same devices.
     pub run: u32,
-    pub load: Load,
-    pub timing: Timing,
+    pub load: WitnessLoad,
+    pub timing: WitnessTiming,
     /// Padded to this where the fields leave room.
     pub payload_bytes: usize,
     /// Share of devices that speak MQTT 5; the others 3.1.1. 0..=1.
@@ -153,8 +155,8 @@ impl Default for FleetConfig {
             devices: 100,
             device_prefix: "dev".into(),
             run: 1,
-            load: Load::Closed { window: 1 },
-            timing: Timing::default(),
+            load: WitnessLoad::Closed { window: 1 },
+            timing: WitnessTiming::default(),
             payload_bytes: 256,
             v5_share: 0.5,
             message_ids: false,
@@ -178,43 +180,43 @@ pub enum FleetError {
     #[error("device names cannot begin with {prefix:?}: {source}")]
     Name {
         prefix: String,
-        source: actors::id::BadDeviceId,
+        source: actors::id::InvalidDeviceId,
     },
     #[error("a thread of the fleet could not start: {0}")]
     Thread(#[from] std::io::Error),
 }
 
 pub struct FleetReport {
-    pub ledger: Ledger,
+    pub ledger: WitnessLedger,
     /// Latency of acknowledged telemetry over the last measurement, from intended send. Unit: µs.
     pub latency: Histogram<u64>,
 }
 
 /// A running fleet. Dropping it aborts the devices.
-pub struct Fleet {
-    pub progress: Arc<Progress>,
-    phase: watch::Sender<Phase>,
+pub struct WitnessFleet {
+    pub progress: Arc<WitnessProgress>,
+    phase: watch::Sender<WitnessPhase>,
     threads: Vec<JoinHandle<std::io::Result<FleetReport>>>,
     devices: usize,
 }
 
-impl Fleet {
-    /// Starts the threads; devices connect and hold until [`Fleet::publish`].
+impl WitnessFleet {
+    /// Starts the threads; devices connect and hold until [`WitnessFleet::publish`].
     ///
     /// # Errors
     /// A value is out of its range, or threads could not be started.
-    pub fn start(config: FleetConfig) -> Result<Fleet, FleetError> {
+    pub fn start(config: FleetConfig) -> Result<WitnessFleet, FleetError> {
         check(&config)?;
-        let progress = Arc::new(Progress::new(config.shards));
-        let (phase, follow) = watch::channel(Phase::Hold);
+        let progress = Arc::new(WitnessProgress::new(config.shards));
+        let (phase, phase_rx) = watch::channel(WitnessPhase::Hold);
         let config = Arc::new(config);
         let mut threads = Vec::new();
-        for lane in 0..config.threads {
-            let (config, progress, follow) = (config.clone(), progress.clone(), follow.clone());
-            let thread = std::thread::Builder::new().name(format!("fleet-{lane}"));
-            threads.push(thread.spawn(move || run_lane(&config, lane, progress, follow))?);
+        for worker in 0..config.threads {
+            let (config, progress, phase_rx) = (config.clone(), progress.clone(), phase_rx.clone());
+            let thread = std::thread::Builder::new().name(format!("fleet-{worker}"));
+            threads.push(thread.spawn(move || run_worker(&config, worker, progress, phase_rx))?);
         }
-        Ok(Fleet {
+        Ok(WitnessFleet {
             progress,
             phase,
             threads,
@@ -228,13 +230,13 @@ impl Fleet {
 
     /// Lets the devices publish.
     pub fn publish(&self) {
-        self.phase.send_replace(Phase::Publish);
+        self.phase.send_replace(WitnessPhase::Publish);
     }
 
     /// Blocks until `count` devices are connected. `false`: the deadline passed first.
     pub fn wait_connected(&self, count: usize, deadline: Duration) -> bool {
         let end = Instant::now() + deadline;
-        while (Progress::read(&self.progress.connected) as usize) < count {
+        while (WitnessProgress::read(&self.progress.connected) as usize) < count {
             if Instant::now() >= end {
                 return false;
             }
@@ -259,31 +261,31 @@ impl Fleet {
     /// # Errors
     /// A thread of the fleet failed; the record would be incomplete, so there is none.
     pub fn finish(mut self, drain: Duration) -> Result<FleetReport, FleetError> {
-        self.phase.send_replace(Phase::Drain);
+        self.phase.send_replace(WitnessPhase::Drain);
         let end = Instant::now() + drain;
         while Instant::now() < end && !self.threads.iter().all(JoinHandle::is_finished) {
             std::thread::sleep(Duration::from_millis(5));
         }
-        self.phase.send_replace(Phase::Abort);
-        let mut whole = FleetReport {
-            ledger: Ledger::default(),
+        self.phase.send_replace(WitnessPhase::Abort);
+        let mut report = FleetReport {
+            ledger: WitnessLedger::default(),
             latency: histogram(),
         };
         for thread in self.threads.drain(..) {
             let part = thread.join().map_err(|_| std::io::Error::other("panicked"))??;
-            whole.ledger.devices.extend(part.ledger.devices);
-            whole
+            report.ledger.devices.extend(part.ledger.devices);
+            report
                 .latency
                 .add(&part.latency)
                 .expect("all histograms of a fleet have the same bounds");
         }
-        Ok(whole)
+        Ok(report)
     }
 }
 
-impl Drop for Fleet {
+impl Drop for WitnessFleet {
     fn drop(&mut self) {
-        self.phase.send_replace(Phase::Abort);
+        self.phase.send_replace(WitnessPhase::Abort);
     }
 }
 
@@ -342,14 +344,14 @@ fn name(config: &FleetConfig, number: usize) -> String {
 }
 
 /// One thread: every `threads`-th device, on a runtime of its own.
-fn run_lane(
+fn run_worker(
     config: &FleetConfig,
-    lane: usize,
-    progress: Arc<Progress>,
-    phase: watch::Receiver<Phase>,
+    worker: usize,
+    progress: Arc<WitnessProgress>,
+    phase: watch::Receiver<WitnessPhase>,
 ) -> std::io::Result<FleetReport> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let shared = Rc::new(Lane {
+    let shared = Rc::new(WitnessWorker {
         endpoints: config.endpoints.clone(),
         load: config.load,
         timing: config.timing.clone(),
@@ -362,12 +364,12 @@ fn run_lane(
     });
     let ledger = LocalSet::new().block_on(&runtime, async {
         let mut tasks = Vec::new();
-        for number in (1 + lane..=config.devices).step_by(config.threads) {
+        for number in (1 + worker..=config.devices).step_by(config.threads) {
             tasks.push(tokio::task::spawn_local(
                 device(config, number, shared.clone(), phase.clone()).run(),
             ));
         }
-        let mut ledger = Ledger::default();
+        let mut ledger = WitnessLedger::default();
         for task in tasks {
             ledger.devices.push(task.await.map_err(std::io::Error::other)?);
         }
@@ -377,25 +379,35 @@ fn run_lane(
     Ok(FleetReport { ledger, latency })
 }
 
-fn device(config: &FleetConfig, number: usize, lane: Rc<Lane>, phase: watch::Receiver<Phase>) -> Device {
+fn device(
+    config: &FleetConfig,
+    number: usize,
+    worker: Rc<WitnessWorker>,
+    phase: watch::Receiver<WitnessPhase>,
+) -> WitnessDevice {
     let id = name(config, number);
     let shard = match DeviceId::parse(&id) {
         Ok(parsed) if config.shards > 0 => DeviceKey::new(TenantId::DEFAULT, parsed).shard(config.shards).0,
         _ => u16::MAX,
     };
     // The golden ratio spreads the versions evenly over devices, endpoints and shards.
-    let place = (number as f64 * 0.618_033_988_749_895).fract();
-    let version = if place < config.v5_share {
-        Version::V5
+    let fraction = (number as f64 * 0.618_033_988_749_895).fract();
+    let version = if fraction < config.v5_share {
+        WitnessMqttVersion::V5
     } else {
-        Version::V311
+        WitnessMqttVersion::V311
     };
     let mut rng = SmallRng::seed_from_u64(config.seed ^ (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let twin_phase = rng.random_range(0.0..1.0);
-    let session = Session::new(Profile::new(id, config.run, config.payload_bytes, config.message_ids));
-    let mut device = Device::new(Seed {
-        endpoint: number % lane.endpoints.len(),
-        lane,
+    let session = WitnessSession::new(WitnessProfile::new(
+        id,
+        config.run,
+        config.payload_bytes,
+        config.message_ids,
+    ));
+    let mut device = WitnessDevice::new(WitnessDeviceParams {
+        endpoint: number % worker.endpoints.len(),
+        lane: worker,
         session,
         version,
         shard,

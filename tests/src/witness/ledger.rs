@@ -31,7 +31,7 @@ pub struct TwinAck {
 
 /// A publish that got a negative PUBACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RejectedPublish {
     pub n: u32,
     pub code: u8,
     /// Sent more than once, so an earlier send may have been stored all the same.
@@ -46,7 +46,7 @@ pub struct DeviceLedger {
     /// Highest telemetry number sent; all from 1 to here were sent.
     pub sent: u32,
     pub acks: Vec<Ack>,
-    pub refused: Vec<Refusal>,
+    pub refused: Vec<RejectedPublish>,
     /// Sent, neither acknowledged nor refused when the fleet ended: stored or not, both are right.
     pub unknown: Vec<u32>,
     pub twin_acks: Vec<TwinAck>,
@@ -57,7 +57,7 @@ pub struct DeviceLedger {
     /// PUBACKs that overtook that of an earlier publish of the same connection.
     pub acks_out_of_order: u32,
     /// PUBACKs of what was not outstanding.
-    pub acks_foreign: u32,
+    pub acks_unexpected: u32,
 }
 
 impl DeviceLedger {
@@ -82,11 +82,11 @@ impl DeviceLedger {
 
 /// Everything a fleet saw, device by device.
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub struct WitnessLedger {
     pub devices: Vec<DeviceLedger>,
 }
 
-impl Ledger {
+impl WitnessLedger {
     pub fn acknowledged(&self) -> u64 {
         self.devices.iter().map(|d| d.acks.len() as u64).sum()
     }

@@ -19,24 +19,24 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::fleet::{Load, Timing};
-use super::progress::Progress;
-use super::protocol::{Codec, ProtocolError, Version};
+use super::fleet::{WitnessLoad, WitnessTiming};
+use super::progress::WitnessProgress;
+use super::protocol::{WitnessCodec, WitnessMqttVersion, WitnessProtocolError};
 
 /// Shared by the devices of one thread.
-pub(crate) struct Lane {
+pub(crate) struct WitnessWorker {
     pub endpoints: Vec<SocketAddr>,
-    pub load: Load,
-    pub timing: Timing,
+    pub load: WitnessLoad,
+    pub timing: WitnessTiming,
     pub record: bool,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<WitnessProgress>,
     pub connecting: Semaphore,
     pub scratch: RefCell<Vec<u8>>,
     pub latency: RefCell<Histogram<u64>>,
     pub measurement: Cell<u32>,
 }
 
-impl Lane {
+impl WitnessWorker {
     pub fn record_latency(&self, latency: Duration) {
         let measurement = self.progress.measurement.load(std::sync::atomic::Ordering::Relaxed);
         if measurement == 0 {
@@ -51,11 +51,11 @@ impl Lane {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Broken {
+pub(crate) enum WitnessConnectionError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
-    Protocol(#[from] ProtocolError),
+    Protocol(#[from] WitnessProtocolError),
     #[error("the server closed the connection")]
     Closed,
     #[error("the server did not answer in time")]
@@ -67,8 +67,8 @@ pub(crate) enum Broken {
 }
 
 /// The present connection.
-pub(crate) struct Link {
-    pub codec: Codec,
+pub(crate) struct WitnessConnection {
+    pub codec: WitnessCodec,
     pub input: BytesMut,
     pub out: BytesMut,
     /// Telemetry publishes that may be outstanding.
@@ -76,22 +76,22 @@ pub(crate) struct Link {
     /// Publishes of any kind that the server allows to be outstanding.
     pub receive_maximum: usize,
     /// Something was acknowledged on this connection.
-    pub useful: bool,
+    pub made_progress: bool,
     /// Since when an acknowledgement is awaited without progress.
     pub waiting_since: Option<Instant>,
     pub last_write: Instant,
     pub ping_sent: Option<Instant>,
 }
 
-impl Link {
-    pub fn new(version: Version) -> Self {
+impl WitnessConnection {
+    pub fn new(version: WitnessMqttVersion) -> Self {
         Self {
-            codec: Codec::new(version),
+            codec: WitnessCodec::new(version),
             input: BytesMut::new(),
             out: BytesMut::new(),
             window: 1,
             receive_maximum: 1,
-            useful: false,
+            made_progress: false,
             waiting_since: None,
             last_write: Instant::now(),
             ping_sent: None,
@@ -102,10 +102,10 @@ impl Link {
 /// Writes what is pending and reads once; returns when something was read. Safe to cancel.
 pub(crate) async fn exchange(
     stream: &mut TcpStream,
-    lane: &Lane,
+    worker: &WitnessWorker,
     input: &mut BytesMut,
     out: &mut BytesMut,
-) -> Result<(), Broken> {
+) -> Result<(), WitnessConnectionError> {
     let read = poll_fn(|cx| {
         while !out.is_empty() {
             match Pin::new(&mut *stream).poll_write(cx, out) {
@@ -115,14 +115,14 @@ pub(crate) async fn exchange(
                 Poll::Pending => break,
             }
         }
-        let mut scratch = lane.scratch.borrow_mut();
+        let mut scratch = worker.scratch.borrow_mut();
         let mut buffer = ReadBuf::new(&mut scratch);
         std::task::ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer))?;
         input.extend_from_slice(buffer.filled());
         Poll::Ready(Ok(buffer.filled().len()))
     });
     match read.await? {
-        0 => Err(Broken::Closed),
+        0 => Err(WitnessConnectionError::Closed),
         _ => Ok(()),
     }
 }

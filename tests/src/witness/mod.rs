@@ -24,9 +24,9 @@ pub mod readback;
 mod session;
 pub mod verdict;
 
-pub use checker::{Fact, Findings};
-pub use fleet::{Fleet, FleetConfig, FleetReport, Load, Timing};
-pub use ledger::Ledger;
-pub use progress::Progress;
-pub use readback::{read_back, ReadBack};
-pub use verdict::Verdict;
+pub use checker::{WitnessFindings, WitnessInvariant};
+pub use fleet::{FleetConfig, FleetReport, WitnessFleet, WitnessLoad, WitnessTiming};
+pub use ledger::WitnessLedger;
+pub use progress::WitnessProgress;
+pub use readback::{read_back, ReadBackConfig};
+pub use verdict::WitnessVerdict;

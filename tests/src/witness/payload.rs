@@ -6,7 +6,7 @@
 use bytes::{BufMut, BytesMut};
 
 /// Smallest padding; a message is never cut to fit a smaller size.
-const AROUND_PADDING: usize = r#","p":"""#.len();
+const PADDING_OVERHEAD: usize = r#","p":"""#.len();
 
 /// Appends message `n` of `device` in `run`, `size` bytes long where the fields leave room.
 pub fn telemetry(device: &str, run: u32, n: u32, size: usize, out: &mut BytesMut) {
@@ -18,9 +18,9 @@ pub fn telemetry(device: &str, run: u32, n: u32, size: usize, out: &mut BytesMut
     out.put_slice(b",\"n\":");
     put_number(n, out);
     let used = out.len() - start + 1;
-    if size >= used + AROUND_PADDING {
+    if size >= used + PADDING_OVERHEAD {
         out.put_slice(b",\"p\":\"");
-        out.put_bytes(b'x', size - used - AROUND_PADDING);
+        out.put_bytes(b'x', size - used - PADDING_OVERHEAD);
         out.put_slice(b"\"");
     }
     out.put_slice(b"}");
@@ -55,7 +55,7 @@ mod tests {
 
     /// Any size gives valid JSON with its three names; a size with room is met to the byte.
     #[test]
-    fn payload_is_json_of_the_asked_size() {
+    fn payload_is_json_of_requested_size() {
         for (n, size) in [(1, 0), (42, 60), (u32::MAX, 256), (7, 4096)] {
             let mut out = BytesMut::new();
             telemetry("dev-1", 9, n, size, &mut out);

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-pub struct Progress {
+pub struct WitnessProgress {
     pub started: Instant,
     pub connected: AtomicU64,
     pub published: AtomicU64,
@@ -14,23 +14,23 @@ pub struct Progress {
     pub twin_acknowledged: AtomicU64,
     pub refused: AtomicU64,
     /// Messages that were due while the window was full, and so were never sent ([`super::Load::Shed`]).
-    pub held_back: AtomicU64,
+    pub dropped: AtomicU64,
     pub reconnects: AtomicU64,
     /// CONNACKs that real devices take as final.
-    pub final_refusals: AtomicU64,
+    pub permanent_rejections: AtomicU64,
     /// Latencies are recorded while not 0; another number starts an empty histogram.
     pub measurement: AtomicU32,
-    shards: Vec<ShardClock>,
+    shards: Vec<ShardAckGaps>,
 }
 
 /// When a shard last acknowledged anything, and its longest silence since `reset_gaps`. Unit: µs.
 #[derive(Default)]
-struct ShardClock {
+struct ShardAckGaps {
     last: AtomicU64,
     longest: AtomicU64,
 }
 
-impl Progress {
+impl WitnessProgress {
     pub(crate) fn new(shards: u16) -> Self {
         Self {
             started: Instant::now(),
@@ -39,11 +39,11 @@ impl Progress {
             acknowledged: AtomicU64::new(0),
             twin_acknowledged: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            held_back: AtomicU64::new(0),
+            dropped: AtomicU64::new(0),
             reconnects: AtomicU64::new(0),
-            final_refusals: AtomicU64::new(0),
+            permanent_rejections: AtomicU64::new(0),
             measurement: AtomicU32::new(0),
-            shards: (0..shards).map(|_| ShardClock::default()).collect(),
+            shards: (0..shards).map(|_| ShardAckGaps::default()).collect(),
         }
     }
 
@@ -78,7 +78,7 @@ impl Progress {
     /// `None`: no device of this fleet lives there.
     pub fn shard_gaps(&self) -> Vec<Option<Duration>> {
         let now = micros(self.started.elapsed());
-        let gap = |clock: &ShardClock| {
+        let gap = |clock: &ShardAckGaps| {
             let last = clock.last.load(Ordering::Relaxed);
             let open = now.saturating_sub(last);
             (last != 0).then(|| Duration::from_micros(clock.longest.load(Ordering::Relaxed).max(open)))

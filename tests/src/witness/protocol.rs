@@ -21,13 +21,13 @@ const RECEIPT_PROPERTY: &str = "holdfast-receipt";
 const MESSAGE_ID_PROPERTY: &str = "message-id";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Version {
+pub enum WitnessMqttVersion {
     V311,
     V5,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum ProtocolError {
+pub enum WitnessProtocolError {
     #[error("the server sent a packet that cannot be read: {0}")]
     Unreadable(String),
     #[error("a packet cannot be written: {0}")]
@@ -36,7 +36,7 @@ pub enum ProtocolError {
 
 /// What a PUBACK says of a publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum PubackOutcome {
     /// Durable; with the receipt when the server gave one that reads as one.
     Stored(Option<Receipt>),
     /// MQTT 5 reason code from 0x80.
@@ -45,7 +45,7 @@ pub enum Outcome {
 
 /// What the server sent, in the words of both versions.
 #[derive(Debug)]
-pub enum Incoming {
+pub enum WitnessPacket {
     Connected {
         session_present: bool,
         receive_maximum: u16,
@@ -56,7 +56,7 @@ pub enum Incoming {
     },
     Acknowledged {
         packet_id: NonZeroU16,
-        outcome: Outcome,
+        outcome: PubackOutcome,
     },
     Subscribed {
         refused: bool,
@@ -73,19 +73,19 @@ pub enum Incoming {
 }
 
 /// One device's encoder and decoder; keeps a partly read packet between reads.
-pub enum Codec {
+pub enum WitnessCodec {
     V311(v3::Codec),
     V5(v5::Codec),
 }
 
-pub struct Opening<'a> {
+pub struct WitnessConnect<'a> {
     pub client_id: &'a str,
     pub clean_start: bool,
     pub keep_alive_secs: u16,
     pub session_expiry_secs: u32,
 }
 
-pub struct Outgoing {
+pub struct WitnessPublish {
     pub topic: ByteString,
     pub packet_id: NonZeroU16,
     pub dup: bool,
@@ -94,29 +94,29 @@ pub struct Outgoing {
     pub message_id: Option<String>,
 }
 
-impl Codec {
-    pub fn new(version: Version) -> Self {
+impl WitnessCodec {
+    pub fn new(version: WitnessMqttVersion) -> Self {
         match version {
-            Version::V311 => Self::V311(v3::Codec::new(PACKET_BYTES_MAX)),
-            Version::V5 => Self::V5(v5::Codec::new(PACKET_BYTES_MAX, 0)),
+            WitnessMqttVersion::V311 => Self::V311(v3::Codec::new(PACKET_BYTES_MAX)),
+            WitnessMqttVersion::V5 => Self::V5(v5::Codec::new(PACKET_BYTES_MAX, 0)),
         }
     }
 
     /// # Errors
     /// As for every writer here: the packet breaks a limit of the protocol; nothing usable was written.
-    pub fn connect(&mut self, opening: &Opening<'_>, out: &mut BytesMut) -> Result<(), ProtocolError> {
+    pub fn connect(&mut self, params: &WitnessConnect<'_>, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let three = || v3::Connect {
             protocol: Protocol(MQTT_LEVEL_311),
-            clean_session: opening.clean_start,
-            keep_alive: opening.keep_alive_secs,
-            client_id: opening.client_id.into(),
+            clean_session: params.clean_start,
+            keep_alive: params.keep_alive_secs,
+            client_id: params.client_id.into(),
             ..Default::default()
         };
         let five = || v5::Connect {
-            clean_start: opening.clean_start,
-            keep_alive: opening.keep_alive_secs,
-            session_expiry_interval_secs: opening.session_expiry_secs,
-            client_id: opening.client_id.into(),
+            clean_start: params.clean_start,
+            keep_alive: params.keep_alive_secs,
+            session_expiry_interval_secs: params.session_expiry_secs,
+            client_id: params.client_id.into(),
             ..Default::default()
         };
         self.write(|| three().into(), || five().into(), out)
@@ -124,7 +124,7 @@ impl Codec {
 
     /// # Errors
     /// As [`Codec::connect`].
-    pub fn publish(&mut self, message: Outgoing, out: &mut BytesMut) -> Result<(), ProtocolError> {
+    pub fn publish(&mut self, message: WitnessPublish, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = matches!(self, Self::V5(_));
         let properties = message.message_id.filter(|_| five).map(|id| v5::PublishProperties {
             user_properties: vec![(ByteString::from_static(MESSAGE_ID_PROPERTY), id.into())],
@@ -147,14 +147,19 @@ impl Codec {
             Self::V311(codec) => codec.encode(v3::Packet::Publish(packet), out),
             Self::V5(codec) => codec.encode(v5::Packet::Publish(packet), out),
         }
-        .map_err(unwritable)
+        .map_err(encode_error)
     }
 
     /// Subscribes to one filter with QoS 1.
     ///
     /// # Errors
     /// As [`Codec::connect`].
-    pub fn subscribe(&mut self, packet_id: NonZeroU16, filter: &str, out: &mut BytesMut) -> Result<(), ProtocolError> {
+    pub fn subscribe(
+        &mut self,
+        packet_id: NonZeroU16,
+        filter: &str,
+        out: &mut BytesMut,
+    ) -> Result<(), WitnessProtocolError> {
         let three = || v3::Packet::Subscribe {
             packet_id,
             topic_filters: vec![(filter.into(), QoS::AtLeastOnce)],
@@ -176,7 +181,7 @@ impl Codec {
 
     /// # Errors
     /// As [`Codec::connect`].
-    pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), ProtocolError> {
+    pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = || {
             v5::Packet::PublishAck(v5::PublishAck {
                 packet_id,
@@ -188,13 +193,13 @@ impl Codec {
 
     /// # Errors
     /// As [`Codec::connect`].
-    pub fn ping(&mut self, out: &mut BytesMut) -> Result<(), ProtocolError> {
+    pub fn ping(&mut self, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         self.write(|| v3::Packet::PingRequest, || v5::Packet::PingRequest, out)
     }
 
     /// # Errors
     /// As [`Codec::connect`].
-    pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), ProtocolError> {
+    pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = || {
             v5::Packet::Disconnect(v5::Disconnect {
                 reason_code: v5::DisconnectReasonCode::NormalDisconnection,
@@ -211,16 +216,16 @@ impl Codec {
     ///
     /// # Errors
     /// The bytes are not MQTT of this version; the connection is of no further use.
-    pub fn read(&mut self, input: &mut BytesMut) -> Result<Option<Incoming>, ProtocolError> {
-        let unreadable = |e: rmqtt_codec::error::DecodeError| ProtocolError::Unreadable(format!("{e:?}"));
+    pub fn read(&mut self, input: &mut BytesMut) -> Result<Option<WitnessPacket>, WitnessProtocolError> {
+        let decode_error = |e: rmqtt_codec::error::DecodeError| WitnessProtocolError::Unreadable(format!("{e:?}"));
         Ok(match self {
             Self::V311(codec) => codec
                 .decode(input)
-                .map_err(unreadable)?
+                .map_err(decode_error)?
                 .map(|(packet, _)| from_v311(packet)),
             Self::V5(codec) => codec
                 .decode(input)
-                .map_err(unreadable)?
+                .map_err(decode_error)?
                 .map(|(packet, _)| from_v5(packet)),
         })
     }
@@ -230,52 +235,52 @@ impl Codec {
         three: impl FnOnce() -> v3::Packet,
         five: impl FnOnce() -> v5::Packet,
         out: &mut BytesMut,
-    ) -> Result<(), ProtocolError> {
+    ) -> Result<(), WitnessProtocolError> {
         match self {
             Self::V311(codec) => codec.encode(three(), out),
             Self::V5(codec) => codec.encode(five(), out),
         }
-        .map_err(unwritable)
+        .map_err(encode_error)
     }
 }
 
-fn unwritable(error: rmqtt_codec::error::EncodeError) -> ProtocolError {
-    ProtocolError::Unwritable(format!("{error:?}"))
+fn encode_error(error: rmqtt_codec::error::EncodeError) -> WitnessProtocolError {
+    WitnessProtocolError::Unwritable(format!("{error:?}"))
 }
 
-fn from_v311(packet: v3::Packet) -> Incoming {
+fn from_v311(packet: v3::Packet) -> WitnessPacket {
     match packet {
         v3::Packet::ConnectAck(ack) => match u8::from(ack.return_code) {
-            0 => Incoming::Connected {
+            0 => WitnessPacket::Connected {
                 session_present: ack.session_present,
                 receive_maximum: u16::MAX,
             },
-            code => Incoming::ConnectRefused {
+            code => WitnessPacket::ConnectRefused {
                 code,
                 is_final: code != 3,
             },
         },
-        v3::Packet::PublishAck { packet_id } => Incoming::Acknowledged {
+        v3::Packet::PublishAck { packet_id } => WitnessPacket::Acknowledged {
             packet_id,
-            outcome: Outcome::Stored(None),
+            outcome: PubackOutcome::Stored(None),
         },
-        v3::Packet::SubscribeAck { status, .. } => Incoming::Subscribed {
+        v3::Packet::SubscribeAck { status, .. } => WitnessPacket::Subscribed {
             refused: status.contains(&v3::SubscribeReturnCode::Failure),
         },
         v3::Packet::Publish(publish) => message(*publish),
-        _ => Incoming::Other,
+        _ => WitnessPacket::Other,
     }
 }
 
-fn from_v5(packet: v5::Packet) -> Incoming {
+fn from_v5(packet: v5::Packet) -> WitnessPacket {
     match packet {
         v5::Packet::ConnectAck(ack) => match u8::from(ack.reason_code) {
-            0 => Incoming::Connected {
+            0 => WitnessPacket::Connected {
                 session_present: ack.session_present,
                 receive_maximum: ack.receive_max.get(),
             },
             // Unavailable, busy, use another server, rate: come again. The rest is for ever.
-            code => Incoming::ConnectRefused {
+            code => WitnessPacket::ConnectRefused {
                 code,
                 is_final: !matches!(code, 0x88 | 0x89 | 0x97 | 0x9c | 0x9f),
             },
@@ -283,28 +288,28 @@ fn from_v5(packet: v5::Packet) -> Incoming {
         v5::Packet::PublishAck(ack) => {
             let code = u8::from(ack.reason_code);
             let outcome = if code < 0x80 {
-                Outcome::Stored(receipt(&ack.properties))
+                PubackOutcome::Stored(receipt(&ack.properties))
             } else {
-                Outcome::Refused(code)
+                PubackOutcome::Refused(code)
             };
-            Incoming::Acknowledged {
+            WitnessPacket::Acknowledged {
                 packet_id: ack.packet_id,
                 outcome,
             }
         }
-        v5::Packet::SubscribeAck(ack) => Incoming::Subscribed {
+        v5::Packet::SubscribeAck(ack) => WitnessPacket::Subscribed {
             refused: ack.status.iter().any(|status| u8::from(*status) >= 0x80),
         },
         v5::Packet::Publish(publish) => message(*publish),
-        v5::Packet::Disconnect(bye) => Incoming::Disconnected {
-            code: u8::from(bye.reason_code),
+        v5::Packet::Disconnect(disconnect) => WitnessPacket::Disconnected {
+            code: u8::from(disconnect.reason_code),
         },
-        _ => Incoming::Other,
+        _ => WitnessPacket::Other,
     }
 }
 
-fn message(publish: Publish) -> Incoming {
-    Incoming::Message {
+fn message(publish: Publish) -> WitnessPacket {
+    WitnessPacket::Message {
         topic: publish.topic,
         payload: publish.payload,
         packet_id: publish.packet_id,

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::checker::{check_device, Findings, StoredMessage, StoredTwin};
-use super::ledger::Ledger;
+use super::checker::{check_device, StoredMessage, StoredTwin, WitnessFindings};
+use super::ledger::WitnessLedger;
 use serde::Deserialize;
 
 /// Messages per page; the API allows no more.
@@ -21,7 +21,7 @@ const READERS: usize = 8;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum ReadBackError {
     #[error("{path} could not be read from any node within {waited:?}: {last}")]
     Deadline {
         path: String,
@@ -35,7 +35,7 @@ pub enum ReadError {
 }
 
 #[derive(Clone, Debug)]
-pub struct ReadBack {
+pub struct ReadBackConfig {
     /// HTTP listeners of the nodes; 1 or more.
     pub nodes: Vec<SocketAddr>,
     pub token: String,
@@ -44,13 +44,13 @@ pub struct ReadBack {
 }
 
 #[derive(Deserialize)]
-struct Page {
-    items: Vec<Item>,
+struct ReadBackPage {
+    items: Vec<ReadBackItem>,
     next: Option<u64>,
 }
 
 #[derive(Deserialize)]
-struct Item {
+struct ReadBackItem {
     seq: u64,
     #[serde(default)]
     body: serde_json::Value,
@@ -60,23 +60,27 @@ struct Item {
 ///
 /// # Errors
 /// Something could not be read at all; the findings would be incomplete, so there are none.
-pub async fn read_back(from: ReadBack, ledger: Arc<Ledger>, read: Arc<AtomicU64>) -> Result<Findings, ReadError> {
+pub async fn read_back(
+    from: ReadBackConfig,
+    ledger: Arc<WitnessLedger>,
+    read: Arc<AtomicU64>,
+) -> Result<WitnessFindings, ReadBackError> {
     let client = reqwest::Client::builder()
         .timeout(Duration::from_secs(10))
         .no_proxy()
         .build()
-        .map_err(ReadError::Client)?;
+        .map_err(ReadBackError::Client)?;
     let next = Arc::new(AtomicUsize::new(0));
     let mut readers = tokio::task::JoinSet::new();
     for reader in 0..READERS {
-        let mut source = Source {
+        let mut source = ReadBackClient {
             client: client.clone(),
             from: from.clone(),
             node: reader,
         };
         let (ledger, next, read) = (ledger.clone(), next.clone(), read.clone());
         readers.spawn(async move {
-            let mut findings = Findings::default();
+            let mut findings = WitnessFindings::default();
             while let Some(device) = ledger.devices.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let stored = source.telemetry(&device.device, &read).await?;
                 let twin = if device.twin_acks.is_empty() {
@@ -86,30 +90,30 @@ pub async fn read_back(from: ReadBack, ledger: Arc<Ledger>, read: Arc<AtomicU64>
                 };
                 findings.add(check_device(device, &stored, twin.as_ref()));
             }
-            Ok::<_, ReadError>(findings)
+            Ok::<_, ReadBackError>(findings)
         });
     }
-    let mut whole = Findings::default();
+    let mut total = WitnessFindings::default();
     while let Some(part) = readers.join_next().await {
-        whole.add(part.map_err(|e| ReadError::Reader(e.to_string()))??);
+        total.add(part.map_err(|e| ReadBackError::Reader(e.to_string()))??);
     }
-    Ok(whole)
+    Ok(total)
 }
 
-struct Source {
+struct ReadBackClient {
     client: reqwest::Client,
-    from: ReadBack,
+    from: ReadBackConfig,
     node: usize,
 }
 
-impl Source {
-    async fn telemetry(&mut self, device: &str, read: &AtomicU64) -> Result<Vec<StoredMessage>, ReadError> {
+impl ReadBackClient {
+    async fn telemetry(&mut self, device: &str, read: &AtomicU64) -> Result<Vec<StoredMessage>, ReadBackError> {
         let mut stored = Vec::new();
         let mut after = 0u64;
         loop {
             let path = format!("/api/v1/devices/{device}/telemetry?after_seq={after}&limit={PAGE}");
             // A device that never got through has no telemetry; that is for the checker to judge.
-            let Some(page) = self.get::<Page>(&path).await? else {
+            let Some(page) = self.get::<ReadBackPage>(&path).await? else {
                 return Ok(stored);
             };
             read.fetch_add(page.items.len() as u64, Ordering::Relaxed);
@@ -126,7 +130,7 @@ impl Source {
         }
     }
 
-    async fn twin(&mut self, device: &str) -> Result<Option<StoredTwin>, ReadError> {
+    async fn twin(&mut self, device: &str) -> Result<Option<StoredTwin>, ReadBackError> {
         let path = format!("/api/v1/devices/{device}/twin");
         let Some(twin) = self.get::<serde_json::Value>(&path).await? else {
             return Ok(None);
@@ -144,16 +148,16 @@ impl Source {
     }
 
     /// `None`: a node answered 404.
-    async fn get<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> Result<Option<T>, ReadError> {
+    async fn get<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> Result<Option<T>, ReadBackError> {
         let started = Instant::now();
         loop {
             let node = self.from.nodes[self.node % self.from.nodes.len()];
-            let last = match self.ask(node, path).await {
+            let last = match self.get_from_node(node, path).await {
                 Ok(answer) => return Ok(answer),
                 Err(problem) => format!("{node}: {problem}"),
             };
             if started.elapsed() >= self.from.request_deadline {
-                return Err(ReadError::Deadline {
+                return Err(ReadBackError::Deadline {
                     path: path.to_owned(),
                     waited: started.elapsed(),
                     last,
@@ -164,7 +168,11 @@ impl Source {
         }
     }
 
-    async fn ask<T: serde::de::DeserializeOwned>(&self, node: SocketAddr, path: &str) -> Result<Option<T>, String> {
+    async fn get_from_node<T: serde::de::DeserializeOwned>(
+        &self,
+        node: SocketAddr,
+        path: &str,
+    ) -> Result<Option<T>, String> {
         let request = self
             .client
             .get(format!("http://{node}{path}"))
@@ -262,8 +270,8 @@ mod tests {
         }
     }
 
-    fn source(nodes: Vec<SocketAddr>) -> ReadBack {
-        ReadBack {
+    fn source(nodes: Vec<SocketAddr>) -> ReadBackConfig {
+        ReadBackConfig {
             nodes,
             token: "secret".into(),
             request_deadline: Duration::from_secs(20),
@@ -272,13 +280,13 @@ mod tests {
 
     /// Everything is read over pages, past a node that is gone and answers that are refusals.
     #[tokio::test]
-    async fn everything_is_read_from_whoever_answers() {
+    async fn read_back_retries_on_other_nodes() {
         let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let whole = Arc::new(Ledger {
+        let fleet_ledger = Arc::new(WitnessLedger {
             devices: vec![ledger("dev-1", 2_500), ledger("ghost", 3)],
         });
         let read = Arc::new(AtomicU64::new(0));
-        let findings = read_back(source(vec![gone, node(2_500)]), whole, read.clone())
+        let findings = read_back(source(vec![gone, node(2_500)]), fleet_ledger, read.clone())
             .await
             .unwrap();
         assert_eq!(
@@ -295,11 +303,11 @@ mod tests {
 
     /// A message missing at the end is seen although the pages look complete.
     #[tokio::test]
-    async fn a_lost_tail_is_found() {
-        let whole = Arc::new(Ledger {
+    async fn lost_tail_is_detected() {
+        let fleet_ledger = Arc::new(WitnessLedger {
             devices: vec![ledger("dev-1", 2_001)],
         });
-        let findings = read_back(source(vec![node(2_000)]), whole, Arc::default())
+        let findings = read_back(source(vec![node(2_000)]), fleet_ledger, Arc::default())
             .await
             .unwrap();
         assert_eq!(findings.lost(), 1);
@@ -308,14 +316,14 @@ mod tests {
     /// What cannot be read is not called lost.
     #[tokio::test]
     async fn unreadable_is_a_harness_failure() {
-        let whole = Arc::new(Ledger {
+        let fleet_ledger = Arc::new(WitnessLedger {
             devices: vec![ledger("dev-1", 1)],
         });
         let mut from = source(vec![node(1)]);
         (from.token, from.request_deadline) = ("wrong".into(), Duration::from_millis(300));
         assert!(matches!(
-            read_back(from, whole, Arc::default()).await,
-            Err(ReadError::Deadline { .. })
+            read_back(from, fleet_ledger, Arc::default()).await,
+            Err(ReadBackError::Deadline { .. })
         ));
     }
 }

@@ -12,22 +12,22 @@ use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 
 use super::payload;
-use super::protocol::{Codec, Outgoing, ProtocolError};
+use super::protocol::{WitnessCodec, WitnessProtocolError, WitnessPublish};
 
 /// Publishes one device may have outstanding, whatever the server allows.
 pub const WINDOW_MAX: u16 = 1024;
 
 /// What a publish carries. The number is unique per device and kind, from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum PublishContent {
     Telemetry { n: u32 },
     Twin { k: u32 },
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Outstanding {
+pub struct UnackedPublish {
     pub packet_id: NonZeroU16,
-    pub what: Sent,
+    pub content: PublishContent,
     /// When it should have been sent; latency counts from here.
     pub intended: Instant,
     /// 1 for a publish sent once.
@@ -35,7 +35,7 @@ pub struct Outstanding {
 }
 
 /// Names and sizes of the messages of one device; constant for a run.
-pub struct Profile {
+pub struct WitnessProfile {
     pub device: String,
     pub run: u32,
     pub payload_bytes: usize,
@@ -43,7 +43,7 @@ pub struct Profile {
     pub message_ids: bool,
 }
 
-impl Profile {
+impl WitnessProfile {
     pub fn new(device: String, run: u32, payload_bytes: usize, message_ids: bool) -> Self {
         let telemetry_topic = format!("devices/{device}/telemetry").into();
         Self {
@@ -55,22 +55,22 @@ impl Profile {
         }
     }
 
-    pub fn twin_answers(&self) -> String {
+    pub fn twin_response_filter(&self) -> String {
         format!("devices/{}/twin/res/#", self.device)
     }
 }
 
-pub struct Session {
-    pub profile: Profile,
-    outstanding: VecDeque<Outstanding>,
+pub struct WitnessSession {
+    pub profile: WitnessProfile,
+    outstanding: VecDeque<UnackedPublish>,
     telemetry_outstanding: usize,
     next_packet_id: u16,
     next_n: u32,
     next_k: u32,
 }
 
-impl Session {
-    pub fn new(profile: Profile) -> Self {
+impl WitnessSession {
+    pub fn new(profile: WitnessProfile) -> Self {
         Self {
             profile,
             outstanding: VecDeque::new(),
@@ -81,7 +81,7 @@ impl Session {
         }
     }
 
-    pub fn outstanding(&self) -> &VecDeque<Outstanding> {
+    pub fn outstanding(&self) -> &VecDeque<UnackedPublish> {
         &self.outstanding
     }
 
@@ -101,11 +101,11 @@ impl Session {
     pub fn publish_telemetry(
         &mut self,
         intended: Instant,
-        codec: &mut Codec,
+        codec: &mut WitnessCodec,
         out: &mut BytesMut,
-    ) -> Result<u32, ProtocolError> {
+    ) -> Result<u32, WitnessProtocolError> {
         let n = self.next_n;
-        self.first_send(Sent::Telemetry { n }, intended, codec, out)?;
+        self.first_send(PublishContent::Telemetry { n }, intended, codec, out)?;
         self.next_n += 1;
         self.telemetry_outstanding += 1;
         Ok(n)
@@ -114,10 +114,15 @@ impl Session {
     /// Writes the next twin report and returns its number.
     ///
     /// # Errors
-    /// As [`Session::publish_telemetry`].
-    pub fn publish_twin(&mut self, now: Instant, codec: &mut Codec, out: &mut BytesMut) -> Result<u32, ProtocolError> {
+    /// As [`WitnessSession::publish_telemetry`].
+    pub fn publish_twin(
+        &mut self,
+        now: Instant,
+        codec: &mut WitnessCodec,
+        out: &mut BytesMut,
+    ) -> Result<u32, WitnessProtocolError> {
         let k = self.next_k;
-        self.first_send(Sent::Twin { k }, now, codec, out)?;
+        self.first_send(PublishContent::Twin { k }, now, codec, out)?;
         self.next_k += 1;
         Ok(k)
     }
@@ -136,10 +141,10 @@ impl Session {
 
     /// Takes out what `packet_id` stands for, and says whether it was the oldest.
     /// `None`: the server acknowledged what is not outstanding.
-    pub fn settle(&mut self, packet_id: NonZeroU16) -> Option<(Outstanding, bool)> {
+    pub fn settle(&mut self, packet_id: NonZeroU16) -> Option<(UnackedPublish, bool)> {
         let at = self.outstanding.iter().position(|o| o.packet_id == packet_id)?;
         let settled = self.outstanding.remove(at)?;
-        if matches!(settled.what, Sent::Telemetry { .. }) {
+        if matches!(settled.content, PublishContent::Telemetry { .. }) {
             self.telemetry_outstanding -= 1;
         }
         Some((settled, at == 0))
@@ -149,7 +154,7 @@ impl Session {
     ///
     /// # Errors
     /// A packet cannot be written; the connection should be given up.
-    pub fn resend(&mut self, codec: &mut Codec, out: &mut BytesMut) -> Result<(), ProtocolError> {
+    pub fn resend(&mut self, codec: &mut WitnessCodec, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         for at in 0..self.outstanding.len() {
             let message = self.outgoing(self.outstanding[at], true);
             codec.publish(message, out)?;
@@ -161,14 +166,14 @@ impl Session {
 
     fn first_send(
         &mut self,
-        what: Sent,
+        content: PublishContent,
         intended: Instant,
-        codec: &mut Codec,
+        codec: &mut WitnessCodec,
         out: &mut BytesMut,
-    ) -> Result<(), ProtocolError> {
-        let sent = Outstanding {
+    ) -> Result<(), WitnessProtocolError> {
+        let sent = UnackedPublish {
             packet_id: self.packet_id(),
-            what,
+            content,
             intended,
             sends: 1,
         };
@@ -177,22 +182,22 @@ impl Session {
         Ok(())
     }
 
-    fn outgoing(&self, sent: Outstanding, dup: bool) -> Outgoing {
+    fn outgoing(&self, sent: UnackedPublish, dup: bool) -> WitnessPublish {
         let profile = &self.profile;
         let mut bytes = BytesMut::with_capacity(profile.payload_bytes + 16);
-        let (topic, message_id) = match sent.what {
-            Sent::Telemetry { n } => {
+        let (topic, message_id) = match sent.content {
+            PublishContent::Telemetry { n } => {
                 payload::telemetry(&profile.device, profile.run, n, profile.payload_bytes, &mut bytes);
                 let id = profile.message_ids.then(|| format!("{}-{n}", profile.run));
                 (profile.telemetry_topic.clone(), id)
             }
-            Sent::Twin { k } => {
+            PublishContent::Twin { k } => {
                 payload::twin_report(profile.run, k, &mut bytes);
                 let topic = format!("devices/{}/twin/reported/{}-{k}", profile.device, profile.run);
                 (topic.into(), None)
             }
         };
-        Outgoing {
+        WitnessPublish {
             topic,
             packet_id: sent.packet_id,
             dup,
@@ -205,12 +210,12 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::witness::protocol::Version;
+    use crate::witness::protocol::WitnessMqttVersion;
     use rmqtt_codec::v3;
     use tokio_util::codec::Decoder;
 
-    fn session() -> Session {
-        Session::new(Profile::new("dev-1".into(), 7, 64, true))
+    fn session() -> WitnessSession {
+        WitnessSession::new(WitnessProfile::new("dev-1".into(), 7, 64, true))
     }
 
     fn sent(bytes: &mut BytesMut) -> Vec<rmqtt_codec::types::Publish> {
@@ -228,7 +233,8 @@ mod tests {
     /// What was not acknowledged leaves again: same packet id, same bytes, same order, DUP set.
     #[test]
     fn unacknowledged_publishes_are_resent_in_order_as_duplicates() {
-        let (mut session, mut codec, mut out) = (session(), Codec::new(Version::V311), BytesMut::new());
+        let (mut session, mut codec, mut out) =
+            (session(), WitnessCodec::new(WitnessMqttVersion::V311), BytesMut::new());
         let now = Instant::now();
         for _ in 0..3 {
             session.publish_telemetry(now, &mut codec, &mut out).unwrap();
@@ -239,7 +245,7 @@ mod tests {
         assert!(first.iter().all(|publish| !publish.dup));
 
         let (settled, oldest) = session.settle(first[1].packet_id.unwrap()).unwrap();
-        assert_eq!((settled.what, oldest), (Sent::Telemetry { n: 2 }, false));
+        assert_eq!((settled.content, oldest), (PublishContent::Telemetry { n: 2 }, false));
         session.resend(&mut codec, &mut out).unwrap();
         let again = sent(&mut out);
         let expected: Vec<_> = [0, 2, 3, 4].map(|at| first[at].clone()).to_vec();
@@ -256,8 +262,8 @@ mod tests {
 
     /// A packet id is not given out again while its publish is outstanding, and never 0.
     #[test]
-    fn packet_ids_skip_what_is_outstanding() {
-        let (mut session, mut codec, mut out) = (session(), Codec::new(Version::V5), BytesMut::new());
+    fn outstanding_packet_ids_are_not_reused() {
+        let (mut session, mut codec, mut out) = (session(), WitnessCodec::new(WitnessMqttVersion::V5), BytesMut::new());
         let now = Instant::now();
         session.publish_telemetry(now, &mut codec, &mut out).unwrap();
         for _ in 0..65_534 {
@@ -268,8 +274,8 @@ mod tests {
 
     /// An acknowledgement of something that is not outstanding settles nothing.
     #[test]
-    fn foreign_acknowledgement_settles_nothing() {
-        let (mut session, mut codec, mut out) = (session(), Codec::new(Version::V5), BytesMut::new());
+    fn unexpected_ack_is_ignored() {
+        let (mut session, mut codec, mut out) = (session(), WitnessCodec::new(WitnessMqttVersion::V5), BytesMut::new());
         let now = Instant::now();
         session.publish_telemetry(now, &mut codec, &mut out).unwrap();
         assert!(session.settle(NonZeroU16::new(99).unwrap()).is_none());

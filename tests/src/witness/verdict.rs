@@ -1,9 +1,9 @@
 //! What the witness says in the end: one word, and the facts that are broken.
 
-use super::checker::{Breach, Fact, Findings};
+use super::checker::{WitnessFindings, WitnessInvariant, WitnessViolation};
 
 #[derive(Clone, Debug)]
-pub enum Verdict {
+pub enum WitnessVerdict {
     /// All facts held, and something was there to judge.
     Pass,
     /// The product broke a promise.
@@ -12,27 +12,27 @@ pub enum Verdict {
     HarnessFailure { reason: String },
 }
 
-impl Verdict {
+impl WitnessVerdict {
     /// A record without a single acknowledgement proves nothing, so it is a harness failure.
-    pub fn of(findings: &Findings) -> Verdict {
+    pub fn of(findings: &WitnessFindings) -> WitnessVerdict {
         if !findings.breaches.is_empty() {
-            let fact = |(fact, breach): (&Fact, &Breach)| {
+            let fact = |(fact, breach): (&WitnessInvariant, &WitnessViolation)| {
                 format!(
                     "{fact} broken {} times, e.g. {}",
                     breach.count,
                     breach.examples.join("; ")
                 )
             };
-            return Verdict::Violation {
+            return WitnessVerdict::Violation {
                 facts: findings.breaches.iter().map(fact).collect(),
             };
         }
         if findings.acknowledged == 0 {
-            return Verdict::HarnessFailure {
+            return WitnessVerdict::HarnessFailure {
                 reason: "nothing was acknowledged, so nothing was tested".into(),
             };
         }
-        Verdict::Pass
+        WitnessVerdict::Pass
     }
 }
 
@@ -41,23 +41,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_tested_passes() {
-        let mut findings = Findings {
+    fn pass_requires_acks_and_no_violations() {
+        let mut findings = WitnessFindings {
             acknowledged: 1,
             ..Default::default()
         };
-        assert!(matches!(Verdict::of(&findings), Verdict::Pass));
+        assert!(matches!(WitnessVerdict::of(&findings), WitnessVerdict::Pass));
         findings.breaches.insert(
-            Fact::AckedSurvive,
-            Breach {
+            WitnessInvariant::AckedSurvive,
+            WitnessViolation {
                 count: 1,
                 examples: Vec::new(),
             },
         );
-        assert!(matches!(Verdict::of(&findings), Verdict::Violation { .. }));
         assert!(matches!(
-            Verdict::of(&Findings::default()),
-            Verdict::HarnessFailure { .. }
+            WitnessVerdict::of(&findings),
+            WitnessVerdict::Violation { .. }
+        ));
+        assert!(matches!(
+            WitnessVerdict::of(&WitnessFindings::default()),
+            WitnessVerdict::HarnessFailure { .. }
         ));
     }
 }

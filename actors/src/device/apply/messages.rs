@@ -1,26 +1,29 @@
 //! What the events of messages do to the head of the queue.
 
-use super::{require, Unappliable};
-use crate::device::messages::NUDGE_AFTER_MS;
-use crate::device::{DeadLetter, DeviceState, MessageQueued, Messages, Outcome, Queued};
+use super::{require, InvalidEvent};
+use crate::device::messages::REMINDER_AFTER_MS;
+use crate::device::{DeadLetterEntry, DeliveryOutcome, DeviceState, MessageQueueState, MessageQueued, QueuedMessage};
 use crate::time::Timestamp;
 
-const NOT_QUEUED: Unappliable = Unappliable("the message is not in the queue");
-const NO_SUCH_LETTER: Unappliable = Unappliable("there is no such dead letter");
+const NOT_QUEUED: InvalidEvent = InvalidEvent("the message is not in the queue");
+const NO_SUCH_DEAD_LETTER: InvalidEvent = InvalidEvent("there is no such dead letter");
 
 pub(super) fn queue(
     state: &mut DeviceState,
     event: &MessageQueued,
     version: u64,
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     require(state.registration.is_some(), "the device is not registered")?;
     require(event.number == version, "the message's number is not the version")?;
-    require(!state.messages().holds(&event.message.id), "the message id is in use")?;
+    require(
+        !state.messages().contains_id(&event.message.id),
+        "the message id is in use",
+    )?;
     push(
         state,
         at,
-        Queued {
+        QueuedMessage {
             number: event.number,
             row: event.number,
             id: event.message.id.as_str().into(),
@@ -34,18 +37,18 @@ pub(super) fn queue(
         },
     )?;
     let messages = state.messages.get_or_insert_default();
-    messages.remember(&event.message.id, event.digest, event.ids_max);
+    messages.record_id(&event.message.id, event.digest, event.ids_max);
     Ok(())
 }
 
-fn push(state: &mut DeviceState, at: Timestamp, queued: Queued) -> Result<(), Unappliable> {
+fn push(state: &mut DeviceState, at: Timestamp, queued: QueuedMessage) -> Result<(), InvalidEvent> {
     let last = state.messages().queue.last().map_or(0, |last| last.number);
     require(last < queued.number, "the message's number does not grow")?;
     let connected = state.connected_via().is_some();
     let messages = state.messages.get_or_insert_default();
     messages.queue.push(queued);
-    messages.nudges = 0;
-    messages.nudge_at = connected.then(|| at.plus_millis(NUDGE_AFTER_MS));
+    messages.reminders = 0;
+    messages.reminder_at = connected.then(|| at.plus_millis(REMINDER_AFTER_MS));
     Ok(())
 }
 
@@ -54,7 +57,7 @@ pub(super) fn send(
     number: u64,
     (generation, packet_id, resent): (u64, u16, bool),
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     let live = state
         .session
         .as_deref()
@@ -68,16 +71,16 @@ pub(super) fn send(
     queued.packet_id = packet_id;
     queued.resent = resent;
     messages.last_packet_id = if resent { messages.last_packet_id } else { packet_id };
-    messages.nudge_at.get_or_insert(at.plus_millis(NUDGE_AFTER_MS));
+    messages.reminder_at.get_or_insert(at.plus_millis(REMINDER_AFTER_MS));
     Ok(())
 }
 
 pub(super) fn end(
     state: &mut DeviceState,
     number: u64,
-    (outcome, feedback_seq, kept): (Outcome, u64, bool),
+    (outcome, feedback_seq, is_dead_lettered): (DeliveryOutcome, u64, bool),
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     let messages = state.messages.as_deref_mut().ok_or(NOT_QUEUED)?;
     let position = messages.position(number).ok_or(NOT_QUEUED)?;
     require(
@@ -86,12 +89,12 @@ pub(super) fn end(
     )?;
     messages.last_feedback = feedback_seq;
     let queued = messages.queue.remove(position);
-    messages.nudges = 0;
+    messages.reminders = 0;
     if messages.queue.is_empty() {
-        messages.nudge_at = None;
+        messages.reminder_at = None;
     }
-    if kept {
-        messages.dead.push(DeadLetter {
+    if is_dead_lettered {
+        messages.dead.push(DeadLetterEntry {
             number,
             row: queued.row,
             id: queued.id,
@@ -105,14 +108,17 @@ pub(super) fn end(
     Ok(())
 }
 
-pub(super) fn drop_dead(state: &mut DeviceState, number: u64) -> Result<(), Unappliable> {
+pub(super) fn drop_dead(state: &mut DeviceState, number: u64) -> Result<(), InvalidEvent> {
     take_dead(state, number).map(drop)
 }
 
-fn take_dead(state: &mut DeviceState, number: u64) -> Result<DeadLetter, Unappliable> {
-    let messages = state.messages.as_deref_mut().ok_or(NO_SUCH_LETTER)?;
-    let position = messages.dead.iter().position(|letter| letter.number == number);
-    Ok(messages.dead.remove(position.ok_or(NO_SUCH_LETTER)?))
+fn take_dead(state: &mut DeviceState, number: u64) -> Result<DeadLetterEntry, InvalidEvent> {
+    let messages = state.messages.as_deref_mut().ok_or(NO_SUCH_DEAD_LETTER)?;
+    let position = messages
+        .dead
+        .iter()
+        .position(|dead_letter| dead_letter.number == number);
+    Ok(messages.dead.remove(position.ok_or(NO_SUCH_DEAD_LETTER)?))
 }
 
 pub(super) fn replay(
@@ -121,19 +127,19 @@ pub(super) fn replay(
     (new_number, expires_at): (u64, Timestamp),
     version: u64,
     at: Timestamp,
-) -> Result<(), Unappliable> {
+) -> Result<(), InvalidEvent> {
     require(new_number == version, "the message's number is not the version")?;
     let last = state.messages().queue.last().map_or(0, |last| last.number);
     require(last < new_number, "the message's number does not grow")?;
-    let letter = take_dead(state, number)?;
+    let dead_letter = take_dead(state, number)?;
     push(
         state,
         at,
-        Queued {
+        QueuedMessage {
             number: new_number,
-            row: letter.row,
-            id: letter.id,
-            bytes: letter.bytes,
+            row: dead_letter.row,
+            id: dead_letter.id,
+            bytes: dead_letter.bytes,
             enqueued_at: at,
             expires_at,
             deliveries: 0,
@@ -144,25 +150,25 @@ pub(super) fn replay(
     )
 }
 
-pub(super) fn trim_feedback(state: &mut DeviceState, before_seq: u64) -> Result<(), Unappliable> {
+pub(super) fn trim_feedback(state: &mut DeviceState, before_seq: u64) -> Result<(), InvalidEvent> {
     let messages = messages(state)?;
     let trimmed = before_seq.checked_sub(1);
-    let there = messages.trimmed_feedback..=messages.last_feedback;
-    let trimmed = trimmed.filter(|trimmed| there.contains(trimmed));
-    messages.trimmed_feedback = trimmed.ok_or(Unappliable("the feedback to trim is not there"))?;
+    let retained = messages.trimmed_feedback..=messages.last_feedback;
+    let trimmed = trimmed.filter(|trimmed| retained.contains(trimmed));
+    messages.trimmed_feedback = trimmed.ok_or(InvalidEvent("the feedback to trim is not there"))?;
     Ok(())
 }
 
-pub(super) fn nudge(state: &mut DeviceState, next: Option<Timestamp>) -> Result<(), Unappliable> {
+pub(super) fn record_reminder(state: &mut DeviceState, next: Option<Timestamp>) -> Result<(), InvalidEvent> {
     let messages = messages(state)?;
-    messages.nudges = messages.nudges.saturating_add(1);
-    messages.nudge_at = next;
+    messages.reminders = messages.reminders.saturating_add(1);
+    messages.reminder_at = next;
     Ok(())
 }
 
-fn messages(state: &mut DeviceState) -> Result<&mut Messages, Unappliable> {
+fn messages(state: &mut DeviceState) -> Result<&mut MessageQueueState, InvalidEvent> {
     state
         .messages
         .as_deref_mut()
-        .ok_or(Unappliable("the device never had a message"))
+        .ok_or(InvalidEvent("the device never had a message"))
 }

@@ -1,17 +1,17 @@
 //! The server's side of the firmware protocol (`docs/firmware-protocol.md`): the order in `desired.firmware`, and what
 //! the reports in `reported.firmware` mean for a job execution.
 
-use super::shares::{bounded, text, Scratch};
-use crate::device::document::{parse_object, Json, Object};
-use crate::device::jobs::{JobId, Order, Share, Why, Work};
-use crate::device::{Command, DeviceState, Event, Section, SectionWrite, WriteMode};
+use super::executions::{text, truncate_detail, WorkingState};
+use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
+use crate::device::jobs::{ActiveJob, ExecutionReason, JobAction, JobExecution, JobId};
+use crate::device::{Command, DeviceState, Event, SectionWrite, TwinSection, WriteMode};
 use crate::time::Timestamp;
 
 const PREPARING: [&str; 4] = ["downloading", "downloaded", "verifying", "waiting"];
 const INSTALLING: [&str; 4] = ["installing", "installed", "applying", "rebooting"];
 const FAILED: [&str; 2] = ["failed", "error"];
-const REFUSED: [&str; 2] = ["refused", "rejected"];
-const AT_REST: [&str; 2] = ["idle", "done"];
+const REJECTED: [&str; 2] = ["refused", "rejected"];
+const IDLE: [&str; 2] = ["idle", "done"];
 /// How long a session that opens after the soak has to report a rollback.
 const REPORT_GRACE_MS: u64 = 30_000;
 
@@ -31,20 +31,21 @@ pub(super) struct FirmwareReport {
 
 impl FirmwareReport {
     /// `None`: the command is no accepted report, or has no object `firmware`.
-    pub(super) fn of(command: &Command, events: &[Event], before: &DeviceState) -> Option<Self> {
+    pub(super) fn from_command(command: &Command, events: &[Event], before: &DeviceState) -> Option<Self> {
         let Command::UpdateTwin { writes, .. } = command else {
             return None;
         };
-        let write = writes.iter().find(|write| write.section == Section::Reported)?;
-        if before.shares().open.is_empty() || !events.iter().any(|event| matches!(event, Event::TwinSectionChanged(_)))
+        let write = writes.iter().find(|write| write.section == TwinSection::Reported)?;
+        if before.executions().open.is_empty()
+            || !events.iter().any(|event| matches!(event, Event::TwinSectionChanged(_)))
         {
             return None;
         }
         let report = firmware_of(&write.json)?;
-        let known = before.twin.section(Section::Reported).json.as_deref();
-        let known = known.and_then(firmware_of).unwrap_or_default();
+        let previous_report = before.twin.section(TwinSection::Reported).json.as_deref();
+        let previous_report = previous_report.and_then(firmware_of).unwrap_or_default();
         let member = |name: &str| report.get(name).and_then(text).filter(|value| !value.is_empty());
-        let is_new = |name: &str| member(name).is_some() && report.get(name) != known.get(name);
+        let is_new = |name: &str| member(name).is_some() && report.get(name) != previous_report.get(name);
         Some(Self {
             has_version: member("version").is_some(),
             job: member("job"),
@@ -59,7 +60,7 @@ impl FirmwareReport {
     /// Only the version counts in a report that names another job.
     fn for_job(&self, job: JobId) -> Self {
         match &self.job {
-            Some(named) if *named != job.to_string() => Self {
+            Some(reported_job) if *reported_job != job.to_string() => Self {
                 has_version: self.has_version,
                 ..Self::default()
             },
@@ -86,113 +87,126 @@ impl FirmwareReport {
     }
 }
 
-fn firmware_of(section: &str) -> Option<Object> {
+fn firmware_of(section: &str) -> Option<CanonicalObject> {
     match parse_object(section).ok()?.remove("firmware")? {
-        Json::Object(firmware) => Some(firmware),
+        CanonicalJson::JsonObject(firmware) => Some(firmware),
         _ => None,
     }
 }
 
-impl Scratch<'_> {
+impl WorkingState<'_> {
     pub(super) fn firmware_version(&self) -> Option<String> {
-        let reported = self.state.twin.section(Section::Reported).json.as_deref()?;
+        let reported = self.state.twin.section(TwinSection::Reported).json.as_deref()?;
         firmware_of(reported)?.get("version").and_then(text)
     }
 
     /// Whether the device runs the job's version but is about to leave it, because it was already installing another
     /// update when that order was withdrawn. The reported state may be stale, so this holds for `silence` at most.
-    pub(super) fn may_change_version(&self, order: &Order, share: &Share) -> bool {
-        let Work::Firmware { version, .. } = &order.work else {
+    pub(super) fn may_change_version(&self, order: &ActiveJob, execution: &JobExecution) -> bool {
+        let JobAction::Firmware { version, .. } = &order.action else {
             return false;
         };
         let firmware = |section| self.state.twin.section(section).json.as_deref().and_then(firmware_of);
-        let state = firmware(Section::Reported).and_then(|report| report.get("state").and_then(text));
+        let state = firmware(TwinSection::Reported).and_then(|report| report.get("state").and_then(text));
         state.is_some_and(|state| INSTALLING.contains(&state.to_lowercase().as_str()))
-            && firmware(Section::Desired).is_some_and(|order| order.is_empty())
+            && firmware(TwinSection::Desired).is_some_and(|order| order.is_empty())
             && self.firmware_version().as_ref() == Some(version)
-            && self.now() < self.silence_deadline(order, share.taken_at)
+            && self.now() < self.silence_deadline(order, execution.assigned_at)
     }
 
     /// The write that replaces `desired.firmware` with the job's order.
-    pub(super) fn order_firmware(&self, job: JobId, settings: &str) -> SectionWrite {
+    pub(super) fn firmware_request_write(&self, job: JobId, settings: &str) -> SectionWrite {
         let mut firmware = parse_object(settings).unwrap_or_default();
-        firmware.insert("job".to_owned(), Json::Scalar(format!("\"{job}\"").into()));
-        if let Some(Json::Object(former)) = self.document(Section::Desired).get("firmware") {
-            for name in former.keys() {
-                firmware.entry(name.clone()).or_insert(Json::Null);
+        firmware.insert("job".to_owned(), CanonicalJson::Scalar(format!("\"{job}\"").into()));
+        if let Some(CanonicalJson::JsonObject(previous)) = self.document(TwinSection::Desired).get("firmware") {
+            for name in previous.keys() {
+                firmware.entry(name.clone()).or_insert(CanonicalJson::Null);
             }
         }
-        let patch = Object::from([("firmware".to_owned(), Json::Object(firmware))]);
+        let patch = CanonicalObject::from([("firmware".to_owned(), CanonicalJson::JsonObject(firmware))]);
         SectionWrite {
-            section: Section::Desired,
+            section: TwinSection::Desired,
             mode: WriteMode::Merge,
-            json: Json::Object(patch).to_string(),
+            json: CanonicalJson::JsonObject(patch).to_string(),
         }
     }
 
     /// Advances the execution by a report, or by time. Returns its result if it has one.
     pub(super) fn firmware_result(
         &self,
-        (wanted, soak_secs): (&str, u32),
-        share: &mut Share,
+        (target_version, soak_secs): (&str, u32),
+        execution: &mut JobExecution,
         report: Option<&FirmwareReport>,
-    ) -> Option<(Why, String)> {
-        if let Some(result) = report.and_then(|report| self.apply_report(wanted, share, &report.for_job(share.job))) {
+    ) -> Option<(ExecutionReason, String)> {
+        if let Some(result) =
+            report.and_then(|report| self.apply_report(target_version, execution, &report.for_job(execution.job)))
+        {
             return Some(result);
         }
-        if share.why != Why::Soak || self.now() < soak_end(share, soak_secs) {
+        if execution.reason != ExecutionReason::Soak || self.now() < soak_end(execution, soak_secs) {
             return None;
         }
         // A device may have rolled back while it was offline, so a new session gets time to report its version.
         let is_alive = match self.session() {
             Some(session) => {
-                session.generation == share.generation || session.since.plus_millis(REPORT_GRACE_MS) <= self.now()
+                session.generation == execution.generation || session.since.plus_millis(REPORT_GRACE_MS) <= self.now()
             }
             None => self.session_changed(),
         };
-        is_alive.then(|| (Why::Proved, format!("{wanted} runs")))
+        is_alive.then(|| (ExecutionReason::Verified, format!("{target_version} runs")))
     }
 
     /// `share.generation` becomes the last session that reported progress or the new version.
-    fn apply_report(&self, wanted: &str, share: &mut Share, report: &FirmwareReport) -> Option<(Why, String)> {
-        let is_result = report.is_in(&FAILED) || report.is_in(&REFUSED);
+    fn apply_report(
+        &self,
+        target_version: &str,
+        execution: &mut JobExecution,
+        report: &FirmwareReport,
+    ) -> Option<(ExecutionReason, String)> {
+        let is_result = report.is_in(&FAILED) || report.is_in(&REJECTED);
         if is_result && !report.is_repetition() {
-            let why = if report.is_in(&FAILED) {
-                Why::Error
+            let reason = if report.is_in(&FAILED) {
+                ExecutionReason::Error
             } else {
-                Why::ByDevice
+                ExecutionReason::ByDevice
             };
-            return Some((why, report.detail()));
+            return Some((reason, report.detail()));
         }
         let generation = self.session().map_or(0, |session| session.generation);
-        let has_reconnected = generation > share.generation;
+        let has_reconnected = generation > execution.generation;
         let version = self.firmware_version();
-        let runs_wanted = version.as_deref() == Some(wanted);
-        if runs_wanted && (has_reconnected || share.why == Why::Soak) {
-            if share.why != Why::Soak {
-                (share.why, share.since, share.detail) = (Why::Soak, self.now(), bounded(format!("{wanted} runs")));
+        let runs_target = version.as_deref() == Some(target_version);
+        if runs_target && (has_reconnected || execution.reason == ExecutionReason::Soak) {
+            if execution.reason != ExecutionReason::Soak {
+                (execution.reason, execution.since, execution.detail) = (
+                    ExecutionReason::Soak,
+                    self.now(),
+                    truncate_detail(format!("{target_version} runs")),
+                );
             }
-            share.generation = generation;
+            execution.generation = generation;
             return None;
         }
         let is_working = report.is_in(&PREPARING) || report.is_in(&INSTALLING);
-        let has_restarted = has_reconnected && share.installs && !is_working;
-        if share.why == Why::Soak || has_restarted && (report.has_version || report.state.is_some()) {
+        let has_restarted = has_reconnected && execution.is_installing && !is_working;
+        if execution.reason == ExecutionReason::Soak || has_restarted && (report.has_version || report.state.is_some())
+        {
             let version = version.as_deref().unwrap_or("no version");
-            return Some((Why::RolledBack, format!("it came back with {version}")));
+            return Some((ExecutionReason::RolledBack, format!("it came back with {version}")));
         }
-        let is_news = (report.is_new_state || report.is_new_progress) && !is_result && !report.is_in(&AT_REST);
-        if is_working || is_news || runs_wanted {
-            (share.why, share.since, share.detail) = (Why::Step, self.now(), bounded(report.detail()));
-            share.generation = generation;
-            share.installs |= report.is_in(&INSTALLING);
+        let is_progress = (report.is_new_state || report.is_new_progress) && !is_result && !report.is_in(&IDLE);
+        if is_working || is_progress || runs_target {
+            (execution.reason, execution.since, execution.detail) =
+                (ExecutionReason::Step, self.now(), truncate_detail(report.detail()));
+            execution.generation = generation;
+            execution.is_installing |= report.is_in(&INSTALLING);
         }
         None
     }
 
     /// When a soaking execution is evaluated again. `None`: the device has been offline for too long.
-    pub(super) fn soak_due(&self, order: &Order, soak_secs: u32, share: &Share) -> Option<Timestamp> {
-        let end = soak_end(share, soak_secs);
+    pub(super) fn soak_due(&self, order: &ActiveJob, soak_secs: u32, execution: &JobExecution) -> Option<Timestamp> {
+        let end = soak_end(execution, soak_secs);
         if self.now() < end {
             return Some(end);
         }
@@ -200,10 +214,10 @@ impl Scratch<'_> {
             return Some(session.since.plus_millis(REPORT_GRACE_MS));
         }
         let deadline = self.silence_deadline(order, end);
-        (!self.context.is_over(end, deadline)).then_some(deadline)
+        (!self.context.has_elapsed(end, deadline)).then_some(deadline)
     }
 }
 
-fn soak_end(share: &Share, soak_secs: u32) -> Timestamp {
-    share.since.plus_millis(u64::from(soak_secs) * 1000)
+fn soak_end(execution: &JobExecution, soak_secs: u32) -> Timestamp {
+    execution.since.plus_millis(u64::from(soak_secs) * 1000)
 }

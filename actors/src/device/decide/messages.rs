@@ -4,28 +4,32 @@
 use std::collections::VecDeque;
 
 use super::DecisionContext;
-use crate::device::messages::{check_ttl, NUDGE_AFTER_MS, NUDGE_DOUBLINGS_MAX};
+use crate::device::messages::{check_ttl, REMINDER_AFTER_MS, REMINDER_DOUBLINGS_MAX};
 use crate::device::{
-    check_message, Event, Message, MessageQueued, Messages, Outcome, Queued, Refusal, Session, Settlement, PACKET_IDS,
-    PUSHED_MAX,
+    check_message, CloudToDeviceMessage, DeliveryOutcome, DeviceSession, Event, MessageQueueState, MessageQueued,
+    QueuedMessage, Refusal, Settlement, PACKET_IDS, PUSHED_MAX,
 };
 use crate::time::Timestamp;
 use crate::wire::topic;
 
 impl DecisionContext<'_> {
-    pub(super) fn enqueue_message(&self, message: &Message, ttl_secs: Option<u32>) -> Result<Vec<Event>, Refusal> {
+    pub(super) fn enqueue_message(
+        &self,
+        message: &CloudToDeviceMessage,
+        ttl_secs: Option<u32>,
+    ) -> Result<Vec<Event>, Refusal> {
         self.enabled()?;
         check_message(message, ttl_secs, self.policy)?;
         let (messages, digest) = (self.state.messages(), message.digest());
-        match messages.known(&message.id) {
+        match messages.known_digest(&message.id) {
             Some(known) if known == digest => return Ok(Vec::new()),
             Some(_) => return Err(Refusal::MessageIdTaken),
-            None if messages.holds(&message.id) => return Err(Refusal::MessageIdTaken),
+            None if messages.contains_id(&message.id) => return Err(Refusal::MessageIdTaken),
             None => {}
         }
         let mut draft = self.draft();
         draft.expire();
-        draft.check_room()?;
+        draft.check_capacity()?;
         let number = draft.next_version();
         draft.events.push(Event::MessageQueued(Box::new(MessageQueued {
             number,
@@ -34,7 +38,7 @@ impl DecisionContext<'_> {
             digest,
             message: message.clone(),
         })));
-        if let Some(session) = self.pushable(&message.id) {
+        if let Some(session) = self.push_target(&message.id) {
             let packet_id = draft.packet_id();
             draft.events.push(Event::MessageSent {
                 number,
@@ -52,7 +56,7 @@ impl DecisionContext<'_> {
     }
 
     /// The connection that may be sent a new message at once: it wants it, and has all before it.
-    fn pushable(&self, id: &str) -> Option<&Session> {
+    fn push_target(&self, id: &str) -> Option<&DeviceSession> {
         let session = self.session()?;
         // Those of a gateway's children are asked for.
         if !session.connected || session.via.is_some() {
@@ -61,15 +65,15 @@ impl DecisionContext<'_> {
         let waiting = self.unexpired();
         let sent = waiting.clone().filter(|queued| queued.generation == session.generation);
         let all_sent = sent.clone().count() == waiting.count();
-        (all_sent && sent.count() < PUSHED_MAX && self.wants(session, id)).then_some(session)
+        (all_sent && sent.count() < PUSHED_MAX && self.is_subscribed(session, id)).then_some(session)
     }
 
-    fn unexpired(&self) -> impl Iterator<Item = &Queued> + Clone {
+    fn unexpired(&self) -> impl Iterator<Item = &QueuedMessage> + Clone {
         let queue = self.state.messages().queue.iter();
-        queue.filter(|queued| !self.is_over(queued.enqueued_at, queued.expires_at))
+        queue.filter(|queued| !self.has_elapsed(queued.enqueued_at, queued.expires_at))
     }
 
-    fn wants(&self, session: &Session, id: &str) -> bool {
+    fn is_subscribed(&self, session: &DeviceSession, id: &str) -> bool {
         let topics = topic::message_in_all_dialects(&self.key.device, id);
         let mut filters = session.subscriptions.iter().map(|s| &s.filter);
         filters.any(|filter| topics.iter().any(|topic| topic::filter_matches(filter, topic)))
@@ -80,7 +84,7 @@ impl DecisionContext<'_> {
     pub(super) fn take_messages(&self, generation: u64, held: &[u64], count_max: usize) -> Result<Vec<Event>, Refusal> {
         self.enabled()?;
         let live = self.session();
-        let own = |s: &&Session| s.generation == generation && (s.connected || s.lost);
+        let own = |s: &&DeviceSession| s.generation == generation && (s.connected || s.lost);
         let Some(session) = live.filter(own) else {
             return Err(Refusal::StaleSession {
                 given: generation,
@@ -95,20 +99,20 @@ impl DecisionContext<'_> {
                 gateway: session.gateway,
             });
         }
-        let mut room = count_max;
+        let mut capacity = count_max;
         for queued in self.unexpired() {
-            if room == 0 {
+            if capacity == 0 {
                 break;
             }
-            if held.contains(&queued.number) || !self.wants(session, &queued.id) {
+            if held.contains(&queued.number) || !self.is_subscribed(session, &queued.id) {
                 continue;
             }
             if queued.generation == generation {
-                room -= 1;
+                capacity -= 1;
             } else if queued.deliveries >= self.policy.message_deliveries_max {
-                draft.end(queued.number, Outcome::MaxDeliveries);
+                draft.end(queued.number, DeliveryOutcome::MaxDeliveries);
             } else {
-                room -= 1;
+                capacity -= 1;
                 draft.send(queued, session);
             }
         }
@@ -119,17 +123,22 @@ impl DecisionContext<'_> {
     pub(super) fn settle_messages(&self, generation: u64, settled: &[Settlement]) -> Vec<Event> {
         let mut draft = self.draft();
         for (index, settlement) in settled.iter().enumerate() {
-            let twice = settled[..index].iter().any(|s| s.number == settlement.number);
-            let Some(queued) = self.state.messages().queued(settlement.number).filter(|_| !twice) else {
+            let is_duplicate = settled[..index].iter().any(|s| s.number == settlement.number);
+            let Some(queued) = self
+                .state
+                .messages()
+                .queued(settlement.number)
+                .filter(|_| !is_duplicate)
+            else {
                 continue;
             };
             if generation == 0 || generation > queued.generation {
                 continue;
             }
             if settlement.accepted {
-                draft.end(queued.number, Outcome::Completed);
+                draft.end(queued.number, DeliveryOutcome::Completed);
             } else if generation == queued.generation {
-                draft.end(queued.number, Outcome::Rejected);
+                draft.end(queued.number, DeliveryOutcome::Rejected);
             }
         }
         draft.events
@@ -140,7 +149,7 @@ impl DecisionContext<'_> {
         let mut draft = self.draft();
         let queue = &self.state.messages().queue;
         for queued in queue.iter().filter(|queued| id.is_none_or(|id| *id == *queued.id)) {
-            draft.end(queued.number, Outcome::Purged);
+            draft.end(queued.number, DeliveryOutcome::Purged);
         }
         match (id, draft.events.is_empty()) {
             (Some(_), true) => Err(Refusal::MessageNotFound),
@@ -153,7 +162,7 @@ impl DecisionContext<'_> {
         self.enabled()?;
         check_ttl(ttl_secs, self.policy)?;
         let messages = self.state.messages();
-        let Some(letter) = messages.dead.iter().find(|letter| *letter.id == *id) else {
+        let Some(dead_letter) = messages.dead.iter().find(|dead_letter| *dead_letter.id == *id) else {
             let queued = messages.queue.iter().any(|queued| *queued.id == *id);
             return if queued {
                 Ok(Vec::new())
@@ -163,10 +172,10 @@ impl DecisionContext<'_> {
         };
         // Those that expire now might push this very letter out: they are left to the due index.
         let mut draft = self.draft();
-        draft.check_room()?;
+        draft.check_capacity()?;
         let new_number = draft.next_version();
         draft.events.push(Event::DeadLetterReplayed {
-            number: letter.number,
+            number: dead_letter.number,
             new_number,
             expires_at: self.expiry(ttl_secs),
         });
@@ -176,9 +185,11 @@ impl DecisionContext<'_> {
     pub(super) fn drop_dead_letters(&self, id: Option<&str>) -> Result<Vec<Event>, Refusal> {
         self.registered()?;
         let dead = self.state.messages().dead.iter();
-        let dropped = dead.filter(|letter| id.is_none_or(|id| *id == *letter.id));
+        let dropped = dead.filter(|dead_letter| id.is_none_or(|id| *id == *dead_letter.id));
         let events: Vec<Event> = dropped
-            .map(|letter| Event::DeadLetterDropped { number: letter.number })
+            .map(|dead_letter| Event::DeadLetterDropped {
+                number: dead_letter.number,
+            })
             .collect();
         match (id, events.is_empty()) {
             (Some(_), true) => Err(Refusal::MessageNotFound),
@@ -186,27 +197,27 @@ impl DecisionContext<'_> {
         }
     }
 
-    pub(super) fn tend_messages(&self) -> Vec<Event> {
+    pub(super) fn maintain_messages(&self) -> Vec<Event> {
         let mut draft = self.draft();
         draft.expire();
         let messages = self.state.messages();
-        let overdue = messages.nudge_at.is_some_and(|at| at <= self.now);
+        let overdue = messages.reminder_at.is_some_and(|at| at <= self.now);
         if overdue && self.unexpired().next().is_some() {
             let connected = self.session().is_some_and(|session| session.connected);
-            let pause = NUDGE_AFTER_MS << messages.nudges.min(NUDGE_DOUBLINGS_MAX);
-            draft.events.push(Event::MessagesNudged {
+            let pause = REMINDER_AFTER_MS << messages.reminders.min(REMINDER_DOUBLINGS_MAX);
+            draft.events.push(Event::DeliveryReminded {
                 next: connected.then(|| self.now.plus_millis(pause)),
             });
         }
         draft.events
     }
 
-    fn draft(&self) -> Draft<'_> {
+    fn draft(&self) -> MessageEventDraft<'_> {
         let messages = self.state.messages();
-        Draft {
+        MessageEventDraft {
             context: self,
             messages,
-            dead: messages.dead.iter().map(|letter| letter.number).collect(),
+            dead: messages.dead.iter().map(|dead_letter| dead_letter.number).collect(),
             ended: 0,
             last_feedback: messages.last_feedback,
             trimmed_feedback: messages.trimmed_feedback,
@@ -217,9 +228,9 @@ impl DecisionContext<'_> {
 }
 
 /// Events of one command, each decided on what those before it leave.
-struct Draft<'a> {
+struct MessageEventDraft<'a> {
     context: &'a DecisionContext<'a>,
-    messages: &'a Messages,
+    messages: &'a MessageQueueState,
     /// Numbers of the dead letters.
     dead: VecDeque<u64>,
     /// Messages that have left the queue.
@@ -230,14 +241,14 @@ struct Draft<'a> {
     events: Vec<Event>,
 }
 
-impl Draft<'_> {
+impl MessageEventDraft<'_> {
     /// The device's version after the next event.
     fn next_version(&self) -> u64 {
         let before = self.context.state.version.saturating_add(self.events.len() as u64);
         before.saturating_add(1)
     }
 
-    fn check_room(&self) -> Result<(), Refusal> {
+    fn check_capacity(&self) -> Result<(), Refusal> {
         let max = self.context.policy.message_queue_max;
         if self.messages.queue.len() - self.ended < max {
             return Ok(());
@@ -247,20 +258,20 @@ impl Draft<'_> {
 
     fn expire(&mut self) {
         let context = self.context;
-        let over = |queued: &&Queued| context.is_over(queued.enqueued_at, queued.expires_at);
-        for queued in self.messages.queue.iter().filter(over) {
-            self.end(queued.number, Outcome::Expired);
+        let is_expired = |queued: &&QueuedMessage| context.has_elapsed(queued.enqueued_at, queued.expires_at);
+        for queued in self.messages.queue.iter().filter(is_expired) {
+            self.end(queued.number, DeliveryOutcome::Expired);
         }
     }
 
-    fn end(&mut self, number: u64, outcome: Outcome) {
+    fn end(&mut self, number: u64, outcome: DeliveryOutcome) {
         let policy = self.context.policy;
-        let kept = outcome.is_dead() && policy.dead_letters_max > 0;
-        while kept && self.dead.len() >= policy.dead_letters_max {
+        let is_dead_lettered = outcome.is_dead_lettered() && policy.dead_letters_max > 0;
+        while is_dead_lettered && self.dead.len() >= policy.dead_letters_max {
             let Some(number) = self.dead.pop_front() else { break };
             self.events.push(Event::DeadLetterDropped { number });
         }
-        if kept {
+        if is_dead_lettered {
             self.dead.push_back(number);
         }
         self.ended += 1;
@@ -269,7 +280,7 @@ impl Draft<'_> {
             number,
             outcome,
             feedback_seq: self.last_feedback,
-            kept,
+            is_dead_lettered,
         });
         self.trim_feedback();
     }
@@ -287,7 +298,7 @@ impl Draft<'_> {
     }
 
     /// Sent again within one session, a message keeps its packet id, as MQTT has it.
-    fn send(&mut self, queued: &Queued, session: &Session) {
+    fn send(&mut self, queued: &QueuedMessage, session: &DeviceSession) {
         let resent = queued.generation >= session.first_generation && queued.generation > 0;
         let packet_id = if resent { queued.packet_id } else { self.packet_id() };
         self.events.push(Event::MessageSent {

@@ -1,50 +1,52 @@
 //! The registration: created, changed and deleted under conditions.
 
 use super::DecisionContext;
-use crate::device::jobs::Why;
-use crate::device::{CloseCause, Credentials, Event, Precondition, Proven, Refusal, Status};
+use crate::device::jobs::ExecutionReason;
+use crate::device::{
+    CloseCause, DeviceCredentials, Event, Precondition, Refusal, RegistrationStatus, VerifiedCredential,
+};
 use crate::id::DeviceId;
 
 impl DecisionContext<'_> {
     pub(super) fn put_device(
         &self,
-        status: Status,
+        status: RegistrationStatus,
         gateway: &Option<DeviceId>,
-        credentials: &Option<Box<Credentials>>,
+        credentials: &Option<Box<DeviceCredentials>>,
         condition: Precondition,
     ) -> Result<Vec<Event>, Refusal> {
-        self.meets(condition)?;
+        self.check_precondition(condition)?;
         if self.state.registration.is_some() {
             return self.patch_device(Some(status), Some(gateway), credentials, condition);
         }
-        self.may_be_registered()?;
+        self.check_id_not_reserved()?;
         let mut events = vec![Event::DeviceRegistered {
             status,
             automatic: false,
         }];
         self.assign_gateway(None, gateway, &mut events)?;
         if credentials.is_some() {
-            events.extend(self.prove_by(credentials)?);
+            events.extend(self.change_credentials(credentials)?);
         }
         Ok(events)
     }
 
     pub(super) fn patch_device(
         &self,
-        status: Option<Status>,
+        status: Option<RegistrationStatus>,
         gateway: Option<&Option<DeviceId>>,
-        credentials: &Option<Box<Credentials>>,
+        credentials: &Option<Box<DeviceCredentials>>,
         condition: Precondition,
     ) -> Result<Vec<Event>, Refusal> {
         let registration = self.registered()?;
-        self.meets(condition)?;
+        self.check_precondition(condition)?;
         let change = status.filter(|status| *status != registration.status);
         let mut events = Vec::from_iter(change.map(|status| Event::StatusChanged { status }));
         if let Some(gateway) = gateway {
             self.assign_gateway(registration.gateway.as_ref(), gateway, &mut events)?;
         }
         if credentials.is_some() {
-            events.extend(self.prove_by(credentials)?);
+            events.extend(self.change_credentials(credentials)?);
         }
         Ok(events)
     }
@@ -77,16 +79,16 @@ impl DecisionContext<'_> {
 
     pub(super) fn set_credentials(
         &self,
-        credentials: &Option<Box<Credentials>>,
+        credentials: &Option<Box<DeviceCredentials>>,
         condition: Precondition,
     ) -> Result<Vec<Event>, Refusal> {
         self.registered()?;
-        self.meets(condition)?;
-        self.prove_by(credentials)
+        self.check_precondition(condition)?;
+        self.change_credentials(credentials)
     }
 
     /// A session that was opened by what is no credential any more ends.
-    fn prove_by(&self, credentials: &Option<Box<Credentials>>) -> Result<Vec<Event>, Refusal> {
+    fn change_credentials(&self, credentials: &Option<Box<DeviceCredentials>>) -> Result<Vec<Event>, Refusal> {
         let known = self
             .state
             .registration
@@ -95,19 +97,19 @@ impl DecisionContext<'_> {
         if let Some(credentials) = credentials {
             credentials.check()?;
         }
-        let are_kept = match (known, credentials) {
-            (Some(known), Some(new)) => known.are_kept_as(new),
+        let is_unchanged = match (known, credentials) {
+            (Some(known), Some(new)) => known.is_stored_as(new),
             (known, new) => known.is_none() && new.is_none(),
         };
-        if are_kept {
+        if is_unchanged {
             return Ok(Vec::new());
         }
-        let lasts = |proven: &Proven| match credentials {
+        let is_still_valid = |proven: &VerifiedCredential| match credentials {
             Some(credentials) => credentials.covers(proven),
-            None => self.policy.open_devices || *proven == Proven::Gateway,
+            None => self.policy.open_devices || *proven == VerifiedCredential::Gateway,
         };
         let session = self.state.session.as_deref();
-        let ended = session.filter(|s| (s.connected || s.lost) && !lasts(&s.proven));
+        let ended = session.filter(|s| (s.connected || s.lost) && !is_still_valid(&s.proven));
         let mut events = Vec::from_iter(ended.map(|session| Event::SessionClosed {
             generation: session.generation,
             // Whoever lost its credentials writes nothing more, not even its will.
@@ -121,13 +123,13 @@ impl DecisionContext<'_> {
 
     pub(super) fn delete_device(&self, condition: Precondition) -> Result<Vec<Event>, Refusal> {
         self.registered()?;
-        self.meets(condition)?;
-        let mut events = self.end_shares(Why::Deleted);
+        self.check_precondition(condition)?;
+        let mut events = self.end_executions(ExecutionReason::Deleted);
         events.push(Event::DeviceDeleted);
         Ok(events)
     }
 
-    fn meets(&self, condition: Precondition) -> Result<(), Refusal> {
+    fn check_precondition(&self, condition: Precondition) -> Result<(), Refusal> {
         match condition {
             Precondition::None => Ok(()),
             Precondition::Exists => self.registered().map(drop),

@@ -1,21 +1,21 @@
 //! Writes to the twin: all of a command's or none.
 
 use super::DecisionContext;
-use crate::device::twin::written;
-use crate::device::{Event, Origin, Refusal, Section, SectionWrite, TwinMatch, TwinSectionChanged};
+use crate::device::twin::apply_write;
+use crate::device::{Event, Refusal, SectionWrite, TwinMatch, TwinSection, TwinSectionChanged, WriteOrigin};
 
 impl DecisionContext<'_> {
     pub(super) fn update_twin(
         &self,
-        origin: &Origin,
+        origin: &WriteOrigin,
         writes: &[SectionWrite],
         condition: Option<TwinMatch>,
         events: &mut Vec<Event>,
     ) -> Result<(), Refusal> {
-        self.matches(condition)?;
+        self.check_twin_match(condition)?;
         let mut ordinal = match origin {
-            Origin::Session { fence, .. } => fence.ordinal,
-            Origin::Operator | Origin::Overriding => 0,
+            WriteOrigin::Session { fence, .. } => fence.ordinal,
+            WriteOrigin::Operator | WriteOrigin::Overriding => 0,
         };
         for (index, write) in writes.iter().enumerate() {
             let section = write.section;
@@ -26,23 +26,23 @@ impl DecisionContext<'_> {
                 let reason = "written twice in one command".to_owned();
                 return Err(Refusal::SectionInvalid { section, reason });
             }
-            let kept = self.state.twin.section(section);
-            let json = written(kept.json.as_deref(), write, self.policy)?;
-            if section == Section::Desired && *origin == Origin::Operator {
-                self.leaves_held(&json)?;
+            let stored = self.state.twin.section(section);
+            let json = apply_write(stored.json.as_deref(), write, self.policy)?;
+            if section == TwinSection::Desired && *origin == WriteOrigin::Operator {
+                self.check_managed_unchanged(&json)?;
             }
             events.push(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
                 section,
                 // The first event takes the command's turn.
                 ordinal: std::mem::take(&mut ordinal),
-                section_version: kept.version.saturating_add(1),
+                section_version: stored.version.saturating_add(1),
                 json,
             })));
         }
         Ok(())
     }
 
-    fn matches(&self, condition: Option<TwinMatch>) -> Result<(), Refusal> {
+    fn check_twin_match(&self, condition: Option<TwinMatch>) -> Result<(), Refusal> {
         let twin = &self.state.twin;
         let (expected, current) = match condition {
             None => return Ok(()),
@@ -50,9 +50,9 @@ impl DecisionContext<'_> {
             Some(TwinMatch::Section(section, expected)) => (expected, twin.section(section).version),
             Some(TwinMatch::Operators { tags, desired }) => {
                 let current = |section| twin.section(section).version;
-                match current(Section::Tags) == tags {
-                    true => (desired, current(Section::Desired)),
-                    false => (tags, current(Section::Tags)),
+                match current(TwinSection::Tags) == tags {
+                    true => (desired, current(TwinSection::Desired)),
+                    false => (tags, current(TwinSection::Tags)),
                 }
             }
         };
@@ -64,9 +64,9 @@ impl DecisionContext<'_> {
     }
 }
 
-fn may_write(origin: &Origin, section: Section) -> bool {
+fn may_write(origin: &WriteOrigin, section: TwinSection) -> bool {
     match origin {
-        Origin::Session { .. } => section == Section::Reported,
-        Origin::Operator | Origin::Overriding => section != Section::Reported,
+        WriteOrigin::Session { .. } => section == TwinSection::Reported,
+        WriteOrigin::Operator | WriteOrigin::Overriding => section != TwinSection::Reported,
     }
 }

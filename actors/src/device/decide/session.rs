@@ -3,39 +3,39 @@
 use super::DecisionContext;
 use crate::device::twin::with_model;
 use crate::device::{
-    check_telemetry, CloseCause, Credentials, Event, OpenSession, Owner, Proven, Refusal, Section, Session,
-    SessionOpened, Status, TwinSectionChanged, EXPIRY_NEVER_SECS,
+    check_telemetry, CloseCause, DeviceCredentials, DeviceSession, Event, KeyOwner, OpenSession, Refusal,
+    RegistrationStatus, SessionOpened, TwinSection, TwinSectionChanged, VerifiedCredential, EXPIRY_NEVER_SECS,
 };
-use crate::device::{Subscription, Will};
-use crate::id::{DeviceId, Gateway};
+use crate::device::{SessionSubscription, Will};
+use crate::id::{DeviceId, GatewayId};
 use crate::wire::topic::{self, TOPIC_LEN_MAX};
 
 /// Children of which a gateway's session remembers that they have subscriptions.
-const MARKS_MAX: usize = 1024;
+const CHILD_MARKERS_MAX: usize = 1024;
 
 impl DecisionContext<'_> {
     pub(super) fn open_session(&self, open: &OpenSession) -> Result<Vec<Event>, Refusal> {
         let mut events = Vec::with_capacity(2);
         match self.enabled() {
             Err(Refusal::NotRegistered) if self.policy.auto_register && open.via.is_none() => {
-                self.may_be_registered()?;
+                self.check_id_not_reserved()?;
                 events.push(Event::DeviceRegistered {
-                    status: Status::Enabled,
+                    status: RegistrationStatus::Enabled,
                     automatic: true,
                 })
             }
             other => other?,
         }
-        if let Some(session) = self.opened_before(open) {
+        if let Some(session) = self.already_opened(open) {
             return Ok(resumed(session));
         }
-        let proven = self.proven(open)?;
+        let proven = self.authenticate(open)?;
         if let Some(will) = &open.will {
             check_telemetry(&will.telemetry)?;
         }
-        let present = self.outlives(open);
-        if let Some(former) = self.state.session.as_deref() {
-            self.will_at_reconnect(former, present, &mut events);
+        let present = self.resumes_previous(open);
+        if let Some(previous) = self.state.session.as_deref() {
+            self.will_at_reconnect(previous, present, &mut events);
         }
         events.push(Event::SessionOpened(Box::new(SessionOpened {
             generation: self.state.last_generation.saturating_add(1),
@@ -52,51 +52,52 @@ impl DecisionContext<'_> {
             proven,
             connect_id: open.connect_id,
         })));
-        events.extend(open.model.as_deref().and_then(|model| self.names_model(model)));
+        events.extend(open.model.as_deref().and_then(|model| self.record_model(model)));
         Ok(events)
     }
 
     /// It is kept until the device names another one.
-    fn names_model(&self, model: &str) -> Option<Event> {
-        let kept = self.state.twin.section(Section::Reported);
+    fn record_model(&self, model: &str) -> Option<Event> {
+        let stored = self.state.twin.section(TwinSection::Reported);
         Some(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
-            section: Section::Reported,
+            section: TwinSection::Reported,
             ordinal: 0,
-            section_version: kept.version.saturating_add(1),
-            json: with_model(kept.json.as_deref(), model)?,
+            section_version: stored.version.saturating_add(1),
+            json: with_model(stored.json.as_deref(), model)?,
         })))
     }
 
     /// The session that this very CONNECT has opened already, if it is asked again: no former one, whose
     /// will would be published and whose subscriptions would be found.
-    fn opened_before(&self, open: &OpenSession) -> Option<&Session> {
-        let same = |s: &&Session| open.connect_id != 0 && s.connect_id == open.connect_id && s.gateway == open.gateway;
+    fn already_opened(&self, open: &OpenSession) -> Option<&DeviceSession> {
+        let same =
+            |s: &&DeviceSession| open.connect_id != 0 && s.connect_id == open.connect_id && s.gateway == open.gateway;
         let live = self.session().filter(same);
         live.filter(|session| session.connected || session.lost)
     }
 
     /// A device that is being registered by this very connection has no credentials yet.
-    fn proven(&self, open: &OpenSession) -> Result<Proven, Refusal> {
+    fn authenticate(&self, open: &OpenSession) -> Result<VerifiedCredential, Refusal> {
         if let Some(gateway) = &open.via {
-            return self.acts_through(gateway).map(|()| Proven::Gateway);
+            return self.check_gateway(gateway).map(|()| VerifiedCredential::Gateway);
         }
         let registration = self.state.registration.as_ref();
         match registration.and_then(|registration| registration.credentials.as_deref()) {
             Some(credentials) => {
-                self.plain(credentials)?
-                    .prove(&open.proof, self.now, self.policy.token_tolerance_secs)
+                self.unwrap_keys(credentials)?
+                    .verify(&open.proof, self.now, self.policy.token_tolerance_secs)
             }
-            None if self.policy.open_devices => Ok(Proven::Nothing),
+            None if self.policy.open_devices => Ok(VerifiedCredential::Nothing),
             None => Err(Refusal::NotProven),
         }
     }
 
-    fn plain(&self, credentials: &Credentials) -> Result<Credentials, Refusal> {
-        let owner = Owner::Device(self.key);
-        credentials.each_key(|key| self.policy.keys.plain(key, &owner))
+    fn unwrap_keys(&self, credentials: &DeviceCredentials) -> Result<DeviceCredentials, Refusal> {
+        let owner = KeyOwner::Device(self.key);
+        credentials.map_keys(|key| self.policy.keys.to_plaintext(key, &owner))
     }
 
-    fn acts_through(&self, gateway: &DeviceId) -> Result<(), Refusal> {
+    fn check_gateway(&self, gateway: &DeviceId) -> Result<(), Refusal> {
         if self.registered()?.gateway.as_ref() == Some(gateway) {
             return Ok(());
         }
@@ -107,20 +108,20 @@ impl DecisionContext<'_> {
     /// Whether the former session goes on in the new connection. One with expiry 0 ends with its
     /// connection, also when that is taken over; so does one that a gateway held, when the device
     /// or another gateway comes.
-    fn outlives(&self, open: &OpenSession) -> bool {
-        let former = self.session();
-        !open.clean_start && former.is_some_and(|former| former.expiry_secs > 0 && former.via == open.via)
+    fn resumes_previous(&self, open: &OpenSession) -> bool {
+        let previous = self.session();
+        !open.clean_start && previous.is_some_and(|previous| previous.expiry_secs > 0 && previous.via == open.via)
     }
 
     /// A will is published when its session ends or its delay has passed; a session that goes on
     /// in time keeps it from being published.
-    fn will_at_reconnect(&self, former: &Session, present: bool, events: &mut Vec<Event>) {
-        let Some(will) = former.will.as_deref() else {
+    fn will_at_reconnect(&self, previous: &DeviceSession, present: bool, events: &mut Vec<Event>) {
+        let Some(will) = previous.will.as_deref() else {
             return;
         };
-        let overdue = match former.will_due {
-            Some(due) => self.is_over(former.since, due),
-            None => former.connected && will.delay_secs == 0,
+        let overdue = match previous.will_due {
+            Some(due) => self.has_elapsed(previous.since, due),
+            None => previous.connected && will.delay_secs == 0,
         };
         if overdue || !present {
             self.record_will(will, events);
@@ -145,19 +146,19 @@ impl DecisionContext<'_> {
             return events;
         }
         let expiry_secs = cause.expiry_secs().unwrap_or(session.expiry_secs);
-        let at_once = |will: &&Will| !cause.drops_will() && (will.delay_secs == 0 || expiry_secs == 0);
-        if let Some(will) = session.will.as_deref().filter(at_once) {
+        let is_immediate = |will: &&Will| !cause.drops_will() && (will.delay_secs == 0 || expiry_secs == 0);
+        if let Some(will) = session.will.as_deref().filter(is_immediate) {
             self.record_will(will, &mut events);
         }
         events.push(Event::SessionClosed { generation, cause });
         events
     }
 
-    fn capped(&self, cause: CloseCause, session: &Session) -> CloseCause {
+    fn capped(&self, cause: CloseCause, session: &DeviceSession) -> CloseCause {
         let cap = |expiry_secs: Option<u32>| {
             // MQTT 5 forbids to make an expiry of 0 longer.
-            let lawful = expiry_secs.filter(|_| session.expiry_secs > 0);
-            lawful.map(|secs| secs.min(self.policy.session_expiry_secs_max))
+            let allowed = expiry_secs.filter(|_| session.expiry_secs > 0);
+            allowed.map(|secs| secs.min(self.policy.session_expiry_secs_max))
         };
         match cause {
             CloseCause::Graceful { expiry_secs } => CloseCause::Graceful {
@@ -176,10 +177,10 @@ impl DecisionContext<'_> {
         }
     }
 
-    pub(super) fn announce_session(&self, generation: u64, gateway: Gateway) -> Result<Vec<Event>, Refusal> {
+    pub(super) fn announce_session(&self, generation: u64, gateway: GatewayId) -> Result<Vec<Event>, Refusal> {
         self.enabled()?;
         let live = self.session();
-        let same = |s: &&Session| s.generation == generation && s.gateway == gateway && (s.connected || s.lost);
+        let same = |s: &&DeviceSession| s.generation == generation && s.gateway == gateway && (s.connected || s.lost);
         match live.filter(same) {
             Some(session) => Ok(resumed(session)),
             None => Err(Refusal::StaleSession {
@@ -209,7 +210,7 @@ impl DecisionContext<'_> {
         let Some(session) = self.state.session.as_deref() else {
             return events;
         };
-        let due = session.will_due.is_some_and(|due| self.is_over(session.since, due)) && !session.connected;
+        let due = session.will_due.is_some_and(|due| self.has_elapsed(session.since, due)) && !session.connected;
         if let Some(will) = session.will.as_deref().filter(|_| due) {
             self.record_will(will, &mut events);
             if events.is_empty() {
@@ -224,26 +225,26 @@ impl DecisionContext<'_> {
     pub(super) fn subscribe(
         &self,
         ordinal: u64,
-        subscriptions: &[Subscription],
+        subscriptions: &[SessionSubscription],
         events: &mut Vec<Event>,
     ) -> Result<(), Refusal> {
-        let kept = self.subscriptions();
-        let is_mark = |filter: &str| topic::is_mark(filter);
-        let marks = kept.iter().filter(|kept| is_mark(&kept.filter)).count();
+        let stored = self.subscriptions();
+        let is_mark = |filter: &str| topic::is_marker(filter);
+        let marks = stored.iter().filter(|stored| is_mark(&stored.filter)).count();
         // Before comparing each with each.
-        let mut counts = [kept.len() - marks, marks];
+        let mut counts = [stored.len() - marks, marks];
         for (index, new) in subscriptions.iter().enumerate() {
             if new.filter.is_empty() || new.filter.len() > TOPIC_LEN_MAX {
                 let reason = format!("has {} bytes, 1 to {TOPIC_LEN_MAX} are allowed", new.filter.len());
                 return Err(Refusal::FilterInvalid { reason });
             }
-            let known = kept
+            let known = stored
                 .iter()
                 .chain(&subscriptions[..index])
                 .any(|old| old.filter == new.filter);
             let marks = is_mark(&new.filter);
             let max = if marks {
-                MARKS_MAX
+                CHILD_MARKERS_MAX
             } else {
                 self.policy.subscriptions_max
             };
@@ -263,15 +264,15 @@ impl DecisionContext<'_> {
     }
 
     pub(super) fn unsubscribe(&self, ordinal: u64, filters: &[String], events: &mut Vec<Event>) -> Result<(), Refusal> {
-        let kept = self.subscriptions().iter().map(|kept| &kept.filter);
-        let filters: Vec<String> = kept.filter(|kept| filters.contains(kept)).cloned().collect();
+        let stored = self.subscriptions().iter().map(|stored| &stored.filter);
+        let filters: Vec<String> = stored.filter(|stored| filters.contains(stored)).cloned().collect();
         if !filters.is_empty() {
             events.push(Event::Unsubscribed { ordinal, filters });
         }
         Ok(())
     }
 
-    fn subscriptions(&self) -> &[Subscription] {
+    fn subscriptions(&self) -> &[SessionSubscription] {
         self.state
             .session
             .as_deref()
@@ -280,7 +281,7 @@ impl DecisionContext<'_> {
 }
 
 /// Its gateway speaks for it: it is connected, whatever was thought of it.
-fn resumed(session: &Session) -> Vec<Event> {
+fn resumed(session: &DeviceSession) -> Vec<Event> {
     let resumed = Event::SessionResumed {
         generation: session.generation,
         gateway: session.gateway,

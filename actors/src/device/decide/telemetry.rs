@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::DecisionContext;
-use crate::device::restored::given_out;
-use crate::device::window::stands_for;
-use crate::device::{apply, Delivery, Event, Origin, Refusal, Telemetry, TelemetryRecorded, Will};
+use crate::device::dedup::is_derived_id;
+use crate::device::restored::used_count;
+use crate::device::{apply, Event, PublishDelivery, Refusal, TelemetryMessage, TelemetryRecorded, Will, WriteOrigin};
 use crate::time::Timestamp;
 use crate::wire::topic::{is_stream_name, PROPERTY_COUNT_MAX, STREAM_LEN_MAX};
 
@@ -21,27 +21,27 @@ const BODY_BYTES_MAX: usize = 1024 * 1024;
 ///
 /// # Errors
 /// `TelemetryInvalid`, with the rule that is broken.
-pub fn check_telemetry(telemetry: &Telemetry) -> Result<(), Refusal> {
-    let refuse = |reason: String| Err(Refusal::TelemetryInvalid { reason });
+pub fn check_telemetry(telemetry: &TelemetryMessage) -> Result<(), Refusal> {
+    let reject = |reason: String| Err(Refusal::TelemetryInvalid { reason });
     if !telemetry.stream.is_empty() && !is_stream_name(&telemetry.stream) {
-        return refuse(format!(
+        return reject(format!(
             "a stream name has 1 to {STREAM_LEN_MAX} characters, those of device ids"
         ));
     }
     match telemetry.message_id.as_deref().map(str::len) {
         Some(len) if len == 0 || len > MESSAGE_ID_LEN_MAX => {
-            return refuse(format!(
+            return reject(format!(
                 "message id has {len} bytes, 1 to {MESSAGE_ID_LEN_MAX} are allowed"
             ));
         }
         _ => {}
     }
     if let Err(reason) = check_properties(&telemetry.properties, telemetry.content_type.as_deref()) {
-        return refuse(reason);
+        return reject(reason);
     }
     let bytes = telemetry.body.len();
     if bytes > BODY_BYTES_MAX {
-        return refuse(format!("body has {bytes} bytes, at most {BODY_BYTES_MAX} are allowed"));
+        return reject(format!("body has {bytes} bytes, at most {BODY_BYTES_MAX} are allowed"));
     }
     Ok(())
 }
@@ -71,30 +71,30 @@ pub(in crate::device) fn check_properties(
 impl DecisionContext<'_> {
     pub(super) fn record_telemetry(
         &self,
-        origin: &Origin,
-        telemetry: &Telemetry,
+        origin: &WriteOrigin,
+        telemetry: &TelemetryMessage,
         events: &mut Vec<Event>,
     ) -> Result<(), Refusal> {
         self.enabled()?;
         check_telemetry(telemetry)?;
         let (ordinal, delivery) = match origin {
-            Origin::Session { fence, delivery } => (fence.ordinal, *delivery),
-            Origin::Operator | Origin::Overriding => (0, None),
+            WriteOrigin::Session { fence, delivery } => (fence.ordinal, *delivery),
+            WriteOrigin::Operator | WriteOrigin::Overriding => (0, None),
         };
-        let nameless = telemetry.message_id.is_none();
+        let has_no_id = telemetry.message_id.is_none();
         if self.is_stored(telemetry, delivery) {
-            events.extend(delivery.filter(|_| nameless).map(|d| Event::PacketRepeated {
+            events.extend(delivery.filter(|_| has_no_id).map(|d| Event::PacketRepeated {
                 ordinal,
                 packet_id: d.packet_id,
             }));
             return Ok(());
         }
         // One with a message id only has to free its packet id.
-        let counts = |d: &Delivery| nameless || self.state.windows.holds_packet(d.packet_id);
-        let arrival = Arrival {
+        let is_tracked = |d: &PublishDelivery| has_no_id || self.state.windows.contains_packet(d.packet_id);
+        let arrival = TelemetryArrival {
             ordinal,
-            packet: delivery.filter(counts).map(|d| (d.packet_id, d.digest)),
-            ..Arrival::default()
+            packet: delivery.filter(is_tracked).map(|d| (d.packet_id, d.digest)),
+            ..TelemetryArrival::default()
         };
         self.record(arrival, telemetry, events);
         Ok(())
@@ -102,7 +102,7 @@ impl DecisionContext<'_> {
 
     /// A batch commits whole, so its key is remembered for all of it. Without one, each message id is
     /// judged by what was known before the batch: what it adds must not push out what it repeats.
-    pub(super) fn record_batch(&self, batch: &[Telemetry], key: Option<&str>) -> Result<Vec<Event>, Refusal> {
+    pub(super) fn record_batch(&self, batch: &[TelemetryMessage], key: Option<&str>) -> Result<Vec<Event>, Refusal> {
         self.enabled()?;
         let Some(key) = key else {
             return self.record_each(batch, None);
@@ -122,7 +122,7 @@ impl DecisionContext<'_> {
         Ok(events)
     }
 
-    fn record_each(&self, batch: &[Telemetry], key: Option<&str>) -> Result<Vec<Event>, Refusal> {
+    fn record_each(&self, batch: &[TelemetryMessage], key: Option<&str>) -> Result<Vec<Event>, Refusal> {
         let mut state = self.state.clone();
         let mut events = Vec::with_capacity(batch.len() + 1);
         let mut ids = BTreeSet::new();
@@ -132,9 +132,9 @@ impl DecisionContext<'_> {
             if id.is_some_and(|id| !ids.insert(id)) || self.is_stored(telemetry, None) {
                 continue;
             }
-            let arrival = Arrival {
-                by_key: id.is_some_and(|id| stands_for(key, id)),
-                ..Arrival::default()
+            let arrival = TelemetryArrival {
+                by_key: id.is_some_and(|id| is_derived_id(key, id)),
+                ..TelemetryArrival::default()
             };
             let context = DecisionContext { state: &state, ..*self };
             let mut new = Vec::with_capacity(1);
@@ -159,15 +159,15 @@ impl DecisionContext<'_> {
     /// Records nothing when a message with the will's id is stored already.
     pub(super) fn record_will(&self, will: &Will, events: &mut Vec<Event>) {
         if !self.is_stored(&will.telemetry, None) {
-            let arrival = Arrival {
+            let arrival = TelemetryArrival {
                 will: true,
-                ..Arrival::default()
+                ..TelemetryArrival::default()
             };
             self.record(arrival, &will.telemetry, events);
         }
     }
 
-    fn is_stored(&self, telemetry: &Telemetry, delivery: Option<Delivery>) -> bool {
+    fn is_stored(&self, telemetry: &TelemetryMessage, delivery: Option<PublishDelivery>) -> bool {
         let windows = &self.state.windows;
         match (&telemetry.message_id, delivery) {
             (Some(id), _) => windows.message(id).is_some(),
@@ -179,10 +179,10 @@ impl DecisionContext<'_> {
         }
     }
 
-    fn record(&self, arrival: Arrival, telemetry: &Telemetry, events: &mut Vec<Event>) {
+    fn record(&self, arrival: TelemetryArrival, telemetry: &TelemetryMessage, events: &mut Vec<Event>) {
         let seq = self.state.telemetry.last_seq.saturating_add(1);
         let message_ids_max = u16::try_from(self.policy.message_ids_max).unwrap_or(u16::MAX);
-        self.make_room(seq, events);
+        self.enforce_row_limit(seq, events);
         events.push(Event::TelemetryRecorded(Box::new(TelemetryRecorded {
             seq,
             ordinal: arrival.ordinal,
@@ -195,10 +195,10 @@ impl DecisionContext<'_> {
     }
 
     /// Trims a sixteenth at a time, so that not every message brings a second event.
-    fn make_room(&self, seq: u64, events: &mut Vec<Event>) {
+    fn enforce_row_limit(&self, seq: u64, events: &mut Vec<Event>) {
         let head = &self.state.telemetry;
         let max = self.policy.telemetry_count_max.max(1);
-        let count = given_out(head.first_seq, seq);
+        let count = used_count(head.first_seq, seq);
         if !head.has_rows() || count <= max.saturating_add(max / 16) {
             return;
         }
@@ -235,7 +235,7 @@ impl DecisionContext<'_> {
 
 /// How telemetry came in.
 #[derive(Default)]
-struct Arrival {
+struct TelemetryArrival {
     /// 0 when it did not come over a session.
     ordinal: u64,
     will: bool,
@@ -245,7 +245,7 @@ struct Arrival {
 }
 
 /// Tells a repetition of a batch from another one under the same key.
-fn digest(batch: &[Telemetry]) -> u64 {
+fn digest(batch: &[TelemetryMessage]) -> u64 {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     let mut field = |bytes: &[u8]| {
         hasher.update(&(bytes.len() as u64).to_le_bytes());

@@ -1,53 +1,77 @@
 //! Withdraws a job's order from a device: the firmware order, the queued message, or the patch of `desired`.
 //! `shares.rs` decides when.
 
+use super::executions::{text, WorkingState};
 use super::settings::{insert, overlap};
-use super::shares::{text, Scratch};
-use crate::device::document::{parse_object, Json, Object};
-use crate::device::jobs::{at, leaves, JobId, PatchUndo, ReplacedValue, Share, Why, Work};
-use crate::device::{Command, Event, Origin, Section, SectionWrite, WriteMode};
+use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
+use crate::device::jobs::{
+    leaves, value_at, ExecutionReason, JobAction, JobExecution, JobId, PatchUndo, ReplacedValue,
+};
+use crate::device::{Command, Event, SectionWrite, TwinSection, WriteMode, WriteOrigin};
 
-impl Scratch<'_> {
+impl WorkingState<'_> {
     /// Whether the order can be withdrawn now and issued again later. `had_session`: the device has been connected
     /// since the order was issued.
-    pub(super) fn is_revocable(&self, work: &Work, share: &Share, had_session: bool) -> bool {
-        match work {
-            Work::Firmware { .. } => matches!(share.why, Why::Offline | Why::Unseen) && !share.installs,
-            Work::Message { .. } => !had_session,
-            Work::Twin { .. } => !had_session && self.state.shares().undo.iter().any(|undo| undo.job == share.job),
-            Work::Method { .. } | Work::Status(_) | Work::Delete | Work::Configure => false,
+    pub(super) fn is_revocable(&self, action: &JobAction, execution: &JobExecution, had_session: bool) -> bool {
+        match action {
+            JobAction::Firmware { .. } => {
+                matches!(
+                    execution.reason,
+                    ExecutionReason::Offline | ExecutionReason::Undelivered
+                ) && !execution.is_installing
+            }
+            JobAction::Message { .. } => !had_session,
+            JobAction::Twin { .. } => {
+                !had_session
+                    && self
+                        .state
+                        .executions()
+                        .undo
+                        .iter()
+                        .any(|undo| undo.job == execution.job)
+            }
+            JobAction::Method { .. } | JobAction::Status(_) | JobAction::Delete | JobAction::Configure => false,
         }
     }
 
     /// Removes the job's firmware order or queued message, if the device still has it.
-    pub(super) fn withdraw(&mut self, job: JobId, work: &Work) {
+    pub(super) fn withdraw(&mut self, job: JobId, action: &JobAction) {
         let id = job.to_string();
-        match work {
-            Work::Firmware { .. } => {
-                let Some(Json::Object(order)) = self.document(Section::Desired).remove("firmware") else {
+        match action {
+            JobAction::Firmware { .. } => {
+                let Some(CanonicalJson::JsonObject(request)) = self.document(TwinSection::Desired).remove("firmware")
+                else {
                     return;
                 };
                 // The empty object stays, for devices that expect `firmware` once they have seen it.
-                if order.get("job").and_then(text) == Some(id) {
-                    let members = order.into_keys().map(|name| (name, Json::Null)).collect();
-                    self.patch_desired(Object::from([("firmware".to_owned(), Json::Object(members))]));
+                if request.get("job").and_then(text) == Some(id) {
+                    let members = request.into_keys().map(|name| (name, CanonicalJson::Null)).collect();
+                    self.patch_desired(CanonicalObject::from([(
+                        "firmware".to_owned(),
+                        CanonicalJson::JsonObject(members),
+                    )]));
                 }
             }
-            Work::Message { .. } => {
+            JobAction::Message { .. } => {
                 // Refused only when the message has left the queue.
-                let _purged = self.carry_out(|context| context.purge_messages(Some(id.as_str())));
+                let _purged = self.run_decision(|context| context.purge_messages(Some(id.as_str())));
             }
             _ => {}
         }
     }
 
     /// Records what `patch`, which was just merged into `before`, has replaced.
-    pub(super) fn save_undo(&mut self, job: JobId, patch: &str, before: &Object) {
-        let after = self.document(Section::Desired);
+    pub(super) fn save_undo(&mut self, job: JobId, patch: &str, before: &CanonicalObject) {
+        let after = self.document(TwinSection::Desired);
         let mut values: Vec<ReplacedValue> = Vec::new();
         for (mut path, _) in leaves(&parse_object(patch).unwrap_or_default()) {
             // A patch below a value that is no object replaces that value as a whole.
-            let is_replaced = |len: &usize| !matches!(at(before, &path[..*len]), None | Some(Json::Object(_)));
+            let is_replaced = |len: &usize| {
+                !matches!(
+                    value_at(before, &path[..*len]),
+                    None | Some(CanonicalJson::JsonObject(_))
+                )
+            };
             let len = (1..path.len()).find(is_replaced).unwrap_or(path.len());
             path.truncate(len);
             if values.last().is_none_or(|last| last.path != path) {
@@ -58,18 +82,18 @@ impl Scratch<'_> {
                 });
             }
         }
-        let mut records = self.state.shares().undo.clone();
+        let mut records = self.state.executions().undo.clone();
         records.push(PatchUndo { job, values });
         self.set_undo(records);
     }
 
     /// Restores the values that the job replaced, except those that were written again since.
     pub(super) fn roll_back(&mut self, job: JobId) {
-        let mut records = self.state.shares().undo.clone();
+        let mut records = self.state.executions().undo.clone();
         let Some(index) = records.iter().position(|undo| undo.job == job) else {
             return;
         };
-        let (desired, mut patch) = (self.document(Section::Desired), Object::new());
+        let (desired, mut patch) = (self.document(TwinSection::Desired), CanonicalObject::new());
         let record = records.remove(index);
         for value in record.values {
             let mut later = records[index..].iter_mut().flat_map(|undo| &mut undo.values);
@@ -94,12 +118,12 @@ impl Scratch<'_> {
     /// No rollback may undo what an operator writes to `desired`, even if that equals the job's value.
     pub(super) fn protect_operator_writes(&mut self, command: &Command) {
         if let Command::UpdateTwin {
-            origin: Origin::Operator | Origin::Overriding,
+            origin: WriteOrigin::Operator | WriteOrigin::Overriding,
             writes,
             ..
         } = command
         {
-            for write in writes.iter().filter(|write| write.section == Section::Desired) {
+            for write in writes.iter().filter(|write| write.section == TwinSection::Desired) {
                 self.protect(&write.json);
             }
         }
@@ -107,7 +131,7 @@ impl Scratch<'_> {
 
     /// Excludes the paths of `patch` from all rollbacks.
     pub(super) fn protect(&mut self, patch: &str) {
-        let mut records = self.state.shares().undo.clone();
+        let mut records = self.state.executions().undo.clone();
         if records.is_empty() {
             return;
         }
@@ -121,22 +145,22 @@ impl Scratch<'_> {
     }
 
     fn set_undo(&mut self, records: Vec<PatchUndo>) {
-        if records != self.state.shares().undo {
+        if records != self.state.executions().undo {
             self.push(Event::JobUndoChanged(records));
         }
     }
 
-    fn patch_desired(&mut self, patch: Object) {
+    fn patch_desired(&mut self, patch: CanonicalObject) {
         let write = SectionWrite {
-            section: Section::Desired,
+            section: TwinSection::Desired,
             mode: WriteMode::Merge,
-            json: Json::Object(patch).to_string(),
+            json: CanonicalJson::JsonObject(patch).to_string(),
         };
         // Refused if a standing configuration has taken over a path, or the former values no longer fit.
-        let _written = self.write(&Origin::Operator, &[write]);
+        let _written = self.write(&WriteOrigin::Operator, &[write]);
     }
 }
 
-fn json_at(document: &Object, path: &[String]) -> String {
-    at(document, path).unwrap_or(&Json::Null).to_string()
+fn json_at(document: &CanonicalObject, path: &[String]) -> String {
+    value_at(document, path).unwrap_or(&CanonicalJson::Null).to_string()
 }

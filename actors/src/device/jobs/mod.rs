@@ -3,16 +3,20 @@
 //!
 //! The rules are in `decide/shares.rs` and `decide/settings.rs`. Knows nothing of other devices, waves or counts.
 
-mod share;
-mod standing;
-mod text;
+mod active;
+mod execution;
+mod paths;
 mod undo;
 mod window;
 
-pub use share::{
-    Counts, Held, JobId, Returned, Share, ShareAsk, ShareState, Shares, Why, DETAIL_BYTES_MAX, SHARES_MAX,
+pub use active::{
+    rollout_position, ActiveJob, ActiveJobSet, Configuration, ConfigurationSettings, JobAction, JobHalt,
+    SuccessCriterion, POSITIONS_END,
 };
-pub use standing::{place_of, Configuration, Halt, Order, Proof, Settings, Standing, Work, EVERYBODY};
-pub(super) use text::{agrees, at, leaves};
+pub use execution::{
+    DeviceJobs, ExecutionCounts, ExecutionReason, ExecutionRequest, ExecutionState, JobExecution, JobId, ManagedPath,
+    MethodCallResult, DETAIL_BYTES_MAX, OPEN_EXECUTIONS_MAX,
+};
+pub(super) use paths::{leaves, satisfies_patch, value_at};
 pub use undo::{PatchUndo, ReplacedValue};
-pub use window::{Window, Zone};
+pub use window::{MaintenanceWindow, WindowTimeZone};

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::share::JobId;
+use super::execution::JobId;
 
 /// The undo record of one job execution. It is deleted when the execution ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use croner::Cron;
 
-use crate::device::Section;
+use crate::device::TwinSection;
 use crate::time::Timestamp;
 use crate::time_zone::TimeZone;
 
@@ -12,29 +12,29 @@ const NEVER: Timestamp = Timestamp(u64::MAX / 4);
 
 /// Opens whenever the pattern says, for a while.
 #[derive(Clone, Debug)]
-pub struct Window {
+pub struct MaintenanceWindow {
     opens: Cron,
-    lasts_secs: u32,
-    pub zone: Zone,
+    duration_secs: u32,
+    pub zone: WindowTimeZone,
 }
 
 /// Whose clock counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Zone {
+pub enum WindowTimeZone {
     Named(TimeZone),
     /// The name of the zone stands here in the device's twin. Where it stands for none, UTC counts.
-    InTwin(Section, Vec<String>),
+    InTwin(TwinSection, Vec<String>),
 }
 
-impl Zone {
+impl WindowTimeZone {
     /// A name of the time zone database, or where a twin has one, as `tags.timezone`.
     ///
     /// # Errors
     /// It is neither.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let mut steps = text.split('.').map(str::to_owned);
         let first = steps.next().unwrap_or_default();
-        let section = Section::ALL.into_iter().find(|section| section.name() == first);
+        let section = TwinSection::ALL.into_iter().find(|section| section.name() == first);
         let path: Vec<String> = steps.collect();
         match section {
             Some(section) if !path.is_empty() && path.iter().all(|step| !step.is_empty()) => {
@@ -52,16 +52,16 @@ impl Zone {
     }
 }
 
-impl Window {
+impl MaintenanceWindow {
     /// # Errors
     /// Says what is wrong with the pattern.
-    pub fn read(opens: &str, lasts_secs: u32, zone: Zone) -> Result<Self, String> {
+    pub fn parse(opens: &str, duration_secs: u32, zone: WindowTimeZone) -> Result<Self, String> {
         let opens = Cron::from_str(opens).map_err(|error| {
             format!("{opens:?} is no cron pattern ({error}); write minute, hour, day, month and weekday, as 0 1 * * *")
         })?;
         Ok(Self {
             opens,
-            lasts_secs,
+            duration_secs,
             zone,
         })
     }
@@ -83,33 +83,33 @@ impl Window {
     /// Whether it is open, by its own zone; one that stands in a twin is taken for UTC.
     pub fn is_open(&self, now: Timestamp) -> bool {
         let zone = match &self.zone {
-            Zone::Named(zone) => *zone,
-            Zone::InTwin(..) => TimeZone::UTC,
+            WindowTimeZone::Named(zone) => *zone,
+            WindowTimeZone::InTwin(..) => TimeZone::UTC,
         };
         self.opens_at(zone, now).is_none()
     }
 
     /// When the window that opened last closes.
     pub(in crate::device) fn closes_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
-        let here = jiff::Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
-        let here = here.to_zoned_datetime(zone.rules());
-        let opened = self.opens.find_previous_occurrence(&here, true).ok()?;
+        let local = jiff::Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
+        let local = local.to_zoned_datetime(zone.rules());
+        let opened = self.opens.find_previous_occurrence(&local, true).ok()?;
         let opened = Timestamp(u64::try_from(opened.timestamp().as_second()).ok()? * 1000);
-        Some(opened.plus_millis(u64::from(self.lasts_secs) * 1000))
+        Some(opened.plus_millis(u64::from(self.duration_secs) * 1000))
     }
 
     /// `None`: it is open. Otherwise when it opens next; far away where it never does.
     pub(in crate::device) fn opens_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
-        let here = i64::try_from(now.0).ok();
-        let here = here.and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
-        let Some(here) = here.map(|utc| utc.to_zoned_datetime(zone.rules())) else {
+        let local = i64::try_from(now.0).ok();
+        let local = local.and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
+        let Some(local) = local.map(|utc| utc.to_zoned_datetime(zone.rules())) else {
             return Some(NEVER);
         };
-        let last = self.opens.find_previous_occurrence(&here, true);
-        if last.is_ok_and(|last| here.duration_since(&last).as_secs() < i64::from(self.lasts_secs)) {
+        let last = self.opens.find_previous_occurrence(&local, true);
+        if last.is_ok_and(|last| local.duration_since(&last).as_secs() < i64::from(self.duration_secs)) {
             return None;
         }
-        let next = self.opens.find_next_occurrence(&here, false);
+        let next = self.opens.find_next_occurrence(&local, false);
         let next = next
             .ok()
             .and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok());
@@ -132,15 +132,18 @@ mod tests {
     }
 
     #[test]
-    fn a_window_that_never_opens_is_refused() {
-        let check = |cron| Window::read(cron, 60, Zone::Named(TimeZone::UTC))?.check_opens(at("2026-12-24T02:00:00Z"));
+    fn window_that_never_opens_is_rejected() {
+        let check = |cron| {
+            MaintenanceWindow::parse(cron, 60, WindowTimeZone::Named(TimeZone::UTC))?
+                .check_opens(at("2026-12-24T02:00:00Z"))
+        };
         assert!(check("0 1 30 2 *").unwrap_err().contains("never matches"));
         assert_eq!(check("0 1 29 2 *"), Ok(()));
     }
 
     #[test]
-    fn a_window_opens_by_the_clock_on_the_devices_wall() {
-        let window = Window::read("0 1 * * *", 4 * 3600, Zone::Named(TimeZone::UTC)).unwrap();
+    fn window_opens_in_device_local_time() {
+        let window = MaintenanceWindow::parse("0 1 * * *", 4 * 3600, WindowTimeZone::Named(TimeZone::UTC)).unwrap();
         for (now, zone, opens) in [
             ("2026-12-24T02:00:00Z", TimeZone::UTC, None),
             ("2026-12-24T05:00:00Z", TimeZone::UTC, Some("2026-12-25T01:00:00Z")),
@@ -163,15 +166,24 @@ mod tests {
     }
 
     #[test]
-    fn zones_are_names_or_places_in_the_twin() {
-        assert_eq!(Zone::read("Europe/Berlin"), Ok(Zone::Named(named("Europe/Berlin"))));
+    fn zone_is_a_name_or_a_twin_path() {
         assert_eq!(
-            Zone::read("tags.place.zone"),
-            Ok(Zone::InTwin(Section::Tags, vec!["place".into(), "zone".into()]))
+            WindowTimeZone::parse("Europe/Berlin"),
+            Ok(WindowTimeZone::Named(named("Europe/Berlin")))
+        );
+        assert_eq!(
+            WindowTimeZone::parse("tags.place.zone"),
+            Ok(WindowTimeZone::InTwin(
+                TwinSection::Tags,
+                vec!["place".into(), "zone".into()]
+            ))
         );
         for bad in ["Berlin", "tags", "tags.", "", "CEST+1", "europe/berlin"] {
-            assert!(Zone::read(bad).unwrap_err().contains("Europe/Berlin"), "{bad}");
+            assert!(
+                WindowTimeZone::parse(bad).unwrap_err().contains("Europe/Berlin"),
+                "{bad}"
+            );
         }
-        assert!(Window::read("0 25 * * *", 1, Zone::Named(TimeZone::UTC)).is_err());
+        assert!(MaintenanceWindow::parse("0 25 * * *", 1, WindowTimeZone::Named(TimeZone::UTC)).is_err());
     }
 }

@@ -1,14 +1,14 @@
 //! Which gateways are told what, and when.
 
 use super::*;
-use crate::device::{CloseCause, Fence, OpenSession, Qos, Section, SectionWrite, Subscription, WriteMode};
-use crate::id::Gateway;
+use crate::device::{CloseCause, Fence, OpenSession, Qos, SectionWrite, SessionSubscription, TwinSection, WriteMode};
+use crate::id::GatewayId;
 use crate::ports::DownlinkBody;
 
-const OLD: Gateway = Gateway { node: 1, boot: 10 };
-const NEW: Gateway = Gateway { node: 2, boot: 20 };
+const OLD: GatewayId = GatewayId { node: 1, boot: 10 };
+const NEW: GatewayId = GatewayId { node: 2, boot: 20 };
 
-fn open(gateway: Gateway) -> Command {
+fn open(gateway: GatewayId) -> Command {
     Command::OpenSession(Box::new(OpenSession {
         gateway,
         clean_start: false,
@@ -17,7 +17,7 @@ fn open(gateway: Gateway) -> Command {
         protocol: 5,
         will: None,
         via: None,
-        proof: crate::device::Proof::Nothing,
+        proof: crate::device::AuthProof::Nothing,
         connect_id: 0,
         model: None,
     }))
@@ -29,7 +29,7 @@ fn subscribe(filter: &str, qos: Qos) -> Command {
             generation: 1,
             ordinal: 1,
         },
-        subscriptions: vec![Subscription {
+        subscriptions: vec![SessionSubscription {
             filter: filter.to_owned(),
             qos,
             identifier: 0,
@@ -37,13 +37,13 @@ fn subscribe(filter: &str, qos: Qos) -> Command {
     }
 }
 
-fn write(section: Section, json: &str) -> Command {
+fn write(section: TwinSection, json: &str) -> Command {
     write_as(WriteMode::Merge, section, json)
 }
 
-fn write_as(mode: WriteMode, section: Section, json: &str) -> Command {
+fn write_as(mode: WriteMode, section: TwinSection, json: &str) -> Command {
     Command::UpdateTwin {
-        origin: Origin::Operator,
+        origin: WriteOrigin::Operator,
         writes: vec![SectionWrite {
             section,
             mode,
@@ -57,32 +57,32 @@ async fn connected() -> Fixture {
     let mut f = Fixture::new(HostLimits::default());
     f.call("register", "lamp", register()).await.unwrap();
     f.call("open", "lamp", open(OLD)).await.unwrap();
-    assert!(f.ledger.downlinks().is_empty());
+    assert!(f.journal.downlinks().is_empty());
     f
 }
 
 /// The gateway that held the older connection learns that it is over, once the newer one has
 /// committed.
 #[tokio::test]
-async fn taken_over_connection_is_told_after_commit() {
+async fn taken_over_connection_is_notified_after_commit() {
     on_one_thread(async {
         let mut f = connected().await;
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("again", "lamp", open(NEW));
-        f.pending(1).await;
-        assert!(f.ledger.downlinks().is_empty());
-        f.ledger.commit_all();
-        let notes = f.ledger.downlinks();
-        assert_eq!(notes.len(), 1);
-        assert_eq!((notes[0].gateway, notes[0].generation), (OLD, 1));
-        assert_eq!(notes[0].body, DownlinkBody::TakenOver);
+        f.wait_for_pending(1).await;
+        assert!(f.journal.downlinks().is_empty());
+        f.journal.commit_all();
+        let downlinks = f.journal.downlinks();
+        assert_eq!(downlinks.len(), 1);
+        assert_eq!((downlinks[0].gateway, downlinks[0].generation), (OLD, 1));
+        assert_eq!(downlinks[0].body, DownlinkBody::TakenOver);
     })
     .await;
 }
 
 /// The gateway may only have been silent: it has to say so, and nobody else would ask it to.
 #[tokio::test]
-async fn a_gateway_that_is_taken_for_lost_is_told() {
+async fn gateway_presumed_lost_is_notified() {
     on_one_thread(async {
         let mut f = connected().await;
         let lost = Command::CloseSession {
@@ -90,10 +90,10 @@ async fn a_gateway_that_is_taken_for_lost_is_told() {
             cause: CloseCause::GatewayLost,
         };
         f.call("lost", "lamp", lost).await.unwrap();
-        let notes = f.ledger.downlinks();
-        assert_eq!(notes.len(), 1);
-        assert_eq!((notes[0].gateway, notes[0].generation), (OLD, 1));
-        assert_eq!(notes[0].body, DownlinkBody::MessagesWaiting);
+        let downlinks = f.journal.downlinks();
+        assert_eq!(downlinks.len(), 1);
+        assert_eq!((downlinks[0].gateway, downlinks[0].generation), (OLD, 1));
+        assert_eq!(downlinks[0].body, DownlinkBody::MessagesWaiting);
     })
     .await;
 }
@@ -104,7 +104,7 @@ async fn disabled_or_deleted_device_is_disconnected() {
     let disable = Command::PatchDevice {
         gateway: None,
         credentials: None,
-        status: Some(Status::Disabled),
+        status: Some(RegistrationStatus::Disabled),
         condition: Precondition::None,
     };
     let delete = Command::DeleteDevice {
@@ -114,10 +114,10 @@ async fn disabled_or_deleted_device_is_disconnected() {
         on_one_thread(async {
             let mut f = connected().await;
             f.call("gone", "lamp", command).await.unwrap();
-            let notes = f.ledger.downlinks();
-            assert_eq!(notes.len(), 1);
-            assert_eq!((notes[0].gateway, notes[0].generation), (OLD, 1));
-            assert_eq!(notes[0].body, DownlinkBody::NotAuthorised);
+            let downlinks = f.journal.downlinks();
+            assert_eq!(downlinks.len(), 1);
+            assert_eq!((downlinks[0].gateway, downlinks[0].generation), (OLD, 1));
+            assert_eq!(downlinks[0].body, DownlinkBody::NotAuthorised);
         })
         .await;
     }
@@ -128,25 +128,29 @@ async fn disabled_or_deleted_device_is_disconnected() {
 async fn desired_change_reaches_the_subscribed_connection() {
     on_one_thread(async {
         let mut f = connected().await;
-        f.call("deaf", "lamp", write(Section::Desired, r#"{"a":1}"#))
+        f.call("deaf", "lamp", write(TwinSection::Desired, r#"{"a":1}"#))
             .await
             .unwrap();
-        assert!(f.ledger.downlinks().is_empty(), "no subscription yet");
+        assert!(f.journal.downlinks().is_empty(), "no subscription yet");
         f.call("sub", "lamp", subscribe("devices/lamp/twin/#", Qos::AtLeastOnce))
             .await
             .unwrap();
-        f.call("tags", "lamp", write(Section::Tags, r#"{"a":1}"#))
+        f.call("tags", "lamp", write(TwinSection::Tags, r#"{"a":1}"#))
             .await
             .unwrap();
-        assert!(f.ledger.downlinks().is_empty());
-        f.call("desired", "lamp", write(Section::Desired, r#"{"on":true,"a":null}"#))
-            .await
-            .unwrap();
-        let notes = f.ledger.downlinks();
-        assert_eq!(notes.len(), 1);
-        assert_eq!((notes[0].gateway, notes[0].generation), (OLD, 1));
-        let DownlinkBody::DesiredChanged { json, qos, version: 2 } = &notes[0].body else {
-            panic!("{:?}", notes[0].body);
+        assert!(f.journal.downlinks().is_empty());
+        f.call(
+            "desired",
+            "lamp",
+            write(TwinSection::Desired, r#"{"on":true,"a":null}"#),
+        )
+        .await
+        .unwrap();
+        let downlinks = f.journal.downlinks();
+        assert_eq!(downlinks.len(), 1);
+        assert_eq!((downlinks[0].gateway, downlinks[0].generation), (OLD, 1));
+        let DownlinkBody::DesiredChanged { json, qos, version: 2 } = &downlinks[0].body else {
+            panic!("{:?}", downlinks[0].body);
         };
         assert_eq!(*qos, Qos::AtLeastOnce);
         let patch: serde_json::Value = serde_json::from_str(json).unwrap();
@@ -165,14 +169,14 @@ async fn replaced_desired_reaches_the_device_as_a_merge_patch() {
             .await
             .unwrap();
         let old = r#"{"a":1,"b":{"c":1,"d":2},"e":[1]}"#;
-        f.call("old", "lamp", write(Section::Desired, old)).await.unwrap();
+        f.call("old", "lamp", write(TwinSection::Desired, old)).await.unwrap();
         let new = r#"{"b":{"d":3},"e":[1],"f":true}"#;
-        f.call("new", "lamp", write_as(WriteMode::Replace, Section::Desired, new))
+        f.call("new", "lamp", write_as(WriteMode::Replace, TwinSection::Desired, new))
             .await
             .unwrap();
-        let notes = f.ledger.downlinks();
-        let DownlinkBody::DesiredChanged { json, .. } = &notes[1].body else {
-            panic!("{:?}", notes[1].body);
+        let downlinks = f.journal.downlinks();
+        let DownlinkBody::DesiredChanged { json, .. } = &downlinks[1].body else {
+            panic!("{:?}", downlinks[1].body);
         };
         let patch: serde_json::Value = serde_json::from_str(json).unwrap();
         let expected = serde_json::json!({"a": null, "b": {"c": null, "d": 3}, "f": true, "$version": 2});

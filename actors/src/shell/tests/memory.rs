@@ -1,7 +1,7 @@
 //! Who is in memory, and who leaves it.
 
 use super::*;
-use crate::ports::Journal;
+use crate::ports::EventJournal;
 
 fn limits(active_max: usize, passivate_after_ms: u64) -> HostLimits {
     HostLimits {
@@ -13,30 +13,30 @@ fn limits(active_max: usize, passivate_after_ms: u64) -> HostLimits {
 
 /// An idle device leaves memory whole, and comes back as it was.
 #[tokio::test]
-async fn passivated_device_comes_back_with_the_same_state() {
+async fn passivated_device_reactivates_with_same_state() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 1_000));
         f.call("register", "a", register()).await.unwrap();
         f.call("t1", "a", telemetry()).await.unwrap();
         f.tick_after(1_000);
         assert_eq!(f.host.counts().active, 1, "not idle for longer than the limit");
-        let before = Rc::strong_count(&f.ledger);
+        let before = Rc::strong_count(&f.journal);
         f.tick_after(1);
         let counts = f.host.counts();
         assert_eq!((counts.active, counts.passivations), (0, 1));
-        quiet().await;
-        assert!(Rc::strong_count(&f.ledger) <= before);
-        let loads = f.ledger.loads();
+        run_until_idle().await;
+        assert!(Rc::strong_count(&f.journal) <= before);
+        let loads = f.journal.loads();
         assert_eq!(seq(f.call("t2", "a", telemetry()).await.unwrap().answer), 2);
-        assert_eq!(f.ledger.loads(), loads + 1);
-        assert_eq!(f.ledger.mismatches(), 0);
+        assert_eq!(f.journal.loads(), loads + 1);
+        assert_eq!(f.journal.mismatches(), 0);
     })
     .await;
 }
 
 /// Anybody can make up an id: one that is not registered takes no memory for long.
 #[tokio::test]
-async fn unregistered_device_leaves_with_the_next_tick() {
+async fn unregistered_device_is_passivated_on_next_tick() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 60_000));
         f.call("made up", "nobody", telemetry()).await.unwrap_err();
@@ -44,9 +44,9 @@ async fn unregistered_device_leaves_with_the_next_tick() {
         assert_eq!(f.host.counts().active, 2);
         f.tick_after(1);
         assert_eq!(f.host.counts().active, 1);
-        let loads = f.ledger.loads();
+        let loads = f.journal.loads();
         f.call("t", "a", telemetry()).await.unwrap();
-        assert_eq!(f.ledger.loads(), loads, "it was `a` that stayed");
+        assert_eq!(f.journal.loads(), loads, "it was `a` that stayed");
     })
     .await;
 }
@@ -58,16 +58,16 @@ async fn used_device_stays_in_memory() {
         let mut f = Fixture::new(limits(100, 1_000));
         f.send("a", "a", register());
         f.send("b", "b", register());
-        f.heard(2).await;
+        f.replies(2).await;
         for _ in 0..5 {
             f.tick_after(600);
             f.send("t", "a", telemetry());
-            quiet().await;
+            run_until_idle().await;
         }
         assert_eq!(f.host.counts().active, 1);
-        let loads = f.ledger.loads();
+        let loads = f.journal.loads();
         f.call("last", "a", telemetry()).await.unwrap();
-        assert_eq!(f.ledger.loads(), loads, "it was `a` that stayed");
+        assert_eq!(f.journal.loads(), loads, "it was `a` that stayed");
     })
     .await;
 }
@@ -78,13 +78,13 @@ async fn used_device_stays_in_memory() {
 async fn device_with_unsettled_events_stays() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 1_000));
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("register", "a", register());
-        f.pending(1).await;
+        f.wait_for_pending(1).await;
         f.tick_after(5_000);
         assert_eq!(f.host.counts().active, 1);
-        assert_eq!(f.ledger.settled(), Ticket(0));
-        f.ledger.commit_all();
+        assert_eq!(f.journal.settled(), Ticket(0));
+        f.journal.commit_all();
         f.tick_after(1);
         assert_eq!(f.host.counts().active, 0);
     })
@@ -100,7 +100,7 @@ async fn device_with_queued_messages_stays() {
         f.send("t1", "a", telemetry());
         f.tick_after(5_000);
         assert_eq!(f.host.counts().active, 1);
-        f.heard(2).await;
+        f.replies(2).await;
         assert_eq!(seq(f.answer("t1")), 1);
     })
     .await;
@@ -108,7 +108,7 @@ async fn device_with_queued_messages_stays() {
 
 /// Beyond the bound the longest idle device makes room.
 #[tokio::test]
-async fn longest_idle_makes_room() {
+async fn longest_idle_device_is_passivated_at_limit() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(2, 60_000));
         f.call("a", "a", register()).await.unwrap();
@@ -118,27 +118,27 @@ async fn longest_idle_makes_room() {
         f.call("a again", "a", telemetry()).await.unwrap();
         f.call("c", "c", register()).await.unwrap();
         assert_eq!(f.host.counts().active, 2);
-        let loads = f.ledger.loads();
+        let loads = f.journal.loads();
         f.call("a stayed", "a", telemetry()).await.unwrap();
-        assert_eq!(f.ledger.loads(), loads);
+        assert_eq!(f.journal.loads(), loads);
         f.call("b went", "b", telemetry()).await.unwrap();
-        assert_eq!(f.ledger.loads(), loads + 1);
+        assert_eq!(f.journal.loads(), loads + 1);
     })
     .await;
 }
 
 /// When no device can leave, one more is refused, so memory stays within its bound.
 #[tokio::test]
-async fn no_room_is_refused() {
+async fn activation_is_rejected_at_limit() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(1, 60_000));
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("a", "a", register());
-        f.pending(1).await;
+        f.wait_for_pending(1).await;
         f.send("b", "b", register());
         assert!(matches!(f.outcome("b"), Some(Err(CallError::Overloaded { .. }))));
-        f.ledger.set_mode(Mode::Immediate);
-        f.ledger.commit_all();
+        f.journal.set_mode(JournalCommitMode::Immediate);
+        f.journal.commit_all();
         f.call("b later", "b", register()).await.unwrap();
         assert_eq!(f.host.counts().active, 1);
     })
@@ -147,13 +147,13 @@ async fn no_room_is_refused() {
 
 /// A lowered bound is reached with the next ticks.
 #[tokio::test]
-async fn lowered_bound_shrinks_the_host() {
+async fn lowered_limit_passivates_devices() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 60_000));
         for device in ["a", "b", "c", "d"] {
             f.send("put", device, register());
         }
-        f.heard(4).await;
+        f.replies(4).await;
         f.host.limit_active(1);
         f.tick_after(1);
         assert_eq!(f.host.counts().active, 1);
@@ -163,17 +163,17 @@ async fn lowered_bound_shrinks_the_host() {
 
 /// Memory pressure sends idle devices away and nobody else: one that has something to do comes in.
 #[tokio::test]
-async fn lowered_bound_refuses_nobody() {
+async fn lowered_limit_rejects_nothing() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 60_000));
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("a", "a", register());
-        f.pending(1).await;
+        f.wait_for_pending(1).await;
         f.host.limit_active(1);
         f.tick_after(1);
         f.send("b", "b", register());
-        f.pending(2).await;
-        f.ledger.commit_all();
+        f.wait_for_pending(2).await;
+        f.journal.commit_all();
         assert!(f.outcome("a").unwrap().is_ok() && f.outcome("b").unwrap().is_ok());
         f.tick_after(1);
         assert_eq!(f.host.counts().active, 1, "once they are idle");

@@ -8,14 +8,14 @@ const DEVICES: [&str; 3] = ["a", "b", "c"];
 const STEPS: usize = 400;
 
 /// Small and seeded; the quality of its numbers does not matter here.
-struct Dice(u64);
+struct XorShiftRng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+impl XorShiftRng {
+    fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
-        (self.0 >> 32) % sides
+        (self.0 >> 32) % limit
     }
 }
 
@@ -30,7 +30,7 @@ async fn no_acknowledged_event_is_lost_in_any_mix() {
 }
 
 async fn mix(seed: u64) {
-    let mut dice = Dice(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+    let mut rng = XorShiftRng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15));
     let mut f = Fixture::new(HostLimits {
         active_max: 2,
         passivate_after_ms: 50,
@@ -39,13 +39,13 @@ async fn mix(seed: u64) {
     });
     for device in DEVICES {
         f.call("put", device, register()).await.unwrap();
-        f.heard.lock().unwrap().clear();
+        f.replies.lock().unwrap().clear();
     }
-    f.ledger.set_mode(Mode::Held);
+    f.journal.set_mode(JournalCommitMode::Manual);
     let mut sent = 0;
     for _ in 0..STEPS {
-        let device = DEVICES[dice.roll(3) as usize];
-        match dice.roll(12) {
+        let device = DEVICES[rng.below(3) as usize];
+        match rng.below(12) {
             0..=4 => {
                 f.send(device, device, telemetry());
                 sent += 1;
@@ -54,25 +54,25 @@ async fn mix(seed: u64) {
                 f.send(device, device, telemetry_of("boom"));
                 sent += 1;
             }
-            6..=8 => f.ledger.commit(dice.roll(4) as usize),
-            9 => f.tick_after(dice.roll(40)),
-            10 => quiet().await,
-            _ if dice.roll(4) == 0 => {
-                f.ledger.fail_pending();
+            6..=8 => f.journal.commit(rng.below(4) as usize),
+            9 => f.tick_after(rng.below(40)),
+            10 => run_until_idle().await,
+            _ if rng.below(4) == 0 => {
+                f.journal.fail_pending();
                 f.host.reset();
             }
             _ => f.host.on_settled().unwrap(),
         }
     }
     for _ in 0..10 {
-        quiet().await;
-        f.ledger.commit_all();
+        run_until_idle().await;
+        f.journal.commit_all();
         f.tick_after(1);
     }
     assert_eq!(f.host.counts().outstanding, 0, "seed {seed}: somebody was not answered");
-    assert_eq!(f.heard.lock().unwrap().len(), sent, "seed {seed}");
+    assert_eq!(f.replies.lock().unwrap().len(), sent, "seed {seed}");
     assert_eq!(
-        f.ledger.mismatches(),
+        f.journal.mismatches(),
         0,
         "seed {seed}: a head did not rest on what was committed"
     );
@@ -81,7 +81,7 @@ async fn mix(seed: u64) {
 
 fn check_acknowledged(f: &Fixture, seed: u64) {
     let mut stored: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for (key, event) in f.ledger.events() {
+    for (key, event) in f.journal.events() {
         if let Event::TelemetryRecorded(recorded) = event {
             stored.entry(key.device.to_string()).or_default().push(recorded.seq);
         }
@@ -91,7 +91,7 @@ fn check_acknowledged(f: &Fixture, seed: u64) {
         assert_eq!(*seqs, gap_free, "seed {seed}, device {device}");
     }
     let mut acknowledged: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for (device, result) in &*f.heard.lock().unwrap() {
+    for (device, result) in &*f.replies.lock().unwrap() {
         if let Ok(reply) = result {
             acknowledged
                 .entry((*device).to_owned())

@@ -4,22 +4,22 @@ use super::*;
 
 /// Answers of one shard leave in the order in which its commands were decided.
 #[tokio::test]
-async fn replies_leave_in_commit_order() {
+async fn replies_are_sent_in_commit_order() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("a1", "a", register());
         f.send("b1", "b", register());
-        f.pending(2).await;
+        f.wait_for_pending(2).await;
         f.send("b2", "b", telemetry());
-        f.pending(3).await;
+        f.wait_for_pending(3).await;
         f.send("a2", "a", telemetry());
         f.send("a3", "a", telemetry());
-        f.pending(5).await;
+        f.wait_for_pending(5).await;
         assert!(f.labels().is_empty(), "nothing is answered before it has committed");
-        f.ledger.commit(3);
+        f.journal.commit(3);
         assert_eq!(f.labels(), ["a1", "b1", "b2"]);
-        f.ledger.commit_all();
+        f.journal.commit_all();
         assert_eq!(f.labels(), ["a1", "b1", "b2", "a2", "a3"]);
         assert_eq!(seq(f.answer("a3")), 2);
     })
@@ -28,17 +28,17 @@ async fn replies_leave_in_commit_order() {
 
 /// A refusal that rests on uncommitted events is not heard before they have committed.
 #[tokio::test]
-async fn refusal_waits_for_earlier_events() {
+async fn rejection_waits_for_earlier_events() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("first", "a", register_new());
         f.send("second", "a", register_new());
-        f.pending(2).await;
+        f.wait_for_pending(2).await;
         assert!(f.labels().is_empty());
-        f.ledger.commit(1);
+        f.journal.commit(1);
         assert_eq!(f.labels(), ["first"]);
-        f.ledger.commit(1);
+        f.journal.commit(1);
         assert!(matches!(f.outcome("second"), Some(Err(CallError::Refused(_)))));
     })
     .await;
@@ -49,14 +49,14 @@ async fn refusal_waits_for_earlier_events() {
 async fn read_shows_no_uncommitted_state() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("register", "a", register());
         f.send("read", "a", Command::ReadDevice);
-        f.pending(2).await;
-        quiet().await;
+        f.wait_for_pending(2).await;
+        run_until_idle().await;
         assert!(f.labels().is_empty());
-        f.ledger.commit_all();
-        assert!(matches!(f.answer("read"), Answer::Device(view) if view.version == 1));
+        f.journal.commit_all();
+        assert!(matches!(f.answer("read"), CommandResponse::Device(view) if view.version == 1));
     })
     .await;
 }
@@ -67,18 +67,18 @@ async fn failed_journal_yields_no_success_and_state_is_reloaded() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
         f.call("register", "a", register()).await.unwrap();
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("t1", "a", telemetry());
         f.send("t2", "a", telemetry());
-        f.pending(2).await;
-        f.ledger.fail_pending();
+        f.wait_for_pending(2).await;
+        f.journal.fail_pending();
         f.host.reset();
         assert_eq!(f.outcome("t1"), Some(Err(CallError::Unknown)));
         assert_eq!(f.outcome("t2"), Some(Err(CallError::Unknown)));
-        f.ledger.set_mode(Mode::Immediate);
+        f.journal.set_mode(JournalCommitMode::Immediate);
         assert_eq!(seq(f.call("t3", "a", telemetry()).await.unwrap().answer), 1);
         assert_eq!(f.host.counts().outstanding, 0);
-        assert_eq!(f.ledger.mismatches(), 0);
+        assert_eq!(f.journal.mismatches(), 0);
     })
     .await;
 }
@@ -89,12 +89,12 @@ async fn reset_ends_queued_messages_as_unknown() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
         f.call("register", "a", register()).await.unwrap();
-        let events = f.ledger.events().len();
+        let events = f.journal.events().len();
         f.send("queued", "a", telemetry());
         f.host.reset();
-        f.heard(2).await;
+        f.replies(2).await;
         assert_eq!(f.outcome("queued"), Some(Err(CallError::Unknown)));
-        assert_eq!(f.ledger.events().len(), events);
+        assert_eq!(f.journal.events().len(), events);
         assert_eq!(f.host.counts().active, 0);
     })
     .await;
@@ -108,19 +108,19 @@ async fn dropped_host_submits_nothing_more() {
         f.call("register", "a", register()).await.unwrap();
         f.send("queued", "a", telemetry());
         let Fixture {
-            host, ledger, heard, ..
+            host, journal, replies, ..
         } = f;
         drop(host);
-        until(|| heard.lock().unwrap().len() == 2).await;
-        assert_eq!(heard.lock().unwrap()[1].1, Err(CallError::Unknown));
-        assert_eq!(ledger.events().len(), 1);
+        until(|| replies.lock().unwrap().len() == 2).await;
+        assert_eq!(replies.lock().unwrap()[1].1, Err(CallError::Unknown));
+        assert_eq!(journal.events().len(), 1);
     })
     .await;
 }
 
 /// A device holds no more than its mailbox; what exceeds it hears so and changes nothing.
 #[tokio::test]
-async fn full_mailbox_is_refused_not_dropped() {
+async fn full_mailbox_rejects_instead_of_dropping() {
     on_one_thread(async {
         let limits = HostLimits {
             mailbox_max: 4,
@@ -131,7 +131,7 @@ async fn full_mailbox_is_refused_not_dropped() {
         for label in ["1", "2", "3", "4", "5", "6"] {
             f.send(label, "a", telemetry());
         }
-        f.heard(7).await;
+        f.replies(7).await;
         for label in ["5", "6"] {
             assert!(
                 matches!(f.outcome(label), Some(Err(CallError::Overloaded { .. }))),
@@ -148,24 +148,24 @@ async fn full_mailbox_is_refused_not_dropped() {
 /// The shard holds no more unanswered commands than its bound, over all devices; answered ones
 /// make room.
 #[tokio::test]
-async fn full_shard_is_refused_until_answers_leave() {
+async fn full_shard_rejects_until_replies_are_sent() {
     on_one_thread(async {
         let limits = HostLimits {
             queue_max: 2,
             ..HostLimits::default()
         };
         let mut f = Fixture::new(limits);
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("a", "a", register());
         f.send("b", "b", register());
-        f.pending(2).await;
+        f.wait_for_pending(2).await;
         f.send("c", "c", register());
         assert!(matches!(f.outcome("c"), Some(Err(CallError::Overloaded { .. }))));
-        f.ledger.commit(1);
+        f.journal.commit(1);
         assert_eq!(f.host.counts().outstanding, 1);
         f.send("d", "d", register());
-        f.pending(2).await;
-        f.ledger.commit_all();
+        f.wait_for_pending(2).await;
+        f.journal.commit_all();
         assert!(f.outcome("d").unwrap().is_ok());
         assert_eq!(f.host.counts().outstanding, 0);
     })
@@ -173,23 +173,23 @@ async fn full_shard_is_refused_until_answers_leave() {
 }
 
 #[tokio::test]
-async fn a_tenant_that_fills_the_queue_leaves_the_reservation_of_another() {
+async fn busy_tenant_cannot_use_another_tenants_reservation() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits {
             queue_max: 8,
             ..HostLimits::default()
         });
         f.policy.set_enabled_tenants(2);
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         (0..8).for_each(|number| f.send("busy", &format!("d{number}"), register()));
         for device in ["a", "b"] {
             f.send_to("quiet", DeviceKey::new(TenantId(7), key(device).device), register());
         }
-        f.pending(8).await;
+        f.wait_for_pending(8).await;
         assert_eq!(f.labels(), ["busy", "busy"]);
         assert!(matches!(f.outcome("busy"), Some(Err(CallError::Overloaded { what })) if what.contains("share")));
-        assert_eq!(f.host.take_share_refusals(), [(TenantId::DEFAULT, 2)]);
-        f.ledger.commit_all();
+        assert_eq!(f.host.take_share_rejections(), [(TenantId::DEFAULT, 2)]);
+        f.journal.commit_all();
         assert!(f.outcome("quiet").unwrap().is_ok());
         assert_eq!(f.host.counts().outstanding, 0);
     })
@@ -201,9 +201,9 @@ async fn a_tenant_that_fills_the_queue_leaves_the_reservation_of_another() {
 async fn unreadable_state_stops_the_host() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.ledger.break_disk();
-        let heard = Arc::clone(&f.heard);
-        let reply = ReplyTo::new(move |result| heard.lock().unwrap().push(("a", result)));
+        f.journal.break_disk();
+        let replies = Arc::clone(&f.replies);
+        let reply = ReplyTo::new(move |result| replies.lock().unwrap().push(("a", result)));
         assert!(f.host.deliver(key("a"), register(), reply).is_err());
         assert_eq!(f.outcome("a"), Some(Err(CallError::Unknown)));
     })

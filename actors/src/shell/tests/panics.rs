@@ -5,7 +5,7 @@ use super::*;
 /// The other devices go on; the panic is counted; the device serves again with everything that
 /// was acknowledged.
 #[tokio::test]
-async fn panic_is_contained_and_device_comes_back_complete() {
+async fn panic_is_isolated_and_device_restarts_intact() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
         f.call("register a", "a", register()).await.unwrap();
@@ -17,7 +17,7 @@ async fn panic_is_contained_and_device_comes_back_complete() {
         assert_eq!(seq(f.call("a2", "a", telemetry()).await.unwrap().answer), 2);
         assert_eq!(f.host.counts().panics, 1);
         assert_eq!(f.host.counts().outstanding, 0);
-        assert_eq!(f.ledger.mismatches(), 0);
+        assert_eq!(f.journal.mismatches(), 0);
     })
     .await;
 }
@@ -29,29 +29,29 @@ async fn panicked_device_waits_for_its_submissions() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
         f.call("register", "a", register()).await.unwrap();
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("t1", "a", telemetry());
-        f.pending(1).await;
+        f.wait_for_pending(1).await;
         f.send("boom", "a", telemetry_of("boom"));
-        f.heard(2).await;
+        f.replies(2).await;
         f.send("t2", "a", telemetry());
         f.send("t3", "a", telemetry());
-        quiet().await;
+        run_until_idle().await;
         f.host.tick(0).unwrap();
-        quiet().await;
-        assert_eq!(f.ledger.pending(), 1, "the waiting messages are not decided yet");
+        run_until_idle().await;
+        assert_eq!(f.journal.pending(), 1, "the waiting messages are not decided yet");
         assert_eq!(f.host.counts().recovering, 1);
         assert_eq!(f.host.counts().active, 0);
-        f.ledger.commit_all();
+        f.journal.commit_all();
         f.host.on_settled().unwrap();
-        f.pending(2).await;
-        f.ledger.commit_all();
+        f.wait_for_pending(2).await;
+        f.journal.commit_all();
         assert_eq!(
             [seq(f.answer("t1")), seq(f.answer("t2")), seq(f.answer("t3"))],
             [1, 2, 3]
         );
         assert_eq!(f.host.counts().recovering, 0);
-        assert_eq!(f.ledger.mismatches(), 0);
+        assert_eq!(f.journal.mismatches(), 0);
     })
     .await;
 }
@@ -63,16 +63,16 @@ async fn first_message_after_settling_starts_the_device() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
         f.call("register", "a", register()).await.unwrap();
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("t1", "a", telemetry());
-        f.pending(1).await;
+        f.wait_for_pending(1).await;
         f.send("boom", "a", telemetry_of("boom"));
-        f.heard(2).await;
+        f.replies(2).await;
         f.send("t2", "a", telemetry());
-        f.ledger.commit_all();
+        f.journal.commit_all();
         f.send("t3", "a", telemetry());
-        f.pending(2).await;
-        f.ledger.commit_all();
+        f.wait_for_pending(2).await;
+        f.journal.commit_all();
         assert_eq!([seq(f.answer("t2")), seq(f.answer("t3"))], [2, 3]);
     })
     .await;
@@ -86,9 +86,9 @@ async fn messages_behind_the_panic_end_as_unknown() {
         f.call("register", "a", register()).await.unwrap();
         f.send("boom", "a", telemetry_of("boom"));
         f.send("behind", "a", telemetry());
-        f.heard(3).await;
+        f.replies(3).await;
         assert_eq!(f.outcome("behind"), Some(Err(CallError::Unknown)));
-        assert_eq!(f.ledger.state(&key("a")).telemetry.last_seq, 0);
+        assert_eq!(f.journal.state(&key("a")).telemetry.last_seq, 0);
         assert_eq!(seq(f.call("again", "a", telemetry()).await.unwrap().answer), 1);
     })
     .await;
@@ -104,19 +104,19 @@ async fn panicked_device_holds_a_bounded_queue() {
         };
         let mut f = Fixture::new(limits);
         f.call("register", "a", register()).await.unwrap();
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("t1", "a", telemetry());
-        f.pending(1).await;
+        f.wait_for_pending(1).await;
         f.send("boom", "a", telemetry_of("boom"));
-        f.heard(2).await;
+        f.replies(2).await;
         for label in ["w1", "w2", "w3"] {
             f.send(label, "a", telemetry());
         }
         assert!(matches!(f.outcome("w3"), Some(Err(CallError::Overloaded { .. }))));
-        f.ledger.set_mode(Mode::Immediate);
-        f.ledger.commit_all();
+        f.journal.set_mode(JournalCommitMode::Immediate);
+        f.journal.commit_all();
         f.host.tick(0).unwrap();
-        f.heard(6).await;
+        f.replies(6).await;
         assert_eq!(seq(f.answer("w2")), 3);
     })
     .await;
@@ -124,17 +124,17 @@ async fn panicked_device_holds_a_bounded_queue() {
 
 /// A reset while a panicked device waits leaves nobody without an answer.
 #[tokio::test]
-async fn reset_answers_those_who_wait_for_a_fallen_device() {
+async fn reset_answers_commands_waiting_for_panicked_device() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
         f.call("register", "a", register()).await.unwrap();
-        f.ledger.set_mode(Mode::Held);
+        f.journal.set_mode(JournalCommitMode::Manual);
         f.send("t1", "a", telemetry());
-        f.pending(1).await;
+        f.wait_for_pending(1).await;
         f.send("boom", "a", telemetry_of("boom"));
-        f.heard(2).await;
+        f.replies(2).await;
         f.send("waits", "a", telemetry());
-        f.ledger.fail_pending();
+        f.journal.fail_pending();
         f.host.reset();
         assert_eq!(f.outcome("waits"), Some(Err(CallError::Unknown)));
         assert_eq!(f.host.counts().recovering, 0);

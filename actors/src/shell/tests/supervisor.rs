@@ -7,12 +7,14 @@ use futures::future::BoxFuture;
 
 use super::*;
 use crate::shell::run_on;
-use crate::shell::supervisor::{Escalated, Restart, StopSignal, Supervisor, SupervisorHandle, Task, TaskError};
+use crate::shell::supervisor::{
+    RestartPolicy, StopSignal, SupervisedTask, Supervisor, SupervisorHandle, TaskError, TaskEscalation,
+};
 
 const GRACE: Duration = Duration::from_secs(60);
 
 /// Counts its starts; fails the first `failures` times, then runs until it shall stop.
-fn task(name: &'static str, restart: Restart, failures: u64, starts: &Arc<AtomicU64>) -> Task {
+fn task(name: &'static str, restart: RestartPolicy, failures: u64, starts: &Arc<AtomicU64>) -> SupervisedTask {
     let starts = Arc::clone(starts);
     let body = move |mut stop: StopSignal| -> BoxFuture<'static, Result<(), TaskError>> {
         let start = starts.fetch_add(1, Ordering::SeqCst);
@@ -27,15 +29,17 @@ fn task(name: &'static str, restart: Restart, failures: u64, starts: &Arc<Atomic
             Ok(())
         })
     };
-    Task {
+    SupervisedTask {
         name,
         restart,
         start: Box::new(body),
     }
 }
 
-async fn supervisor(tasks: Vec<Task>) -> (SupervisorHandle, Arc<StillClock>, Arc<Mutex<Vec<Escalated>>>) {
-    let clock = Arc::new(StillClock::default());
+async fn supervisor(
+    tasks: Vec<SupervisedTask>,
+) -> (SupervisorHandle, Arc<ManualClock>, Arc<Mutex<Vec<TaskEscalation>>>) {
+    let clock = Arc::new(ManualClock::default());
     let escalated = Arc::new(Mutex::new(Vec::new()));
     let sink = Arc::clone(&escalated);
     let supervisor = Supervisor::start(tasks, Arc::clone(&clock) as _, move |e| sink.lock().unwrap().push(e));
@@ -45,9 +49,9 @@ async fn supervisor(tasks: Vec<Task>) -> (SupervisorHandle, Arc<StillClock>, Arc
 /// A task that panics or ends with an error is started again and counted; the others do not
 /// notice.
 #[tokio::test]
-async fn failed_part_is_started_again() {
+async fn failed_task_is_restarted() {
     let (bad, good) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let always = Restart::Always {
+    let always = RestartPolicy::Always {
         max: 3,
         within_ms: 1_000,
     };
@@ -66,16 +70,16 @@ async fn failed_part_is_started_again() {
 #[tokio::test]
 async fn task_that_fails_too_often_escalates() {
     let starts = Arc::new(AtomicU64::new(0));
-    let always = Restart::Always {
+    let always = RestartPolicy::Always {
         max: 2,
         within_ms: 1_000,
     };
     let (supervisor, _, escalated) = supervisor(vec![task("bad", always, 100, &starts)]).await;
     until(|| !escalated.lock().unwrap().is_empty()).await;
     assert_eq!(starts.load(Ordering::SeqCst), 3);
-    let told = escalated.lock().unwrap()[0].clone();
-    assert_eq!((told.task, told.restarts), ("bad", 2));
-    assert!(told.reason.contains("on purpose"), "{}", told.reason);
+    let escalation = escalated.lock().unwrap()[0].clone();
+    assert_eq!((escalation.task, escalation.restarts), ("bad", 2));
+    assert!(escalation.reason.contains("on purpose"), "{}", escalation.reason);
     assert!(supervisor.stop(GRACE).await);
 }
 
@@ -83,7 +87,7 @@ async fn task_that_fails_too_often_escalates() {
 #[tokio::test]
 async fn old_failures_do_not_count() {
     let starts = Arc::new(AtomicU64::new(0));
-    let (starts_in, clock) = (Arc::clone(&starts), Arc::new(StillClock::default()));
+    let (starts_in, clock) = (Arc::clone(&starts), Arc::new(ManualClock::default()));
     let clock_in = Arc::clone(&clock);
     let body = move |mut stop: StopSignal| -> BoxFuture<'static, Result<(), TaskError>> {
         clock_in.advance(1_000);
@@ -96,11 +100,11 @@ async fn old_failures_do_not_count() {
             Ok(())
         })
     };
-    let restart = Restart::Always {
+    let restart = RestartPolicy::Always {
         max: 1,
         within_ms: 1_000,
     };
-    let tasks = vec![Task {
+    let tasks = vec![SupervisedTask {
         name: "slow",
         restart,
         start: Box::new(body),
@@ -116,8 +120,8 @@ async fn old_failures_do_not_count() {
 async fn never_and_escalate_do_not_restart() {
     let (never, escalate) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let tasks = vec![
-        task("never", Restart::Never, 100, &never),
-        task("vital", Restart::Escalate, 100, &escalate),
+        task("never", RestartPolicy::Never, 100, &never),
+        task("vital", RestartPolicy::Escalate, 100, &escalate),
     ];
     let (supervisor, _, escalated) = supervisor(tasks).await;
     until(|| !escalated.lock().unwrap().is_empty()).await;
@@ -129,9 +133,9 @@ async fn never_and_escalate_do_not_restart() {
 
 /// A task that ignores the signal is dropped after the grace period, and that is said.
 #[tokio::test]
-async fn deaf_part_is_dropped_after_the_grace_period() {
-    let held = Arc::new(());
-    let guard = Arc::clone(&held);
+async fn unresponsive_task_is_cancelled_after_grace_period() {
+    let token = Arc::new(());
+    let guard = Arc::clone(&token);
     let body = move |_: StopSignal| -> BoxFuture<'static, Result<(), TaskError>> {
         let guard = Arc::clone(&guard);
         Box::pin(async move {
@@ -140,20 +144,20 @@ async fn deaf_part_is_dropped_after_the_grace_period() {
             Ok(())
         })
     };
-    let tasks = vec![Task {
+    let tasks = vec![SupervisedTask {
         name: "deaf",
-        restart: Restart::Escalate,
+        restart: RestartPolicy::Escalate,
         start: Box::new(body),
     }];
     let (supervisor, _, _) = supervisor(tasks).await;
     assert!(!supervisor.stop(Duration::from_millis(20)).await);
-    until(|| Arc::strong_count(&held) == 1).await;
+    until(|| Arc::strong_count(&token) == 1).await;
 }
 
 /// What must stay on one thread is supervised like the rest: a panic on the arbiter is a failure
 /// of its task, and the arbiter goes on.
 #[test]
-fn task_on_an_arbiter_is_started_again() {
+fn task_on_an_arbiter_is_restarted() {
     let test = async {
         let arbiter = actix_rt::Arbiter::new();
         let handle = arbiter.handle();
@@ -170,16 +174,16 @@ fn task_on_an_arbiter_is_started_again() {
                 Ok(())
             }))
         };
-        let tasks = vec![Task {
+        let tasks = vec![SupervisedTask {
             name: "shard",
-            restart: Restart::Always {
+            restart: RestartPolicy::Always {
                 max: 1,
                 within_ms: 1_000,
             },
             start: Box::new(body),
         }];
         let (supervisor, _, escalated) = supervisor(tasks).await;
-        until_elsewhere(|| starts.load(Ordering::SeqCst) == 2).await;
+        until_cross_thread(|| starts.load(Ordering::SeqCst) == 2).await;
         assert_eq!(supervisor.restarts("shard"), Some(1));
         assert!(supervisor.stop(GRACE).await);
         assert!(escalated.lock().unwrap().is_empty());
@@ -189,7 +193,7 @@ fn task_on_an_arbiter_is_started_again() {
 }
 
 /// Waits for something another thread does.
-async fn until_elsewhere(done: impl Fn() -> bool) {
+async fn until_cross_thread(done: impl Fn() -> bool) {
     let wait = async {
         while !done() {
             tokio::time::sleep(Duration::from_millis(1)).await;

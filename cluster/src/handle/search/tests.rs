@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use actors::device::{DeviceView, Status};
+use actors::device::{DeviceView, RegistrationStatus};
 use actors::id::DeviceId;
 use actors::time::Timestamp;
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ use crate::api::FoundDevice;
 fn found(id: &str) -> FoundDevice {
     let view = DeviceView {
         id: DeviceId::parse(id).unwrap(),
-        status: Status::Enabled,
+        status: RegistrationStatus::Enabled,
         etag: 1,
         version: 1,
         created_at: Timestamp(0),
@@ -33,27 +33,27 @@ fn found(id: &str) -> FoundDevice {
 }
 
 #[test]
-fn shards_are_asked_for_a_little_more_than_their_part() {
+fn per_shard_limit_exceeds_even_share() {
     for (limit, shards, part) in [(1000, 64, 47), (100, 16, 28), (100, 1, 100), (10, 64, 10), (1, 1, 1)] {
-        assert_eq!(part_of(limit, shards), part, "{limit} of {shards} shards");
+        assert_eq!(per_shard_limit(limit, shards), part, "{limit} of {shards} shards");
     }
 }
 
 /// A shard's page as `reads::find` makes it; `seen_max` stands for its bound on rows looked at.
-fn page(ids: &[(String, bool)], after: Option<&DeviceId>, limit: usize, seen_max: usize) -> FoundPage {
+fn page(ids: &[(String, bool)], after: Option<&DeviceId>, limit: usize, scanned_max: usize) -> FoundPage {
     let mut page = FoundPage::default();
     let mut rest = ids
         .iter()
         .filter(|(id, _)| after.is_none_or(|after| id.as_str() > after.as_str()));
-    let mut seen = 0;
-    while page.devices.len() < limit && seen < seen_max {
-        let Some((id, wanted)) = rest.next() else {
+    let mut scanned = 0;
+    while page.devices.len() < limit && scanned < scanned_max {
+        let Some((id, matches)) = rest.next() else {
             page.next = None;
             return page;
         };
-        seen += 1;
+        scanned += 1;
         page.next = Some(DeviceId::parse(id).unwrap());
-        page.devices.extend(wanted.then(|| found(id)));
+        page.devices.extend(matches.then(|| found(id)));
     }
     page
 }
@@ -65,29 +65,29 @@ proptest! {
         devices in proptest::collection::btree_map("[a-c]{1,4}", (0..4usize, any::<bool>()), 0..60),
         limit in 1..8usize,
         part in 1..8usize,
-        seen_max in 1..10usize,
+        scanned_max in 1..10usize,
         is_filtered in any::<bool>(),
     ) {
         let mut shards: BTreeMap<usize, Vec<(String, bool)>> = (0..4).map(|shard| (shard, Vec::new())).collect();
-        for (id, (shard, wanted)) in &devices {
-            shards.get_mut(shard).unwrap().push((id.clone(), *wanted || !is_filtered));
+        for (id, (shard, matches)) in &devices {
+            shards.get_mut(shard).unwrap().push((id.clone(), *matches || !is_filtered));
         }
-        let (mut listed, mut after, mut asked) = (Vec::new(), None, 0);
+        let (mut listed, mut after, mut requests) = (Vec::new(), None, 0);
         loop {
-            let pages = shards.values().map(|ids| page(ids, after.as_ref(), part.min(limit), seen_max)).collect();
+            let pages = shards.values().map(|ids| page(ids, after.as_ref(), part.min(limit), scanned_max)).collect();
             let merged = merge(pages, limit);
             prop_assert!(merged.devices.len() <= limit);
             prop_assert!(is_filtered || merged.next.is_none() || !merged.devices.is_empty());
             listed.extend(merged.devices.into_iter().map(|device| device.view.id.as_str().to_owned()));
-            asked += 1;
-            prop_assert!(asked <= devices.len() * 2 + 2, "paging does not come to an end");
+            requests += 1;
+            prop_assert!(requests <= devices.len() * 2 + 2, "paging does not come to an end");
             match merged.next {
                 Some(next) => after = Some(next),
                 None => break,
             }
         }
-        let wanted = devices.into_iter().filter(|(_, (_, wanted))| *wanted || !is_filtered);
-        let expected: Vec<String> = wanted.map(|(id, _)| id).collect();
+        let matches = devices.into_iter().filter(|(_, (_, matches))| *matches || !is_filtered);
+        let expected: Vec<String> = matches.map(|(id, _)| id).collect();
         prop_assert_eq!(listed, expected);
     }
 }

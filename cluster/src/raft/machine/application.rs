@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::device::jobs::Counts;
+use actors::device::jobs::ExecutionCounts;
 use actors::device::{DeviceState, JobId, VersionFloor};
 use actors::feed::FeedId;
 use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
 use bytes::Bytes;
 
-use super::meta::Position;
+use super::meta::RaftPosition;
 use crate::api::{ConsumerSession, DeadLetterCount, FeedGroup, FeedGroupKey, FeedRun};
-use crate::raft::types::Applied;
-use crate::storage::keys::{KeyRange, Space};
+use crate::raft::types::ApplyResult;
+use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateView};
 
 /// First byte of every payload.
@@ -21,7 +21,7 @@ pub const PAYLOAD_APP: u8 = 0;
 pub const PAYLOAD_BARRIER: u8 = 1;
 pub const PAYLOAD_DIGEST: u8 = 2;
 /// Followed by the job whose shares go. From [`actors::level::Level::JOBS`] on.
-pub const PAYLOAD_FORGET: u8 = 3;
+pub const PAYLOAD_DELETE_JOB: u8 = 3;
 /// Followed by what changes the shard's feeds. From [`actors::level::Level::FEEDS`] on.
 pub const PAYLOAD_FEED: u8 = 4;
 /// Followed by the catalog version that the shard decides with. From [`actors::level::Level::CATALOG_FENCE`] on.
@@ -41,28 +41,28 @@ pub struct FeedEnd {
     /// Everything before this number is in the store.
     pub stored: u64,
     /// Records from the one asked for on, as far as they are in memory.
-    pub held: Option<FeedRun>,
+    pub buffered: Option<FeedRun>,
 }
 
 /// What a group's payloads do. Total and deterministic: an error means that the disk failed.
-pub trait Apply: Send + Sync + 'static {
+pub trait GroupApplication: Send + Sync + 'static {
     /// Adds the effect of `payload` (without its first byte) to `rows`, or holds it back until
     /// [`Self::drain`].
-    fn apply(&mut self, at: Position, payload: &Bytes, rows: &mut Rows<'_>) -> io::Result<Applied>;
+    fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult>;
 
     /// A chunk of entries has been applied.
     fn chunk_applied(&mut self) {}
 
     /// About how many bytes are held back.
-    fn held_bytes(&self) -> usize {
+    fn buffered_bytes(&self) -> usize {
         0
     }
 
     /// Adds everything held back to `rows`, which are written next.
-    fn drain(&mut self, _rows: &mut Rows<'_>) {}
+    fn drain(&mut self, _rows: &mut RowWriter<'_>) {}
 
     /// Called now and then: what was not used since the last time need not be kept in memory.
-    fn rest(&mut self) {}
+    fn evict_unused(&mut self) {}
 
     /// The applied state of a device, if it is at hand. What is held back is.
     fn device(&self, _key: &DeviceKey) -> Option<DeviceState> {
@@ -75,7 +75,7 @@ pub trait Apply: Send + Sync + 'static {
     }
 
     /// Registered devices of each tenant.
-    fn census(&self) -> BTreeMap<TenantId, u64> {
+    fn device_counts(&self) -> BTreeMap<TenantId, u64> {
         BTreeMap::new()
     }
 
@@ -90,20 +90,20 @@ pub trait Apply: Send + Sync + 'static {
     }
 
     /// Shares of a job in this group.
-    fn tally(&self, _tenant: TenantId, _job: JobId) -> Counts {
-        Counts::default()
+    fn job_counts(&self, _tenant: TenantId, _job: JobId) -> ExecutionCounts {
+        ExecutionCounts::default()
     }
 
     /// Jobs that have shares in this group.
-    fn tallied(&self) -> Vec<(TenantId, JobId)> {
+    fn jobs_with_executions(&self) -> Vec<(TenantId, JobId)> {
         Vec::new()
     }
 
     /// Removes what is left of a job.
-    fn forget(&mut self, _job: (TenantId, JobId), _rows: &mut Rows<'_>) {}
+    fn delete_job(&mut self, _job: (TenantId, JobId), _rows: &mut RowWriter<'_>) {}
 
     /// Changes feeds, or how far somebody has read them; says whether it did.
-    fn change_feeds(&mut self, _payload: &[u8], _rows: &mut Rows<'_>) -> io::Result<bool> {
+    fn change_feeds(&mut self, _payload: &[u8], _rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(false)
     }
 
@@ -116,7 +116,7 @@ pub trait Apply: Send + Sync + 'static {
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    fn renumber(&mut self, _now: Timestamp, _rows: &mut Rows<'_>) -> io::Result<bool> {
+    fn renumber(&mut self, _now: Timestamp, _rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(false)
     }
 
@@ -131,7 +131,7 @@ pub trait Apply: Send + Sync + 'static {
     }
 
     /// Whether feeds have grown since the last call.
-    fn take_feed_news(&mut self) -> bool {
+    fn take_feed_appended(&mut self) -> bool {
         false
     }
 
@@ -156,7 +156,7 @@ pub trait Apply: Send + Sync + 'static {
     }
 
     /// How the rows of a generation are told to a digest.
-    fn telling(&self) -> Telling {
+    fn canonical_scan(&self) -> CanonicalScan {
         row_by_row
     }
 
@@ -165,64 +165,70 @@ pub trait Apply: Send + Sync + 'static {
     ///
     /// # Errors
     /// The new state cannot be read.
-    fn replaced(&mut self, generation: u32) -> io::Result<()>;
+    fn on_snapshot_installed(&mut self, generation: u32) -> io::Result<()>;
 }
 
 /// Tells what the rows of a generation say, in an order and a form that do not depend on how one
 /// replica happened to lay them out. Keys are whole.
-pub type Telling = fn(&dyn StateView, Space, &mut dyn FnMut(&[u8], &[u8])) -> io::Result<()>;
+pub type CanonicalScan = fn(&dyn StateView, KeySpace, &mut dyn FnMut(&[u8], &[u8])) -> io::Result<()>;
 
 /// Every row as it lies.
-fn row_by_row(view: &dyn StateView, space: Space, tell: &mut dyn FnMut(&[u8], &[u8])) -> io::Result<()> {
+fn row_by_row(view: &dyn StateView, space: KeySpace, visit: &mut dyn FnMut(&[u8], &[u8])) -> io::Result<()> {
     let KeyRange { from, to } = space.all();
     view.scan(&from, &to, &mut |key, value| {
-        tell(key, value);
+        visit(key, value);
         true
     })
 }
 
 /// Collects the row changes of one group's current generation.
-pub struct Rows<'a> {
+pub struct RowWriter<'a> {
     /// Where the keys of its rows begin.
-    pub space: Space,
-    pub(super) held: &'a mut HeldOps,
+    pub space: KeySpace,
+    pub(super) buffered: &'a mut BufferedOps,
 }
 
 /// Row changes that are not in the store yet, in order.
 #[derive(Default)]
-pub(super) struct HeldOps {
+pub(super) struct BufferedOps {
     pub(super) batch: StateBatch,
     pub(super) bytes: usize,
 }
 
-impl HeldOps {
+impl BufferedOps {
     fn push(&mut self, op: StateOp, bytes: usize) {
         self.batch.ops.push(op);
         self.bytes += bytes;
     }
 }
 
-impl Rows<'_> {
+impl RowWriter<'_> {
     /// What `write` changes, as one batch.
     ///
     /// # Errors
     /// Those of `write`.
-    pub fn collect(space: Space, write: impl FnOnce(&mut Rows<'_>) -> io::Result<()>) -> io::Result<StateBatch> {
-        let mut held = HeldOps::default();
-        write(&mut Rows { space, held: &mut held })?;
-        Ok(held.batch)
+    pub fn collect(
+        space: KeySpace,
+        write: impl FnOnce(&mut RowWriter<'_>) -> io::Result<()>,
+    ) -> io::Result<StateBatch> {
+        let mut buffered = BufferedOps::default();
+        write(&mut RowWriter {
+            space,
+            buffered: &mut buffered,
+        })?;
+        Ok(buffered.batch)
     }
 
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         let bytes = key.len() + value.len();
-        self.held.push(StateOp::Put { key, value }, bytes);
+        self.buffered.push(StateOp::Put { key, value }, bytes);
     }
     pub fn delete(&mut self, key: Vec<u8>) {
         let bytes = key.len();
-        self.held.push(StateOp::Delete { key }, bytes);
+        self.buffered.push(StateOp::Delete { key }, bytes);
     }
     pub fn delete_range(&mut self, KeyRange { from, to }: KeyRange) {
         let bytes = from.len() + to.len();
-        self.held.push(StateOp::DeleteRange { from, to }, bytes);
+        self.buffered.push(StateOp::DeleteRange { from, to }, bytes);
     }
 }

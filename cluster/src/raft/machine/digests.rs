@@ -2,23 +2,23 @@
 
 use std::io;
 
-use super::application::Telling;
+use super::application::CanonicalScan;
 use super::shared::GroupShared;
-use crate::storage::keys::{self, Space};
+use crate::storage::keys::{self, KeySpace};
 use crate::storage::StateView;
 
 /// Digests remembered per group.
 const DIGESTS_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Digest {
+pub enum DigestStatus {
     Pending,
     Done(String),
     Failed(String),
 }
 
 impl GroupShared {
-    pub fn digest_at(&self, index: u64) -> Option<Digest> {
+    pub fn digest_at(&self, index: u64) -> Option<DigestStatus> {
         self.digests
             .lock()
             .expect("no holder of this lock panics")
@@ -27,30 +27,30 @@ impl GroupShared {
     }
 
     /// Hashes every row in the store, in the background, and remembers it under `index`.
-    pub(super) fn start_digest(&self, index: u64, generation: u32, telling: Telling) {
+    pub(super) fn start_digest(&self, index: u64, generation: u32, scan: CanonicalScan) {
         let digests = self.digests.clone();
         {
             let mut known = digests.lock().expect("no holder of this lock panics");
-            known.insert(index, Digest::Pending);
+            known.insert(index, DigestStatus::Pending);
             while known.len() > DIGESTS_MAX {
                 known.pop_first();
             }
         }
         let view = self.store.view();
-        let space = Space {
+        let space = KeySpace {
             shard: self.shard,
             generation,
         };
         let failed = self.digests.clone();
-        let taken = self.hashing.run(move || {
-            let result = hash_rows(&*view, space, telling);
-            let digest = result.map_or_else(|e| Digest::Failed(e.to_string()), Digest::Done);
+        let is_queued = self.hashing.run(move || {
+            let result = hash_rows(&*view, space, scan);
+            let digest = result.map_or_else(|e| DigestStatus::Failed(e.to_string()), DigestStatus::Done);
             if let Some(slot) = digests.lock().expect("no holder of this lock panics").get_mut(&index) {
                 *slot = digest;
             }
         });
-        if !taken {
-            let busy = Digest::Failed("too many digests are being computed; ask again later".into());
+        if !is_queued {
+            let busy = DigestStatus::Failed("too many digests are being computed; ask again later".into());
             failed
                 .lock()
                 .expect("no holder of this lock panics")
@@ -63,10 +63,10 @@ impl GroupShared {
 ///
 /// # Errors
 /// The disk failed or holds damaged bytes.
-pub fn hash_rows(view: &dyn StateView, space: Space, telling: Telling) -> io::Result<String> {
+pub fn hash_rows(view: &dyn StateView, space: KeySpace, scan: CanonicalScan) -> io::Result<String> {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     let prefix = keys::GENERATION_PREFIX_LEN;
-    telling(view, space, &mut |key, value| {
+    scan(view, space, &mut |key, value| {
         let key = &key[prefix..];
         hasher.update(&(key.len() as u64).to_le_bytes());
         hasher.update(key);

@@ -8,7 +8,7 @@ use crate::raft::types::{term_of, LogId, StoredMembership};
 const TERMS_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Position {
+pub struct RaftPosition {
     pub term: u64,
     pub index: u64,
 }

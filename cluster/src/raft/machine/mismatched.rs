@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::shared::GroupShared;
-use crate::raft::types::Applied;
+use crate::raft::types::ApplyResult;
 
 /// Entries with mismatched items remembered per group; each is a rarity.
 const MISMATCHED_MAX: usize = 1024;
 
 /// Which items of which entries changed nothing, by index: for those who read the log afterwards.
 #[derive(Default)]
-pub(super) struct Mismatched(BTreeMap<u64, Vec<u32>>);
+pub(super) struct MismatchedItems(BTreeMap<u64, Vec<u32>>);
 
-impl Mismatched {
-    fn note(&mut self, index: u64, applied: &Applied) {
+impl MismatchedItems {
+    fn record(&mut self, index: u64, applied: &ApplyResult) {
         let items = applied.mismatched.iter().chain(&applied.quarantined).copied();
         self.0.insert(index, items.collect());
         while self.0.len() > MISMATCHED_MAX {
@@ -29,10 +29,10 @@ impl GroupShared {
         mismatched.0.get(&index).cloned().unwrap_or_default()
     }
 
-    pub(super) fn note_mismatched(&self, index: u64, applied: &Applied) {
+    pub(super) fn record_mismatched(&self, index: u64, applied: &ApplyResult) {
         if !(applied.mismatched.is_empty() && applied.quarantined.is_empty()) {
             let mut mismatched = self.mismatched.lock().expect("no holder of this lock panics");
-            mismatched.note(index, applied);
+            mismatched.record(index, applied);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
-use actors::device::jobs::Counts;
+use actors::device::jobs::ExecutionCounts;
 use actors::device::{DeviceState, JobId, VersionFloor};
 use actors::feed::FeedId;
 use actors::id::{DeviceKey, ShardId, TenantId};
@@ -13,36 +13,36 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 use tokio::sync::Notify;
 
-use super::application::{FeedEnd, Telling};
-use super::digests::Digest;
+use super::application::{CanonicalScan, FeedEnd};
+use super::digests::DigestStatus;
 use super::meta::GroupMeta;
-use super::mismatched::Mismatched;
-use super::settling::{lock, Core};
+use super::mismatched::MismatchedItems;
+use super::write_back::{lock, MachineCore};
 use crate::api::{ConsumerSession, DeadLetterCount, FeedGroup, FeedGroupKey};
-use crate::background::Background;
+use crate::background::BackgroundWorker;
 use crate::raft::types::{LogId, StoredMembership};
 use crate::skip_index::SkipIndex;
-use crate::storage::keys::{self, Space};
+use crate::storage::keys::{self, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 
 /// What the rest of the node may know of a replica; updated after each chunk of entries.
 pub struct GroupShared {
     pub shard: ShardId,
     pub store: Arc<dyn StateStore>,
-    pub background: Arc<Background>,
+    pub background: Arc<BackgroundWorker>,
     /// Hashes shards; apart, so that it delays no flush.
-    pub hashing: Arc<Background>,
+    pub hashing: Arc<BackgroundWorker>,
     meta: Mutex<GroupMeta>,
     /// The running state machine; gone once the group has stopped.
-    pub(super) core: Mutex<Weak<Mutex<Core>>>,
+    pub(super) core: Mutex<Weak<Mutex<MachineCore>>>,
     durable: Mutex<Option<(LogId, StoredMembership)>>,
-    pub(super) digests: Arc<Mutex<BTreeMap<u64, Digest>>>,
+    pub(super) digests: Arc<Mutex<BTreeMap<u64, DigestStatus>>>,
     sessions: AtomicU64,
-    pub(super) mismatched: Mutex<Mismatched>,
+    pub(super) mismatched: Mutex<MismatchedItems>,
     /// The replica is being given back: nothing more is written.
     closed: RwLock<bool>,
     /// Woken when feeds have grown.
-    pub fed: Notify,
+    pub feed_appended: Notify,
     /// Of the devices in `store`.
     pub index: Arc<SkipIndex>,
 }
@@ -55,8 +55,8 @@ impl GroupShared {
     pub fn open(
         shard: ShardId,
         store: Arc<dyn StateStore>,
-        background: Arc<Background>,
-        hashing: Arc<Background>,
+        background: Arc<BackgroundWorker>,
+        hashing: Arc<BackgroundWorker>,
     ) -> io::Result<Self> {
         let meta: GroupMeta = match store.get(&keys::meta(shard))? {
             Some(bytes) => codec::decode(&bytes).map_err(invalid)?,
@@ -75,7 +75,7 @@ impl GroupShared {
             sessions: AtomicU64::new(0),
             mismatched: Mutex::default(),
             closed: RwLock::new(false),
-            fed: Notify::new(),
+            feed_appended: Notify::new(),
             index: Arc::new(SkipIndex::new()),
         };
         shared.remove_stale_generations()?;
@@ -86,13 +86,13 @@ impl GroupShared {
         let generation = self.meta().generation;
         let mut batch = StateBatch::default();
         let all = keys::all_generations(self.shard);
-        let counts = Space {
+        let active = KeySpace {
             shard: self.shard,
             generation,
         }
         .all();
         let view = self.store.view();
-        for (from, to) in [(all.from, counts.from), (counts.to, all.to)] {
+        for (from, to) in [(all.from, active.from), (active.to, all.to)] {
             let mut found = false;
             view.scan(&from, &to, &mut |_, _| {
                 found = true;
@@ -118,8 +118,8 @@ impl GroupShared {
     }
 
     /// Where the keys of the rows that count begin.
-    pub fn space(&self) -> Space {
-        Space {
+    pub fn space(&self) -> KeySpace {
+        KeySpace {
             shard: self.shard,
             generation: self.with_meta(|meta| meta.generation),
         }
@@ -144,7 +144,7 @@ impl GroupShared {
     }
 
     /// Whether rows may be gone, or may not have been written any more.
-    fn is_over(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         let core = self.core.lock().expect("no holder of this lock panics");
         let ended = core.strong_count() == 0 && !core.ptr_eq(&Weak::new());
         ended || *self.closed.read().unwrap_or_else(PoisonError::into_inner)
@@ -154,12 +154,12 @@ impl GroupShared {
     ///
     /// # Errors
     /// The disk is full or failed; `NotConnected` when the replica has ended meanwhile.
-    pub fn pinned(&self) -> io::Result<(Space, Box<dyn StateView>)> {
+    pub fn pinned(&self) -> io::Result<(KeySpace, Box<dyn StateView>)> {
         loop {
             let before = self.space();
-            self.settle()?;
+            self.write_back()?;
             let view = self.store.view();
-            if self.is_over() {
+            if self.is_stopped() {
                 return Err(io::Error::new(io::ErrorKind::NotConnected, "this replica has ended"));
             }
             // A snapshot may have been installed in between.
@@ -169,7 +169,7 @@ impl GroupShared {
         }
     }
 
-    fn core(&self) -> Option<Arc<Mutex<Core>>> {
+    fn core(&self) -> Option<Arc<Mutex<MachineCore>>> {
         self.core.lock().expect("no holder of this lock panics").upgrade()
     }
 
@@ -177,9 +177,9 @@ impl GroupShared {
     ///
     /// # Errors
     /// The disk is full or failed; nothing was written.
-    pub fn settle(&self) -> io::Result<()> {
+    pub fn write_back(&self) -> io::Result<()> {
         match self.core() {
-            Some(core) => lock(&core).settle(self),
+            Some(core) => lock(&core).write_back(self),
             None => Ok(()),
         }
     }
@@ -189,93 +189,97 @@ impl GroupShared {
         lock(&*self.core()?).app.device(key)
     }
 
-    /// See [`super::Apply::registered_at`].
+    /// See [`super::GroupApplication::registered_at`].
     pub fn registered_at(&self, key: &DeviceKey) -> Option<Timestamp> {
         lock(&*self.core()?).app.registered_at(key)
     }
 
     /// Registered devices of each tenant, as far as they are applied.
-    pub fn census(&self) -> BTreeMap<TenantId, u64> {
-        self.core().map(|core| lock(&core).app.census()).unwrap_or_default()
+    pub fn device_counts(&self) -> BTreeMap<TenantId, u64> {
+        self.core()
+            .map(|core| lock(&core).app.device_counts())
+            .unwrap_or_default()
     }
 
-    /// See [`super::Apply::version_floor`].
+    /// See [`super::GroupApplication::version_floor`].
     pub fn version_floor(&self, tenant: TenantId) -> Option<VersionFloor> {
         lock(&*self.core()?).app.version_floor(tenant)
     }
 
-    /// See [`super::Apply::tombstones_written`].
+    /// See [`super::GroupApplication::tombstones_written`].
     pub fn tombstones_written(&self) -> u64 {
         self.core().map_or(0, |core| lock(&core).app.tombstones_written())
     }
 
     /// Shares of a job, as far as they are applied.
-    pub fn tally(&self, tenant: TenantId, job: JobId) -> Counts {
+    pub fn job_counts(&self, tenant: TenantId, job: JobId) -> ExecutionCounts {
         self.core()
-            .map(|core| lock(&core).app.tally(tenant, job))
+            .map(|core| lock(&core).app.job_counts(tenant, job))
             .unwrap_or_default()
     }
 
     /// Jobs that have shares here.
-    pub fn tallied(&self) -> Vec<(TenantId, JobId)> {
-        self.core().map(|core| lock(&core).app.tallied()).unwrap_or_default()
+    pub fn jobs_with_executions(&self) -> Vec<(TenantId, JobId)> {
+        self.core()
+            .map(|core| lock(&core).app.jobs_with_executions())
+            .unwrap_or_default()
     }
 
-    /// See [`super::Apply::has_feeds`].
+    /// See [`super::GroupApplication::has_feeds`].
     pub fn has_feeds(&self) -> bool {
         self.core().is_some_and(|core| lock(&core).app.has_feeds())
     }
 
-    /// See [`super::Apply::feed_end`]; `None` once the group has stopped.
+    /// See [`super::GroupApplication::feed_end`]; `None` once the group has stopped.
     pub fn feed_end(&self, feed: FeedId, from: u64, bytes_max: usize) -> Option<FeedEnd> {
         Some(lock(&*self.core()?).app.feed_end(feed, from, bytes_max))
     }
 
-    /// See [`super::Apply::feed_groups`].
+    /// See [`super::GroupApplication::feed_groups`].
     pub fn feed_groups(&self, tenant: TenantId) -> Vec<(FeedGroupKey, FeedGroup)> {
         let core = self.core();
         core.map(|core| lock(&core).app.feed_groups(tenant)).unwrap_or_default()
     }
 
-    /// See [`super::Apply::dead_letter_counts`].
+    /// See [`super::GroupApplication::dead_letter_counts`].
     pub fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
         let core = self.core();
         core.map(|core| lock(&core).app.dead_letter_counts())
             .unwrap_or_default()
     }
 
-    /// See [`super::Apply::feed_group`].
+    /// See [`super::GroupApplication::feed_group`].
     pub fn feed_group(&self, key: &FeedGroupKey) -> Option<FeedGroup> {
         lock(&*self.core()?).app.feed_group(key)
     }
 
-    /// See [`super::Apply::consumer_session`].
+    /// See [`super::GroupApplication::consumer_session`].
     pub fn consumer_session(&self, key: &FeedGroupKey) -> Option<ConsumerSession> {
         lock(&*self.core()?).app.consumer_session(key)
     }
 
-    /// See [`super::Apply::expired_sessions`].
+    /// See [`super::GroupApplication::expired_sessions`].
     pub fn expired_sessions(&self, now: Timestamp, counted_from: Timestamp) -> Vec<FeedGroupKey> {
         let core = self.core();
         core.map(|core| lock(&core).app.expired_sessions(now, counted_from))
             .unwrap_or_default()
     }
 
-    /// See [`super::Apply::telling`]; `None` once the group has stopped.
-    pub fn telling(&self) -> Option<Telling> {
-        self.core().map(|core| lock(&core).app.telling())
+    /// See [`super::GroupApplication::canonical_scan`]; `None` once the group has stopped.
+    pub fn canonical_scan(&self) -> Option<CanonicalScan> {
+        self.core().map(|core| lock(&core).app.canonical_scan())
     }
 
-    /// See [`super::Apply::rest`].
-    pub fn rest(&self) {
+    /// See [`super::GroupApplication::evict_unused`].
+    pub fn evict_unused(&self) {
         if let Some(core) = self.core() {
-            lock(&core).app.rest();
+            lock(&core).app.evict_unused();
         }
     }
 
     /// About how many bytes are held back.
-    pub fn held_bytes(&self) -> usize {
-        self.core().map_or(0, |core| lock(&core).held_bytes())
+    pub fn buffered_bytes(&self) -> usize {
+        self.core().map_or(0, |core| lock(&core).buffered_bytes())
     }
 
     pub fn with_meta<T>(&self, read: impl FnOnce(&GroupMeta) -> T) -> T {
@@ -295,22 +299,22 @@ impl GroupShared {
     ///
     /// # Errors
     /// The disk is full or failed.
-    pub fn note(&self) -> io::Result<Option<(LogId, StoredMembership)>> {
-        let noted = |meta: &GroupMeta| meta.applied.map(|id| (id, meta.membership.clone()));
+    pub fn checkpoint(&self) -> io::Result<Option<(LogId, StoredMembership)>> {
+        let position = |meta: &GroupMeta| meta.applied.map(|id| (id, meta.membership.clone()));
         let Some(core) = self.core() else {
-            return Ok(self.with_meta(noted));
+            return Ok(self.with_meta(position));
         };
         let mut core = lock(&core);
-        core.settle(self)?;
-        Ok(noted(&core.meta))
+        core.write_back(self)?;
+        Ok(position(&core.meta))
     }
 
     /// A flush that started after `note` was taken has ended. Returns whether anything is new.
-    pub fn set_durable(&self, note: Option<(LogId, StoredMembership)>) -> bool {
+    pub fn set_durable(&self, checkpoint: Option<(LogId, StoredMembership)>) -> bool {
         let mut durable = self.durable.lock().expect("no holder of this lock panics");
-        let newer = note.as_ref().map(|n| n.0) > durable.as_ref().map(|d| d.0);
+        let newer = checkpoint.as_ref().map(|n| n.0) > durable.as_ref().map(|d| d.0);
         if newer {
-            *durable = note;
+            *durable = checkpoint;
         }
         newer
     }

@@ -7,19 +7,22 @@ use openraft::type_config::alias::SnapshotOf;
 
 use super::meta::GroupMeta;
 use super::shared::{invalid, GroupShared};
-use crate::raft::snapshot::SnapshotData;
+use crate::raft::snapshot::RaftSnapshotPayload;
 use crate::raft::types::{SnapshotMeta, TypeConfig};
 use crate::storage::keys::{self, KeyRange};
 use crate::storage::{StateBatch, StateOp, StateView};
 
 /// What `view` holds of a group whose record then was `meta`.
-pub(super) fn of_view(view: Box<dyn StateView>, meta: GroupMeta) -> SnapshotOf<TypeConfig, SnapshotData> {
-    SnapshotOf::<TypeConfig, SnapshotData> {
+pub(super) fn snapshot_from_view(
+    view: Box<dyn StateView>,
+    meta: GroupMeta,
+) -> SnapshotOf<TypeConfig, RaftSnapshotPayload> {
+    SnapshotOf::<TypeConfig, RaftSnapshotPayload> {
         meta: SnapshotMeta {
             last_log_id: meta.applied,
             last_membership: meta.membership,
         },
-        snapshot: SnapshotData::View {
+        snapshot: RaftSnapshotPayload::View {
             view,
             generation: meta.generation,
             terms: meta.terms,
@@ -33,17 +36,17 @@ impl GroupShared {
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn snapshot(&self) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotData>>> {
-        let (meta, view) = self.moment()?;
-        Ok(meta.applied.is_some().then(|| of_view(view, meta)))
+    pub fn snapshot(&self) -> io::Result<Option<SnapshotOf<TypeConfig, RaftSnapshotPayload>>> {
+        let (meta, view) = self.consistent_view()?;
+        Ok(meta.applied.is_some().then(|| snapshot_from_view(view, meta)))
     }
 
     /// The group's record, and a view of the rows that it tells of.
     ///
     /// # Errors
     /// The disk failed or holds damaged bytes.
-    pub fn moment(&self) -> io::Result<(GroupMeta, Box<dyn StateView>)> {
-        self.settle()?;
+    pub fn consistent_view(&self) -> io::Result<(GroupMeta, Box<dyn StateView>)> {
+        self.write_back()?;
         let view = self.store.view();
         let record = view.get(&keys::meta(self.shard))?;
         let meta = record.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()?;
@@ -71,7 +74,7 @@ impl GroupShared {
         let store = self.store.clone();
         self.background.call(move || store.flush()).await??;
         self.publish(&meta);
-        self.set_durable(self.note()?);
+        self.set_durable(self.checkpoint()?);
         let KeyRange { from, to } = old.all();
         self.store.write(StateBatch {
             ops: vec![StateOp::DeleteRange { from, to }],

@@ -9,14 +9,14 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::OptionalSend;
 
-use super::application::{Apply, HeldOps};
+use super::application::{BufferedOps, GroupApplication};
 use super::meta::GroupMeta;
-use super::settling::{lock, Core};
 use super::shared::GroupShared;
-use super::snapshots::of_view;
-use crate::raft::snapshot::SnapshotData;
+use super::snapshots::snapshot_from_view;
+use super::write_back::{lock, MachineCore};
+use crate::raft::snapshot::RaftSnapshotPayload;
 use crate::raft::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::storage::keys::{self, KeyRange, Space};
+use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp};
 
 /// Entries applied before others get their turn.
@@ -24,24 +24,24 @@ const CHUNK_ENTRIES_MAX: usize = 256;
 /// Bytes of payload applied before others get their turn; at least one entry.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes held back per group before they are settled.
-pub(super) const HELD_BYTES_MAX: usize = 1024 * 1024;
+pub(super) const BUFFERED_BYTES_MAX: usize = 1024 * 1024;
 
 /// The state machine of every group.
 pub struct GroupMachine {
     pub(super) shared: Arc<GroupShared>,
-    pub(super) core: Arc<Mutex<Core>>,
+    pub(super) core: Arc<Mutex<MachineCore>>,
     apply_seconds: metrics::Histogram,
 }
 
 impl GroupMachine {
-    pub fn new(shared: Arc<GroupShared>, app: Box<dyn Apply>) -> Self {
+    pub fn new(shared: Arc<GroupShared>, app: Box<dyn GroupApplication>) -> Self {
         let meta = shared.meta();
         let apply_seconds = metrics::histogram!("holdfast_stage_seconds", "stage" => "apply");
-        let core = Arc::new(Mutex::new(Core {
-            settled: meta.applied,
-            torn: false,
+        let core = Arc::new(Mutex::new(MachineCore {
+            written: meta.applied,
+            write_failed: false,
             meta,
-            held: HeldOps::default(),
+            buffered: BufferedOps::default(),
             app,
         }));
         *shared.core.lock().expect("no holder of this lock panics") = Arc::downgrade(&core);
@@ -58,28 +58,28 @@ impl GroupMachine {
             return Ok(());
         }
         let started = tokio::time::Instant::now();
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         {
             let mut core = lock(&self.core);
             for (entry, responder) in entries {
                 let (applied, digest) = core.apply(self.shared.shard, entry.log_id, &entry.payload)?;
-                self.shared.note_mismatched(entry.log_id.index, &applied);
+                self.shared.record_mismatched(entry.log_id.index, &applied);
                 if let Some(responder) = responder {
-                    answers.push((responder, applied));
+                    responses.push((responder, applied));
                 }
                 if digest {
                     // The marker's digest is of exactly the state at its index.
-                    core.settle(&self.shared)?;
-                    let (generation, telling) = (core.meta.generation, core.app.telling());
-                    self.shared.start_digest(entry.log_id.index, generation, telling);
+                    core.write_back(&self.shared)?;
+                    let (generation, scan) = (core.meta.generation, core.app.canonical_scan());
+                    self.shared.start_digest(entry.log_id.index, generation, scan);
                 }
             }
             core.app.chunk_applied();
-            if core.app.take_feed_news() {
-                self.shared.fed.notify_waiters();
+            if core.app.take_feed_appended() {
+                self.shared.feed_appended.notify_waiters();
             }
-            if core.held_bytes() >= HELD_BYTES_MAX {
-                core.settle(&self.shared)?;
+            if core.buffered_bytes() >= BUFFERED_BYTES_MAX {
+                core.write_back(&self.shared)?;
             }
             #[cfg(feature = "planted")]
             if actors::planted::is(actors::planted::Planted::AppliedIndexOutsideBatch) {
@@ -90,7 +90,7 @@ impl GroupMachine {
             self.shared.publish(&core.meta);
         }
         self.apply_seconds.record(started.elapsed().as_secs_f64());
-        for (responder, applied) in answers {
+        for (responder, applied) in responses {
             responder.send(applied);
         }
         Ok(())
@@ -98,8 +98,8 @@ impl GroupMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for GroupMachine {
-    type SnapshotData = SnapshotData;
-    type SnapshotBuilder = MetaOnly;
+    type SnapshotData = RaftSnapshotPayload;
+    type SnapshotBuilder = MetadataSnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let core = lock(&self.core);
@@ -130,25 +130,25 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<MetaOnly> {
-        Some(MetaOnly(self.shared.clone()))
+    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<MetadataSnapshotBuilder> {
+        Some(MetadataSnapshotBuilder(self.shared.clone()))
     }
 
-    async fn get_snapshot_builder(&mut self) -> MetaOnly {
-        MetaOnly(self.shared.clone())
+    async fn get_snapshot_builder(&mut self) -> MetadataSnapshotBuilder {
+        MetadataSnapshotBuilder(self.shared.clone())
     }
 
     /// Flips to the generation the rows were received under, makes that durable, and only then
     /// lets go of the old one. A crash in between leaves either the old state or the new.
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
-        let SnapshotData::Received { generation, terms } = data else {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: RaftSnapshotPayload) -> io::Result<()> {
+        let RaftSnapshotPayload::Received { generation, terms } = data else {
             return Err(io::Error::other("only a received snapshot can be installed"));
         };
         let old = self.replace(meta, generation, terms)?;
         let store = self.shared.store.clone();
         self.shared.background.call(move || store.flush()).await??;
-        self.shared.set_durable(self.shared.note()?);
-        let KeyRange { from, to } = Space {
+        self.shared.set_durable(self.shared.checkpoint()?);
+        let KeyRange { from, to } = KeySpace {
             shard: self.shared.shard,
             generation: old,
         }
@@ -159,13 +159,13 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
     }
 
     /// A consistent view with *its* index, which may be past the last snapshot that was "built".
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotData>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, RaftSnapshotPayload>>> {
         let mut core = lock(&self.core);
         if core.meta.applied.is_none() {
             return Ok(None);
         }
-        core.settle(&self.shared)?;
-        Ok(Some(of_view(self.shared.store.view(), core.meta.clone())))
+        core.write_back(&self.shared)?;
+        Ok(Some(snapshot_from_view(self.shared.store.view(), core.meta.clone())))
     }
 }
 
@@ -186,18 +186,18 @@ impl GroupMachine {
             terms,
         };
         // What was held back of the old generation is of no more use.
-        core.held = HeldOps::default();
-        core.torn = true;
+        core.buffered = BufferedOps::default();
+        core.write_failed = true;
         self.shared.write(StateBatch {
             ops: vec![StateOp::Put {
                 key: keys::meta(self.shared.shard),
                 value: codec::encode(&core.meta),
             }],
         })?;
-        core.torn = false;
-        core.settled = core.meta.applied;
+        core.write_failed = false;
+        core.written = core.meta.applied;
         self.shared.publish(&core.meta);
-        core.app.replaced(generation)?;
+        core.app.on_snapshot_installed(generation)?;
         Ok(old)
     }
 }
@@ -211,12 +211,12 @@ fn payload_len(payload: &EntryPayload) -> usize {
 
 /// Building a snapshot copies nothing: it states the index up to which the state is on disk, so
 /// that openraft may purge the log below.
-pub struct MetaOnly(Arc<GroupShared>);
+pub struct MetadataSnapshotBuilder(Arc<GroupShared>);
 
-impl RaftSnapshotBuilder<TypeConfig> for MetaOnly {
-    type SnapshotData = SnapshotData;
+impl RaftSnapshotBuilder<TypeConfig> for MetadataSnapshotBuilder {
+    type SnapshotData = RaftSnapshotPayload;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotData>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, RaftSnapshotPayload>> {
         let (last_log_id, last_membership) = match self.0.durable() {
             Some((id, membership)) => (Some(id), membership),
             None => (None, StoredMembership::default()),
@@ -225,9 +225,9 @@ impl RaftSnapshotBuilder<TypeConfig> for MetaOnly {
             last_log_id,
             last_membership,
         };
-        Ok(SnapshotOf::<TypeConfig, SnapshotData> {
+        Ok(SnapshotOf::<TypeConfig, RaftSnapshotPayload> {
             meta,
-            snapshot: SnapshotData::Described,
+            snapshot: RaftSnapshotPayload::MetadataOnly,
         })
     }
 }

@@ -5,29 +5,29 @@ use std::sync::atomic::Ordering;
 
 use actors::id::NodeId;
 
-use crate::raft::group::{ProposeError, Role};
-use crate::raft::machine::Digest;
-use crate::testing::fleet::{device, Fleet};
-use crate::testing::replicas::{propose, Replica, Replicas};
+use crate::raft::group::{ProposeError, RaftRole};
+use crate::raft::machine::DigestStatus;
+use crate::testing::fleet::{device, TestFleet};
+use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
 use crate::testing::{fingerprint, run, stored};
 use crate::transport::tests::harness::eventually;
 
-fn last_seq(replica: &Replica, name: &str) -> u64 {
+fn last_seq(replica: &TestReplica, name: &str) -> u64 {
     stored(&replica.group.shared, &device(name)).telemetry.last_seq
 }
 
-async fn same_rows(replicas: &Replicas) {
+async fn assert_same_rows(replicas: &TestReplicaSet) {
     let marker = replicas.leader().await.group.digest_marker().await.unwrap().at.index;
     replicas.applied(marker).await;
     let mut digests = BTreeSet::new();
-    for replica in replicas.all.iter().filter(|r| replicas.net.carries(r.id, r.id)) {
+    for replica in replicas.all.iter().filter(|r| replicas.net.is_connected(r.id, r.id)) {
         let digest = || replica.group.shared.digest_at(marker);
         eventually("a digest is taken", || {
-            !matches!(digest(), None | Some(Digest::Pending))
+            !matches!(digest(), None | Some(DigestStatus::Pending))
         })
         .await;
         digests.insert(match digest() {
-            Some(Digest::Done(digest)) => digest,
+            Some(DigestStatus::Done(digest)) => digest,
             other => panic!("no digest: {other:?}"),
         });
     }
@@ -35,11 +35,11 @@ async fn same_rows(replicas: &Replicas) {
 }
 
 #[test]
-fn what_commits_is_applied_by_every_replica_at_positions_that_grow() {
+fn committed_entries_apply_everywhere_in_order() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let leader = replicas.leader().await;
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         let mut last = None;
         for i in 0..50u8 {
             let payload = fleet.report("lamp", vec![i]);
@@ -52,17 +52,17 @@ fn what_commits_is_applied_by_every_replica_at_positions_that_grow() {
                 "acknowledged before it was applied"
             );
         }
-        same_rows(&replicas).await;
+        assert_same_rows(&replicas).await;
         assert!(replicas.all.iter().all(|replica| last_seq(replica, "lamp") == 50));
     });
 }
 
 #[test]
-fn what_was_acknowledged_outlives_its_leader() {
+fn acknowledged_writes_survive_leader_loss() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let leader = replicas.leader().await;
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         let mut outcomes = Vec::new();
         for i in 0..200u8 {
             outcomes.push(propose(&leader.group, fleet.report("lamp", vec![i])).await);
@@ -71,7 +71,7 @@ fn what_was_acknowledged_outlives_its_leader() {
                     outcome.await.unwrap().unwrap();
                 }
                 outcomes.drain(..100);
-                replicas.net.cut(leader.id);
+                replicas.net.isolate(leader.id);
                 leader.group.shutdown().await;
             }
         }
@@ -79,7 +79,7 @@ fn what_was_acknowledged_outlives_its_leader() {
         for outcome in outcomes {
             match outcome.await.unwrap() {
                 Ok(_) => acknowledged += 1,
-                Err(ProposeError::Rejected { .. } | ProposeError::NotNow | ProposeError::Unknown) => {}
+                Err(ProposeError::Rejected { .. } | ProposeError::LeaseExpired | ProposeError::Unknown) => {}
             }
         }
         let next = replicas.leader().await;
@@ -89,24 +89,24 @@ fn what_was_acknowledged_outlives_its_leader() {
 }
 
 #[test]
-fn a_deposed_leaders_proposals_never_end_as_success() {
+fn deposed_leader_proposals_never_succeed() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let old = replicas.leader().await;
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         propose(&old.group, fleet.report("lamp", vec![0]))
             .await
             .await
             .unwrap()
             .unwrap();
-        replicas.net.cut(old.id);
+        replicas.net.isolate(old.id);
         let mut lost = Vec::new();
         for i in 0..20u8 {
             lost.push(propose(&old.group, fleet.report("lamp", vec![i])).await);
         }
         let new = replicas.leader().await;
         assert_ne!(new.id, old.id);
-        let mut other = Fleet::default();
+        let mut other = TestFleet::default();
         for i in 0..20u8 {
             propose(&new.group, other.report("clock", vec![i]))
                 .await
@@ -121,32 +121,32 @@ fn a_deposed_leaders_proposals_never_end_as_success() {
                 "success for what a new leader overwrote"
             );
         }
-        same_rows(&replicas).await;
+        assert_same_rows(&replicas).await;
         assert!(replicas.all.iter().all(|replica| last_seq(replica, "lamp") == 1));
         assert!(replicas.all.iter().all(|replica| last_seq(replica, "clock") == 20));
     });
 }
 
 #[test]
-fn a_leader_that_hears_nobody_cannot_confirm_that_it_leads() {
+fn isolated_leader_fails_read_index() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let old = replicas.leader().await;
         assert_eq!(old.group.read_index().await, Ok(()));
-        replicas.net.cut(old.id);
+        replicas.net.isolate(old.id);
         assert!(old.group.read_index().await.is_err(), "a stale read");
         replicas.leader().await;
         replicas.net.heal();
-        same_rows(&replicas).await;
+        assert_same_rows(&replicas).await;
     });
 }
 
 #[test]
-fn a_barrier_has_everything_before_it_applied_and_only_a_leader_has_one() {
+fn barrier_is_leader_only_and_applies_earlier_entries() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let leader = replicas.leader().await;
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         let mut outcomes = Vec::new();
         for i in 0..100u8 {
             outcomes.push(propose(&leader.group, fleet.report("lamp", vec![i])).await);
@@ -169,11 +169,11 @@ fn a_barrier_has_everything_before_it_applied_and_only_a_leader_has_one() {
 }
 
 #[test]
-fn leadership_moves_to_whom_it_is_handed() {
+fn leadership_transfers_to_target() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let leader = replicas.leader().await;
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         propose(&leader.group, fleet.report("lamp", vec![1]))
             .await
             .await
@@ -181,7 +181,7 @@ fn leadership_moves_to_whom_it_is_handed() {
             .unwrap();
         let to: NodeId = replicas.followers(leader).last().unwrap().id;
         leader.group.start_transfer(to).await;
-        let led = |role: Role| role.leader == Some(to);
+        let led = |role: RaftRole| role.leader == Some(to);
         eventually("everybody follows the successor", || {
             replicas.all.iter().all(|replica| led(replica.group.role()))
         })
@@ -193,25 +193,25 @@ fn leadership_moves_to_whom_it_is_handed() {
             .await
             .unwrap()
             .unwrap();
-        same_rows(&replicas).await;
+        assert_same_rows(&replicas).await;
     });
 }
 
 /// On evidence that the leader is dead, its voters need not wait for timers.
 #[test]
-fn a_voter_that_gives_up_on_the_leader_takes_over_at_once() {
+fn voter_takes_over_immediately_on_leader_failure() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let dead = replicas.leader().await;
-        replicas.net.cut(dead.id);
+        replicas.net.isolate(dead.id);
         let alive: Vec<_> = replicas.followers(dead).collect();
-        alive[1].group.give_up_on(dead.id, false).await;
-        alive[0].group.give_up_on(dead.id, true).await;
+        alive[1].group.abandon_leader(dead.id, false).await;
+        alive[0].group.abandon_leader(dead.id, true).await;
         let next = replicas.leader().await;
         assert_ne!(next.id, dead.id);
         // Evidence about somebody who does not lead changes nothing.
         let term = next.group.role().term;
-        next.group.give_up_on(dead.id, true).await;
+        next.group.abandon_leader(dead.id, true).await;
         next.group.barrier().await.unwrap();
         assert_eq!(next.group.role().term, term);
     });
@@ -220,11 +220,11 @@ fn a_voter_that_gives_up_on_the_leader_takes_over_at_once() {
 #[test]
 fn a_snapshot_installed_over_the_transport_gives_the_same_rows() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let leader = replicas.leader().await;
-        let away = replicas.followers(leader).next().unwrap();
-        let mut fleet = Fleet::default();
-        replicas.net.cut(away.id);
+        let offline = replicas.followers(leader).next().unwrap();
+        let mut fleet = TestFleet::default();
+        replicas.net.isolate(offline.id);
         for round in 0..2 {
             let mut outcomes = Vec::new();
             for i in 0..600u64 {
@@ -236,12 +236,12 @@ fn a_snapshot_installed_over_the_transport_gives_the_same_rows() {
             leader.flush().await;
         }
         replicas.net.heal();
-        same_rows(&replicas).await;
-        assert!(away.snapshots.load(Ordering::Relaxed) > 0);
-        assert_eq!(fingerprint(&away.rows()), fingerprint(&leader.rows()));
-        let terms = |replica: &Replica| replica.group.shared.meta().terms;
+        assert_same_rows(&replicas).await;
+        assert!(offline.snapshots.load(Ordering::Relaxed) > 0);
+        assert_eq!(fingerprint(&offline.rows()), fingerprint(&leader.rows()));
+        let terms = |replica: &TestReplica| replica.group.shared.meta().terms;
         assert_eq!(
-            terms(away),
+            terms(offline),
             terms(leader),
             "receipts can be judged by the new replica too"
         );
@@ -251,29 +251,29 @@ fn a_snapshot_installed_over_the_transport_gives_the_same_rows() {
 /// Of four voters, one leads and is heard by a second only: the other two need that one's vote, and
 /// it is loyal for as long as it hears its leader.
 #[test]
-fn a_leader_that_hears_no_majority_makes_way() {
+fn leader_without_quorum_steps_down() {
     run(async {
-        let replicas = Replicas::start(4).await;
+        let replicas = TestReplicaSet::start(4).await;
         let old = replicas.leader().await;
         let age = std::time::Duration::from_millis(500);
         let others: Vec<_> = replicas.followers(old).collect();
         eventually("all are heard", || {
-            others.iter().all(|r| old.group.hears_from(r.id, age))
+            others.iter().all(|r| old.group.has_contact_with(r.id, age))
         })
         .await;
-        assert_eq!(old.group.obstructs(age), None);
-        replicas.net.part(old.id, others[1].id);
-        replicas.net.part(old.id, others[2].id);
+        assert_eq!(old.group.blocks_election(age), None);
+        replicas.net.partition(old.id, others[1].id);
+        replicas.net.partition(old.id, others[2].id);
         let mut silent = None;
         eventually("it notices", || {
-            silent = old.group.obstructs(age);
+            silent = old.group.blocks_election(age);
             silent.is_some() || !old.group.role().leading
         })
         .await;
         if let Some(silent) = silent {
             old.group.step_down(silent).await;
         }
-        let leads = |r: &&Replica| r.group.role().leading && r.group.obstructs(age).is_none();
+        let leads = |r: &&TestReplica| r.group.role().leading && r.group.blocks_election(age).is_none();
         eventually("somebody leads who hears a majority", || others.iter().any(leads)).await;
         assert!(!old.group.role().leading);
     });
@@ -282,11 +282,11 @@ fn a_leader_that_hears_no_majority_makes_way() {
 /// A state that was asked for by a replica without one may arrive when its group runs again: under the
 /// vote of whoever led when it was asked for, that replica itself perhaps.
 #[test]
-fn a_running_replica_takes_no_state_but_its_leaders() {
+fn running_replica_accepts_snapshots_only_from_leader() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let leader = replicas.leader().await;
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         let done = propose(&leader.group, fleet.report("lamp", vec![1])).await;
         replicas.applied(done.await.unwrap().unwrap().at.index).await;
         let follower = replicas.followers(leader).next().unwrap();

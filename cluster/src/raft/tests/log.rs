@@ -10,8 +10,8 @@ use openraft::type_config::TypeConfigExt;
 use openraft::RaftLogReader;
 use proptest::prelude::*;
 
-use crate::raft::log::{make_way, GroupLog};
-use crate::raft::types::{Entry, TypeConfig, Vote};
+use crate::raft::log::{truncate_conflicts, GroupLog};
+use crate::raft::types::{RaftEntry, RaftVote, TypeConfig};
 use crate::storage::memory::MemoryLog;
 use crate::storage::LogStore;
 use crate::testing::{log_id, normal, run, SHARD};
@@ -20,16 +20,16 @@ fn open(store: &Arc<MemoryLog>) -> GroupLog {
     GroupLog::open(SHARD, store.clone()).unwrap()
 }
 
-fn entry(term: u64, index: u64, len: usize) -> Entry {
+fn entry(term: u64, index: u64, len: usize) -> RaftEntry {
     normal(term, index, Bytes::from(vec![index as u8; len]))
 }
 
-async fn append(log: &mut GroupLog, entries: Vec<Entry>) {
+async fn append(log: &mut GroupLog, entries: Vec<RaftEntry>) {
     log.append(entries, IOFlushed::<TypeConfig>::noop()).await.unwrap();
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum LogTestStep {
     Append {
         count: usize,
         len: usize,
@@ -41,33 +41,33 @@ enum Step {
     Vote(u64),
     Committed,
     Reopen,
-    Rest,
+    Quiesce,
     Read {
         skip: u64,
         count: u64,
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LogTestStep> {
     prop_oneof![
-        6 => (1..40usize, 0..50usize).prop_map(|(count, len)| Step::Append { count, len }),
-        2 => (0..30u64).prop_map(Step::Truncate),
-        2 => (1..30u64).prop_map(Step::Purge),
-        1 => (1..50u64).prop_map(Step::Vote),
-        1 => Just(Step::Committed),
-        1 => Just(Step::Reopen),
-        3 => Just(Step::Rest),
-        4 => (0..60u64, 0..60u64).prop_map(|(skip, count)| Step::Read { skip, count }),
+        6 => (1..40usize, 0..50usize).prop_map(|(count, len)| LogTestStep::Append { count, len }),
+        2 => (0..30u64).prop_map(LogTestStep::Truncate),
+        2 => (1..30u64).prop_map(LogTestStep::Purge),
+        1 => (1..50u64).prop_map(LogTestStep::Vote),
+        1 => Just(LogTestStep::Committed),
+        1 => Just(LogTestStep::Reopen),
+        3 => Just(LogTestStep::Quiesce),
+        4 => (0..60u64, 0..60u64).prop_map(|(skip, count)| LogTestStep::Read { skip, count }),
     ]
 }
 
 /// What the log should hold.
 #[derive(Default)]
 struct Model {
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, RaftEntry>,
     purged: Option<u64>,
     term: u64,
-    vote: Option<Vote>,
+    vote: Option<RaftVote>,
 }
 
 impl Model {
@@ -87,7 +87,7 @@ async fn check(log: &mut GroupLog, model: &Model) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-async fn story(steps: Vec<Step>) -> Result<(), TestCaseError> {
+async fn run_steps(steps: Vec<LogTestStep>) -> Result<(), TestCaseError> {
     let store = Arc::new(MemoryLog::new());
     let mut log = open(&store);
     let mut model = Model {
@@ -96,7 +96,7 @@ async fn story(steps: Vec<Step>) -> Result<(), TestCaseError> {
     };
     for step in steps {
         match step {
-            Step::Append { count, len } => {
+            LogTestStep::Append { count, len } => {
                 let first = model.next();
                 let new: Vec<_> = (first..first + count as u64)
                     .map(|i| entry(model.term, i, len))
@@ -104,7 +104,7 @@ async fn story(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 model.entries.extend(new.iter().map(|e| (e.log_id.index, e.clone())));
                 append(&mut log, new).await;
             }
-            Step::Truncate(count) => {
+            LogTestStep::Truncate(count) => {
                 let keep = model
                     .next()
                     .saturating_sub(count)
@@ -114,7 +114,7 @@ async fn story(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 let last = keep.checked_sub(1).map(|index| log_id(1, index));
                 log.truncate_after(last).await.unwrap();
             }
-            Step::Purge(count) => {
+            LogTestStep::Purge(count) => {
                 let Some(up_to) = model.entries.keys().copied().take(count as usize).last() else {
                     continue;
                 };
@@ -123,22 +123,22 @@ async fn story(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 model.purged = Some(up_to);
                 log.purge(id).await.unwrap();
             }
-            Step::Vote(term) => {
-                let vote = Vote::new(term, 1);
+            LogTestStep::Vote(term) => {
+                let vote = RaftVote::new(term, 1);
                 log.save_vote(&vote).await.unwrap();
                 model.vote = Some(vote);
             }
-            Step::Committed => {
+            LogTestStep::Committed => {
                 let committed = model.entries.values().next_back().map(|e| e.log_id);
                 log.save_committed(committed).await.unwrap();
                 prop_assert_eq!(log.read_committed().await.unwrap(), committed);
             }
-            Step::Reopen => {
+            LogTestStep::Reopen => {
                 store.crash();
                 log = open(&store);
             }
-            Step::Rest => log.rest(),
-            Step::Read { skip, count } => {
+            LogTestStep::Quiesce => log.evict_unused(),
+            LogTestStep::Read { skip, count } => {
                 let from = model.purged.map_or(0, |p| p + 1) + skip;
                 let expected: Vec<_> = model
                     .entries
@@ -160,8 +160,8 @@ async fn story(steps: Vec<Step>) -> Result<(), TestCaseError> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn memory_and_disk_tell_the_same_log(steps in proptest::collection::vec(step(), 1..40)) {
-        run(story(steps))?;
+    fn memory_and_disk_logs_match(steps in proptest::collection::vec(step(), 1..40)) {
+        run(run_steps(steps))?;
     }
 }
 
@@ -191,7 +191,7 @@ fn entries_older_than_the_tail_are_read_from_disk() {
 }
 
 #[test]
-fn the_newest_entries_are_found_by_their_bytes() {
+fn newest_entries_are_selected_by_size() {
     run(async {
         let mut log = open(&Arc::new(MemoryLog::new()));
         assert_eq!(log.newest_within(0), None);
@@ -206,7 +206,7 @@ fn the_newest_entries_are_found_by_their_bytes() {
 
 /// A rebuild that was broken off leaves a state that is ahead of entries which nobody committed.
 #[test]
-fn what_contradicts_the_applied_state_makes_way_and_nothing_else() {
+fn only_entries_conflicting_with_applied_state_are_truncated() {
     run(async {
         let store = Arc::new(MemoryLog::new());
         append(&mut open(&store), (0..10).map(|i| entry(1, i, 5)).collect()).await;
@@ -217,7 +217,7 @@ fn what_contradicts_the_applied_state_makes_way_and_nothing_else() {
             (log_id(2, 6), 5),
         ];
         for (applied, last) in steps {
-            make_way(&*store, SHARD, applied).await.unwrap();
+            truncate_conflicts(&*store, SHARD, applied).await.unwrap();
             assert_eq!(
                 store.last_index(SHARD).unwrap(),
                 Some(last),
@@ -229,20 +229,20 @@ fn what_contradicts_the_applied_state_makes_way_and_nothing_else() {
 
 /// A vote is on disk before it is answered.
 #[test]
-fn a_vote_is_not_given_before_it_is_durable() {
+fn vote_is_granted_only_when_durable() {
     run(async {
         let store = Arc::new(MemoryLog::with_manual_sync());
         let mut log = open(&store);
-        let given = Arc::new(AtomicBool::new(false));
-        let (mut voting, flag) = (log.clone(), given.clone());
+        let granted = Arc::new(AtomicBool::new(false));
+        let (mut voting, flag) = (log.clone(), granted.clone());
         let task = tokio::task::spawn_local(async move {
-            voting.save_vote(&Vote::new(3, 1)).await.unwrap();
+            voting.save_vote(&RaftVote::new(3, 1)).await.unwrap();
             flag.store(true, Ordering::Relaxed);
         });
         for _ in 0..20 {
             tokio::task::yield_now().await;
         }
-        assert!(!given.load(Ordering::Relaxed));
+        assert!(!granted.load(Ordering::Relaxed));
         assert_eq!(
             log.read_vote().await.unwrap(),
             None,
@@ -251,7 +251,7 @@ fn a_vote_is_not_given_before_it_is_durable() {
         store.sync();
         task.await.unwrap();
         store.crash();
-        assert_eq!(open(&store).read_vote().await.unwrap(), Some(Vote::new(3, 1)));
+        assert_eq!(open(&store).read_vote().await.unwrap(), Some(RaftVote::new(3, 1)));
     });
 }
 
@@ -259,19 +259,19 @@ fn a_vote_is_not_given_before_it_is_durable() {
 #[test]
 fn the_order_of_votes_and_entries_survives_a_crash() {
     run(async {
-        for kept in 0..=4 {
+        for surviving in 0..=4 {
             let store = Arc::new(MemoryLog::with_manual_sync());
             let mut log = open(&store);
             let mut tasks = Vec::new();
             for term in 1..=2u64 {
                 let mut voting = log.clone();
                 tasks.push(tokio::task::spawn_local(async move {
-                    let _ = voting.save_vote(&Vote::new(term, 1)).await;
+                    let _ = voting.save_vote(&RaftVote::new(term, 1)).await;
                 }));
                 tokio::task::yield_now().await;
                 append(&mut log, vec![entry(term, term - 1, 5)]).await;
             }
-            store.crash_keeping(kept);
+            store.crash_keeping(surviving);
             let mut log = open(&store);
             let vote = log.read_vote().await.unwrap().map_or(0, |v| v.leader_id.term);
             let last = log.get_log_state().await.unwrap().last_log_id;
@@ -279,7 +279,7 @@ fn the_order_of_votes_and_entries_survives_a_crash() {
             assert!(term <= vote, "an entry of term {term} with a vote of term {vote}");
             assert_eq!(
                 (vote, last.map_or(0, |id| id.index + 1)),
-                ((kept as u64).div_ceil(2), kept as u64 / 2)
+                ((surviving as u64).div_ceil(2), surviving as u64 / 2)
             );
         }
     });
@@ -296,6 +296,6 @@ fn a_failed_append_is_reported() {
         let callback = IOFlushed::<TypeConfig>::signal(tx);
         log.append([entry(1, 0, 1)], callback).await.unwrap();
         assert!(rx.await.unwrap().is_err());
-        assert!(log.save_vote(&Vote::new(1, 1)).await.is_err());
+        assert!(log.save_vote(&RaftVote::new(1, 1)).await.is_err());
     });
 }

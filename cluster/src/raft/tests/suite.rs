@@ -13,25 +13,25 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, StorageError};
 
-use crate::background::Background;
+use crate::background::BackgroundWorker;
 use crate::raft::log::GroupLog;
-use crate::raft::machine::{GroupMachine, GroupShared, MetaOnly};
-use crate::raft::snapshot::SnapshotData;
+use crate::raft::machine::{GroupMachine, GroupShared, MetadataSnapshotBuilder};
+use crate::raft::snapshot::RaftSnapshotPayload;
 use crate::raft::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::shard::apply::ShardApply;
-use crate::storage::keys::{self, Space};
+use crate::storage::keys::{self, KeySpace};
 use crate::storage::memory::{MemoryLog, MemoryState};
 use crate::storage::{StateBatch, StateOp};
 use crate::testing::{run, SHARD};
 
-struct Machine {
+struct SuiteStateMachine {
     inner: GroupMachine,
     shared: Arc<GroupShared>,
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
-    type SnapshotData = SnapshotData;
-    type SnapshotBuilder = MetaOnly;
+impl RaftStateMachine<TypeConfig> for SuiteStateMachine {
+    type SnapshotData = RaftSnapshotPayload;
+    type SnapshotBuilder = MetadataSnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         self.inner.applied_state().await
@@ -44,19 +44,19 @@ impl RaftStateMachine<TypeConfig> for Machine {
         self.inner.apply(entries).await
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<MetaOnly> {
-        let note = self.shared.note().unwrap();
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<MetadataSnapshotBuilder> {
+        let note = self.shared.checkpoint().unwrap();
         self.shared.store.flush().unwrap();
         self.shared.set_durable(note);
         self.inner.try_create_snapshot_builder(force).await
     }
 
-    async fn get_snapshot_builder(&mut self) -> MetaOnly {
+    async fn get_snapshot_builder(&mut self) -> MetadataSnapshotBuilder {
         self.inner.get_snapshot_builder().await
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
-        let SnapshotData::View {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: RaftSnapshotPayload) -> io::Result<()> {
+        let RaftSnapshotPayload::View {
             view,
             generation,
             terms,
@@ -64,18 +64,18 @@ impl RaftStateMachine<TypeConfig> for Machine {
         else {
             return self.inner.install_snapshot(meta, data).await;
         };
-        let to = Space {
+        let to = KeySpace {
             shard: SHARD,
             generation: generation + 1,
         };
-        let from = Space {
+        let from = KeySpace {
             shard: SHARD,
             generation,
         }
         .all();
         let mut batch = StateBatch::default();
         view.scan(&from.from, &from.to, &mut |key, value| {
-            let key = keys::moved(key, to).unwrap();
+            let key = keys::rebase(key, to).unwrap();
             batch.ops.push(StateOp::Put {
                 key,
                 value: value.to_vec(),
@@ -83,34 +83,34 @@ impl RaftStateMachine<TypeConfig> for Machine {
             true
         })?;
         self.shared.store.write(batch)?;
-        let data = SnapshotData::Received {
+        let data = RaftSnapshotPayload::Received {
             generation: to.generation,
             terms,
         };
         self.inner.install_snapshot(meta, data).await
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotData>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, RaftSnapshotPayload>>> {
         self.inner.get_current_snapshot().await
     }
 }
 
-struct Builder;
+struct SuiteStoreBuilder;
 
-impl StoreBuilder<TypeConfig, GroupLog, Machine> for Builder {
-    async fn build(&self) -> Result<((), GroupLog, Machine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, GroupLog, SuiteStateMachine> for SuiteStoreBuilder {
+    async fn build(&self) -> Result<((), GroupLog, SuiteStateMachine), StorageError<TypeConfig>> {
         let log = GroupLog::open(SHARD, Arc::new(MemoryLog::new())).unwrap();
-        let background = Arc::new(Background::start("test background").unwrap());
+        let background = Arc::new(BackgroundWorker::start("test background").unwrap());
         let shared =
             Arc::new(GroupShared::open(SHARD, Arc::new(MemoryState::new()), background.clone(), background).unwrap());
         let inner = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared).unwrap()));
-        Ok(((), log, Machine { inner, shared }))
+        Ok(((), log, SuiteStateMachine { inner, shared }))
     }
 }
 
 #[test]
 fn openrafts_storage_suite_passes() {
     run(async {
-        Suite::test_all(Builder).await.unwrap();
+        Suite::test_all(SuiteStoreBuilder).await.unwrap();
     });
 }

@@ -3,53 +3,53 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actors::device::jobs::Counts;
-use actors::device::{Event, JobId, TelemetryRecorded, Why};
+use actors::device::jobs::ExecutionCounts;
+use actors::device::{Event, ExecutionReason, JobId, TelemetryRecorded};
 use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
 use openraft::storage::RaftStateMachine;
 use proptest::prelude::*;
 
-use super::stories;
-use crate::background::Background;
-use crate::raft::machine::{Apply as _, GroupMachine, GroupShared, PAYLOAD_APP};
-use crate::raft::types::Entry;
+use super::generators;
+use crate::background::BackgroundWorker;
+use crate::raft::machine::{GroupApplication as _, GroupMachine, GroupShared, PAYLOAD_APP};
+use crate::raft::types::RaftEntry;
 use crate::shard::apply::ShardApply;
-use crate::shard::batch::Item;
-use crate::shard::{packs, shares};
+use crate::shard::batch::ShardBatchItem;
+use crate::shard::{job_executions, packs};
 use crate::storage::keys::{DueKind, DueRow};
 use crate::storage::memory::MemoryState;
-use crate::testing::fleet::{device, payload, register, telemetry, Fleet};
-use crate::testing::replicas::{propose, Replica, Replicas};
+use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
+use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
 use crate::testing::{normal, rows_of, run, stored, SHARD};
 
 const DEVICES: [&str; 3] = ["a", "ab", "b"];
 
-async fn replica(entries: &[Entry], cuts: &[usize]) -> (Arc<GroupShared>, Arc<MemoryState>) {
+async fn replica(entries: &[RaftEntry], chunk_sizes: &[usize]) -> (Arc<GroupShared>, Arc<MemoryState>) {
     let state = Arc::new(MemoryState::new());
-    let background = Arc::new(Background::start("test background").unwrap());
+    let background = Arc::new(BackgroundWorker::start("test background").unwrap());
     let shared = Arc::new(GroupShared::open(SHARD, state.clone(), background.clone(), background).unwrap());
     let new = || GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared).unwrap()));
     let mut machine = new();
-    let (mut rest, mut cuts) = (entries, cuts.iter().cycle());
+    let (mut rest, mut chunk_sizes) = (entries, chunk_sizes.iter().cycle());
     while !rest.is_empty() {
-        let cut = (*cuts.next().unwrap()).clamp(1, rest.len());
+        let cut = (*chunk_sizes.next().unwrap()).clamp(1, rest.len());
         let (chunk, after) = rest.split_at(cut);
         let chunk: Vec<_> = chunk.iter().cloned().map(|entry| Ok((entry, None))).collect();
         machine.apply(futures::stream::iter(chunk)).await.unwrap();
         rest = after;
         if cut % 5 == 0 {
             // A restarted replica has nothing cached.
-            shared.settle().unwrap();
+            shared.write_back().unwrap();
             machine = new();
         }
     }
-    shared.settle().unwrap();
+    shared.write_back().unwrap();
     (shared, state)
 }
 
 /// The index rows that the devices' states call for.
-fn expected_index(fleet: &Fleet, shared: &GroupShared) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn expected_index(fleet: &TestFleet, shared: &GroupShared) -> Vec<(Vec<u8>, Vec<u8>)> {
     let space = shared.space();
     let mut expected = BTreeMap::new();
     for (key, state) in &fleet.states {
@@ -59,15 +59,15 @@ fn expected_index(fleet: &Fleet, shared: &GroupShared) -> Vec<(Vec<u8>, Vec<u8>)
             (DueKind::Will, due.will),
             (DueKind::Telemetry, due.telemetry_oldest),
             (DueKind::Messages, due.messages),
-            (DueKind::Shares, due.shares),
+            (DueKind::JobExecutions, due.executions),
             (DueKind::Rules, due.rules),
-            (DueKind::Notices, due.notices),
+            (DueKind::Notifications, due.notifications),
         ];
-        for (what, at) in dues {
+        for (kind, at) in dues {
             if let Some(at) = at {
                 let row = DueRow {
                     at,
-                    what,
+                    kind,
                     device: key.clone(),
                 };
                 expected.insert(space.due(&row), Vec::new());
@@ -99,11 +99,11 @@ fn index(shared: &GroupShared) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 /// What the rows of a job's shares add up to.
-fn counted(shared: &GroupShared, job: JobId) -> Counts {
-    let mut counts = Counts::default();
+fn counted(shared: &GroupShared, job: JobId) -> ExecutionCounts {
+    let mut counts = ExecutionCounts::default();
     let all = (TenantId::DEFAULT, job, None);
-    shares::each(&*shared.store.view(), shared.space(), all, &mut |_, row| {
-        counts.count(None, Some(row.share.why));
+    job_executions::scan(&*shared.store.view(), shared.space(), all, &mut |_, row| {
+        counts.count(None, Some(row.share.reason));
         true
     })
     .unwrap();
@@ -124,38 +124,38 @@ fn seqs(shared: &GroupShared, key: &DeviceKey) -> Vec<u64> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn any_history_gives_the_same_rows_and_the_index_they_call_for(
-        story in proptest::collection::vec((0..3usize, stories::command(), 0..5_000u64), 1..60),
+    fn any_history_yields_identical_rows_and_indexes(
+        history in proptest::collection::vec((0..3usize, generators::command(), 0..5_000u64), 1..60),
         per_entry in 1..5usize,
-        cuts in proptest::collection::vec(1..20usize, 1..4),
+        chunk_sizes in proptest::collection::vec(1..20usize, 1..4),
     ) {
-        let mut fleet = Fleet { policy: stories::tight_policy(), ..Fleet::default() };
+        let mut fleet = TestFleet { policy: generators::tight_policy(), ..TestFleet::default() };
         let mut items = Vec::new();
-        for (who, mut command, pause) in story {
+        for (device_index, mut command, pause) in history {
             fleet.now = fleet.now.plus_millis(pause);
-            let key = device(DEVICES[who]);
-            stories::aim(&mut command, fleet.states.entry(key.clone()).or_default());
+            let key = device(DEVICES[device_index]);
+            generators::target_live_session(&mut command, fleet.states.entry(key.clone()).or_default());
             items.extend(fleet.decide(&key, &command));
         }
-        let entries: Vec<Entry> = (1..).zip(items.chunks(per_entry)).map(|(i, items)| normal(1, i, payload(items))).collect();
+        let entries: Vec<RaftEntry> = (1..).zip(items.chunks(per_entry)).map(|(i, items)| normal(1, i, payload(items))).collect();
         run(async {
             let (one, first) = replica(&entries, &[1]).await;
-            let (_, second) = replica(&entries, &cuts).await;
+            let (_, second) = replica(&entries, &chunk_sizes).await;
             prop_assert_eq!(rows_of(&*first, 0), rows_of(&*second, 0));
             prop_assert_eq!(one.meta().applied_index(), entries.len() as u64);
             for (key, state) in &fleet.states {
                 prop_assert_eq!(&stored(&one, key), state);
-                let kept: Vec<u64> = (state.telemetry.first_seq..=state.telemetry.last_seq).collect();
-                prop_assert_eq!(seqs(&one, key), kept);
+                let retained: Vec<u64> = (state.telemetry.first_seq..=state.telemetry.last_seq).collect();
+                prop_assert_eq!(seqs(&one, key), retained);
             }
             prop_assert_eq!(index(&one), expected_index(&fleet, &one));
             let registered = fleet.states.values().filter(|state| state.registration.is_some()).count();
-            let counted: u64 = ShardApply::new(&one).unwrap().census().values().sum();
+            let counted: u64 = ShardApply::new(&one).unwrap().device_counts().values().sum();
             prop_assert_eq!(counted, registered as u64);
             for job in (1..6).map(JobId) {
-                let tally = ShardApply::new(&one).unwrap().tally(TenantId::DEFAULT, job);
-                let turns = shares::turns(&*one.store.view(), one.space(), (TenantId::DEFAULT, job, u64::MAX), 99).unwrap();
-                prop_assert_eq!(turns.len() as u64, tally.0.get(&Why::Turn).copied().unwrap_or_default());
+                let tally = ShardApply::new(&one).unwrap().job_counts(TenantId::DEFAULT, job);
+                let turns = job_executions::startable_devices(&*one.store.view(), one.space(), (TenantId::DEFAULT, job, u64::MAX), 99).unwrap();
+                prop_assert_eq!(turns.len() as u64, tally.0.get(&ExecutionReason::Queued).copied().unwrap_or_default());
                 prop_assert_eq!(tally, self::counted(&one, job));
             }
             Ok(())
@@ -164,9 +164,9 @@ proptest! {
 
     /// Total: whatever bytes the log holds, every replica does the same with them.
     #[test]
-    fn bytes_that_are_no_batch_are_reported_and_skipped_alike(bytes in proptest::collection::vec(any::<u8>(), 0..60), good in any::<bool>()) {
+    fn invalid_batches_are_skipped_deterministically(bytes in proptest::collection::vec(any::<u8>(), 0..60), good in any::<bool>()) {
         run(async {
-            let mut fleet = Fleet::default();
+            let mut fleet = TestFleet::default();
             let mut payload = if good { fleet.report("a", vec![1]).to_vec() } else { vec![PAYLOAD_APP] };
             payload.extend(bytes);
             let entries = vec![normal(1, 1, payload.into()), normal(1, 2, fleet.report("b", vec![2]))];
@@ -178,7 +178,7 @@ proptest! {
     }
 }
 
-async fn committed(replica: &Replica, items: &[Item]) -> Vec<u32> {
+async fn committed(replica: &TestReplica, items: &[ShardBatchItem]) -> Vec<u32> {
     propose(&replica.group, payload(items))
         .await
         .await
@@ -188,11 +188,11 @@ async fn committed(replica: &Replica, items: &[Item]) -> Vec<u32> {
 }
 
 #[test]
-fn an_item_that_does_not_fit_is_reported_and_changes_nothing() {
+fn mismatched_item_is_reported_and_has_no_effect() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let one = &replicas.all[0];
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         let (a, b) = (device("a"), device("b"));
         let first = [
             fleet.decide(&a, &register()).unwrap(),
@@ -217,14 +217,14 @@ fn an_item_that_does_not_fit_is_reported_and_changes_nothing() {
 }
 
 #[test]
-fn an_event_that_cannot_be_applied_quarantines_its_device_alike_everywhere() {
-    let mut fleet = Fleet::default();
+fn invalid_event_quarantines_device_on_every_replica() {
+    let mut fleet = TestFleet::default();
     let (bad, good) = (device("bad"), device("good"));
     let start = [
         fleet.decide(&bad, &register()).unwrap(),
         fleet.decide(&good, &register()).unwrap(),
     ];
-    let wrong = Item {
+    let wrong = ShardBatchItem {
         key: bad.clone(),
         prev_version: 1,
         at: Timestamp(5),
@@ -239,12 +239,12 @@ fn an_event_that_cannot_be_applied_quarantines_its_device_alike_everywhere() {
         }))],
     };
     let after = fleet.decide(&good, &telemetry(vec![1])).unwrap();
-    let late = Item {
+    let late = ShardBatchItem {
         prev_version: 1,
         ..fleet.decide(&bad, &telemetry(vec![2])).unwrap()
     };
     let batches = [payload(&start), payload(&[wrong, after]), payload(&[late])];
-    let entries: Vec<Entry> = (1..).zip(batches).map(|(i, payload)| normal(1, i, payload)).collect();
+    let entries: Vec<RaftEntry> = (1..).zip(batches).map(|(i, payload)| normal(1, i, payload)).collect();
     run(async {
         let (shared, first) = replica(&entries, &[1]).await;
         // Cut after the quarantine, with nothing cached, as after a restart.

@@ -3,18 +3,18 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actors::device::Answer;
+use actors::device::CommandResponse;
 use actors::level::{CurrentLevel, Level};
-use actors::ports::{Journal as _, ReplyTo, Submission};
+use actors::ports::{EventJournal as _, ReplyTo, Submission};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use crate::freshness::{CatalogVersion, Freshness};
-use crate::raft::group::{seeded, Group};
+use crate::raft::group::{seeded, RaftGroup};
 use crate::shard::fence::{self, CatalogFence};
 use crate::shard::journal::ShardJournal;
-use crate::testing::fleet::{device, register, Fleet};
-use crate::testing::replicas::Replicas;
+use crate::testing::fleet::{device, register, TestFleet};
+use crate::testing::replicas::TestReplicaSet;
 use crate::testing::run;
 
 fn version(jobs: u64) -> CatalogVersion {
@@ -33,32 +33,32 @@ fn node(jobs: u64) -> Arc<Freshness> {
     freshness
 }
 
-fn fence_at(group: &Group, node: &Arc<Freshness>, level: Level) -> CatalogFence {
+fn fence_at(group: &RaftGroup, node: &Arc<Freshness>, level: Level) -> CatalogFence {
     let current = Arc::<CurrentLevel>::default();
     current.raise(level);
     CatalogFence::read(&group.shared, node.clone(), current).unwrap()
 }
 
-fn fence(group: &Group, node: &Arc<Freshness>) -> CatalogFence {
+fn fence(group: &RaftGroup, node: &Arc<Freshness>) -> CatalogFence {
     fence_at(group, node, Level::CATALOG_FENCE)
 }
 
 /// Registers a device as a leader with this fence; returns the number of log entries that it took.
-async fn write(group: &Group, fence: CatalogFence, name: &str) -> u64 {
+async fn write(group: &RaftGroup, fence: CatalogFence, name: &str) -> u64 {
     group.barrier().await.unwrap();
     let before = group.applied_index();
     let journal = ShardJournal::new(group.clone(), Arc::default(), Rc::new(|_| {}));
     journal.set_fence(Rc::new(fence));
     let (_stop, stopped) = watch::channel(false);
     tokio::task::spawn_local(seeded(1, journal.clone().run(stopped)));
-    let item = Fleet::default().decide(&device(name), &register()).unwrap();
+    let item = TestFleet::default().decide(&device(name), &register()).unwrap();
     let (tx, rx) = oneshot::channel();
     journal.submit(Submission {
         key: item.key,
         prev_version: item.prev_version,
         at: item.at,
         events: item.events,
-        outcome: Ok(Answer::Done),
+        outcome: Ok(CommandResponse::Done),
         reply: ReplyTo::new(move |result| drop(tx.send(result))),
         downlinks: Vec::new(),
     });
@@ -67,9 +67,9 @@ async fn write(group: &Group, fence: CatalogFence, name: &str) -> u64 {
 }
 
 #[test]
-fn a_leader_with_an_older_catalog_decides_nothing_until_it_has_the_used_version() {
+fn leader_with_older_catalog_waits_for_recorded_version() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let group = replicas.leader().await.group.clone();
         assert_eq!(write(&group, fence(&group, &node(5)), "a").await, 2);
         assert_eq!(write(&group, fence(&group, &node(5)), "b").await, 1, "recorded once");
@@ -84,7 +84,7 @@ fn a_leader_with_an_older_catalog_decides_nothing_until_it_has_the_used_version(
 #[test]
 fn a_version_from_another_history_does_not_block_the_shard() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let group = replicas.leader().await.group.clone();
         write(&group, fence(&group, &node(9)), "a").await;
         let copied = node(2);
@@ -93,7 +93,7 @@ fn a_version_from_another_history_does_not_block_the_shard() {
         assert!(waiting.is_open());
         write(&group, waiting, "b").await;
         assert!(fence(&group, &node(2)).is_open() && !fence(&group, &node(1)).is_open());
-        group.shared.settle().unwrap();
+        group.shared.write_back().unwrap();
         fence::clear(&group.shared).unwrap();
         assert!(fence(&group, &node(1)).is_open(), "a restored shard has no fence");
     });
@@ -102,7 +102,7 @@ fn a_version_from_another_history_does_not_block_the_shard() {
 #[test]
 fn nothing_is_recorded_while_an_older_release_may_be_a_replica() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let group = replicas.leader().await.group.clone();
         assert_eq!(write(&group, fence_at(&group, &node(5), Level(1)), "a").await, 1);
     });

@@ -4,43 +4,43 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use actors::device::Answer;
-use actors::id::Gateway;
-use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, Journal, ReplyTo, Submission, Ticket};
+use actors::device::CommandResponse;
+use actors::id::GatewayId;
+use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, EventJournal, ReplyTo, Submission, Ticket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::raft::group::Group;
-use crate::shard::batch::Item;
+use crate::raft::group::RaftGroup;
+use crate::shard::batch::ShardBatchItem;
 use crate::shard::journal::ShardJournal;
-use crate::testing::fleet::{device, register, telemetry, Fleet};
-use crate::testing::replicas::Replicas;
+use crate::testing::fleet::{device, register, telemetry, TestFleet};
+use crate::testing::replicas::TestReplicaSet;
 use crate::testing::{run, stored};
 use crate::transport::tests::harness::eventually;
 
 /// Also called while a failed test unwinds: then nobody reads it any more.
-fn write_down<T>(list: &Mutex<Vec<(usize, T)>>, number: usize, result: T) {
+fn record<T>(list: &Mutex<Vec<(usize, T)>>, number: usize, result: T) {
     if let Ok(mut list) = list.lock() {
         list.push((number, result));
     }
 }
 
-type Answers<T> = Arc<Mutex<Vec<(usize, T)>>>;
+type NumberedResults<T> = Arc<Mutex<Vec<(usize, T)>>>;
 
-struct Bench {
+struct JournalHarness {
     journal: Rc<ShardJournal>,
     running: JoinHandle<()>,
     stop: watch::Sender<bool>,
     /// (number of the submission, its answer), in the order of answering.
-    answers: Answers<CallResult>,
-    barriers: Answers<Result<(), CallError>>,
+    answers: NumberedResults<CallResult>,
+    barriers: NumberedResults<Result<(), CallError>>,
     downlinks: Rc<RefCell<Vec<Downlink>>>,
     submitted: usize,
-    barriers_asked: usize,
+    barriers_submitted: usize,
 }
 
-impl Bench {
-    fn new(group: &Group) -> Self {
+impl JournalHarness {
+    fn new(group: &RaftGroup) -> Self {
         let downlinks = Rc::<RefCell<Vec<Downlink>>>::default();
         let sent = downlinks.clone();
         let journal = ShardJournal::new(
@@ -58,17 +58,17 @@ impl Bench {
             barriers: Arc::default(),
             downlinks,
             submitted: 0,
-            barriers_asked: 0,
+            barriers_submitted: 0,
         }
     }
 
     /// Submits what was decided; `None` is a read.
-    fn submit(&mut self, item: Option<Item>) -> Ticket {
+    fn submit(&mut self, item: Option<ShardBatchItem>) -> Ticket {
         let number = self.submitted;
         self.submitted += 1;
         let answers = self.answers.clone();
         let key = item.as_ref().map_or_else(|| device("lamp"), |item| item.key.clone());
-        let gateway = Gateway { node: 1, boot: 1 };
+        let gateway = GatewayId { node: 1, boot: 1 };
         let downlinks = vec![Downlink {
             gateway,
             key: key.clone(),
@@ -80,30 +80,30 @@ impl Bench {
             prev_version: item.as_ref().map_or(0, |item| item.prev_version),
             at: item.as_ref().map_or_else(Default::default, |item| item.at),
             events: item.map(|item| item.events).unwrap_or_default(),
-            outcome: Ok(Answer::Done),
-            reply: ReplyTo::new(move |result| write_down(&answers, number, result)),
+            outcome: Ok(CommandResponse::Done),
+            reply: ReplyTo::new(move |result| record(&answers, number, result)),
             downlinks,
         })
     }
 
     fn barrier(&mut self) {
-        let number = self.barriers_asked;
-        self.barriers_asked += 1;
+        let number = self.barriers_submitted;
+        self.barriers_submitted += 1;
         let barriers = self.barriers.clone();
         self.journal
-            .barrier(Box::new(move |result| write_down(&barriers, number, result)));
+            .barrier(Box::new(move |result| record(&barriers, number, result)));
     }
 
     async fn all_answered(&self) {
         eventually("everything is answered", || {
             self.answers.lock().unwrap().len() >= self.submitted
-                && self.barriers.lock().unwrap().len() >= self.barriers_asked
+                && self.barriers.lock().unwrap().len() >= self.barriers_submitted
         })
         .await;
     }
 
     /// The answers in the order of submission; fails when one came twice or not at all.
-    fn once_each(&self) -> Vec<CallResult> {
+    fn results_in_order(&self) -> Vec<CallResult> {
         let mut answers = self.answers.lock().unwrap().clone();
         answers.sort_by_key(|(number, _)| *number);
         let numbers: Vec<_> = answers.iter().map(|(number, _)| *number).collect();
@@ -122,7 +122,7 @@ impl Bench {
         barriers.sort_unstable();
         assert_eq!(
             barriers,
-            (0..self.barriers_asked).collect::<Vec<_>>(),
+            (0..self.barriers_submitted).collect::<Vec<_>>(),
             "each barrier ends once"
         );
         answers.into_iter().map(|(_, result)| result).collect()
@@ -134,31 +134,31 @@ fn not_leader(result: &CallResult) -> bool {
 }
 
 #[test]
-fn answers_come_in_the_order_of_submission_with_receipts_that_grow() {
+fn responses_are_ordered_with_increasing_receipts() {
     run(async {
-        let replicas = Replicas::start(1).await;
-        let mut bench = Bench::new(&replicas.all[0].group);
-        let (mut fleet, lamp) = (Fleet::default(), device("lamp"));
-        bench.submit(fleet.decide(&lamp, &register()));
+        let replicas = TestReplicaSet::start(1).await;
+        let mut harness = JournalHarness::new(&replicas.all[0].group);
+        let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
+        harness.submit(fleet.decide(&lamp, &register()));
         let mut last = Ticket(0);
         for i in 0..100u8 {
             let item = (i % 3 != 0).then(|| fleet.decide(&lamp, &telemetry(vec![i])).unwrap());
-            last = bench.submit(item);
+            last = harness.submit(item);
             if i % 10 == 0 {
-                bench.barrier();
+                harness.barrier();
                 tokio::task::yield_now().await;
             }
         }
-        bench.all_answered().await;
-        let order: Vec<_> = bench
+        harness.all_answered().await;
+        let order: Vec<_> = harness
             .answers
             .lock()
             .unwrap()
             .iter()
             .map(|(number, _)| *number)
             .collect();
-        assert_eq!(order, (0..bench.submitted).collect::<Vec<_>>());
-        let answers = bench.once_each();
+        assert_eq!(order, (0..harness.submitted).collect::<Vec<_>>());
+        let answers = harness.results_in_order();
         let mut before = (0, 0);
         for (number, answer) in answers.into_iter().enumerate() {
             let receipt = answer.unwrap().receipt;
@@ -172,128 +172,141 @@ fn answers_come_in_the_order_of_submission_with_receipts_that_grow() {
                 before = (receipt.term, receipt.index);
             }
         }
-        assert!(bench.barriers.lock().unwrap().iter().all(|(_, result)| result.is_ok()));
-        assert_eq!(bench.journal.settled(), last);
-        assert_eq!(bench.downlinks.borrow().len(), bench.submitted);
+        assert!(harness
+            .barriers
+            .lock()
+            .unwrap()
+            .iter()
+            .all(|(_, result)| result.is_ok()));
+        assert_eq!(harness.journal.settled(), last);
+        assert_eq!(harness.downlinks.borrow().len(), harness.submitted);
     });
 }
 
 #[test]
 fn nothing_is_answered_before_it_is_durable() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let one = &replicas.all[0];
-        let mut bench = Bench::new(&one.group);
-        let (mut fleet, lamp) = (Fleet::default(), device("lamp"));
+        let mut harness = JournalHarness::new(&one.group);
+        let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
         one.log.inner.hold_completions();
-        let marks = one.log.tape.len();
-        bench.submit(fleet.decide(&lamp, &register()));
-        bench.submit(None);
-        bench.barrier();
-        eventually("the entry is written", || one.log.tape.len() > marks).await;
+        let marks = one.log.recorder.len();
+        harness.submit(fleet.decide(&lamp, &register()));
+        harness.submit(None);
+        harness.barrier();
+        eventually("the entry is written", || one.log.recorder.len() > marks).await;
         for _ in 0..50 {
             tokio::task::yield_now().await;
         }
-        assert!(bench.answers.lock().unwrap().is_empty());
-        assert!(bench.barriers.lock().unwrap().is_empty());
-        assert!(bench.downlinks.borrow().is_empty());
+        assert!(harness.answers.lock().unwrap().is_empty());
+        assert!(harness.barriers.lock().unwrap().is_empty());
+        assert!(harness.downlinks.borrow().is_empty());
         one.log.inner.release_completions();
-        bench.all_answered().await;
-        assert!(bench.once_each().iter().all(Result::is_ok));
+        harness.all_answered().await;
+        assert!(harness.results_in_order().iter().all(Result::is_ok));
     });
 }
 
 #[test]
-fn after_a_mismatch_what_was_only_read_is_not_a_success() {
+fn reads_fail_after_a_mismatch() {
     run(async {
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let one = &replicas.all[0];
-        let mut bench = Bench::new(&one.group);
-        let (mut fleet, lamp, clock) = (Fleet::default(), device("lamp"), device("clock"));
-        bench.submit(fleet.decide(&lamp, &register()));
-        bench.all_answered().await;
+        let mut harness = JournalHarness::new(&one.group);
+        let (mut fleet, lamp, clock) = (TestFleet::default(), device("lamp"), device("clock"));
+        harness.submit(fleet.decide(&lamp, &register()));
+        harness.all_answered().await;
         // Held, so that all of it becomes one proposal.
-        bench.journal.hold(true);
+        harness.journal.set_paused(true);
         let mut wrong = fleet.decide(&lamp, &telemetry(vec![1])).unwrap();
         wrong.prev_version += 10;
-        bench.submit(Some(wrong));
-        bench.submit(fleet.decide(&clock, &register()));
-        bench.submit(None);
-        bench.barrier();
-        bench.journal.hold(false);
-        bench.all_answered().await;
-        let (running, answers) = (&bench.running, bench.once_each());
+        harness.submit(Some(wrong));
+        harness.submit(fleet.decide(&clock, &register()));
+        harness.submit(None);
+        harness.barrier();
+        harness.journal.set_paused(false);
+        harness.all_answered().await;
+        let (running, answers) = (&harness.running, harness.results_in_order());
         assert!(answers[0].is_ok());
         assert!(not_leader(&answers[1]), "a no-op for good: {:?}", answers[1]);
         assert!(answers[2].is_ok(), "another device's events committed and fit");
         assert!(not_leader(&answers[3]), "it may have read what never happened");
-        assert!(bench.barriers.lock().unwrap()[0].1.is_err());
+        assert!(harness.barriers.lock().unwrap()[0].1.is_err());
         eventually("the journal ends", || running.is_finished()).await;
-        bench.submit(None);
-        bench.submit(fleet.decide(&clock, &telemetry(vec![1])));
-        assert!(bench.once_each()[4..].iter().all(not_leader), "and takes nothing more");
+        harness.submit(None);
+        harness.submit(fleet.decide(&clock, &telemetry(vec![1])));
+        assert!(
+            harness.results_in_order()[4..].iter().all(not_leader),
+            "and takes nothing more"
+        );
     });
 }
 
 #[test]
-fn what_a_follower_is_given_is_refused_with_the_leader_to_ask() {
+fn follower_rejects_with_leader_hint() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let leader = replicas.leader().await;
         let follower = replicas.followers(leader).next().unwrap();
-        let mut bench = Bench::new(&follower.group);
-        let (mut fleet, lamp) = (Fleet::default(), device("lamp"));
-        bench.submit(None);
-        bench.submit(fleet.decide(&lamp, &register()));
-        bench.submit(None);
-        bench.barrier();
-        bench.all_answered().await;
-        for answer in bench.once_each() {
+        let mut harness = JournalHarness::new(&follower.group);
+        let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
+        harness.submit(None);
+        harness.submit(fleet.decide(&lamp, &register()));
+        harness.submit(None);
+        harness.barrier();
+        harness.all_answered().await;
+        for answer in harness.results_in_order() {
             let Err(CallError::NotLeader { leader: named, .. }) = answer else {
                 panic!("{answer:?}");
             };
             assert_eq!(named, Some(leader.id));
         }
         assert!(
-            bench.downlinks.borrow().is_empty(),
+            harness.downlinks.borrow().is_empty(),
             "nothing is sent for what did not commit"
         );
     });
 }
 
 #[test]
-fn a_deposed_leaders_journal_answers_nothing_with_success() {
+fn deposed_leader_journal_never_reports_success() {
     run(async {
-        let replicas = Replicas::start(3).await;
+        let replicas = TestReplicaSet::start(3).await;
         let old = replicas.leader().await;
-        let mut bench = Bench::new(&old.group);
-        let (mut fleet, lamp) = (Fleet::default(), device("lamp"));
-        bench.submit(fleet.decide(&lamp, &register()));
-        bench.all_answered().await;
-        replicas.net.cut(old.id);
+        let mut harness = JournalHarness::new(&old.group);
+        let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
+        harness.submit(fleet.decide(&lamp, &register()));
+        harness.all_answered().await;
+        replicas.net.isolate(old.id);
         for i in 0..20u8 {
-            bench.submit(fleet.decide(&lamp, &telemetry(vec![i])));
-            bench.submit(None);
-            bench.barrier();
+            harness.submit(fleet.decide(&lamp, &telemetry(vec![i])));
+            harness.submit(None);
+            harness.barrier();
             tokio::task::yield_now().await;
         }
         let new = replicas.leader().await;
-        bench.journal.give_up();
+        harness.journal.on_leadership_lost();
         replicas.net.heal();
-        bench.all_answered().await;
-        let answers = bench.once_each();
+        harness.all_answered().await;
+        let answers = harness.results_in_order();
         assert!(answers[0].is_ok());
         for answer in &answers[1..] {
             assert!(not_leader(answer) || *answer == Err(CallError::Unknown), "{answer:?}");
         }
-        assert!(bench.barriers.lock().unwrap().iter().all(|(_, result)| result.is_err()));
+        assert!(harness
+            .barriers
+            .lock()
+            .unwrap()
+            .iter()
+            .all(|(_, result)| result.is_err()));
         assert_eq!(stored(&new.group.shared, &lamp).telemetry.last_seq, 0);
     });
 }
 
 /// Random submissions, holds, slow disks, mismatches, then a random end.
 #[test]
-fn every_item_is_answered_exactly_once_whatever_happens() {
+fn every_item_gets_exactly_one_response() {
     for seed in 0..60u64 {
         run(async {
             let mut random = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
@@ -303,29 +316,29 @@ fn every_item_is_answered_exactly_once_whatever_happens() {
                 random ^= random << 17;
                 random % below
             };
-            let replicas = Replicas::start(1).await;
+            let replicas = TestReplicaSet::start(1).await;
             let one = &replicas.all[0];
-            let mut bench = Bench::new(&one.group);
-            let mut fleet = Fleet::default();
+            let mut harness = JournalHarness::new(&one.group);
+            let mut fleet = TestFleet::default();
             let names = ["a", "b", "c"];
             for name in names {
-                bench.submit(fleet.decide(&device(name), &register()));
+                harness.submit(fleet.decide(&device(name), &register()));
             }
             let mut wrong = 0;
             for _ in 0..60 {
                 let key = device(names[next(3) as usize]);
                 match next(14) {
-                    0..=4 => drop(bench.submit(fleet.decide(&key, &telemetry(vec![1])))),
-                    5..=6 => drop(bench.submit(None)),
-                    7 => bench.barrier(),
-                    8 => bench.journal.hold(true),
-                    9 => bench.journal.hold(false),
+                    0..=4 => drop(harness.submit(fleet.decide(&key, &telemetry(vec![1])))),
+                    5..=6 => drop(harness.submit(None)),
+                    7 => harness.barrier(),
+                    8 => harness.journal.set_paused(true),
+                    9 => harness.journal.set_paused(false),
                     10 => one.log.inner.hold_completions(),
                     11 => one.log.inner.release_completions(),
                     12 if seed % 3 == 0 && next(6) == 0 => {
                         wrong += 1;
                         let item = fleet.decide(&key, &telemetry(vec![2])).unwrap();
-                        bench.submit(Some(Item {
+                        harness.submit(Some(ShardBatchItem {
                             prev_version: 999,
                             ..item
                         }));
@@ -334,27 +347,27 @@ fn every_item_is_answered_exactly_once_whatever_happens() {
                 }
             }
             match seed % 4 {
-                0 => drop(bench.stop.send(true)),
-                1 => bench.journal.give_up(),
+                0 => drop(harness.stop.send(true)),
+                1 => harness.journal.on_leadership_lost(),
                 2 => one.group.shutdown().await,
                 _ => {}
             }
             if seed % 4 != 0 {
-                bench.journal.hold(false);
+                harness.journal.set_paused(false);
                 one.log.inner.release_completions();
             }
-            bench.all_answered().await;
-            let answers = bench.once_each();
+            harness.all_answered().await;
+            let answers = harness.results_in_order();
             let successes = answers.iter().filter(|answer| answer.is_ok()).count();
             assert_eq!(
-                bench.downlinks.borrow().len(),
+                harness.downlinks.borrow().len(),
                 successes,
                 "downlinks are sent for what committed only"
             );
             if seed % 4 == 3 && wrong == 0 {
-                assert_eq!(successes, bench.submitted, "seed {seed}: {answers:?}");
+                assert_eq!(successes, harness.submitted, "seed {seed}: {answers:?}");
             }
-            let _ = bench.stop.send(true);
+            let _ = harness.stop.send(true);
         });
     }
 }

@@ -2,12 +2,12 @@
 
 mod apply;
 mod fence;
+/// The random commands that the device rules are tested with.
+#[path = "../../../../actors/tests/common/mod.rs"]
+mod generators;
 mod journal;
 mod reads;
 mod runtime;
 mod searching;
-/// The random commands that the device rules are tested with.
-#[path = "../../../../actors/tests/common/mod.rs"]
-mod stories;
 mod sweeps;
 mod tombstones;

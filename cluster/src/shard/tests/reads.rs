@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actors::device::{device_view, Command, Origin, Precondition, Section, SectionWrite, WriteMode};
-use actors::expr::{DeviceFacts, Expr, Name, Words};
+use actors::device::{device_view, Command, Precondition, SectionWrite, TwinSection, WriteMode, WriteOrigin};
+use actors::expr::{DeviceFacts, Expr, ExprDialect, FieldPath};
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
@@ -13,16 +13,16 @@ use openraft::storage::RaftStateMachine;
 
 use crate::api::ReceiptState::{Absent, Committed, Unknown};
 use crate::api::{CountQuery, DeviceCount, DeviceQuery, TelemetryQuery, GROUPS_MAX};
-use crate::background::Background;
+use crate::background::BackgroundWorker;
 use crate::raft::machine::{GroupMachine, GroupShared};
 use crate::shard::apply::ShardApply;
-use crate::shard::reads::{count as count_of, devices, find, ground, receipt_of, receipt_state, telemetry};
+use crate::shard::reads::{count as count_of, devices, find, receipt_of, receipt_state, search_context, telemetry};
 use crate::storage::memory::MemoryState;
-use crate::testing::fleet::{device, payload, register, Fleet};
+use crate::testing::fleet::{device, payload, register, TestFleet};
 use crate::testing::{normal, run, SHARD};
 
 pub fn replica() -> (Arc<GroupShared>, GroupMachine) {
-    let background = Arc::new(Background::start("test background").unwrap());
+    let background = Arc::new(BackgroundWorker::start("test background").unwrap());
     let state = Arc::new(MemoryState::new());
     let shared = Arc::new(GroupShared::open(SHARD, state, background.clone(), background).unwrap());
     let machine = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared).unwrap()));
@@ -38,10 +38,10 @@ pub async fn apply(machine: &mut GroupMachine, entries: Vec<((u64, u64), Bytes)>
 }
 
 #[test]
-fn a_receipt_is_committed_absent_or_unknown_but_never_the_wrong_one() {
+fn receipt_state_is_correct_for_every_term_and_index() {
     run(async {
         let (shared, mut machine) = replica();
-        let ask = |term, index| {
+        let state_of = |term, index| {
             let receipt = Receipt {
                 shard: SHARD,
                 term,
@@ -50,9 +50,9 @@ fn a_receipt_is_committed_absent_or_unknown_but_never_the_wrong_one() {
             };
             receipt_state(&shared, &receipt)
         };
-        assert_eq!(ask(1, 1), Unknown, "nothing is applied yet");
+        assert_eq!(state_of(1, 1), Unknown, "nothing is applied yet");
         // Terms 2 (index 1..=3) and 5 (index 4..=6).
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         let entries = [(2, 1), (2, 2), (2, 3), (5, 4), (5, 5), (5, 6)];
         let entries = entries.map(|at| (at, fleet.report("a", vec![1])));
         apply(&mut machine, entries.into()).await;
@@ -75,19 +75,19 @@ fn a_receipt_is_committed_absent_or_unknown_but_never_the_wrong_one() {
             ((2, 0), Absent),
         ];
         for ((term, index), expected) in table {
-            assert_eq!(ask(term, index), expected, "term {term}, index {index}");
+            assert_eq!(state_of(term, index), expected, "term {term}, index {index}");
         }
     });
 }
 
 /// Just after it was registered again, the store may still hold what the former device sent.
 #[test]
-fn a_messages_receipt_is_none_of_the_former_device() {
+fn receipt_is_not_taken_from_deleted_device() {
     run(async {
         let (shared, mut machine) = replica();
-        let (mut fleet, lamp) = (Fleet::default(), device("lamp"));
+        let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
         apply(&mut machine, vec![((1, 1), fleet.report("lamp", vec![1]))]).await;
-        shared.settle().unwrap();
+        shared.write_back().unwrap();
         let delete = Command::DeleteDevice {
             condition: Precondition::None,
         };
@@ -101,20 +101,20 @@ fn a_messages_receipt_is_none_of_the_former_device() {
     });
 }
 
-fn of_all(filter: &str) -> DeviceQuery {
+fn query_for(filter: &str) -> DeviceQuery {
     DeviceQuery {
         tenant: device("lamp").tenant,
         after: None,
         limit: 10,
-        filter: (!filter.is_empty()).then(|| Expr::parse(filter, Words::Device).unwrap()),
+        filter: (!filter.is_empty()).then(|| Expr::parse(filter, ExprDialect::Device).unwrap()),
     }
 }
 
 fn tags(json: String) -> Command {
     Command::UpdateTwin {
-        origin: Origin::Operator,
+        origin: WriteOrigin::Operator,
         writes: vec![SectionWrite {
-            section: Section::Tags,
+            section: TwinSection::Tags,
             mode: WriteMode::Merge,
             json,
         }],
@@ -124,10 +124,10 @@ fn tags(json: String) -> Command {
 
 /// It has a version of its tags, and no tags.
 #[test]
-fn a_device_that_was_registered_again_is_no_hindrance_to_a_search() {
+fn search_handles_reregistered_device() {
     run(async {
         let (shared, mut machine) = replica();
-        let (mut fleet, lamp) = (Fleet::default(), device("lamp"));
+        let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
         let delete = Command::DeleteDevice {
             condition: Precondition::None,
         };
@@ -136,7 +136,7 @@ fn a_device_that_was_registered_again_is_no_hindrance_to_a_search() {
         apply(&mut machine, vec![((1, 1), payload(&all))]).await;
         for (filter, found) in [("tags.last", 0), ("tags.last is null", 1)] {
             assert_eq!(
-                devices(&shared, &of_all(filter), 50).unwrap().devices.len(),
+                devices(&shared, &query_for(filter), 50).unwrap().devices.len(),
                 found,
                 "{filter}"
             );
@@ -145,8 +145,8 @@ fn a_device_that_was_registered_again_is_no_hindrance_to_a_search() {
 }
 
 /// More devices than are read together, some of them with large tags, and some with none.
-async fn lamps(machine: &mut GroupMachine) -> Fleet {
-    let mut fleet = Fleet::default();
+async fn lamps(machine: &mut GroupMachine) -> TestFleet {
+    let mut fleet = TestFleet::default();
     for number in 0..900_u64 {
         let id = device(&format!("lamp-{number:03}"));
         let mut items: Vec<_> = fleet.decide(&id, &register()).into_iter().collect();
@@ -163,11 +163,11 @@ async fn lamps(machine: &mut GroupMachine) -> Fleet {
 
 /// Rows are read together, and most are ruled out by their bytes: that must find what looking at each alone does.
 #[test]
-fn a_search_finds_and_counts_what_each_device_says_of_itself() {
+fn search_matches_per_device_evaluation() {
     run(async {
         let (shared, mut machine) = replica();
         let fleet = lamps(&mut machine).await;
-        let by = Name::parse_list("tags.site, tags.floor", Words::Device).unwrap();
+        let by = FieldPath::parse_list("tags.site, tags.floor", ExprDialect::Device).unwrap();
         for text in [
             "true",
             "tags.site = 'north'",
@@ -178,7 +178,7 @@ fn a_search_finds_and_counts_what_each_device_says_of_itself() {
             "desired.site = 'north'",
             "id like 'lamp-1%' and length(tags.note) > 9",
         ] {
-            let mut query = of_all(text);
+            let mut query = query_for(text);
             query.limit = 1000;
             let filter = query.filter.clone().unwrap();
             let (mut expected, mut groups) = (Vec::new(), BTreeMap::new());
@@ -190,7 +190,9 @@ fn a_search_finds_and_counts_what_each_device_says_of_itself() {
                 };
                 if filter.selects(&view, &mut read).unwrap() {
                     let mut facts = DeviceFacts::new(&view);
-                    let labels = by.iter().map(|name| facts.ask(&mut read, |facts| name.label(facts)));
+                    let labels = by
+                        .iter()
+                        .map(|name| facts.evaluate_lazily(&mut read, |facts| name.label(facts)));
                     *groups
                         .entry(labels.collect::<Result<Vec<_>, _>>().unwrap())
                         .or_insert(0_u64) += 1;
@@ -204,18 +206,24 @@ fn a_search_finds_and_counts_what_each_device_says_of_itself() {
                 by: by.clone(),
             };
             let (space, view) = shared.pinned().unwrap();
-            let tally = count_of(ground(&shared, space, &*view).unwrap(), &count, usize::MAX).unwrap();
+            let tally = count_of(search_context(&shared, space, &*view).unwrap(), &count, usize::MAX).unwrap();
             assert_eq!((tally.total, &tally.groups), (expected.len() as u64, &groups), "{text}");
             assert_eq!((tally.as_of, tally.next), (vec![900], None), "{text}");
             for work in [100, usize::MAX] {
                 let mut found = Vec::new();
                 query.after = None;
                 loop {
-                    let page = find(ground(&shared, space, &*view).unwrap(), &query, Some(100_000), work).unwrap();
+                    let page = find(
+                        search_context(&shared, space, &*view).unwrap(),
+                        &query,
+                        Some(100_000),
+                        work,
+                    )
+                    .unwrap();
                     for device in page.devices {
                         let twin = device.twin.unwrap();
                         let key = DeviceKey::new(query.tenant, device.view.id.clone());
-                        let json = fleet.states[&key].twin.section(Section::Tags).json.as_deref();
+                        let json = fleet.states[&key].twin.section(TwinSection::Tags).json.as_deref();
                         assert_eq!(twin.sections[0].json, json.unwrap_or("{}"));
                         found.push(device.view.id);
                     }
@@ -233,7 +241,7 @@ fn a_search_finds_and_counts_what_each_device_says_of_itself() {
 
 /// So that what shards tell can be added up.
 #[test]
-fn each_group_that_is_told_is_whole() {
+fn every_reported_group_has_its_full_count() {
     let label = |number: u64| vec![format!("{number:05}")];
     let mut all = DeviceCount::default();
     for shard in 0..3 {
@@ -243,7 +251,7 @@ fn each_group_that_is_told_is_whole() {
             part.add(label(number), 2);
         }
         part.add(vec!["x".repeat(300)], 1);
-        all.join(part);
+        all.merge(part);
     }
     assert_eq!(all.total, 3_000 * 4 + 3);
     let expected: BTreeMap<_, _> = (0..GROUPS_MAX as u64).map(|number| (label(number), 4)).collect();
@@ -252,10 +260,10 @@ fn each_group_that_is_told_is_whole() {
 
 /// However few devices it finds, a page ends, says where to go on, and comes further than the one before.
 #[test]
-fn a_search_costs_no_more_than_it_may() {
+fn search_respects_work_limit() {
     run(async {
         let (shared, mut machine) = replica();
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         let ids: Vec<String> = (0..40).map(|number| format!("lamp-{number:02}")).collect();
         for (index, id) in (1..).step_by(2).zip(&ids) {
             let report = fleet.report(id, vec![1]);
@@ -270,10 +278,10 @@ fn a_search_costs_no_more_than_it_may() {
             ("starts_with(id, 'lamp-0')", 10, 1),
             ("tags.last and not id like 'lamp-%'", 0, 1),
         ] {
-            let (mut query, mut listed, mut asked) = (of_all(filter), 0, 0);
+            let (mut query, mut listed, mut requests) = (query_for(filter), 0, 0);
             loop {
                 let page = devices(&shared, &query, 20).unwrap();
-                (listed, asked) = (listed + page.devices.len(), asked + 1);
+                (listed, requests) = (listed + page.devices.len(), requests + 1);
                 assert!(page.next.is_none() || page.next > query.after, "{filter}");
                 match page.next {
                     Some(next) => query.after = Some(next),
@@ -281,8 +289,8 @@ fn a_search_costs_no_more_than_it_may() {
                 }
             }
             assert!(
-                listed == found && asked == pages,
-                "{filter}: {listed} devices, {asked} pages"
+                listed == found && requests == pages,
+                "{filter}: {listed} devices, {requests} pages"
             );
         }
     });
@@ -290,11 +298,11 @@ fn a_search_costs_no_more_than_it_may() {
 
 /// A list that was about to be read when the replica was given back must not lack its devices.
 #[test]
-fn a_replica_that_has_ended_lists_nothing() {
+fn closed_replica_fails_list_reads() {
     run(async {
         let (shared, mut machine) = replica();
-        let query = of_all("");
-        let report = Fleet::default().report("lamp", vec![1]);
+        let query = query_for("");
+        let report = TestFleet::default().report("lamp", vec![1]);
         apply(&mut machine, vec![((1, 1), report)]).await;
         assert_eq!(devices(&shared, &query, 10).unwrap().devices.len(), 1);
         drop(machine);
@@ -304,11 +312,11 @@ fn a_replica_that_has_ended_lists_nothing() {
 
 /// Whoever asks for a time gets what was stored then, also where a second leader's clock is a little behind.
 #[test]
-fn messages_are_found_by_their_time_wherever_they_lie() {
+fn time_range_query_tolerates_clock_skew() {
     run(async {
         const HOUR: u64 = 3_600_000;
         let (shared, mut machine) = replica();
-        let (mut fleet, lamp) = (Fleet::default(), device("lamp"));
+        let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
         fleet.now = Timestamp(1_000 * HOUR);
         let mut times = vec![0];
         for index in 1..=400 {

@@ -6,28 +6,28 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 use crate::disk::DiskGuard;
-use crate::raft::group::{seeded, Group};
-use crate::shard::presence::GatewayLife;
-use crate::shard::runtime::{mailbox, Runtime, ShardEnv, ShardHandle, ShardMsg};
-use crate::testing::replicas::{cluster_config, Replicas};
+use crate::raft::group::{seeded, RaftGroup};
+use crate::shard::presence::GatewayLiveness;
+use crate::shard::runtime::{mailbox, ShardEnv, ShardHandle, ShardMsg, ShardRuntime};
+use crate::testing::replicas::{cluster_config, TestReplicaSet};
 use crate::testing::run;
-use crate::transport::tests::harness::{RuntimeClock, LONG};
+use crate::transport::tests::harness::{TokioTestClock, LONG};
 
-fn env(group: &Group, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sender<bool>) {
+fn env(group: &RaftGroup, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sender<bool>) {
     let (stop, stopped) = watch::channel(false);
     let env = ShardEnv {
         config: cluster_config(group.node),
-        clock: Arc::new(RuntimeClock(tokio::time::Instant::now())),
+        clock: Arc::new(TokioTestClock(tokio::time::Instant::now())),
         downlink: Arc::new(|_| {}),
-        gateway_life: Arc::new(|_| GatewayLife::Alive),
+        gateway_liveness: Arc::new(|_| GatewayLiveness::Alive),
         scheduler: Arc::default(),
         level: Arc::default(),
         freshness: Arc::default(),
-        disk: Arc::new(DiskGuard::watching(dir.to_owned())),
+        disk: Arc::new(DiskGuard::read_only(dir.to_owned())),
         memory_pressure: Arc::default(),
         memory_full: Arc::default(),
         role_changed: Arc::new(|_, _| {}),
-        share_refused: Arc::new(|_, _| {}),
+        on_queue_share_exceeded: Arc::new(|_, _| {}),
         fatal: Arc::new(|reason| panic!("{reason}")),
         stop: stopped,
     };
@@ -35,7 +35,7 @@ fn env(group: &Group, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sender<bo
 }
 
 /// Reads behind everything submitted, once the shard lets it.
-async fn serves(shard: &ShardHandle) {
+async fn wait_until_serving(shard: &ShardHandle) {
     let deadline = tokio::time::Instant::now() + LONG;
     loop {
         assert!(tokio::time::Instant::now() < deadline, "the shard answers nobody");
@@ -53,14 +53,14 @@ async fn serves(shard: &ShardHandle) {
 fn a_shard_whose_journal_panics_serves_again() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let replicas = Replicas::start(1).await;
+        let replicas = TestReplicaSet::start(1).await;
         let group = replicas.leader().await.group.clone();
         let (env, stop) = env(&group, dir.path());
         let (shard, mut rx) = mailbox(group.clone(), 64);
-        let running = tokio::task::spawn_local(seeded(1, async move { Runtime::run(group, env, &mut rx).await }));
-        serves(&shard).await;
+        let running = tokio::task::spawn_local(seeded(1, async move { ShardRuntime::run(group, env, &mut rx).await }));
+        wait_until_serving(&shard).await;
         shard.send(ShardMsg::Barrier(Box::new(|_| panic!("the panic of this test"))));
-        serves(&shard).await;
+        wait_until_serving(&shard).await;
         stop.send(true).unwrap();
         running.await.unwrap();
     });

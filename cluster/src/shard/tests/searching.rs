@@ -1,20 +1,20 @@
 //! Searches pass over devices that the index rules out: it must never rule out one that fits, whatever has changed since
 //! it was filled, and however old the reader's view is.
 
-use actors::device::{device_view, Command, DeviceState, Origin, Section, SectionWrite, WriteMode};
-use actors::expr::{Expr, Words};
+use actors::device::{device_view, Command, DeviceState, SectionWrite, TwinSection, WriteMode, WriteOrigin};
+use actors::expr::{Expr, ExprDialect};
 use actors::id::DeviceKey;
 use proptest::prelude::*;
 
+use super::generators;
 use super::reads::{apply, replica};
-use super::stories;
 use crate::api::DeviceQuery;
-use crate::shard::reads::{find, ground};
-use crate::testing::fleet::{device, payload, register, Fleet};
+use crate::shard::reads::{find, search_context};
+use crate::testing::fleet::{device, payload, register, TestFleet};
 use crate::testing::run;
 
 const DEVICES: usize = 40;
-const QUESTIONS: [&str; 12] = [
+const QUERIES: [&str; 12] = [
     "tags.a = 1",
     "tags.a = '1'",
     "tags.b = 2 or desired.b = 2",
@@ -30,19 +30,23 @@ const QUESTIONS: [&str; 12] = [
 ];
 
 #[derive(Clone, Debug)]
-enum Step {
+enum SearchTestStep {
     /// Somebody looks at all devices, and takes a while.
     Pin,
     /// Of one of the last views.
-    Ask(&'static str, usize),
-    Do(usize, Command),
+    Query(&'static str, usize),
+    Execute(usize, Command),
 }
 
-fn step() -> impl Strategy<Value = Step> {
-    let section = prop_oneof![Just(Section::Tags), Just(Section::Desired), Just(Section::Reported)];
+fn step() -> impl Strategy<Value = SearchTestStep> {
+    let section = prop_oneof![
+        Just(TwinSection::Tags),
+        Just(TwinSection::Desired),
+        Just(TwinSection::Reported)
+    ];
     let value = prop_oneof![4 => "[0-3]", 1 => "\"[0-3]\"", 1 => "true|false|null", 1 => r#"\{"a":[0-3]\}"#];
     let write = (section, "[a-c]", value).prop_map(|(section, name, value)| Command::UpdateTwin {
-        origin: Origin::Operator,
+        origin: WriteOrigin::Operator,
         writes: vec![SectionWrite {
             section,
             mode: WriteMode::Merge,
@@ -50,17 +54,17 @@ fn step() -> impl Strategy<Value = Step> {
         }],
         condition: None,
     });
-    let command = prop_oneof![3 => write, 1 => stories::command()];
+    let command = prop_oneof![3 => write, 1 => generators::command()];
     prop_oneof![
-        1 => Just(Step::Pin),
-        2 => (proptest::sample::select(QUESTIONS.to_vec()), 0..3usize).prop_map(|(text, view)| Step::Ask(text, view)),
-        4 => (0..DEVICES, command).prop_map(|(who, command)| Step::Do(who, command)),
+        1 => Just(SearchTestStep::Pin),
+        2 => (proptest::sample::select(QUERIES.to_vec()), 0..3usize).prop_map(|(text, view)| SearchTestStep::Query(text, view)),
+        4 => (0..DEVICES, command).prop_map(|(device_index, command)| SearchTestStep::Execute(device_index, command)),
     ]
 }
 
 /// Found by asking each.
 fn expected(states: &[(DeviceKey, DeviceState)], filter: &Expr) -> Vec<String> {
-    let fits = |(key, state): &&(DeviceKey, DeviceState)| {
+    let is_match = |(key, state): &&(DeviceKey, DeviceState)| {
         let Some(view) = device_view(&key.device, state) else {
             return false;
         };
@@ -69,7 +73,7 @@ fn expected(states: &[(DeviceKey, DeviceState)], filter: &Expr) -> Vec<String> {
     };
     states
         .iter()
-        .filter(fits)
+        .filter(is_match)
         .map(|(key, _)| key.device.to_string())
         .collect()
 }
@@ -77,38 +81,38 @@ fn expected(states: &[(DeviceKey, DeviceState)], filter: &Expr) -> Vec<String> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn whoever_fits_is_found(story in proptest::collection::vec(step(), 1..120)) {
+    fn every_matching_device_is_found(steps in proptest::collection::vec(step(), 1..120)) {
         run(async {
             let (shared, mut machine) = replica();
-            let mut fleet = Fleet { policy: stories::tight_policy(), ..Fleet::default() };
+            let mut fleet = TestFleet { policy: generators::tight_policy(), ..TestFleet::default() };
             let keys: Vec<_> = (0..DEVICES).map(|number| device(&format!("lamp-{number:02}"))).collect();
             let all: Vec<_> = keys.iter().filter_map(|key| fleet.decide(key, &register())).collect();
             apply(&mut machine, vec![((1, 1), payload(&all))]).await;
             let (mut index, mut views) = (1, Vec::new());
-            for step in [Step::Pin].into_iter().chain(story) {
+            for step in [SearchTestStep::Pin].into_iter().chain(steps) {
                 match step {
-                    Step::Pin => {
+                    SearchTestStep::Pin => {
                         let states: Vec<_> = fleet.states.iter().map(|(key, state)| (key.clone(), state.clone())).collect();
                         views.push((shared.pinned().unwrap(), states));
                     }
-                    Step::Do(who, mut command) => {
+                    SearchTestStep::Execute(device_index, mut command) => {
                         fleet.now = fleet.now.plus_millis(10);
-                        stories::aim(&mut command, fleet.states.entry(keys[who].clone()).or_default());
-                        if let Some(item) = fleet.decide(&keys[who], &command) {
+                        generators::target_live_session(&mut command, fleet.states.entry(keys[device_index].clone()).or_default());
+                        if let Some(item) = fleet.decide(&keys[device_index], &command) {
                             index += 1;
                             apply(&mut machine, vec![((1, index), payload(&[item]))]).await;
                         }
                     }
-                    Step::Ask(text, back) => {
+                    SearchTestStep::Query(text, back) => {
                         let ((space, view), states) = &views[views.len().saturating_sub(1 + back)];
-                        let filter = Expr::parse(text, Words::Device).unwrap();
+                        let filter = Expr::parse(text, ExprDialect::Device).unwrap();
                         let query = DeviceQuery {
                             tenant: keys[0].tenant,
                             after: None,
                             limit: 1000,
                             filter: Some(filter.clone()),
                         };
-                        let page = find(ground(&shared, *space, &**view).unwrap(), &query, None, usize::MAX).unwrap();
+                        let page = find(search_context(&shared, *space, &**view).unwrap(), &query, None, usize::MAX).unwrap();
                         let found: Vec<_> = page.devices.iter().map(|device| device.view.id.to_string()).collect();
                         prop_assert_eq!(found, expected(states, &filter), "{}", text);
                     }

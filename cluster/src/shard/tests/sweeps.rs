@@ -3,36 +3,36 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::device::{CloseCause, Command, OpenSession, Proof};
-use actors::id::{DeviceKey, Gateway};
-use actors::time::{Steps, Timestamp};
+use actors::device::{AuthProof, CloseCause, Command, OpenSession};
+use actors::id::{DeviceKey, GatewayId};
+use actors::time::{ClockSteps, Timestamp};
 
-use crate::background::Background;
-use crate::raft::machine::{GroupMachine, GroupShared, Position};
+use crate::background::BackgroundWorker;
+use crate::raft::machine::{GroupMachine, GroupShared, RaftPosition};
 use crate::shard::apply::ShardApply;
-use crate::shard::due::{Moment, Sweeps};
-use crate::shard::presence::{GatewayLife, Presence};
+use crate::shard::due::{DueSweeper, SweepTime};
+use crate::shard::presence::{GatewayLiveness, GatewayLossDetector};
 use crate::storage::memory::MemoryState;
-use crate::testing::fleet::{device, payload, register, telemetry, Fleet};
+use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
 use crate::testing::SHARD;
 
 const START: Timestamp = Timestamp(1_000_000_000);
 const TELEMETRY_AGE: Duration = Duration::from_secs(200);
 const GRACE_MS: u64 = 5_000;
 
-struct Shard {
-    fleet: Fleet,
+struct SweepFixture {
+    fleet: TestFleet,
     shared: Arc<GroupShared>,
     machine: GroupMachine,
     index: u64,
 }
 
-impl Shard {
+impl SweepFixture {
     fn new() -> Self {
-        let (state, background) = (MemoryState::new(), Background::start("test background").unwrap());
+        let (state, background) = (MemoryState::new(), BackgroundWorker::start("test background").unwrap());
         let background = Arc::new(background);
         let shared = Arc::new(GroupShared::open(SHARD, Arc::new(state), background.clone(), background).unwrap());
-        let mut fleet = Fleet::default();
+        let mut fleet = TestFleet::default();
         (fleet.now, fleet.policy.open_devices) = (START, true);
         Self {
             fleet,
@@ -46,21 +46,21 @@ impl Shard {
         let item = self.fleet.decide(&device(name), command).expect("it changes something");
         self.index += 1;
         let (term, index) = (1, self.index);
-        let at = Position { term, index };
+        let at = RaftPosition { term, index };
         self.machine.replay(at, Some(payload(&[item]))).unwrap();
     }
 
     fn connect(&mut self, name: &str, node: u64, expiry_secs: u32) {
         self.commit(name, &register());
         let open = OpenSession {
-            gateway: Gateway { node, boot: 1 },
+            gateway: GatewayId { node, boot: 1 },
             clean_start: true,
             expiry_secs,
             keep_alive_secs: 60,
             protocol: 5,
             will: None,
             via: None,
-            proof: Proof::Nothing,
+            proof: AuthProof::Nothing,
             connect_id: 1,
             model: None,
         };
@@ -75,27 +75,33 @@ impl Shard {
     }
 
     /// Those whose time has come, so many seconds after the start.
-    fn due(&self, sweeps: &mut Sweeps, second: u64) -> Vec<String> {
-        let moment = Moment {
+    fn due(&self, sweeps: &mut DueSweeper, second: u64) -> Vec<String> {
+        let time = SweepTime {
             now: START.plus_millis(second * 1_000),
-            steps: Steps::default(),
+            steps: ClockSteps::default(),
         };
-        names(sweeps.sweep(&self.shared, moment, TELEMETRY_AGE).unwrap())
+        names(sweeps.sweep(&self.shared, time, TELEMETRY_AGE).unwrap())
     }
 
     /// Sweeps each second, from the one given, until something is found; says when, and whether it had been calm.
-    fn first_due(&self, sweeps: &mut Sweeps, from: u64) -> (u64, Vec<String>, bool) {
+    fn first_due(&self, sweeps: &mut DueSweeper, from: u64) -> (u64, Vec<String>, bool) {
         let found = (from..1_000).find_map(|second| {
-            let (was_calm, due) = (sweeps.is_calm(), self.due(sweeps, second));
-            (!due.is_empty()).then_some((second, due, was_calm))
+            let (was_idle, due) = (sweeps.is_idle(), self.due(sweeps, second));
+            (!due.is_empty()).then_some((second, due, was_idle))
         });
         found.expect("something is due")
     }
 
     /// Those that are found offline, if node 2 is as `second` says and all others live.
-    fn lost(&self, presence: &mut Presence, now_ms: u64, second: GatewayLife) -> Vec<String> {
-        let life = |gateway: Gateway| if gateway.node == 2 { second } else { GatewayLife::Alive };
-        names(presence.sweep(&self.shared, now_ms, GRACE_MS, &life).unwrap())
+    fn lost(&self, presence: &mut GatewayLossDetector, now_ms: u64, second: GatewayLiveness) -> Vec<String> {
+        let liveness = |gateway: GatewayId| {
+            if gateway.node == 2 {
+                second
+            } else {
+                GatewayLiveness::Alive
+            }
+        };
+        names(presence.sweep(&self.shared, now_ms, GRACE_MS, &liveness).unwrap())
     }
 }
 
@@ -104,46 +110,50 @@ fn names(commands: Vec<(DeviceKey, Command)>) -> Vec<String> {
 }
 
 #[test]
-fn what_is_due_in_a_calm_shard_is_found_in_its_second() {
+fn idle_shard_finds_due_timers_on_time() {
     // Within the look ahead, at its end, and far beyond.
     for expiry_secs in [7, 61, 62, 150] {
-        let mut shard = Shard::new();
+        let mut shard = SweepFixture::new();
         shard.leave_session("lamp", expiry_secs);
-        let found = shard.first_due(&mut Sweeps::default(), 0);
+        let found = shard.first_due(&mut DueSweeper::default(), 0);
         assert_eq!(found, (expiry_secs.into(), vec!["lamp".into()], true));
     }
-    let mut shard = Shard::new();
+    let mut shard = SweepFixture::new();
     shard.commit("meter", &register());
     shard.commit("meter", &telemetry(vec![1]));
-    let found = shard.first_due(&mut Sweeps::default(), 0);
+    let found = shard.first_due(&mut DueSweeper::default(), 0);
     assert_eq!(found, (TELEMETRY_AGE.as_secs() + 1, vec!["meter".into()], true));
 }
 
 #[test]
-fn what_is_applied_ends_the_calm() {
-    let (mut shard, mut sweeps) = (Shard::new(), Sweeps::default());
+fn applied_entry_invalidates_lookahead() {
+    let (mut shard, mut sweeps) = (SweepFixture::new(), DueSweeper::default());
     shard.leave_session("late", 50);
-    assert!((0..3).all(|second| shard.due(&mut sweeps, second).is_empty()) && sweeps.is_calm());
+    assert!((0..3).all(|second| shard.due(&mut sweeps, second).is_empty()) && sweeps.is_idle());
     shard.leave_session("early", 10);
     assert_eq!(shard.first_due(&mut sweeps, 3), (10, vec!["early".into()], true));
     assert_eq!(shard.due(&mut sweeps, 11), ["early"], "again, until it has ended");
 }
 
 #[test]
-fn a_gateway_that_goes_is_noticed_though_nothing_is_applied() {
-    let (mut shard, mut presence) = (Shard::new(), Presence::default());
+fn lost_gateway_is_detected_in_idle_shard() {
+    let (mut shard, mut presence) = (SweepFixture::new(), GatewayLossDetector::default());
     shard.connect("here", 1, 0);
-    assert!(shard.lost(&mut presence, 0, GatewayLife::Gone).is_empty());
+    assert!(shard.lost(&mut presence, 0, GatewayLiveness::Exited).is_empty());
     shard.connect("there", 2, 0);
-    assert_eq!(shard.lost(&mut presence, 0, GatewayLife::Gone), ["there"]);
+    assert_eq!(shard.lost(&mut presence, 0, GatewayLiveness::Exited), ["there"]);
     // A sign of life in between, and the grace period begins anew.
-    for (now_ms, life, is_lost) in [
-        (1_000, GatewayLife::Silent, false),
-        (2_000, GatewayLife::Alive, false),
-        (3_000, GatewayLife::Silent, false),
-        (2_999 + GRACE_MS, GatewayLife::Silent, false),
-        (3_000 + GRACE_MS, GatewayLife::Silent, true),
+    for (now_ms, liveness, is_lost) in [
+        (1_000, GatewayLiveness::Unreachable, false),
+        (2_000, GatewayLiveness::Alive, false),
+        (3_000, GatewayLiveness::Unreachable, false),
+        (2_999 + GRACE_MS, GatewayLiveness::Unreachable, false),
+        (3_000 + GRACE_MS, GatewayLiveness::Unreachable, true),
     ] {
-        assert_eq!(!shard.lost(&mut presence, now_ms, life).is_empty(), is_lost, "{now_ms}");
+        assert_eq!(
+            !shard.lost(&mut presence, now_ms, liveness).is_empty(),
+            is_lost,
+            "{now_ms}"
+        );
     }
 }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use actors::device::{Command, Event, JobId, Message, Precondition, Share, Why};
+use actors::device::{CloudToDeviceMessage, Command, Event, ExecutionReason, JobExecution, JobId, Precondition};
 use actors::id::TenantId;
 
-use crate::background::Background;
-use crate::raft::machine::{GroupMachine, GroupShared, Position};
+use crate::background::BackgroundWorker;
+use crate::raft::machine::{GroupMachine, GroupShared, RaftPosition};
 use crate::shard::apply::ShardApply;
-use crate::shard::batch::Item;
+use crate::shard::batch::ShardBatchItem;
 use crate::shard::tombstones::{page, VersionFloors};
 use crate::storage::keys::KeyRange;
 use crate::storage::memory::MemoryState;
-use crate::testing::fleet::{device, payload, register, telemetry, Fleet};
+use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
 use crate::testing::SHARD;
 
 const DEVICES: usize = 300;
@@ -34,38 +34,38 @@ fn row_kinds(shared: &GroupShared, text: &str) -> String {
 
 #[test]
 fn a_purged_device_has_no_rows_and_raises_the_floor_of_its_tenant() {
-    let background = Arc::new(Background::start("test background").unwrap());
+    let background = Arc::new(BackgroundWorker::start("test background").unwrap());
     let store = Arc::new(MemoryState::new());
     let shared = Arc::new(GroupShared::open(SHARD, store, background.clone(), background).unwrap());
     let mut machine = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared).unwrap()));
-    let (mut fleet, mut index) = (Fleet::default(), 0);
-    let mut commit = |item: Item| {
+    let (mut fleet, mut index) = (TestFleet::default(), 0);
+    let mut commit = |item: ShardBatchItem| {
         index += 1;
-        let at = Position { term: 1, index };
+        let at = RaftPosition { term: 1, index };
         machine.replay(at, Some(payload(&[item]))).unwrap();
     };
     commit(fleet.decide(&device("stays"), &register()).unwrap());
     for number in 0..DEVICES {
         let key = device(&format!("gone-{number:03}"));
         let enqueue = Command::EnqueueMessage {
-            message: Box::new(Message {
+            message: Box::new(CloudToDeviceMessage {
                 id: "m1".into(),
-                ..Message::default()
+                ..CloudToDeviceMessage::default()
             }),
             ttl_secs: None,
         };
         for command in [register(), telemetry(vec![1]), enqueue] {
             commit(fleet.decide(&key, &command).unwrap());
         }
-        let event = Event::ShareChanged(Box::new(Share {
-            why: Why::Proved,
+        let event = Event::JobExecutionChanged(Box::new(JobExecution {
+            reason: ExecutionReason::Verified,
             due: None,
-            ..Share::new(JobId(1), 0, fleet.now)
+            ..JobExecution::new(JobId(1), 0, fleet.now)
         }));
         let state = fleet.states.get_mut(&key).unwrap();
         let prev_version = state.version;
         actors::device::apply(state, &event, fleet.now).unwrap();
-        commit(Item {
+        commit(ShardBatchItem {
             key: key.clone(),
             prev_version,
             at: fleet.now,

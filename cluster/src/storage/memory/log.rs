@@ -11,24 +11,24 @@ use std::sync::{Mutex, MutexGuard};
 use actors::id::ShardId;
 use bytes::Bytes;
 
-use super::shards::Shards;
-use crate::storage::{Durable, LogCounters, LogOp, LogRecord, LogStore};
+use super::shards::MemoryShardLogs;
+use crate::storage::{DurableCallback, LogCounters, LogOp, LogRecord, LogStore};
 
 pub struct MemoryLog {
     auto_sync: bool,
-    inner: Mutex<Inner>,
+    inner: Mutex<MemoryLogInner>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct MemoryLogInner {
     /// What a reader sees.
-    written: Shards,
+    written: MemoryShardLogs,
     /// What a crash leaves.
-    synced: Shards,
+    synced: MemoryShardLogs,
     unsynced: Vec<LogOp>,
     /// Of operations that were written and wait for a sync.
-    waiting: Vec<Durable>,
-    ready: VecDeque<(Durable, Result<(), String>)>,
+    waiting: Vec<DurableCallback>,
+    ready: VecDeque<(DurableCallback, Result<(), String>)>,
     completing: bool,
     holding: bool,
     fail_next_write: bool,
@@ -82,11 +82,11 @@ impl MemoryLog {
         // The completions may own handles of this store; they are dropped without the lock.
         let dead = std::mem::replace(
             &mut *inner,
-            Inner {
+            MemoryLogInner {
                 written: synced.clone(),
                 synced,
                 durable,
-                ..Inner::default()
+                ..MemoryLogInner::default()
             },
         );
         drop(inner);
@@ -115,13 +115,13 @@ impl MemoryLog {
     }
 
     /// Flips a bit of an entry, on disk too; says whether it is there.
-    pub fn damage(&self, shard: ShardId, index: u64) -> bool {
+    pub fn corrupt(&self, shard: ShardId, index: u64) -> bool {
         let mut inner = self.lock();
-        let on_disk = inner.synced.damage(shard, index);
-        inner.written.damage(shard, index) || on_disk
+        let on_disk = inner.synced.corrupt(shard, index);
+        inner.written.corrupt(shard, index) || on_disk
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, MemoryLogInner> {
         self.inner.lock().expect("nothing panics while it holds the log")
     }
 
@@ -148,8 +148,8 @@ impl Default for MemoryLog {
     }
 }
 
-impl Inner {
-    fn write(&mut self, op: LogOp, done: Durable) {
+impl MemoryLogInner {
+    fn write(&mut self, op: LogOp, done: DurableCallback) {
         if self.failed.is_none() && self.closed {
             self.ready.push_back((done, Err("the log store is closed".into())));
             return;
@@ -195,7 +195,7 @@ impl Inner {
             .extend(waiting.into_iter().map(|done| (done, outcome.clone())));
     }
 
-    fn readable(&self) -> io::Result<&Shards> {
+    fn readable(&self) -> io::Result<&MemoryShardLogs> {
         match &self.failed {
             Some(reason) => Err(io::Error::other(reason.clone())),
             None => Ok(&self.written),
@@ -204,7 +204,7 @@ impl Inner {
 }
 
 impl LogStore for MemoryLog {
-    fn submit(&self, op: LogOp, done: Durable) {
+    fn submit(&self, op: LogOp, done: DurableCallback) {
         let mut inner = self.lock();
         inner.write(op, done);
         if self.auto_sync {

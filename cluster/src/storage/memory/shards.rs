@@ -7,21 +7,21 @@ use std::ops::Range;
 use actors::id::ShardId;
 use bytes::Bytes;
 
-use crate::storage::extent::Extent;
+use crate::storage::extent::LogExtent;
 use crate::storage::{sealed, LogOp, LogRecord};
 
 #[derive(Clone, Default)]
-pub struct Shards(BTreeMap<ShardId, Shard>);
+pub struct MemoryShardLogs(BTreeMap<ShardId, MemoryShardEntries>);
 
 #[derive(Clone, Default)]
-struct Shard {
-    extent: Extent,
+struct MemoryShardEntries {
+    extent: LogExtent,
     /// Sealed, as on a disk.
     entries: BTreeMap<u64, Vec<u8>>,
     records: BTreeMap<LogRecord, Vec<u8>>,
 }
 
-impl Shards {
+impl MemoryShardLogs {
     /// # Errors
     /// The append would overwrite or leave a hole; nothing was changed.
     pub fn apply(&mut self, op: &LogOp) -> Result<(), String> {
@@ -42,7 +42,7 @@ impl Shards {
                 shard.entries = shard.entries.split_off(&up_to.saturating_add(1));
                 shard.records.insert(LogRecord::Purged, sealed::seal_raw(record));
             }
-            LogOp::Forget { record, .. } => {
+            LogOp::Retire { record, .. } => {
                 shard.entries.clear();
                 shard.records.retain(|record, _| *record == LogRecord::Vote);
                 shard.records.insert(LogRecord::Retired, sealed::seal_raw(record));
@@ -86,7 +86,7 @@ impl Shards {
     }
 
     /// Flips a bit of an entry; says whether it is there.
-    pub fn damage(&mut self, shard: ShardId, index: u64) -> bool {
+    pub fn corrupt(&mut self, shard: ShardId, index: u64) -> bool {
         let entry = self.0.get_mut(&shard).and_then(|shard| shard.entries.get_mut(&index));
         entry
             .and_then(|entry| entry.last_mut())

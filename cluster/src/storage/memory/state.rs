@@ -8,19 +8,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::storage::{sealed, StateBatch, StateOp, StateStore, StateView};
 
 /// Values are sealed, as on a disk.
-type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+type MemoryRows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[derive(Default)]
 pub struct MemoryState {
-    inner: Mutex<Inner>,
+    inner: Mutex<MemoryStateInner>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct MemoryStateInner {
     /// What a reader sees; shared with the views that were taken of it.
-    written: Arc<Rows>,
+    written: Arc<MemoryRows>,
     /// What a crash leaves.
-    flushed: Rows,
+    flushed: MemoryRows,
     unflushed: Vec<StateBatch>,
     fail_next_write: bool,
     fail_next_sync: bool,
@@ -35,10 +35,10 @@ impl MemoryState {
     /// process.
     pub fn crash(&self) {
         let mut inner = self.lock();
-        *inner = Inner {
+        *inner = MemoryStateInner {
             written: Arc::new(inner.flushed.clone()),
             flushed: std::mem::take(&mut inner.flushed),
-            ..Inner::default()
+            ..MemoryStateInner::default()
         };
     }
 
@@ -63,18 +63,18 @@ impl MemoryState {
     }
 
     /// Flips a bit of a row's value, on disk too; says whether it is there.
-    pub fn damage(&self, key: &[u8]) -> bool {
+    pub fn corrupt(&self, key: &[u8]) -> bool {
         let mut inner = self.lock();
         let on_disk = flip(inner.flushed.get_mut(key));
         flip(Arc::make_mut(&mut inner.written).get_mut(key)) || on_disk
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, MemoryStateInner> {
         self.inner.lock().expect("nothing panics while it holds the state")
     }
 }
 
-impl Inner {
+impl MemoryStateInner {
     fn flush(&mut self, batches: usize) {
         let batches = batches.min(self.unflushed.len());
         for batch in self.unflushed.drain(..batches) {
@@ -99,7 +99,7 @@ impl StateStore for MemoryState {
     }
 
     fn view(&self) -> Box<dyn StateView> {
-        Box::new(View(self.lock().written.clone()))
+        Box::new(MemoryStateView(self.lock().written.clone()))
     }
 
     fn flush(&self) -> io::Result<()> {
@@ -116,9 +116,9 @@ impl StateStore for MemoryState {
     }
 }
 
-struct View(Arc<Rows>);
+struct MemoryStateView(Arc<MemoryRows>);
 
-impl StateView for View {
+impl StateView for MemoryStateView {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         get(&self.0, key)
     }
@@ -136,13 +136,13 @@ impl StateView for View {
     }
 }
 
-fn get(rows: &Rows, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+fn get(rows: &MemoryRows, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
     rows.get(key)
         .map(|value| sealed::open_raw(value).map(<[u8]>::to_vec))
         .transpose()
 }
 
-fn apply(rows: &mut Rows, batch: &StateBatch) {
+fn apply(rows: &mut MemoryRows, batch: &StateBatch) {
     for op in &batch.ops {
         match op {
             StateOp::Put { key, value } => {
@@ -154,12 +154,12 @@ fn apply(rows: &mut Rows, batch: &StateBatch) {
             StateOp::DeleteRange { from, to } => {
                 // A range that ends before it begins deletes nothing.
                 let range = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
-                let gone = if from < to {
+                let deleted = if from < to {
                     rows.range::<[u8], _>(range).map(|(key, _)| key.clone()).collect()
                 } else {
                     Vec::new()
                 };
-                for key in gone {
+                for key in deleted {
                     rows.remove(&key);
                 }
             }

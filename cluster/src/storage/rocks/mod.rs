@@ -13,10 +13,10 @@ use std::sync::{Arc, Once};
 use nix::sys::resource::{getrlimit, Resource};
 use rocksdb::{BlockBasedOptions, Cache, Env, ErrorKind, Options};
 
-use super::damage_detection::{refused_read, unreadable};
+use super::corruption_detection::{unreadable, unreadable_from_text};
 use super::fault::DiskFaults;
 use super::StorageOpenError;
-use crate::fatal::is_damage;
+use crate::fatal::is_corruption;
 
 pub use state::{RocksState, StateOptions};
 
@@ -61,7 +61,7 @@ fn base_options(cache: &BlockCache, dir: &Path) -> Options {
     options.set_bytes_per_sync(1 << 20);
     // Tables past the page cache: without a copy, and without dirty pages that the file system
     // writes before it lets a sync of the log return.
-    options.set_use_direct_io_for_flush_and_compaction(takes_direct_io(dir));
+    options.set_use_direct_io_for_flush_and_compaction(supports_direct_io(dir));
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_skip_stats_update_on_db_open(true);
     options.set_stats_dump_period_sec(0);
@@ -107,22 +107,22 @@ fn start_background() {
 
 /// Whether files in `dir`, which need not exist yet, can be written past the page cache. Tried with
 /// a file without a name; where that is not known, nothing is lost but speed.
-fn takes_direct_io(dir: &Path) -> bool {
-    let place = dir.ancestors().find(|place| place.is_dir());
-    place.is_some_and(|place| {
+fn supports_direct_io(dir: &Path) -> bool {
+    let ancestor = dir.ancestors().find(|ancestor| ancestor.is_dir());
+    ancestor.is_some_and(|ancestor| {
         OpenOptions::new()
             .write(true)
             .custom_flags(libc::O_TMPFILE | libc::O_DIRECT)
-            .open(place)
+            .open(ancestor)
             .is_ok()
     })
 }
 
 /// An instance whose `CURRENT` is gone would be created anew, over what it had promised.
-fn refuse_headless(dir: &Path, must_exist: bool) -> Result<(), StorageOpenError> {
-    let headless = !dir.join("CURRENT").exists();
+fn reject_missing_current(dir: &Path, must_exist: bool) -> Result<(), StorageOpenError> {
+    let lacks_current = !dir.join("CURRENT").exists();
     let holds_files = dir.read_dir().is_ok_and(|mut files| files.next().is_some());
-    if headless && (must_exist || holds_files && !only_bookkeeping(dir)) {
+    if lacks_current && (must_exist || holds_files && !has_no_data_files(dir)) {
         return Err(StorageOpenError::Corrupt {
             dir: dir.to_owned(),
             reason: "the file CURRENT is missing".into(),
@@ -132,7 +132,7 @@ fn refuse_headless(dir: &Path, must_exist: bool) -> Result<(), StorageOpenError>
 }
 
 /// Whether a first open ended so early that nothing can have been promised.
-fn only_bookkeeping(dir: &Path) -> bool {
+fn has_no_data_files(dir: &Path) -> bool {
     let Ok(files) = dir.read_dir() else { return false };
     files.flatten().all(|file| {
         let name = file.file_name();
@@ -149,7 +149,7 @@ fn open_error(dir: &Path, error: &rocksdb::Error) -> StorageOpenError {
             reason: error.to_string(),
         },
         // A file that the manifest names, or one that the disk does not give back.
-        ErrorKind::IOError if is_damage(&io_error(error)) => StorageOpenError::Corrupt {
+        ErrorKind::IOError if is_corruption(&io_error(error)) => StorageOpenError::Corrupt {
             dir,
             reason: error.to_string(),
         },
@@ -169,15 +169,15 @@ fn before_read(faults: &Option<Arc<dyn DiskFaults>>) -> io::Result<()> {
 
 /// Whether the disk did not give back what was asked of it, as in "IO error: While pread offset 0 len 4096:
 /// /data/state/000012.sst: Input/output error". Compactions and flushes tell of it at the next write.
-fn is_refused_read(text: &str) -> bool {
-    let doing = text.strip_prefix("IO error: ").and_then(|rest| rest.split(": ").next());
-    text.contains("Input/output error") && doing.is_some_and(|doing| doing.contains("read"))
+fn is_read_failure(text: &str) -> bool {
+    let operation = text.strip_prefix("IO error: ").and_then(|rest| rest.split(": ").next());
+    text.contains("Input/output error") && operation.is_some_and(|operation| operation.contains("read"))
 }
 
 fn io_error(error: &rocksdb::Error) -> io::Error {
     let text = error.to_string();
-    if is_refused_read(&text) {
-        return refused_read(text);
+    if is_read_failure(&text) {
+        return unreadable_from_text(text);
     }
     let kind = match error.kind() {
         ErrorKind::Corruption => io::ErrorKind::InvalidData,
@@ -193,24 +193,24 @@ mod tests {
 
     /// Bytes that cannot be read are damaged; those that cannot be written are not there yet.
     #[test]
-    fn a_refused_read_is_told_from_a_refused_write() {
-        let of = |doing: &str| format!("IO error: {doing}: /threads/state/000012.sst: Input/output error");
-        for doing in [
+    fn read_failure_is_distinguished_from_write_failure() {
+        let of = |operation: &str| format!("IO error: {operation}: /threads/state/000012.sst: Input/output error");
+        for operation in [
             "While pread offset 0 len 4096",
             "While reading file sequentially",
             "While open a file for random read",
         ] {
-            assert!(is_refused_read(&of(doing)), "{doing}");
+            assert!(is_read_failure(&of(operation)), "{operation}");
         }
-        for doing in [
+        for operation in [
             "While appending to file",
             "While pwrite to file at offset 0",
             "While fdatasync",
             "While fsync",
         ] {
-            assert!(!is_refused_read(&of(doing)), "{doing}");
+            assert!(!is_read_failure(&of(operation)), "{operation}");
         }
-        assert!(!is_refused_read(
+        assert!(!is_read_failure(
             "IO error: While pread offset 0 len 5: x: Too many open files"
         ));
     }

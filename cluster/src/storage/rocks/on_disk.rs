@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{Options, ReadOptions, DB};
 
-use super::state::{opened, scan};
+use super::state::{scan, verify_value};
 use super::{before_read, io_error};
 use crate::storage::fault::DiskFaults;
 use crate::storage::StateView;
@@ -20,7 +20,7 @@ use crate::storage::StateView;
 pub const CACHE_BYTES: usize = 1 << 20;
 const READ_AHEAD_BYTES: usize = 1 << 20;
 
-pub struct OnDisk {
+pub struct CheckpointView {
     faults: Option<Arc<dyn DiskFaults>>,
     /// Closed before its directory is removed.
     db: Option<DB>,
@@ -28,27 +28,29 @@ pub struct OnDisk {
 }
 
 /// Where the links of the store in `dir` are, while there are any.
-pub fn place(dir: &Path) -> PathBuf {
+pub fn checkpoint_dir(dir: &Path) -> PathBuf {
     dir.with_extension("scrub")
 }
 
 /// Removes what a process left that ended while it read.
 pub fn clear(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(place(dir)) {
+    match fs::remove_dir_all(checkpoint_dir(dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-impl OnDisk {
+impl CheckpointView {
     /// # Errors
     /// A file cannot be linked or opened; `InvalidData` when it is damaged.
     pub fn open(live: &DB, dir: &Path, options: &Options, faults: Option<Arc<dyn DiskFaults>>) -> io::Result<Self> {
         clear(dir)?;
-        let place = place(dir);
+        let checkpoint_path = checkpoint_dir(dir);
         let checkpoint = Checkpoint::new(live).map_err(|e| io_error(&e))?;
-        checkpoint.create_checkpoint(&place).map_err(|e| io_error(&e))?;
-        let db = DB::open_for_read_only(options, &place, false).map_err(|e| io_error(&e))?;
+        checkpoint
+            .create_checkpoint(&checkpoint_path)
+            .map_err(|e| io_error(&e))?;
+        let db = DB::open_for_read_only(options, &checkpoint_path, false).map_err(|e| io_error(&e))?;
         Ok(Self {
             faults,
             db: Some(db),
@@ -61,7 +63,7 @@ impl OnDisk {
     }
 }
 
-impl Drop for OnDisk {
+impl Drop for CheckpointView {
     fn drop(&mut self) {
         drop(self.db.take());
         if let Err(error) = clear(&self.dir) {
@@ -70,10 +72,10 @@ impl Drop for OnDisk {
     }
 }
 
-impl StateView for OnDisk {
+impl StateView for CheckpointView {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         before_read(&self.faults)?;
-        opened(self.db().get_pinned(key))
+        verify_value(self.db().get_pinned(key))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {

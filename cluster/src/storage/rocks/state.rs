@@ -15,9 +15,9 @@ use rocksdb::{
 };
 use self_cell::self_cell;
 
-use super::on_disk::{self, OnDisk};
+use super::on_disk::{self, CheckpointView};
 use super::{
-    base_options, before_read, io_error, open_error, properties, refuse_headless, takes_direct_io, BlockCache,
+    base_options, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io, BlockCache,
 };
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::fault::DiskFaults;
@@ -42,7 +42,7 @@ impl StateOptions {
             must_exist: false,
             memtable_bytes: 64 << 20,
             faults: None,
-            has_space: disk_space::unwatched(),
+            has_space: disk_space::unmonitored(),
         }
     }
 }
@@ -61,7 +61,7 @@ impl RocksState {
     /// `Corrupt` when files are damaged or missing, as far as opening looks at them; the rest is
     /// found when it is read.
     pub fn open(dir: &Path, options: StateOptions) -> Result<Self, StorageOpenError> {
-        refuse_headless(dir, options.must_exist)?;
+        reject_missing_current(dir, options.must_exist)?;
         on_disk::clear(dir).map_err(|source| StorageOpenError::Disk {
             dir: dir.to_owned(),
             source,
@@ -83,7 +83,7 @@ impl StateStore for RocksState {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        let mut waiting = disk_space::Waiting::of("state");
+        let mut waiting = disk_space::DiskFullWait::new("state");
         loop {
             match self.db.write_opt(rows(&batch), &options).map_err(|e| io_error(&e)) {
                 // A flush found none: writes are stopped until RocksDB has made up for it.
@@ -98,11 +98,11 @@ impl StateStore for RocksState {
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         before_read(&self.faults)?;
-        opened(self.db.get_pinned(key))
+        verify_value(self.db.get_pinned(key))
     }
 
     fn view(&self) -> Box<dyn StateView> {
-        Box::new(View {
+        Box::new(RocksStateView {
             pinned: PinnedSnapshot::new(self.db.clone(), |db| db.snapshot()),
             faults: self.faults.clone(),
         })
@@ -112,9 +112,9 @@ impl StateStore for RocksState {
         let options = StateOptions::new(BlockCache::new(on_disk::CACHE_BYTES));
         let mut rocks = rocks_options(&options, &self.dir);
         // Past the system's memory as well.
-        rocks.set_use_direct_reads(takes_direct_io(&self.dir));
+        rocks.set_use_direct_reads(supports_direct_io(&self.dir));
         let faults = self.faults.clone();
-        Ok(Box::new(OnDisk::open(&self.db, &self.dir, &rocks, faults)?))
+        Ok(Box::new(CheckpointView::open(&self.db, &self.dir, &rocks, faults)?))
     }
 
     fn flush(&self) -> io::Result<()> {
@@ -145,15 +145,15 @@ self_cell! {
     }
 }
 
-struct View {
+struct RocksStateView {
     pinned: PinnedSnapshot,
     faults: Option<Arc<dyn DiskFaults>>,
 }
 
-impl StateView for View {
+impl StateView for RocksStateView {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         before_read(&self.faults)?;
-        opened(self.pinned.borrow_dependent().get_pinned(key))
+        verify_value(self.pinned.borrow_dependent().get_pinned(key))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
@@ -175,7 +175,7 @@ pub(super) fn scan(
 ) -> io::Result<()> {
     rows.seek(from);
     while let Some((key, value)) = rows.item() {
-        let body = sealed::open_raw(value).map_err(|e| damaged(key, &e))?;
+        let body = sealed::open_raw(value).map_err(|e| corrupt_row(key, &e))?;
         if !each(key, body) {
             return Ok(());
         }
@@ -186,7 +186,7 @@ pub(super) fn scan(
 
 fn rows(batch: &StateBatch) -> WriteBatch {
     let mut sealed_value = Vec::new();
-    let mut rows = WriteBatch::with_capacity_bytes(batch.ops.iter().map(room_of).sum());
+    let mut rows = WriteBatch::with_capacity_bytes(batch.ops.iter().map(estimated_size).sum());
     for op in &batch.ops {
         match op {
             StateOp::Put { key, value } => {
@@ -204,7 +204,7 @@ fn rows(batch: &StateBatch) -> WriteBatch {
 }
 
 /// About what an operation takes in a batch; growing one costs copies.
-fn room_of(op: &StateOp) -> usize {
+fn estimated_size(op: &StateOp) -> usize {
     const FRAMING: usize = 32;
     FRAMING
         + match op {
@@ -214,7 +214,7 @@ fn room_of(op: &StateOp) -> usize {
         }
 }
 
-pub(super) fn opened(
+pub(super) fn verify_value(
     found: Result<Option<rocksdb::DBPinnableSlice<'_>>, rocksdb::Error>,
 ) -> io::Result<Option<Vec<u8>>> {
     let found = found.map_err(|e| io_error(&e))?;
@@ -223,8 +223,8 @@ pub(super) fn opened(
         .transpose()
 }
 
-pub(super) fn damaged(key: &[u8], why: &io::Error) -> io::Error {
-    let text = format!("the row {} is damaged: {why}", key.escape_ascii());
+pub(super) fn corrupt_row(key: &[u8], reason: &io::Error) -> io::Error {
+    let text = format!("the row {} is damaged: {reason}", key.escape_ascii());
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 

@@ -19,24 +19,24 @@ use crate::storage::{sealed, LogOp, LogRecord};
 pub const PAGE: usize = 4096;
 const HEADER_LEN: usize = 32;
 /// Bytes of a change beside its entries, and of an entry beside its content, at most.
-const CHANGE_ROOM: usize = 64;
-const ENTRY_ROOM: usize = 4 + sealed::OVERHEAD;
+const CHANGE_OVERHEAD_MAX: usize = 64;
+const ENTRY_OVERHEAD: usize = 4 + sealed::OVERHEAD;
 
 const ENTRIES: u8 = 1;
 const TRUNCATED: u8 = 2;
 const PURGED: u8 = 3;
 const PUT: u8 = 4;
-const FORGOTTEN: u8 = 5;
-const HELD: u8 = 6;
+const RETIRED: u8 = 5;
+const ENTRY_RANGE: u8 = 6;
 
 /// A place in the log. Later writes have greater ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct SegmentPosition {
     pub segment: u32,
     pub offset: u32,
 }
 
-impl Position {
+impl SegmentPosition {
     fn to_u64(self) -> u64 {
         u64::from(self.segment) << 32 | u64::from(self.offset)
     }
@@ -51,19 +51,19 @@ impl Position {
 
 /// Where a sealed entry lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
-    pub at: Position,
+pub struct EntryLocation {
+    pub at: SegmentPosition,
     pub len: u32,
 }
 
 /// What a write changes, as far as the index has to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum SegmentChange {
     /// Entries from `first_index` on, each at its place: new ones, or such as were moved there.
     Entries {
         shard: ShardId,
         first_index: u64,
-        places: Vec<Place>,
+        locations: Vec<EntryLocation>,
     },
     Truncated {
         shard: ShardId,
@@ -79,12 +79,12 @@ pub enum Change {
         record: LogRecord,
         value: Bytes,
     },
-    Forgotten {
+    Retired {
         shard: ShardId,
         record: Bytes,
     },
     /// Which entries there are, wherever they lie.
-    Held {
+    EntryRange {
         shard: ShardId,
         entries: Range<u64>,
     },
@@ -92,35 +92,35 @@ pub enum Change {
 
 /// A point in the log. Every write carries one: how far the log before it was durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub struct LogMark {
     /// All before this is meant; the next write goes here.
-    pub up_to: Position,
+    pub up_to: SegmentPosition,
     /// Changes in the whole life of the log.
     pub changes: u64,
 }
 
 /// How much room `op` takes, at most.
-pub fn room_of(op: &LogOp) -> usize {
+pub fn encoded_size_max(op: &LogOp) -> usize {
     let entries = match op {
         LogOp::Append { entries, .. } => entries.len(),
         _ => 0,
     };
-    CHANGE_ROOM + entries * ENTRY_ROOM + op.payload_bytes()
+    CHANGE_OVERHEAD_MAX + entries * ENTRY_OVERHEAD + op.payload_bytes()
 }
 
 /// Room that every write takes beside its operations, at most.
-pub const BATCH_ROOM: usize = HEADER_LEN + PAGE;
+pub const BATCH_OVERHEAD_MAX: usize = HEADER_LEN + PAGE;
 
 /// A write in the making.
-pub struct Batch {
+pub struct SegmentBatch {
     bytes: Vec<u8>,
-    at: Position,
-    changes: Vec<Change>,
+    at: SegmentPosition,
+    changes: Vec<SegmentChange>,
 }
 
-impl Batch {
+impl SegmentBatch {
     /// For the place `at`, in a buffer whose content is not needed.
-    pub fn begin(mut buffer: Vec<u8>, at: Position) -> Self {
+    pub fn new(mut buffer: Vec<u8>, at: SegmentPosition) -> Self {
         buffer.clear();
         buffer.resize(HEADER_LEN, 0);
         Self {
@@ -143,41 +143,41 @@ impl Batch {
                 entries,
             } => {
                 self.open_entries(*shard, *first_index, entries.len());
-                let places = entries.iter().map(|entry| {
+                let locations = entries.iter().map(|entry| {
                     let len = sealed::OVERHEAD + entry.len();
                     self.bytes.extend_from_slice(&(len as u32).to_le_bytes());
-                    let place = place(self.at, self.bytes.len(), len);
+                    let entry_location = location(self.at, self.bytes.len(), len);
                     sealed::seal_into(&mut self.bytes, entry);
-                    place
+                    entry_location
                 });
-                let places = places.collect();
-                self.changes.push(Change::Entries {
+                let locations = locations.collect();
+                self.changes.push(SegmentChange::Entries {
                     shard: *shard,
                     first_index: *first_index,
-                    places,
+                    locations,
                 });
             }
             LogOp::Truncate { shard, last_kept } => {
                 let from = last_kept.map_or(0, |kept| kept.saturating_add(1));
                 self.open(TRUNCATED, *shard);
                 self.bytes.extend_from_slice(&from.to_le_bytes());
-                self.changes.push(Change::Truncated { shard: *shard, from });
+                self.changes.push(SegmentChange::Truncated { shard: *shard, from });
             }
             LogOp::Purge { shard, up_to, record } => {
                 self.open(PURGED, *shard);
                 self.bytes.extend_from_slice(&up_to.to_le_bytes());
                 self.value(record);
-                self.changes.push(Change::Purged {
+                self.changes.push(SegmentChange::Purged {
                     shard: *shard,
                     up_to: *up_to,
                     record: record.clone(),
                 });
             }
             LogOp::Put { shard, record, value } => self.put(*shard, *record, value),
-            LogOp::Forget { shard, record } => {
-                self.open(FORGOTTEN, *shard);
+            LogOp::Retire { shard, record } => {
+                self.open(RETIRED, *shard);
                 self.value(record);
-                self.changes.push(Change::Forgotten {
+                self.changes.push(SegmentChange::Retired {
                     shard: *shard,
                     record: record.clone(),
                 });
@@ -189,7 +189,7 @@ impl Batch {
         self.open(PUT, shard);
         self.bytes.push(record_to_u8(record));
         self.value(value);
-        self.changes.push(Change::Put {
+        self.changes.push(SegmentChange::Put {
             shard,
             record,
             value: value.clone(),
@@ -197,27 +197,27 @@ impl Batch {
     }
 
     /// An entry that lies elsewhere, as it lies there; from now on it is here.
-    pub fn moved(&mut self, shard: ShardId, index: u64, sealed: &[u8]) {
+    pub fn push_relocated(&mut self, shard: ShardId, index: u64, sealed: &[u8]) {
         self.open_entries(shard, index, 1);
         self.bytes.extend_from_slice(&(sealed.len() as u32).to_le_bytes());
-        let places = vec![place(self.at, self.bytes.len(), sealed.len())];
+        let locations = vec![location(self.at, self.bytes.len(), sealed.len())];
         self.bytes.extend_from_slice(sealed);
-        self.changes.push(Change::Entries {
+        self.changes.push(SegmentChange::Entries {
             shard,
             first_index: index,
-            places,
+            locations,
         });
     }
 
-    pub fn held(&mut self, shard: ShardId, entries: Range<u64>) {
-        self.open(HELD, shard);
+    pub fn push_entry_range(&mut self, shard: ShardId, entries: Range<u64>) {
+        self.open(ENTRY_RANGE, shard);
         self.bytes.extend_from_slice(&entries.start.to_le_bytes());
         self.bytes.extend_from_slice(&entries.end.to_le_bytes());
-        self.changes.push(Change::Held { shard, entries });
+        self.changes.push(SegmentChange::EntryRange { shard, entries });
     }
 
     /// The bytes to write, and what they change.
-    pub fn finish(mut self, mark: Mark, salt: u32) -> (Vec<u8>, Vec<Change>) {
+    pub fn finish(mut self, mark: LogMark, salt: u32) -> (Vec<u8>, Vec<SegmentChange>) {
         let len = (self.bytes.len() - HEADER_LEN) as u32;
         self.bytes[4..8].copy_from_slice(&len.to_le_bytes());
         self.bytes[8..16].copy_from_slice(&self.at.to_u64().to_le_bytes());
@@ -247,15 +247,15 @@ impl Batch {
 }
 
 /// A write that was read back.
-pub struct Write {
-    pub mark: Mark,
-    pub changes: Vec<Change>,
+pub struct DecodedWrite {
+    pub mark: LogMark,
+    pub changes: Vec<SegmentChange>,
     /// Where the next one begins.
     pub end: u32,
 }
 
 /// The write at `at` in the bytes of its segment, if a whole one lies there.
-pub fn read(segment: &[u8], at: Position, salt: u32) -> Option<Write> {
+pub fn read(segment: &[u8], at: SegmentPosition, salt: u32) -> Option<DecodedWrite> {
     let bytes = segment.get(at.offset as usize..)?;
     let number = |from: usize| Some(u64::from_le_bytes(*bytes.get(from..)?.first_chunk()?));
     if number(8)? != at.to_u64() {
@@ -263,21 +263,21 @@ pub fn read(segment: &[u8], at: Position, salt: u32) -> Option<Write> {
     }
     let lengths = number(0)?;
     let (crc, len) = (lengths as u32, (lengths >> 32) as usize);
-    let whole = HEADER_LEN.checked_add(len)?;
-    let end = whole.next_multiple_of(PAGE);
-    if end > bytes.len() || crc32c::crc32c_append(salt, &bytes[4..whole]) != crc {
+    let total_len = HEADER_LEN.checked_add(len)?;
+    let end = total_len.next_multiple_of(PAGE);
+    if end > bytes.len() || crc32c::crc32c_append(salt, &bytes[4..total_len]) != crc {
         return None;
     }
-    let mark = Mark {
-        up_to: Position::from_u64(number(16)?),
+    let mark = LogMark {
+        up_to: SegmentPosition::from_u64(number(16)?),
         changes: number(24)?,
     };
-    let mut rest = &bytes[HEADER_LEN..whole];
+    let mut rest = &bytes[HEADER_LEN..total_len];
     let mut changes = Vec::new();
     while !rest.is_empty() {
-        changes.push(read_change(&mut rest, at, whole)?);
+        changes.push(read_change(&mut rest, at, total_len)?);
     }
-    Some(Write {
+    Some(DecodedWrite {
         mark,
         changes,
         end: at.offset + end as u32,
@@ -285,44 +285,44 @@ pub fn read(segment: &[u8], at: Position, salt: u32) -> Option<Write> {
 }
 
 /// `whole` is where `rest` ends, counted from `at`.
-fn read_change(rest: &mut &[u8], at: Position, whole: usize) -> Option<Change> {
+fn read_change(rest: &mut &[u8], at: SegmentPosition, total_len: usize) -> Option<SegmentChange> {
     let kind = rest.try_get_u8().ok()?;
     let shard = ShardId(rest.try_get_u16_le().ok()?);
     Some(match kind {
         ENTRIES => {
             let first_index = rest.try_get_u64_le().ok()?;
             let count = rest.try_get_u32_le().ok()?;
-            let mut places = Vec::new();
+            let mut locations = Vec::new();
             for _ in 0..count {
                 let len = rest.try_get_u32_le().ok()? as usize;
-                places.push(place(at, whole - rest.len(), len));
+                locations.push(location(at, total_len - rest.len(), len));
                 *rest = rest.get(len..)?;
             }
-            Change::Entries {
+            SegmentChange::Entries {
                 shard,
                 first_index,
-                places,
+                locations,
             }
         }
-        TRUNCATED => Change::Truncated {
+        TRUNCATED => SegmentChange::Truncated {
             shard,
             from: rest.try_get_u64_le().ok()?,
         },
-        PURGED => Change::Purged {
+        PURGED => SegmentChange::Purged {
             shard,
             up_to: rest.try_get_u64_le().ok()?,
             record: read_value(rest)?,
         },
-        PUT => Change::Put {
+        PUT => SegmentChange::Put {
             shard,
             record: record_from_u8(rest.try_get_u8().ok()?)?,
             value: read_value(rest)?,
         },
-        FORGOTTEN => Change::Forgotten {
+        RETIRED => SegmentChange::Retired {
             shard,
             record: read_value(rest)?,
         },
-        HELD => Change::Held {
+        ENTRY_RANGE => SegmentChange::EntryRange {
             shard,
             entries: rest.try_get_u64_le().ok()?..rest.try_get_u64_le().ok()?,
         },
@@ -332,14 +332,14 @@ fn read_change(rest: &mut &[u8], at: Position, whole: usize) -> Option<Change> {
 
 fn read_value(rest: &mut &[u8]) -> Option<Bytes> {
     let len = rest.try_get_u32_le().ok()? as usize;
-    let (value, behind) = rest.split_at_checked(len)?;
-    *rest = behind;
+    let (value, tail) = rest.split_at_checked(len)?;
+    *rest = tail;
     Some(Bytes::copy_from_slice(value))
 }
 
-fn place(at: Position, offset: usize, len: usize) -> Place {
-    Place {
-        at: Position {
+fn location(at: SegmentPosition, offset: usize, len: usize) -> EntryLocation {
+    EntryLocation {
+        at: SegmentPosition {
             segment: at.segment,
             offset: at.offset + offset as u32,
         },
@@ -370,17 +370,17 @@ fn record_from_u8(number: u8) -> Option<LogRecord> {
 mod tests {
     use super::*;
 
-    const AT: Position = Position {
+    const AT: SegmentPosition = SegmentPosition {
         segment: 7,
         offset: 8192,
     };
-    const MARK: Mark = Mark {
-        up_to: Position { segment: 6, offset: 40 },
+    const MARK: LogMark = LogMark {
+        up_to: SegmentPosition { segment: 6, offset: 40 },
         changes: 99,
     };
 
-    fn segment(salt: u32, build: impl FnOnce(&mut Batch)) -> (Vec<u8>, Vec<Change>) {
-        let mut batch = Batch::begin(vec![1; 10], AT);
+    fn segment(salt: u32, build: impl FnOnce(&mut SegmentBatch)) -> (Vec<u8>, Vec<SegmentChange>) {
+        let mut batch = SegmentBatch::new(vec![1; 10], AT);
         build(&mut batch);
         let (bytes, changes) = batch.finish(MARK, salt);
         ([vec![0; AT.offset as usize], bytes].concat(), changes)
@@ -388,11 +388,11 @@ mod tests {
 
     /// Every kind of change, read back as it was written, with entries where it says they are.
     #[test]
-    fn a_write_reads_back_as_it_was_written() {
+    fn write_round_trips() {
         let shard = ShardId(300);
         let value = Bytes::from_static(b"value");
         let (bytes, changes) = segment(3, |batch| {
-            batch.held(shard, 4..9);
+            batch.push_entry_range(shard, 4..9);
             batch.push(&LogOp::Append {
                 shard,
                 first_index: 9,
@@ -416,36 +416,36 @@ mod tests {
             ] {
                 batch.put(shard, record, &value);
             }
-            batch.push(&LogOp::Forget {
+            batch.push(&LogOp::Retire {
                 shard,
                 record: value.clone(),
             });
-            batch.moved(shard, 5, &sealed::seal_raw(b"five"));
+            batch.push_relocated(shard, 5, &sealed::seal_raw(b"five"));
         });
         let write = read(&bytes, AT, 3).unwrap();
         assert_eq!((write.mark, write.end as usize), (MARK, bytes.len()));
         assert_eq!(write.changes, changes);
-        let places = write.changes.iter().filter_map(|change| match change {
-            Change::Entries { places, .. } => Some(places),
+        let locations = write.changes.iter().filter_map(|change| match change {
+            SegmentChange::Entries { locations, .. } => Some(locations),
             _ => None,
         });
-        let found = places.flatten().map(|place| {
-            let from = place.at.offset as usize;
-            sealed::open_raw(&bytes[from..from + place.len as usize]).unwrap()
+        let found = locations.flatten().map(|location| {
+            let from = location.at.offset as usize;
+            sealed::open_raw(&bytes[from..from + location.len as usize]).unwrap()
         });
         assert_eq!(found.collect::<Vec<_>>(), [&b"one"[..], b"", b"five"]);
     }
 
     /// Whatever bit flips, wherever it lies, and whoever made it: it is no write.
     #[test]
-    fn what_is_not_whole_here_and_ours_is_no_write() {
+    fn incomplete_misplaced_or_foreign_write_is_rejected() {
         let (bytes, _) = segment(3, |batch| {
             batch.put(ShardId(1), LogRecord::Vote, &Bytes::from_static(b"v"))
         });
         assert!(read(&bytes, AT, 3).is_some());
         assert!(read(&bytes, AT, 4).is_none(), "another log's");
         assert!(read(&bytes[..bytes.len() - 1], AT, 3).is_none(), "cut short");
-        let elsewhere = Position { segment: 8, ..AT };
+        let elsewhere = SegmentPosition { segment: 8, ..AT };
         assert!(read(&bytes, elsewhere, 3).is_none(), "left by an older use of the file");
         let used = HEADER_LEN + 3 + 1 + 4 + 1;
         for bit in 0..used * 8 {

@@ -6,59 +6,59 @@ use std::ops::Range;
 use actors::id::ShardId;
 use bytes::Bytes;
 
-use super::batch::{Batch, Change, Place, Position};
-use crate::storage::extent::Extent;
+use super::batch::{EntryLocation, SegmentBatch, SegmentChange, SegmentPosition};
+use crate::storage::extent::LogExtent;
 use crate::storage::{sealed, LogRecord};
 
 /// Of an entry that is known to be there, and was not found yet.
-const NOWHERE: Place = Place {
-    at: Position { segment: 0, offset: 0 },
+const UNLOCATED: EntryLocation = EntryLocation {
+    at: SegmentPosition { segment: 0, offset: 0 },
     len: 0,
 };
 
 #[derive(Debug, Default)]
-pub struct Index {
-    shards: BTreeMap<ShardId, Shard>,
+pub struct SegmentIndex {
+    shards: BTreeMap<ShardId, ShardIndex>,
     /// Bytes of entries that count, by segment.
     live: BTreeMap<u32, u64>,
 }
 
 #[derive(Debug, Default)]
-struct Shard {
+struct ShardIndex {
     /// Consecutive, but for a moment while a log is read.
-    entries: BTreeMap<u64, Place>,
+    entries: BTreeMap<u64, EntryLocation>,
     records: BTreeMap<LogRecord, Bytes>,
 }
 
-impl Index {
-    pub fn apply(&mut self, change: Change) {
+impl SegmentIndex {
+    pub fn apply(&mut self, change: SegmentChange) {
         match change {
-            Change::Entries {
+            SegmentChange::Entries {
                 shard,
                 first_index,
-                places,
+                locations,
             } => {
                 let entries = &mut self.shards.entry(shard).or_default().entries;
-                for (index, place) in (first_index..).zip(places) {
-                    *self.live.entry(place.at.segment).or_default() += u64::from(place.len);
-                    if let Some(former) = entries.insert(index, place) {
-                        release(&mut self.live, former);
+                for (index, location) in (first_index..).zip(locations) {
+                    *self.live.entry(location.at.segment).or_default() += u64::from(location.len);
+                    if let Some(previous) = entries.insert(index, location) {
+                        release(&mut self.live, previous);
                     }
                 }
             }
-            Change::Held { shard, entries } => {
-                let held = &mut self.shards.entry(shard).or_default().entries;
+            SegmentChange::EntryRange { shard, entries } => {
+                let stored = &mut self.shards.entry(shard).or_default().entries;
                 for index in entries {
-                    held.entry(index).or_insert(NOWHERE);
+                    stored.entry(index).or_insert(UNLOCATED);
                 }
             }
-            Change::Truncated { shard, from } => self.drop_entries(shard, from..u64::MAX),
-            Change::Purged { shard, up_to, record } => {
+            SegmentChange::Truncated { shard, from } => self.drop_entries(shard, from..u64::MAX),
+            SegmentChange::Purged { shard, up_to, record } => {
                 self.drop_entries(shard, 0..up_to.saturating_add(1));
                 self.put(shard, LogRecord::Purged, record);
             }
-            Change::Put { shard, record, value } => self.put(shard, record, value),
-            Change::Forgotten { shard, record } => {
+            SegmentChange::Put { shard, record, value } => self.put(shard, record, value),
+            SegmentChange::Retired { shard, record } => {
                 self.drop_entries(shard, 0..u64::MAX);
                 let records = &mut self.shards.entry(shard).or_default().records;
                 records.retain(|record, _| *record == LogRecord::Vote);
@@ -75,10 +75,10 @@ impl Index {
         let Some(shard) = self.shards.get_mut(&shard) else {
             return;
         };
-        let mut gone = shard.entries.split_off(&range.start);
-        shard.entries.append(&mut gone.split_off(&range.end));
-        for place in gone.into_values() {
-            release(&mut self.live, place);
+        let mut removed = shard.entries.split_off(&range.start);
+        shard.entries.append(&mut removed.split_off(&range.end));
+        for location in removed.into_values() {
+            release(&mut self.live, location);
         }
     }
 
@@ -87,39 +87,40 @@ impl Index {
     }
 
     /// Places of entries of `range`: at least one if any, then up to about `bytes_max` bytes.
-    pub fn places(&self, shard: ShardId, range: Range<u64>, bytes_max: usize) -> Vec<(u64, Place)> {
+    pub fn locations(&self, shard: ShardId, range: Range<u64>, bytes_max: usize) -> Vec<(u64, EntryLocation)> {
         let (mut count, mut bytes) = (0, 0);
         let shard = self.shards.get(&shard).into_iter();
         let entries = shard.flat_map(|shard| shard.entries.range(range.clone()));
-        let wanted = entries.take_while(|(_, place)| {
-            let goes_on = count == 0 || bytes < bytes_max;
+        let selected = entries.take_while(|(_, location)| {
+            let is_within_limit = count == 0 || bytes < bytes_max;
             count += 1;
-            bytes += (place.len as usize).saturating_sub(sealed::OVERHEAD);
-            goes_on
+            bytes += (location.len as usize).saturating_sub(sealed::OVERHEAD);
+            is_within_limit
         });
-        wanted.map(|(index, place)| (*index, *place)).collect()
+        selected.map(|(index, location)| (*index, *location)).collect()
     }
 
-    pub fn place(&self, shard: ShardId, index: u64) -> Option<Place> {
+    pub fn location(&self, shard: ShardId, index: u64) -> Option<EntryLocation> {
         self.shards.get(&shard)?.entries.get(&index).copied()
     }
 
-    pub fn extents(&self) -> BTreeMap<ShardId, Extent> {
-        let ends = |shard: &Shard| Some((*shard.entries.first_key_value()?.0, *shard.entries.last_key_value()?.0));
+    pub fn extents(&self) -> BTreeMap<ShardId, LogExtent> {
+        let ends = |shard: &ShardIndex| Some((*shard.entries.first_key_value()?.0, *shard.entries.last_key_value()?.0));
         let each = self
             .shards
             .iter()
-            .filter_map(|(shard, held)| Some((*shard, ends(held)?)));
-        each.map(|(shard, (first, last))| (shard, Extent::of(first, last)))
+            .filter_map(|(shard, stored)| Some((*shard, ends(stored)?)));
+        each.map(|(shard, (first, last))| (shard, LogExtent::of(first, last)))
             .collect()
     }
 
     /// An entry that should be there and is not, if any.
-    pub fn hole(&self) -> Option<(ShardId, u64)> {
-        self.shards.iter().find_map(|(shard, held)| {
-            let first = *held.entries.first_key_value()?.0;
-            let mut found = (first..).zip(&held.entries);
-            let (missing, _) = found.find(|(expected, (index, place))| expected != *index || **place == NOWHERE)?;
+    pub fn first_missing(&self) -> Option<(ShardId, u64)> {
+        self.shards.iter().find_map(|(shard, stored)| {
+            let first = *stored.entries.first_key_value()?.0;
+            let mut found = (first..).zip(&stored.entries);
+            let (missing, _) =
+                found.find(|(expected, (index, location))| expected != *index || **location == UNLOCATED)?;
             Some((*shard, missing))
         })
     }
@@ -138,30 +139,31 @@ impl Index {
         let all = self
             .shards
             .iter()
-            .flat_map(|(shard, held)| held.entries.iter().map(move |entry| (*shard, entry)));
-        let here = all.filter(|(_, (_, place))| place.at.segment == segment);
+            .flat_map(|(shard, stored)| stored.entries.iter().map(move |entry| (*shard, entry)));
+        let here = all.filter(|(_, (_, location))| location.at.segment == segment);
         here.map(|(shard, (index, _))| (shard, *index)).collect()
     }
 
     /// Says all that a log without its older segments must still know.
-    pub fn tell(&self, batch: &mut Batch) {
-        for (shard, held) in &self.shards {
-            for (record, value) in &held.records {
+    pub fn write_checkpoint(&self, batch: &mut SegmentBatch) {
+        for (shard, stored) in &self.shards {
+            for (record, value) in &stored.records {
                 batch.put(*shard, *record, value);
             }
-            if let (Some((first, _)), Some((last, _))) = (held.entries.first_key_value(), held.entries.last_key_value())
+            if let (Some((first, _)), Some((last, _))) =
+                (stored.entries.first_key_value(), stored.entries.last_key_value())
             {
-                batch.held(*shard, *first..*last + 1);
+                batch.push_entry_range(*shard, *first..*last + 1);
             }
         }
     }
 }
 
-fn release(live: &mut BTreeMap<u32, u64>, place: Place) {
-    if let Some(bytes) = live.get_mut(&place.at.segment) {
-        *bytes -= u64::from(place.len);
+fn release(live: &mut BTreeMap<u32, u64>, location: EntryLocation) {
+    if let Some(bytes) = live.get_mut(&location.at.segment) {
+        *bytes -= u64::from(location.len);
         if *bytes == 0 {
-            live.remove(&place.at.segment);
+            live.remove(&location.at.segment);
         }
     }
 }

@@ -15,18 +15,18 @@ use std::time::Duration;
 use actors::id::ShardId;
 use bytes::Bytes;
 
-use super::batch::Place;
+use super::batch::EntryLocation;
 use super::files;
-use super::overlay::{self, Overlay};
-use super::queue::{Queue, State};
-use super::recover::{self, Recovered};
-use super::roll::Leaving;
-use super::shredder::{Shredder, SPENT};
-use super::writer::{OnFailed, Writer};
-use crate::storage::damage_detection::unreadable;
+use super::overlay::{self, PendingOverlay};
+use super::queue::{LogQueueState, LogWriteQueue};
+use super::recover::{self, RecoveredLog};
+use super::roll::RelocationQueue;
+use super::shredder::{SegmentDeleter, SPENT};
+use super::writer::{LogFailureHandler, SegmentWriter};
+use crate::storage::corruption_detection::unreadable;
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::fault::DiskFaults;
-use crate::storage::{sealed, Durable, LogCounters, LogOp, LogRecord, LogStore, StorageOpenError};
+use crate::storage::{sealed, DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StorageOpenError};
 
 #[derive(Clone)]
 pub struct LogOptions {
@@ -52,18 +52,18 @@ impl Default for LogOptions {
             skip_fsync: false,
             skip_vote_fsync: false,
             faults: None,
-            has_space: disk_space::unwatched(),
+            has_space: disk_space::unmonitored(),
             probe_interval: None,
         }
     }
 }
 
 pub struct SegmentLog {
-    queue: Arc<Queue>,
+    queue: Arc<LogWriteQueue>,
     salt: u32,
     faults: Option<Arc<dyn DiskFaults>>,
     writer: Mutex<Option<JoinHandle<()>>>,
-    _shredder: Shredder,
+    _shredder: SegmentDeleter,
 }
 
 impl SegmentLog {
@@ -73,7 +73,7 @@ impl SegmentLog {
     /// # Errors
     /// `Corrupt` when anything that was durable is damaged or missing. A write that was torn by a
     /// crash was never acknowledged; it is dropped.
-    pub fn open(dir: &Path, options: LogOptions, fatal: OnFailed) -> Result<Self, StorageOpenError> {
+    pub fn open(dir: &Path, options: LogOptions, fatal: LogFailureHandler) -> Result<Self, StorageOpenError> {
         let disk = |source| StorageOpenError::Disk {
             dir: dir.to_owned(),
             source,
@@ -92,7 +92,7 @@ impl SegmentLog {
             writer.roll().map_err(disk)?;
         }
         let queue = writer.queue.clone();
-        let shredder = Shredder::start(dir).map_err(disk)?;
+        let shredder = SegmentDeleter::start(dir).map_err(disk)?;
         let thread = std::thread::Builder::new()
             .name("log-writer".into())
             .spawn(move || writer.run())
@@ -107,16 +107,21 @@ impl SegmentLog {
     }
 }
 
-fn writer(dir: &Path, options: &LogOptions, found: Recovered, fatal: OnFailed) -> io::Result<Writer> {
+fn writer(
+    dir: &Path,
+    options: &LogOptions,
+    found: RecoveredLog,
+    fatal: LogFailureHandler,
+) -> io::Result<SegmentWriter> {
     let end = found.end;
-    let queue = Queue::new(found);
+    let queue = LogWriteQueue::new(found);
     let mut last = None;
     for segment in files::segments(dir)? {
         let file = Arc::new(files::open(dir, segment)?);
         last = Some(file.clone());
         queue.lock().files.insert(segment, file);
     }
-    Ok(Writer {
+    Ok(SegmentWriter {
         dir: dir.to_owned(),
         queue: Arc::new(queue),
         fatal: fatal.into(),
@@ -129,18 +134,18 @@ fn writer(dir: &Path, options: &LogOptions, found: Recovered, fatal: OnFailed) -
         file: last,
         end,
         synced: end.up_to,
-        leaving: Leaving::new(),
+        to_relocate: RelocationQueue::new(),
         buffer: Vec::new(),
     })
 }
 
 impl LogStore for SegmentLog {
-    fn submit(&self, op: LogOp, done: Durable) {
+    fn submit(&self, op: LogOp, done: DurableCallback) {
         self.queue(op, done);
         self.wake();
     }
 
-    fn queue(&self, op: LogOp, done: Durable) {
+    fn queue(&self, op: LogOp, done: DurableCallback) {
         if let Err(done) = self.queue.push(op, done) {
             done(Err(io::Error::other("the log store is closed")));
         }
@@ -154,7 +159,7 @@ impl LogStore for SegmentLog {
         self.before_read()?;
         loop {
             let state = self.queue.lock();
-            refuse_failed(&state.failed)?;
+            ensure_not_failed(&state.failed)?;
             let Some((first, last)) = state.extents.get(&shard).and_then(|extent| extent.present) else {
                 return Ok(Vec::new());
             };
@@ -162,13 +167,13 @@ impl LogStore for SegmentLog {
             if range.is_empty() {
                 return Ok(Vec::new());
             }
-            let overlay = Overlay::of(&state.pending(shard));
-            let written = range.start..range.end.min(overlay.begins()).max(range.start);
-            let lying = Lying::of(&state, shard, written, bytes_max);
+            let overlay = PendingOverlay::of(&state.pending(shard));
+            let written = range.start..range.end.min(overlay.first_index()).max(range.start);
+            let located = LocatedEntries::of(&state, shard, written, bytes_max);
             drop(state);
-            let read = lying.read(shard);
+            let read = located.read(shard);
             // A segment that was given up meanwhile may hold anything by now.
-            if lying.are_there(&self.queue.lock()) {
+            if located.segments_exist(&self.queue.lock()) {
                 return overlay::collect(read?, &overlay, shard, range, bytes_max);
             }
         }
@@ -176,7 +181,7 @@ impl LogStore for SegmentLog {
 
     fn last_index(&self, shard: ShardId) -> io::Result<Option<u64>> {
         let state = self.queue.lock();
-        refuse_failed(&state.failed)?;
+        ensure_not_failed(&state.failed)?;
         let present = state.extents.get(&shard).and_then(|extent| extent.present);
         Ok(present.map(|(_, last)| last))
     }
@@ -184,7 +189,7 @@ impl LogStore for SegmentLog {
     fn record(&self, shard: ShardId, record: LogRecord) -> io::Result<Option<Bytes>> {
         self.before_read()?;
         let state = self.queue.lock();
-        refuse_failed(&state.failed)?;
+        ensure_not_failed(&state.failed)?;
         let pending = overlay::pending_record(&state.pending(shard), record);
         Ok(pending.unwrap_or_else(|| state.index.record(shard, record)))
     }
@@ -262,35 +267,35 @@ impl Drop for SegmentLog {
 }
 
 /// Written entries and the files they lie in.
-struct Lying(Vec<(u64, Place, Arc<File>)>);
+struct LocatedEntries(Vec<(u64, EntryLocation, Arc<File>)>);
 
-impl Lying {
-    fn of(state: &State, shard: ShardId, range: Range<u64>, bytes_max: usize) -> Self {
-        let places = state.index.places(shard, range, bytes_max).into_iter();
-        let found =
-            places.filter_map(|(index, place)| Some((index, place, state.files.get(&place.at.segment)?.clone())));
+impl LocatedEntries {
+    fn of(state: &LogQueueState, shard: ShardId, range: Range<u64>, bytes_max: usize) -> Self {
+        let locations = state.index.locations(shard, range, bytes_max).into_iter();
+        let found = locations
+            .filter_map(|(index, location)| Some((index, location, state.files.get(&location.at.segment)?.clone())));
         Self(found.collect())
     }
 
     fn read(&self, shard: ShardId) -> io::Result<Vec<(u64, Bytes)>> {
-        let read = self.0.iter().map(|(index, place, file)| {
-            let mut sealed = vec![0; place.len as usize];
-            file.read_exact_at(&mut sealed, place.at.offset.into())
+        let read = self.0.iter().map(|(index, location, file)| {
+            let mut sealed = vec![0; location.len as usize];
+            file.read_exact_at(&mut sealed, location.at.offset.into())
                 .map_err(unreadable)?;
-            sealed::open_raw(&sealed).map_err(|error| overlay::damaged(shard, *index, &error))?;
+            sealed::open_raw(&sealed).map_err(|error| overlay::corrupt_entry(shard, *index, &error))?;
             Ok((*index, Bytes::from(sealed).slice(sealed::OVERHEAD..)))
         });
         read.collect()
     }
 
-    fn are_there(&self, state: &State) -> bool {
+    fn segments_exist(&self, state: &LogQueueState) -> bool {
         self.0
             .iter()
-            .all(|(_, place, _)| state.files.contains_key(&place.at.segment))
+            .all(|(_, location, _)| state.files.contains_key(&location.at.segment))
     }
 }
 
-fn refuse_failed(failed: &Option<String>) -> io::Result<()> {
+fn ensure_not_failed(failed: &Option<String>) -> io::Result<()> {
     match failed {
         Some(reason) => Err(io::Error::other(reason.clone())),
         None => Ok(()),

@@ -14,13 +14,13 @@ use crate::storage::{LogOp, LogRecord};
 
 /// The combined effect of operations that are not in the index yet.
 #[derive(Default)]
-pub struct Overlay {
+pub struct PendingOverlay {
     entries: BTreeMap<u64, Bytes>,
     /// Written entries from this index on are gone.
-    cut: Option<u64>,
+    truncated_from: Option<u64>,
 }
 
-impl Overlay {
+impl PendingOverlay {
     pub fn of(pending: &[Arc<LogOp>]) -> Self {
         let mut overlay = Self::default();
         for op in pending {
@@ -37,11 +37,14 @@ impl Overlay {
             LogOp::Truncate { last_kept, .. } => {
                 let from = last_kept.map_or(0, |kept| kept.saturating_add(1));
                 self.entries.split_off(&from);
-                self.cut = Some(self.cut.map_or(from, |cut| cut.min(from)));
+                self.truncated_from = Some(
+                    self.truncated_from
+                        .map_or(from, |truncated_from| truncated_from.min(from)),
+                );
             }
-            LogOp::Forget { .. } => {
+            LogOp::Retire { .. } => {
                 self.entries.clear();
-                self.cut = Some(0);
+                self.truncated_from = Some(0);
             }
             // The caller's range begins after what was purged.
             LogOp::Purge { .. } | LogOp::Put { .. } => {}
@@ -49,20 +52,20 @@ impl Overlay {
     }
 
     /// Where written entries end: from the first one on its way, all that follow are too.
-    pub fn begins(&self) -> u64 {
+    pub fn first_index(&self) -> u64 {
         let queued = self.entries.keys().next().copied();
-        queued.unwrap_or(u64::MAX).min(self.cut.unwrap_or(u64::MAX))
+        queued.unwrap_or(u64::MAX).min(self.truncated_from.unwrap_or(u64::MAX))
     }
 }
 
 /// What the operations on their way leave of a record: a value, or nothing. `None`: they do not
 /// touch it.
-pub fn pending_record(pending: &[Arc<LogOp>], wanted: LogRecord) -> Option<Option<Bytes>> {
+pub fn pending_record(pending: &[Arc<LogOp>], requested: LogRecord) -> Option<Option<Bytes>> {
     pending.iter().rev().find_map(|op| match &**op {
-        LogOp::Put { record, value, .. } if *record == wanted => Some(Some(value.clone())),
-        LogOp::Purge { record, .. } if wanted == LogRecord::Purged => Some(Some(record.clone())),
-        LogOp::Forget { record, .. } if wanted == LogRecord::Retired => Some(Some(record.clone())),
-        LogOp::Forget { .. } if wanted != LogRecord::Vote => Some(None),
+        LogOp::Put { record, value, .. } if *record == requested => Some(Some(value.clone())),
+        LogOp::Purge { record, .. } if requested == LogRecord::Purged => Some(Some(record.clone())),
+        LogOp::Retire { record, .. } if requested == LogRecord::Retired => Some(Some(record.clone())),
+        LogOp::Retire { .. } if requested != LogRecord::Vote => Some(None),
         _ => None,
     })
 }
@@ -71,12 +74,12 @@ pub fn pending_record(pending: &[Arc<LogOp>], wanted: LogRecord) -> Option<Optio
 /// index must be there.
 pub fn collect(
     written: Vec<(u64, Bytes)>,
-    overlay: &Overlay,
+    overlay: &PendingOverlay,
     shard: ShardId,
     range: Range<u64>,
     bytes_max: usize,
 ) -> io::Result<Vec<(u64, Bytes)>> {
-    let mut out = Collector {
+    let mut out = EntryCollector {
         shard,
         next: range.start,
         bytes_left: bytes_max,
@@ -93,26 +96,26 @@ pub fn collect(
         out.add(index, entry)?;
     }
     if out.wants_more() && out.next < range.end {
-        return Err(hole(shard, out.next));
+        return Err(missing_entry(shard, out.next));
     }
     Ok(out.entries)
 }
 
-struct Collector {
+struct EntryCollector {
     shard: ShardId,
     next: u64,
     bytes_left: usize,
     entries: Vec<(u64, Bytes)>,
 }
 
-impl Collector {
+impl EntryCollector {
     fn wants_more(&self) -> bool {
         self.entries.is_empty() || self.bytes_left > 0
     }
 
     fn add(&mut self, index: u64, entry: Bytes) -> io::Result<()> {
         if index != self.next {
-            return Err(hole(self.shard, self.next));
+            return Err(missing_entry(self.shard, self.next));
         }
         self.next += 1;
         self.bytes_left = self.bytes_left.saturating_sub(entry.len());
@@ -121,12 +124,12 @@ impl Collector {
     }
 }
 
-pub fn hole(shard: ShardId, index: u64) -> io::Error {
+pub fn missing_entry(shard: ShardId, index: u64) -> io::Error {
     let text = format!("entry {index} of shard {shard} is missing from the log");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-pub fn damaged(shard: ShardId, index: u64, why: &io::Error) -> io::Error {
-    let text = format!("entry {index} of shard {shard} is damaged: {why}");
+pub fn corrupt_entry(shard: ShardId, index: u64, reason: &io::Error) -> io::Error {
+    let text = format!("entry {index} of shard {shard} is damaged: {reason}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 use actors::id::ShardId;
 use tokio::time::Instant;
 
-use super::batch::Mark;
-use super::index::Index;
-use super::recover::Recovered;
-use crate::storage::extent::Extent;
-use crate::storage::{Durable, LogCounters, LogOp};
+use super::batch::LogMark;
+use super::index::SegmentIndex;
+use super::recover::RecoveredLog;
+use crate::storage::extent::LogExtent;
+use crate::storage::{DurableCallback, LogCounters, LogOp};
 
 /// Operations that may wait: 1,024 shards with 64 each.
 pub const OPS_MAX: usize = 65_536;
@@ -27,27 +27,27 @@ pub const BATCH_OPS_MAX: usize = 4096;
 /// Bytes of one write, passed by at most one operation.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
-pub struct Item {
+pub struct QueuedLogOp {
     pub op: Arc<LogOp>,
-    pub done: Durable,
+    pub done: DurableCallback,
 }
 
 #[derive(Default)]
-pub struct State {
-    waiting: VecDeque<Item>,
+pub struct LogQueueState {
+    waiting: VecDeque<QueuedLogOp>,
     waiting_bytes: usize,
     /// Taken by the writer and not yet in the index.
     pub writing: Vec<Arc<LogOp>>,
     /// When the writer took them.
     pub writing_since: Option<Instant>,
     /// What is there once all of these are written.
-    pub extents: BTreeMap<ShardId, Extent>,
+    pub extents: BTreeMap<ShardId, LogExtent>,
     /// What was written.
-    pub index: Index,
+    pub index: SegmentIndex,
     /// The segments that the log consists of. A file that was taken out may hold anything.
     pub files: BTreeMap<u32, Arc<File>>,
     /// How much of it is on the disk.
-    pub durable: Mark,
+    pub durable: LogMark,
     /// Set once, for good.
     pub failed: Option<String>,
     closing: bool,
@@ -56,7 +56,7 @@ pub struct State {
     pub counters: LogCounters,
 }
 
-impl State {
+impl LogQueueState {
     /// Operations of `shard` that are not in the index yet, in order.
     pub fn pending(&self, shard: ShardId) -> Vec<Arc<LogOp>> {
         let queued = self.waiting.iter().map(|item| &item.op);
@@ -64,26 +64,26 @@ impl State {
         all.filter(|op| op.shard() == shard).cloned().collect()
     }
 
-    fn full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.waiting.len() >= OPS_MAX || self.waiting_bytes >= BYTES_MAX
     }
 }
 
 #[derive(Default)]
-pub struct Queue {
-    state: Mutex<State>,
+pub struct LogWriteQueue {
+    state: Mutex<LogQueueState>,
     work: Condvar,
-    room: Condvar,
+    not_full: Condvar,
     writer: OnceLock<ThreadId>,
 }
 
-impl Queue {
-    pub fn new(found: Recovered) -> Self {
-        let state = State {
-            extents: found.index.extents(),
-            index: found.index,
-            durable: found.end,
-            ..State::default()
+impl LogWriteQueue {
+    pub fn new(recovered: RecoveredLog) -> Self {
+        let state = LogQueueState {
+            extents: recovered.index.extents(),
+            index: recovered.index,
+            durable: recovered.end,
+            ..LogQueueState::default()
         };
         Self {
             state: Mutex::new(state),
@@ -91,7 +91,7 @@ impl Queue {
         }
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, State> {
+    pub fn lock(&self) -> MutexGuard<'_, LogQueueState> {
         self.state.lock().expect("nothing panics while it holds the queue")
     }
 
@@ -101,14 +101,17 @@ impl Queue {
 
     /// Queues an operation, or gives `done` back when the store is closed. The writer is not woken
     /// for it before [`Self::wake`].
-    pub fn push(&self, op: LogOp, done: Durable) -> Result<(), Durable> {
+    pub fn push(&self, op: LogOp, done: DurableCallback) -> Result<(), DurableCallback> {
         let mut state = self.lock();
         // The writer itself makes the room: it must never wait for it.
         if !self.on_writer_thread() {
-            while state.full() && !state.closing {
+            while state.is_full() && !state.closing {
                 state.due = true;
                 self.work.notify_one();
-                state = self.room.wait(state).expect("nothing panics while it holds the queue");
+                state = self
+                    .not_full
+                    .wait(state)
+                    .expect("nothing panics while it holds the queue");
             }
         }
         if state.closing {
@@ -119,7 +122,7 @@ impl Queue {
         }
         state.counters.submitted += 1;
         state.waiting_bytes += op.payload_bytes();
-        state.waiting.push_back(Item { op: Arc::new(op), done });
+        state.waiting.push_back(QueuedLogOp { op: Arc::new(op), done });
         Ok(())
     }
 
@@ -135,7 +138,7 @@ impl Queue {
 
     /// The next operations to write together, waiting until there are some; `None` once the store
     /// is closed and everything was taken. An empty batch means that `idle_timeout` has passed.
-    pub fn take(&self, idle_timeout: Option<Duration>) -> Option<Vec<Item>> {
+    pub fn take(&self, idle_timeout: Option<Duration>) -> Option<Vec<QueuedLogOp>> {
         self.writer.get_or_init(|| std::thread::current().id());
         let mut state = self.lock();
         while state.waiting.is_empty() || !state.due && !state.closing {
@@ -167,12 +170,12 @@ impl Queue {
         state.writing = batch.iter().map(|item| item.op.clone()).collect();
         state.writing_since = Some(Instant::now());
         drop(state);
-        self.room.notify_all();
+        self.not_full.notify_all();
         Some(batch)
     }
 
     /// Closes the queue and takes what nobody will write any more.
-    pub fn abandon(&self) -> VecDeque<Item> {
+    pub fn abandon(&self) -> VecDeque<QueuedLogOp> {
         self.close();
         std::mem::take(&mut self.lock().waiting)
     }
@@ -184,6 +187,6 @@ impl Queue {
     pub fn close(&self) {
         self.lock().closing = true;
         self.work.notify_all();
-        self.room.notify_all();
+        self.not_full.notify_all();
     }
 }

@@ -13,27 +13,27 @@ use std::sync::Arc;
 
 use nix::fcntl::{posix_fadvise, PosixFadviseAdvice};
 
-use super::batch::{self, Mark, Position, Write, PAGE};
-use super::index::Index;
+use super::batch::{self, DecodedWrite, LogMark, SegmentPosition, PAGE};
+use super::index::SegmentIndex;
 use super::{files, overlay};
-use crate::fatal::is_damage;
-use crate::storage::damage_detection::unreadable;
+use crate::fatal::is_corruption;
+use crate::storage::corruption_detection::unreadable;
 use crate::storage::file::sync_dir;
 use crate::storage::StorageOpenError;
 
 /// What a log says.
 #[derive(Debug, Default)]
-pub struct Recovered {
-    pub index: Index,
+pub struct RecoveredLog {
+    pub index: SegmentIndex,
     /// Where the next write goes, and how many changes there were.
-    pub end: Mark,
+    pub end: LogMark,
 }
 
 /// Reads the log in `dir` and cuts off a torn last write; `None` if there is no log.
 ///
 /// # Errors
 /// `Corrupt` when something that was durable cannot be read any more; nothing was changed.
-pub fn recover(dir: &Path, salt: u32) -> Result<Option<Recovered>, StorageOpenError> {
+pub fn recover(dir: &Path, salt: u32) -> Result<Option<RecoveredLog>, StorageOpenError> {
     let disk = |source| StorageOpenError::Disk {
         dir: dir.to_owned(),
         source,
@@ -44,29 +44,29 @@ pub fn recover(dir: &Path, salt: u32) -> Result<Option<Recovered>, StorageOpenEr
     };
     let segments = files::segments(dir).map_err(disk)?;
     let Some(first) = segments.first() else { return Ok(None) };
-    let mut scan = Scan::new(*first, salt);
+    let mut scan = RecoveryScan::new(*first, salt);
     for segment in &segments {
         let bytes = fs::read(files::path(dir, *segment)).map_err(unreadable);
-        let bytes = bytes.map_err(|error| match is_damage(&error) {
+        let bytes = bytes.map_err(|error| match is_corruption(&error) {
             true => corrupt(error),
             false => disk(error),
         })?;
         scan.segment(*segment, &bytes);
     }
-    scan.refuse_losses().map_err(corrupt)?;
-    scan.cut(dir, &segments).map_err(disk)?;
-    Ok(Some(scan.found))
+    scan.ensure_no_loss().map_err(corrupt)?;
+    scan.truncate_tail(dir, &segments).map_err(disk)?;
+    Ok(Some(scan.recovered))
 }
 
 /// Looks through the files of a running log, which was durable up to `synced`.
 ///
 /// # Errors
 /// `InvalidData` when something before that cannot be read.
-pub fn check(files: &BTreeMap<u32, Arc<File>>, synced: Position, salt: u32) -> io::Result<()> {
+pub fn check(files: &BTreeMap<u32, Arc<File>>, synced: SegmentPosition, salt: u32) -> io::Result<()> {
     let Some(first) = files.keys().next() else {
         return Ok(());
     };
-    let mut scan = Scan::new(*first, salt);
+    let mut scan = RecoveryScan::new(*first, salt);
     // What lies behind is being written while it is read: a later write may be seen, and not the one
     // before it.
     for (segment, file) in files.range(..=synced.segment) {
@@ -74,43 +74,43 @@ pub fn check(files: &BTreeMap<u32, Arc<File>>, synced: Position, salt: u32) -> i
             true => u64::from(synced.offset),
             false => file.metadata()?.len(),
         };
-        forget_cached(file, len);
+        drop_page_cache(file, len);
         let mut bytes = vec![0; len as usize];
         file.read_exact_at(&mut bytes, 0).map_err(unreadable)?;
         scan.segment(*segment, &bytes);
     }
-    scan.lost |= scan.found.end.up_to < synced;
-    scan.refuse_losses()
+    scan.lost |= scan.recovered.end.up_to < synced;
+    scan.ensure_no_loss()
 }
 
 /// The next read asks the disk. What is not written yet stays, and where the system cannot do it, memory is
 /// read.
-fn forget_cached(file: &File, len: u64) {
+fn drop_page_cache(file: &File, len: u64) {
     let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
     if let Err(error) = posix_fadvise(file, 0, len as libc::off_t, advice) {
         tracing::debug!(%error, "the log is read as it lies in memory");
     }
 }
 
-struct Scan {
+struct RecoveryScan {
     salt: u32,
-    found: Recovered,
+    recovered: RecoveredLog,
     /// Up to where the last write in `found` says that the log was durable.
-    vouched: Position,
+    confirmed_durable: SegmentPosition,
     /// Something behind `found` was durable.
     lost: bool,
     /// Whole writes behind a torn one. Once others fill the gap, they must not be found again.
-    stale: Vec<Position>,
+    stale: Vec<SegmentPosition>,
 }
 
-impl Scan {
+impl RecoveryScan {
     fn new(first: u32, salt: u32) -> Self {
-        let mut found = Recovered::default();
-        found.end.up_to.segment = first;
+        let mut recovered = RecoveredLog::default();
+        recovered.end.up_to.segment = first;
         Self {
             salt,
-            found,
-            vouched: Position::default(),
+            recovered,
+            confirmed_durable: SegmentPosition::default(),
             lost: false,
             stale: Vec::new(),
         }
@@ -119,7 +119,7 @@ impl Scan {
     fn segment(&mut self, segment: u32, bytes: &[u8]) {
         let mut offset = 0;
         while (offset as usize) < bytes.len() {
-            let at = Position { segment, offset };
+            let at = SegmentPosition { segment, offset };
             match batch::read(bytes, at, self.salt) {
                 Some(write) => {
                     offset = write.end;
@@ -130,23 +130,23 @@ impl Scan {
         }
     }
 
-    fn write(&mut self, at: Position, write: Write) {
-        let end = self.found.end.up_to;
+    fn write(&mut self, at: SegmentPosition, write: DecodedWrite) {
+        let end = self.recovered.end.up_to;
         // All of a segment is durable before the next one begins.
         let follows = at == end || at.offset == 0 && write.mark.up_to == end;
         if follows && !self.lost && self.stale.is_empty() {
-            self.found.end = Mark {
-                up_to: Position {
+            self.recovered.end = LogMark {
+                up_to: SegmentPosition {
                     offset: write.end,
                     ..at
                 },
                 changes: write.mark.changes + write.changes.len() as u64,
             };
-            self.vouched = write.mark.up_to;
+            self.confirmed_durable = write.mark.up_to;
             write
                 .changes
                 .into_iter()
-                .for_each(|change| self.found.index.apply(change));
+                .for_each(|change| self.recovered.index.apply(change));
         } else if write.mark.up_to > end {
             self.lost = true;
         } else {
@@ -154,23 +154,23 @@ impl Scan {
         }
     }
 
-    fn refuse_losses(&self) -> io::Result<()> {
+    fn ensure_no_loss(&self) -> io::Result<()> {
         if self.lost {
-            let Position { segment, offset } = self.found.end.up_to;
+            let SegmentPosition { segment, offset } = self.recovered.end.up_to;
             let text = format!("segment {segment:08} cannot be read at byte {offset}, which was durable");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        match self.found.index.hole() {
-            Some((shard, index)) => Err(overlay::hole(shard, index)),
+        match self.recovered.index.first_missing() {
+            Some((shard, index)) => Err(overlay::missing_entry(shard, index)),
             None => Ok(()),
         }
     }
 
     /// Leaves nothing behind the end that could be taken for a write, and makes the rest durable.
-    fn cut(&self, dir: &Path, segments: &[u32]) -> io::Result<()> {
-        let last = self.found.end.up_to.segment;
+    fn truncate_tail(&self, dir: &Path, segments: &[u32]) -> io::Result<()> {
+        let last = self.recovered.end.up_to.segment;
         let file = files::open(dir, last)?;
-        self.write_again(&file)?;
+        self.rewrite_unconfirmed_tail(&file)?;
         for at in self.stale.iter().filter(|at| at.segment == last) {
             file.write_all_at(&[0; PAGE], at.offset.into())?;
         }
@@ -183,10 +183,10 @@ impl Scan {
 
     /// What nobody vouches for may be here and not on the disk: after a sync that failed, the kernel
     /// still shows what it could not write, and no later sync tries again.
-    fn write_again(&self, last: &File) -> io::Result<()> {
-        let end = self.found.end.up_to;
-        let from = match self.vouched.segment == end.segment {
-            true => self.vouched.offset,
+    fn rewrite_unconfirmed_tail(&self, last: &File) -> io::Result<()> {
+        let end = self.recovered.end.up_to;
+        let from = match self.confirmed_durable.segment == end.segment {
+            true => self.confirmed_durable.offset,
             false => 0,
         };
         let mut bytes = vec![0; (end.offset - from) as usize];

@@ -12,20 +12,20 @@ use crate::storage::{LogOp, LogRecord, LogStore};
 const SALT: u32 = 77;
 
 #[derive(Debug, PartialEq)]
-enum Verdict {
+enum ScanOutcome {
     Intact,
     /// Cut off at this byte.
     Torn(usize),
-    Damaged,
+    Corrupt,
 }
 
 /// The segment that these operations leave, each waited for, and where each of them begins in it.
-struct Segment {
+struct TestSegment {
     bytes: Vec<u8>,
-    begins: Vec<usize>,
+    offsets: Vec<usize>,
 }
 
-impl Segment {
+impl TestSegment {
     fn of(ops: Vec<LogOp>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let options = LogOptions {
@@ -34,29 +34,29 @@ impl Segment {
         };
         let log = SegmentLog::open(dir.path(), options, Box::new(|_| {})).unwrap();
         let file = files::path(dir.path(), 1);
-        let mut begins = Vec::new();
+        let mut offsets = Vec::new();
         for op in ops {
-            begins.push(fs::metadata(&file).unwrap().len() as usize);
+            offsets.push(fs::metadata(&file).unwrap().len() as usize);
             let (tx, rx) = mpsc::channel();
             log.submit(op, Box::new(move |outcome| tx.send(outcome).unwrap()));
             rx.recv().unwrap().unwrap();
         }
         Self {
             bytes: fs::read(&file).unwrap(),
-            begins,
+            offsets,
         }
     }
 
-    fn verdict(&self, change: impl FnOnce(&mut Vec<u8>)) -> Verdict {
+    fn outcome(&self, change: impl FnOnce(&mut Vec<u8>)) -> ScanOutcome {
         let mut bytes = self.bytes.clone();
         change(&mut bytes);
-        let mut scan = Scan::new(1, SALT);
+        let mut scan = RecoveryScan::new(1, SALT);
         scan.segment(1, &bytes);
-        let end = scan.found.end.up_to.offset as usize;
+        let end = scan.recovered.end.up_to.offset as usize;
         match scan.lost {
-            true => Verdict::Damaged,
-            false if end == self.bytes.len() => Verdict::Intact,
-            false => Verdict::Torn(end),
+            true => ScanOutcome::Corrupt,
+            false if end == self.bytes.len() => ScanOutcome::Intact,
+            false => ScanOutcome::Torn(end),
         }
     }
 }
@@ -80,80 +80,80 @@ fn committed() -> LogOp {
 /// Wherever a bit flips before the last write, lengths and positions included, it is damage: the
 /// write behind it says that it was durable. In the last write it cannot be told from a torn one.
 #[test]
-fn every_flipped_bit_is_noticed_and_only_the_last_write_may_go() {
-    let segment = Segment::of((1..=6).map(|index| append(index, 40)).collect());
-    assert_eq!(segment.verdict(|_| ()), Verdict::Intact);
-    let last = segment.begins[5];
+fn flipped_bits_are_detected_and_only_last_write_is_dropped() {
+    let segment = TestSegment::of((1..=6).map(|index| append(index, 40)).collect());
+    assert_eq!(segment.outcome(|_| ()), ScanOutcome::Intact);
+    let last = segment.offsets[5];
     // The first page holds a header only; what fills up the pages says nothing.
-    let says_something = |byte: &usize| byte % PAGE < if *byte < PAGE { 32 } else { 32 + 15 + 4 + 45 };
-    for byte in (0..segment.bytes.len()).filter(says_something) {
+    let is_checksummed = |byte: &usize| byte % PAGE < if *byte < PAGE { 32 } else { 32 + 15 + 4 + 45 };
+    for byte in (0..segment.bytes.len()).filter(is_checksummed) {
         let expected = match byte < last {
-            true => Verdict::Damaged,
-            false => Verdict::Torn(last),
+            true => ScanOutcome::Corrupt,
+            false => ScanOutcome::Torn(last),
         };
         for bit in 0..8 {
-            let verdict = segment.verdict(|bytes| bytes[byte] ^= 1 << bit);
-            assert_eq!(verdict, expected, "bit {bit} of byte {byte}");
+            let outcome = segment.outcome(|bytes| bytes[byte] ^= 1 << bit);
+            assert_eq!(outcome, expected, "bit {bit} of byte {byte}");
         }
     }
 }
 
 #[test]
-fn a_write_cut_short_anywhere_is_torn_where_it_began() {
-    let segment = Segment::of(vec![append(1, 40), append(2, 100_000)]);
-    for len in (segment.begins[1]..segment.bytes.len()).step_by(997) {
-        let verdict = segment.verdict(|bytes| bytes.truncate(len));
-        assert_eq!(verdict, Verdict::Torn(segment.begins[1]), "{len} bytes");
+fn truncated_write_is_torn_at_its_start() {
+    let segment = TestSegment::of(vec![append(1, 40), append(2, 100_000)]);
+    for len in (segment.offsets[1]..segment.bytes.len()).step_by(997) {
+        let outcome = segment.outcome(|bytes| bytes.truncate(len));
+        assert_eq!(outcome, ScanOutcome::Torn(segment.offsets[1]), "{len} bytes");
     }
 }
 
 /// Pages of one write reach the disk in any order.
 #[test]
-fn pages_missing_inside_the_last_write_are_torn_inside_an_earlier_one_damage() {
-    let segment = Segment::of(vec![append(1, 40), append(2, 200_000), append(3, 200_000)]);
+fn missing_page_is_torn_in_last_write_and_corrupt_earlier() {
+    let segment = TestSegment::of(vec![append(1, 40), append(2, 200_000), append(3, 200_000)]);
     for page in 0..segment.bytes.len() / PAGE {
         let zeroed = page * PAGE..(page + 1) * PAGE;
-        let verdict = segment.verdict(|bytes| bytes[zeroed.clone()].fill(0));
-        let expected = match zeroed.start >= segment.begins[2] {
-            true => Verdict::Torn(segment.begins[2]),
-            false => Verdict::Damaged,
+        let outcome = segment.outcome(|bytes| bytes[zeroed.clone()].fill(0));
+        let expected = match zeroed.start >= segment.offsets[2] {
+            true => ScanOutcome::Torn(segment.offsets[2]),
+            false => ScanOutcome::Corrupt,
         };
-        assert_eq!(verdict, expected, "page {page}");
+        assert_eq!(outcome, expected, "page {page}");
     }
 }
 
 /// What an older use of the file left behind the end, or nothing.
 #[test]
-fn what_lies_behind_the_last_write_does_not_matter() {
-    let segment = Segment::of(vec![append(1, 40), append(2, 40)]);
+fn data_after_last_write_is_ignored() {
+    let segment = TestSegment::of(vec![append(1, 40), append(2, 40)]);
     let older = segment.bytes.clone();
-    assert_eq!(segment.verdict(|bytes| bytes.resize(100_000, 0)), Verdict::Intact);
-    assert_eq!(segment.verdict(|bytes| bytes.extend(older)), Verdict::Intact);
+    assert_eq!(segment.outcome(|bytes| bytes.resize(100_000, 0)), ScanOutcome::Intact);
+    assert_eq!(segment.outcome(|bytes| bytes.extend(older)), ScanOutcome::Intact);
 }
 
 /// A committed record is written without a sync: the next write does not vouch for it, the one
 /// after that does.
 #[test]
-fn an_unsynced_write_is_vouched_for_only_after_the_next_sync() {
-    let damaged = |segment: &Segment| segment.verdict(|bytes| bytes[segment.begins[1] + 20] ^= 1);
-    let segment = Segment::of(vec![append(1, 40), committed(), append(2, 40)]);
-    assert_eq!(damaged(&segment), Verdict::Torn(segment.begins[1]));
-    let segment = Segment::of(vec![append(1, 40), committed(), append(2, 40), append(3, 40)]);
-    assert_eq!(damaged(&segment), Verdict::Damaged);
+fn unsynced_write_is_confirmed_only_after_next_sync() {
+    let corrupted = |segment: &TestSegment| segment.outcome(|bytes| bytes[segment.offsets[1] + 20] ^= 1);
+    let segment = TestSegment::of(vec![append(1, 40), committed(), append(2, 40)]);
+    assert_eq!(corrupted(&segment), ScanOutcome::Torn(segment.offsets[1]));
+    let segment = TestSegment::of(vec![append(1, 40), committed(), append(2, 40), append(3, 40)]);
+    assert_eq!(corrupted(&segment), ScanOutcome::Corrupt);
 }
 
 /// A running log is read while it grows: a write may be seen, and not the one before it.
 #[test]
-fn what_is_written_meanwhile_is_no_damage() {
+fn concurrent_writes_are_not_reported_as_corrupt() {
     let dir = tempfile::tempdir().unwrap();
-    let segment = Segment::of((1..=4).map(|index| append(index, 40)).collect());
+    let segment = TestSegment::of((1..=4).map(|index| append(index, 40)).collect());
     let mut bytes = segment.bytes.clone();
-    bytes[segment.begins[1] + 20] ^= 1;
+    bytes[segment.offsets[1] + 20] ^= 1;
     fs::write(files::path(dir.path(), 1), bytes).unwrap();
     let files = BTreeMap::from([(1, Arc::new(files::open(dir.path(), 1).unwrap()))]);
-    let checked = |begins: usize| {
-        let offset = segment.begins[begins] as u32;
-        check(&files, Position { segment: 1, offset }, SALT)
+    let checked = |offsets: usize| {
+        let offset = segment.offsets[offsets] as u32;
+        check(&files, SegmentPosition { segment: 1, offset }, SALT)
     };
     checked(1).unwrap();
     checked(2).unwrap_err();
@@ -161,10 +161,10 @@ fn what_is_written_meanwhile_is_no_damage() {
 
 /// After a sync that failed, the kernel shows bytes that the disk does not have.
 #[test]
-fn what_nobody_vouches_for_is_written_again() {
+fn unconfirmed_tail_is_rewritten() {
     let dir = tempfile::tempdir().unwrap();
     let file = files::path(dir.path(), 1);
-    let segment = Segment::of(vec![append(1, 40), append(2, 40)]);
+    let segment = TestSegment::of(vec![append(1, 40), append(2, 40)]);
     fs::write(&file, &segment.bytes).unwrap();
     let long_ago = std::time::SystemTime::UNIX_EPOCH;
     files::open(dir.path(), 1).unwrap().set_modified(long_ago).unwrap();
@@ -175,21 +175,21 @@ fn what_nobody_vouches_for_is_written_again() {
 
 /// A whole write behind a torn one is not found again once others have filled the gap.
 #[test]
-fn what_was_cut_off_stays_so() {
+fn truncated_writes_do_not_reappear() {
     let dir = tempfile::tempdir().unwrap();
     let file = files::path(dir.path(), 1);
-    let segment = Segment::of(vec![append(1, 40), committed(), committed()]);
+    let segment = TestSegment::of(vec![append(1, 40), committed(), committed()]);
     let mut bytes = segment.bytes.clone();
-    bytes[segment.begins[1] + 20] ^= 1;
+    bytes[segment.offsets[1] + 20] ^= 1;
     fs::write(&file, bytes).unwrap();
     let found = recover(dir.path(), SALT).unwrap().unwrap();
-    assert_eq!(found.end.up_to.offset as usize, segment.begins[1]);
+    assert_eq!(found.end.up_to.offset as usize, segment.offsets[1]);
     // The gap is filled by what was there.
-    let whole = &segment.bytes[segment.begins[1]..segment.begins[2]];
+    let original = &segment.bytes[segment.offsets[1]..segment.offsets[2]];
     files::open(dir.path(), 1)
         .unwrap()
-        .write_all_at(whole, segment.begins[1] as u64)
+        .write_all_at(original, segment.offsets[1] as u64)
         .unwrap();
     let found = recover(dir.path(), SALT).unwrap().unwrap();
-    assert_eq!(found.end.up_to.offset as usize, segment.begins[2]);
+    assert_eq!(found.end.up_to.offset as usize, segment.offsets[2]);
 }

@@ -14,28 +14,28 @@ use std::sync::Arc;
 
 use actors::id::ShardId;
 
-use super::batch::{Batch, Position};
+use super::batch::{SegmentBatch, SegmentPosition};
 use super::files::{self, SEGMENT_BYTES};
-use super::queue::State;
+use super::queue::LogQueueState;
 use super::shredder::SPENT;
-use super::writer::Writer;
-use crate::storage::damage_detection::unreadable;
+use super::writer::SegmentWriter;
+use crate::storage::corruption_detection::unreadable;
 use crate::storage::file::sync_dir;
 use crate::storage::{disk_space, sealed};
 
 /// Entries by shard and index that leave the oldest segment.
-pub type Leaving = VecDeque<(ShardId, u64)>;
+pub type RelocationQueue = VecDeque<(ShardId, u64)>;
 
 /// Segments that are done with and kept to be written over, beside the next one.
 const SPARE_MAX: usize = 2;
 /// Segments above twice what entries would fill, before the oldest is cleared.
-const SLACK: u64 = 4;
+const SEGMENT_SLACK: u64 = 4;
 /// Bytes that are written again at any time, to be rid of a segment.
-const LITTLE: u64 = 2 << 20;
+const COMPACT_BYTES_MAX: u64 = 2 << 20;
 /// Bytes that a write takes along of it.
-const TAKEN_ALONG: usize = 128 << 10;
+const RELOCATE_BYTES_PER_WRITE: usize = 128 << 10;
 
-impl Writer {
+impl SegmentWriter {
     /// Goes on in the next segment. It begins with all that older ones say beside entries, so that
     /// it needs none of them.
     pub(super) fn roll(&mut self) -> io::Result<()> {
@@ -47,61 +47,61 @@ impl Writer {
         let file = self.next_file(segment)?;
         // Durable under its new name before it is written to: under the old one it would be damaged.
         sync_dir(&self.dir).map_err(disk_space::permanent)?;
-        let former = (self.file.replace(file.clone()), self.end);
-        self.end.up_to = Position { segment, offset: 0 };
-        let mut head = Batch::begin(Vec::new(), self.end.up_to);
-        self.queue.lock().index.tell(&mut head);
+        let previous = (self.file.replace(file.clone()), self.end);
+        self.end.up_to = SegmentPosition { segment, offset: 0 };
+        let mut head = SegmentBatch::new(Vec::new(), self.end.up_to);
+        self.queue.lock().index.write_checkpoint(&mut head);
         if let Err(error) = self.put(head, false) {
-            (self.file, self.end) = former;
+            (self.file, self.end) = previous;
             return Err(error);
         }
         let mut state = self.queue.lock();
         state.files.insert(segment, file);
-        self.leaving = leaving(&state);
+        self.to_relocate = entries_to_relocate(&state);
         Ok(())
     }
 
     fn next_file(&self, segment: u32) -> io::Result<Arc<File>> {
-        let mut done_with = done_with(&self.queue.lock());
-        let next = done_with.pop();
+        let mut obsolete_prefix = obsolete_segments(&self.queue.lock());
+        let next = obsolete_prefix.pop();
         // The oldest first: there must never be a gap between those that are left.
-        for old in done_with {
-            self.give_up(old, &self.dir.join(SPENT).join(format!("{old}")))?;
+        for old in obsolete_prefix {
+            self.retire_segment(old, &self.dir.join(SPENT).join(format!("{old}")))?;
         }
         match next {
-            Some(old) => self.give_up(old, &files::path(&self.dir, segment)),
+            Some(old) => self.retire_segment(old, &files::path(&self.dir, segment)),
             None => Ok(Arc::new(files::create(&self.dir, segment)?)),
         }
     }
 
     /// Moves a segment's file to where it may be written over. If that fails, it still counts.
-    fn give_up(&self, segment: u32, to: &Path) -> io::Result<Arc<File>> {
+    fn retire_segment(&self, segment: u32, to: &Path) -> io::Result<Arc<File>> {
         fs::rename(files::path(&self.dir, segment), to)?;
         let file = self.queue.lock().files.remove(&segment);
         Ok(file.expect("only the writer takes segments out"))
     }
 
     /// Has some entries of the oldest segment written again. Says whether there were any.
-    pub(super) fn take_along(&mut self, batch: &mut Batch) -> io::Result<bool> {
+    pub(super) fn relocate_entries(&mut self, batch: &mut SegmentBatch) -> io::Result<bool> {
         let mut bytes = 0;
-        while bytes < TAKEN_ALONG {
-            let Some((shard, index)) = self.leaving.pop_front() else {
+        while bytes < RELOCATE_BYTES_PER_WRITE {
+            let Some((shard, index)) = self.to_relocate.pop_front() else {
                 break;
             };
             let found = {
                 let state = self.queue.lock();
-                let place = state.index.place(shard, index);
-                let old = place.filter(|place| state.files.keys().next() == Some(&place.at.segment));
-                old.and_then(|place| Some((place, state.files.get(&place.at.segment)?.clone())))
+                let location = state.index.location(shard, index);
+                let old = location.filter(|location| state.files.keys().next() == Some(&location.at.segment));
+                old.and_then(|location| Some((location, state.files.get(&location.at.segment)?.clone())))
             };
             // Truncated or purged meanwhile.
-            let Some((place, file)) = found else { continue };
-            let mut sealed = vec![0; place.len as usize];
-            file.read_exact_at(&mut sealed, place.at.offset.into())
+            let Some((location, file)) = found else { continue };
+            let mut sealed = vec![0; location.len as usize];
+            file.read_exact_at(&mut sealed, location.at.offset.into())
                 .map_err(unreadable)?;
             // Damage must not get a new checksum, and its old place be written over.
             sealed::open_raw(&sealed)?;
-            batch.moved(shard, index, &sealed);
+            batch.push_relocated(shard, index, &sealed);
             bytes += sealed.len();
         }
         Ok(bytes > 0)
@@ -110,28 +110,28 @@ impl Writer {
 
 /// The oldest segments that can go: those that nobody will need, and behind them one to be written
 /// over.
-fn done_with(state: &State) -> Vec<u32> {
+fn obsolete_segments(state: &LogQueueState) -> Vec<u32> {
     let before_the_last = state.files.keys().take(state.files.len().saturating_sub(1));
-    let mut done_with: Vec<u32> = before_the_last
+    let mut obsolete_segments: Vec<u32> = before_the_last
         .copied()
         .take_while(|segment| state.index.live_in(*segment) == 0)
         .collect();
-    let count = done_with.len();
-    done_with.truncate(count.saturating_sub(SPARE_MAX).max(count.min(1)));
-    done_with
+    let count = obsolete_segments.len();
+    obsolete_segments.truncate(count.saturating_sub(SPARE_MAX).max(count.min(1)));
+    obsolete_segments
 }
 
 /// What has to leave the oldest segment so that it can be written over: anything if there are too
 /// many, and little at any time.
-fn leaving(state: &State) -> Leaving {
+fn entries_to_relocate(state: &LogQueueState) -> RelocationQueue {
     let Some((oldest, _)) = state.files.first_key_value() else {
-        return Leaving::new();
+        return RelocationQueue::new();
     };
     let filled = state.index.live().div_ceil(SEGMENT_BYTES as u64);
-    let too_many = state.files.len() as u64 > SLACK + 2 * filled;
-    let little = state.files.len() > 2 && state.index.live_in(*oldest) <= LITTLE;
-    match too_many || little {
+    let too_many = state.files.len() as u64 > SEGMENT_SLACK + 2 * filled;
+    let is_mostly_dead = state.files.len() > 2 && state.index.live_in(*oldest) <= COMPACT_BYTES_MAX;
+    match too_many || is_mostly_dead {
         true => state.index.entries_in(*oldest).into(),
-        false => Leaving::new(),
+        false => RelocationQueue::new(),
     }
 }

@@ -16,18 +16,18 @@ use crate::storage::file::sync_dir;
 
 /// Where they are, below the log's directory.
 pub const SPENT: &str = "spent";
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// 200 MB a second, more than a log takes in.
 const STEP_BYTES: u64 = 1 << 20;
-const STEP_EVERY: Duration = Duration::from_millis(5);
+const STEP_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The thread that does it. Dropping it ends the thread.
-pub struct Shredder {
+pub struct SegmentDeleter {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Shredder {
+impl SegmentDeleter {
     /// For the log in `dir`.
     ///
     /// # Errors
@@ -45,7 +45,7 @@ impl Shredder {
     }
 }
 
-impl Drop for Shredder {
+impl Drop for SegmentDeleter {
     fn drop(&mut self) {
         drop(self.stop.take());
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
@@ -55,8 +55,8 @@ impl Drop for Shredder {
 }
 
 fn run(dir: &Path, stopped: &Receiver<()>) {
-    while pause(stopped, LOOK_EVERY) {
-        if let Err(error) = shred_all(dir, stopped) {
+    while pause(stopped, POLL_INTERVAL) {
+        if let Err(error) = delete_all(dir, stopped) {
             tracing::debug!(%error, "spent log files stay for now");
         }
     }
@@ -67,9 +67,9 @@ fn pause(stopped: &Receiver<()>, time: Duration) -> bool {
     matches!(stopped.recv_timeout(time), Err(RecvTimeoutError::Timeout))
 }
 
-fn shred_all(dir: &Path, stopped: &Receiver<()>) -> io::Result<()> {
-    let place = dir.join(SPENT);
-    let spent: Vec<PathBuf> = match place.read_dir() {
+fn delete_all(dir: &Path, stopped: &Receiver<()>) -> io::Result<()> {
+    let spent_dir = dir.join(SPENT);
+    let spent: Vec<PathBuf> = match spent_dir.read_dir() {
         Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
@@ -79,10 +79,10 @@ fn shred_all(dir: &Path, stopped: &Receiver<()>) -> io::Result<()> {
     }
     // Until its new place is durable, a loss of power puts a file back among those that are read at
     // the next start, where a short one is damage.
-    sync_dir(&place)?;
+    sync_dir(&spent_dir)?;
     sync_dir(dir)?;
     for path in spent {
-        if !shred(&path, stopped)? {
+        if !delete_gradually(&path, stopped)? {
             break;
         }
     }
@@ -90,13 +90,13 @@ fn shred_all(dir: &Path, stopped: &Receiver<()>) -> io::Result<()> {
 }
 
 /// `false` when the thread has to end.
-fn shred(path: &Path, stopped: &Receiver<()>) -> io::Result<bool> {
+fn delete_gradually(path: &Path, stopped: &Receiver<()>) -> io::Result<bool> {
     let file = OpenOptions::new().write(true).open(path)?;
     let mut left = file.metadata()?.len();
     while left > STEP_BYTES {
         left -= STEP_BYTES;
         file.set_len(left)?;
-        if !pause(stopped, STEP_EVERY) {
+        if !pause(stopped, STEP_INTERVAL) {
             return Ok(false);
         }
     }
@@ -109,22 +109,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spent_files_go_and_those_in_use_stay() {
+    fn obsolete_files_are_deleted_and_live_ones_remain() {
         let dir = tempfile::tempdir().unwrap();
         let spent = dir.path().join(SPENT);
         fs::create_dir(&spent).unwrap();
         fs::write(dir.path().join("000009.log"), b"in use").unwrap();
         let left = |dir: &Path| dir.read_dir().unwrap().count();
-        let shredder = Shredder::start(dir.path()).unwrap();
+        let deleter = SegmentDeleter::start(dir.path()).unwrap();
         for (name, bytes) in [("000001.log", 0), ("000002.log", 5 * STEP_BYTES + 1)] {
             let file = fs::File::create(spent.join(name)).unwrap();
             file.set_len(bytes).unwrap();
         }
         let (_keep, never) = mpsc::channel::<()>();
         while left(&spent) > 0 {
-            pause(&never, STEP_EVERY);
+            pause(&never, STEP_INTERVAL);
         }
-        drop(shredder);
+        drop(deleter);
         assert_eq!(fs::read(dir.path().join("000009.log")).unwrap(), b"in use");
     }
 }

@@ -12,25 +12,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::batch::{self, Batch, Change, Mark, Position};
+use super::batch::{self, LogMark, SegmentBatch, SegmentChange, SegmentPosition};
 use super::files::SEGMENT_BYTES;
-use super::queue::{Item, Queue};
-use super::roll::Leaving;
-use crate::fatal::{Fatal, OnFatal};
+use super::queue::{LogWriteQueue, QueuedLogOp};
+use super::roll::RelocationQueue;
+use crate::fatal::{FatalError, OnFatal};
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::fault::DiskFaults;
 use crate::storage::{LogOp, LogRecord};
 
 /// Told the reason when the store failed for good; the process then ends.
-pub type OnFailed = Box<dyn Fn(Fatal) + Send + Sync>;
+pub type LogFailureHandler = Box<dyn Fn(FatalError) + Send + Sync>;
 
 const WRITE_FAILED: &str = "log write failed";
 /// What is kept of the buffer for writes; larger ones are rare.
-const BUFFER_KEPT: usize = 1 << 20;
+const BUFFER_RETAINED_BYTES: usize = 1 << 20;
 
-pub struct Writer {
+pub struct SegmentWriter {
     pub dir: PathBuf,
-    pub queue: Arc<Queue>,
+    pub queue: Arc<LogWriteQueue>,
     pub fatal: OnFatal,
     pub faults: Option<Arc<dyn DiskFaults>>,
     pub has_space: HasSpace,
@@ -41,22 +41,22 @@ pub struct Writer {
     /// The segment that is written to; `None` before the first.
     pub file: Option<Arc<File>>,
     /// Where the next write goes, and how many changes there were.
-    pub end: Mark,
+    pub end: LogMark,
     /// What the next write says about those before it.
-    pub synced: Position,
+    pub synced: SegmentPosition,
     /// Entries that are written again, so that an old segment can go.
-    pub leaving: Leaving,
+    pub to_relocate: RelocationQueue,
     pub buffer: Vec<u8>,
 }
 
 #[derive(Default)]
-pub(super) struct Written {
+pub(super) struct WriteOutcome {
     synced: bool,
     took_us: u64,
-    changes: Vec<Change>,
+    changes: Vec<SegmentChange>,
 }
 
-impl Writer {
+impl SegmentWriter {
     pub fn run(mut self) {
         let guard = FailOnPanic {
             queue: self.queue.clone(),
@@ -65,12 +65,15 @@ impl Writer {
         let mut announced = false;
         while let Some(items) = self.queue.take(self.probe_interval) {
             let outcome = match items.is_empty() {
-                true => self.probe().map(|()| Written::default()),
-                false => self.write_once_there_is_room(&items),
+                true => self.probe().map(|()| WriteOutcome::default()),
+                false => self.write_when_space_available(&items),
             };
-            let met = outcome.as_ref().err().map(|error| Fatal::of(WRITE_FAILED, error));
-            let failure = self.settle(&items, outcome);
-            if let (Some(fatal), false) = (met, announced) {
+            let fatal_error = outcome
+                .as_ref()
+                .err()
+                .map(|error| FatalError::from_error(WRITE_FAILED, error));
+            let failure = self.publish(&items, outcome);
+            if let (Some(fatal), false) = (fatal_error, announced) {
                 announced = true;
                 (self.fatal)(fatal);
             }
@@ -82,7 +85,7 @@ impl Writer {
                 );
             }
         }
-        self.sync_the_rest();
+        self.final_sync();
         drop(guard);
     }
 
@@ -99,7 +102,7 @@ impl Writer {
         if has_failed || !(self.has_space)() || file.read_exact_at(&mut byte, offset).is_err() {
             return Ok(());
         }
-        let faults = self.faults.as_ref().filter(|faults| faults.acts());
+        let faults = self.faults.as_ref().filter(|faults| faults.is_active());
         let rewrite = || -> io::Result<()> {
             faults.map_or(Ok(()), |faults| faults.before_write())?;
             file.write_all_at(&byte, offset)?;
@@ -113,7 +116,7 @@ impl Writer {
     }
 
     /// Hints are written without a sync. Nothing is written any more, so that all there is counts.
-    fn sync_the_rest(&mut self) {
+    fn final_sync(&mut self) {
         let Some(file) = self.file.as_ref().filter(|_| self.queue.lock().failed.is_none()) else {
             return;
         };
@@ -125,7 +128,7 @@ impl Writer {
 
     /// Makes what was written visible to readers and counts it; says why the store is failed, if
     /// it is.
-    fn settle(&self, items: &[Item], outcome: io::Result<Written>) -> Option<String> {
+    fn publish(&self, items: &[QueuedLogOp], outcome: io::Result<WriteOutcome>) -> Option<String> {
         let mut state = self.queue.lock();
         state.writing.clear();
         state.writing_since = None;
@@ -147,8 +150,8 @@ impl Writer {
         state.failed.clone()
     }
 
-    fn write_once_there_is_room(&mut self, items: &[Item]) -> io::Result<Written> {
-        let mut waiting = disk_space::Waiting::of("log");
+    fn write_when_space_available(&mut self, items: &[QueuedLogOp]) -> io::Result<WriteOutcome> {
+        let mut waiting = disk_space::DiskFullWait::new("log");
         loop {
             while !(self.has_space)() && !self.queue.is_closing() {
                 waiting.pause();
@@ -160,30 +163,34 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, items: &[Item]) -> io::Result<Written> {
+    fn write(&mut self, items: &[QueuedLogOp]) -> io::Result<WriteOutcome> {
         if let Some(reason) = self.queue.lock().failed.clone() {
             return Err(io::Error::other(reason));
         }
-        let wanted = batch::BATCH_ROOM + items.iter().map(|item| batch::room_of(&item.op)).sum::<usize>();
-        if self.end.up_to.offset as usize + wanted > SEGMENT_BYTES {
+        let required = batch::BATCH_OVERHEAD_MAX
+            + items
+                .iter()
+                .map(|item| batch::encoded_size_max(&item.op))
+                .sum::<usize>();
+        if self.end.up_to.offset as usize + required > SEGMENT_BYTES {
             self.roll()?;
         }
-        let mut batch = Batch::begin(std::mem::take(&mut self.buffer), self.end.up_to);
+        let mut batch = SegmentBatch::new(std::mem::take(&mut self.buffer), self.end.up_to);
         // First: what is queued may truncate or purge the same entries.
-        let moved = self.take_along(&mut batch)?;
+        let has_relocated = self.relocate_entries(&mut batch)?;
         for item in items {
             batch.push(&item.op);
         }
         if batch.is_empty() {
-            return Ok(Written::default());
+            return Ok(WriteOutcome::default());
         }
-        let sync = moved || items.iter().any(|item| self.needs_sync(&item.op));
+        let sync = has_relocated || items.iter().any(|item| self.needs_sync(&item.op));
         self.put(batch, sync)
     }
 
     /// Writes a batch behind the last one.
-    pub(super) fn put(&mut self, batch: Batch, sync: bool) -> io::Result<Written> {
-        let mark = Mark {
+    pub(super) fn put(&mut self, batch: SegmentBatch, sync: bool) -> io::Result<WriteOutcome> {
+        let mark = LogMark {
             up_to: self.synced,
             changes: self.end.changes,
         };
@@ -193,7 +200,7 @@ impl Writer {
             .as_ref()
             .expect("a first segment was begun before anything is written");
         let watch = Stopwatch::start();
-        let faults = self.faults.as_ref().filter(|faults| faults.acts());
+        let faults = self.faults.as_ref().filter(|faults| faults.is_active());
         if let Some(faults) = faults {
             faults.before_write()?;
         }
@@ -214,9 +221,9 @@ impl Writer {
             self.synced = self.end.up_to;
         }
         bytes.clear();
-        bytes.shrink_to(BUFFER_KEPT);
+        bytes.shrink_to(BUFFER_RETAINED_BYTES);
         self.buffer = bytes;
-        Ok(Written {
+        Ok(WriteOutcome {
             synced: sync,
             took_us,
             changes,
@@ -242,7 +249,7 @@ impl Writer {
 
 /// A completion that panics would leave every later submitter waiting for ever.
 struct FailOnPanic {
-    queue: Arc<Queue>,
+    queue: Arc<LogWriteQueue>,
     fatal: OnFatal,
 }
 
@@ -255,7 +262,7 @@ impl Drop for FailOnPanic {
                 .get_or_insert_with(|| "the log writer panicked".into());
             // Dropped without a call: nobody may be told anything any more, nor wait for ever.
             drop(self.queue.abandon());
-            (self.fatal)(Fatal::passing("the log writer panicked"));
+            (self.fatal)(FatalError::transient("the log writer panicked"));
         }
     }
 }

@@ -9,19 +9,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::harness::*;
-use super::proxy::{recorded, say, Proxy};
-use crate::transport::frame::{Checker, Direction, FrameReader, FRAME_HEADER_LEN};
-use crate::transport::hello::{self, Tag, PROTOCOL_VERSION};
-use crate::transport::message::{put, Header};
+use super::proxy::{recorded, send_raw, RecordingProxy};
+use crate::transport::frame::{FrameChecker, FrameDirection, FrameReader, FRAME_HEADER_LEN};
+use crate::transport::hello::{self, HandshakeTag, PROTOCOL_VERSION};
+use crate::transport::message::{put, PeerMessageHeader};
 use crate::transport::*;
 
 /// Hello and proof of a node in the cluster `test`.
 const HANDSHAKE_LEN: usize = (13 + 67 + 4) + (13 + 32);
 
 /// Nodes 1 and 2, where 1 reaches 2 through a proxy.
-async fn pair_through_proxy() -> (Node, Node, Proxy) {
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
-    let (proxy, at_proxy) = Proxy::start(at_two).await;
+async fn pair_through_proxy() -> (TransportTestNode, TransportTestNode, RecordingProxy) {
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
+    let (proxy, at_proxy) = RecordingProxy::start(at_two).await;
     let one = start_on(one, config(1, 11, at_one, &[(2, at_proxy)]));
     let two = start_on(two, config(2, 21, at_two, &[(1, at_one)]));
     one.connected_to(2).await;
@@ -30,42 +30,42 @@ async fn pair_through_proxy() -> (Node, Node, Proxy) {
 }
 
 #[tokio::test]
-async fn a_recorded_connection_said_again_is_refused() {
+async fn replayed_connection_is_rejected() {
     let (one, two, proxy) = pair_through_proxy().await;
     assert!(one.echo(2, "once").await.is_ok());
-    let tape = recorded(&proxy, Class::Append, HANDSHAKE_LEN).await;
-    say(two.at, &tape.said()).await;
-    assert_eq!(two.transport.counters().refused_for(Refusal::Secret), 1);
-    assert_eq!(two.seen.requests(), 1, "the request must not be served again");
+    let recording = recorded(&proxy, TrafficClass::Append, HANDSHAKE_LEN).await;
+    send_raw(two.at, &recording.sent()).await;
+    assert_eq!(two.transport.counters().refused_for(HandshakeRejection::Secret), 1);
+    assert_eq!(two.recorded.requests(), 1, "the request must not be served again");
 }
 
 #[tokio::test]
-async fn a_frame_said_twice_on_its_connection_closes_it() {
+async fn replayed_frame_closes_its_connection() {
     let (one, two, proxy) = pair_through_proxy().await;
     assert!(one.echo(2, "once").await.is_ok());
-    let tape = recorded(&proxy, Class::Append, HANDSHAKE_LEN).await;
-    let frames = tape.said()[HANDSHAKE_LEN..].to_vec();
-    tape.inject(frames);
+    let recording = recorded(&proxy, TrafficClass::Append, HANDSHAKE_LEN).await;
+    let frames = recording.sent()[HANDSHAKE_LEN..].to_vec();
+    recording.inject(frames);
     eventually("the replay is noticed", || {
         two.transport.counters().frames_bad_checksum == 1
     })
     .await;
-    assert_eq!(two.seen.requests(), 1, "the request must not be served again");
+    assert_eq!(two.recorded.requests(), 1, "the request must not be served again");
     // The peer connects again and is served.
-    eventually("a new connection", || proxy.tapes(Class::Append).len() == 2).await;
+    eventually("a new connection", || proxy.recordings(TrafficClass::Append).len() == 2).await;
     one.connected_to(2).await;
     assert!(one.echo(2, "and on").await.is_ok());
 }
 
 #[tokio::test]
-async fn a_frame_of_an_earlier_connection_is_refused_in_its_very_place() {
+async fn frame_from_earlier_connection_is_rejected() {
     let (one, two, proxy) = pair_through_proxy().await;
-    let earlier = recorded(&proxy, Class::Append, HANDSHAKE_LEN).await;
-    let first_frames = earlier.said()[HANDSHAKE_LEN..].to_vec();
+    let earlier = recorded(&proxy, TrafficClass::Append, HANDSHAKE_LEN).await;
+    let first_frames = earlier.sent()[HANDSHAKE_LEN..].to_vec();
     // End that connection; the next one begins, like it did, with frame 0.
     earlier.inject(vec![0xff; 64]);
-    eventually("a new connection", || proxy.tapes(Class::Append).len() == 2).await;
-    let later = recorded(&proxy, Class::Append, HANDSHAKE_LEN - 1).await;
+    eventually("a new connection", || proxy.recordings(TrafficClass::Append).len() == 2).await;
+    let later = recorded(&proxy, TrafficClass::Append, HANDSHAKE_LEN - 1).await;
     let before = two.transport.counters();
     later.inject(first_frames);
     eventually("the replay is noticed", || {
@@ -77,19 +77,19 @@ async fn a_frame_of_an_earlier_connection_is_refused_in_its_very_place() {
 }
 
 #[tokio::test]
-async fn a_peer_that_falls_silent_is_lost_and_found_again() {
+async fn unresponsive_peer_is_lost_and_reconnects() {
     let (one, _two, proxy) = pair_through_proxy().await;
     let up = PeerEvent::Connected { boot: 21 };
     proxy.freeze(true);
     eventually("the silence is noticed", || {
-        one.seen.events_of(2) == [up, PeerEvent::Lost]
+        one.recorded.events_of(2) == [up, PeerEvent::Lost]
     })
     .await;
     assert_eq!(one.transport.boot_of(2), None);
     assert_eq!(one.transport.counters().silences, 1);
     proxy.freeze(false);
     eventually("the peer is back", || {
-        one.seen.events_of(2) == [up, PeerEvent::Lost, up]
+        one.recorded.events_of(2) == [up, PeerEvent::Lost, up]
     })
     .await;
     one.connected_to(2).await;
@@ -97,19 +97,19 @@ async fn a_peer_that_falls_silent_is_lost_and_found_again() {
 }
 
 /// Becomes node 3 by an honest handshake, then says `bytes`; returns once it is closed.
-async fn as_a_member(one: &Node, make: impl FnOnce(&mut Checker) -> Vec<u8>) {
+async fn send_as_member(one: &TransportTestNode, build: impl FnOnce(&mut FrameChecker) -> Vec<u8>) {
     let mut stream = TcpStream::connect(one.at).await.unwrap();
     let me = config(3, 31, one.at, &[]);
     let established = handshake::dial(
         &mut stream,
         &me,
-        (1, Class::Device),
-        &Ledger::default(),
+        (1, TrafficClass::Device),
+        &MemoryPeerLedger::default(),
         (PROTOCOL_VERSION, 0),
     )
     .await
     .unwrap();
-    let bytes = make(&mut Checker::new(established.key, Direction::FromDialer));
+    let bytes = build(&mut FrameChecker::new(established.key, FrameDirection::FromDialer));
     let _ = stream.write_all(&bytes).await;
     let _ = stream.shutdown().await;
     let mut back = Vec::new();
@@ -118,11 +118,11 @@ async fn as_a_member(one: &Node, make: impl FnOnce(&mut Checker) -> Vec<u8>) {
         .expect("is closed");
 }
 
-fn frame(role: Role, body: &[u8]) -> Vec<u8> {
+fn frame(role: MessageRole, body: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; FRAME_HEADER_LEN];
     put(
         &mut frame,
-        Header {
+        PeerMessageHeader {
             kind: ECHO,
             role,
             correlation: 1,
@@ -133,26 +133,26 @@ fn frame(role: Role, body: &[u8]) -> Vec<u8> {
 }
 
 /// A frame as the dialer would send it.
-fn sealed(checker: &mut Checker, role: Role) -> Vec<u8> {
+fn sealed(checker: &mut FrameChecker, role: MessageRole) -> Vec<u8> {
     let mut frame = frame(role, b"body");
     checker.seal(&mut frame);
     frame
 }
 
 #[tokio::test]
-async fn damaged_frames_of_a_member_are_counted_by_kind_and_others_go_on_being_served() {
+async fn corrupt_frames_are_counted_and_other_peers_unaffected() {
     type Counter = fn(&TransportCounters) -> u64;
-    type Make = fn(&mut Checker) -> Vec<u8>;
-    let cases: [(&str, Counter, Make); 8] = [
+    type BuildFrame = fn(&mut FrameChecker) -> Vec<u8>;
+    let cases: [(&str, Counter, BuildFrame); 8] = [
         (
             "truncated",
             |c| c.frames_truncated,
-            |c| sealed(c, Role::Notice)[..20].to_vec(),
+            |c| sealed(c, MessageRole::OneWay)[..20].to_vec(),
         ),
         (
             "header cut",
             |c| c.frames_truncated,
-            |c| sealed(c, Role::Notice)[..5].to_vec(),
+            |c| sealed(c, MessageRole::OneWay)[..5].to_vec(),
         ),
         ("oversized", |c| c.frames_oversized, |_| vec![0xff; 100]),
         ("empty", |c| c.frames_malformed, |_| vec![0; 8]),
@@ -160,7 +160,7 @@ async fn damaged_frames_of_a_member_are_counted_by_kind_and_others_go_on_being_s
             "altered",
             |c| c.frames_bad_checksum,
             |c| {
-                let mut frame = sealed(c, Role::Notice);
+                let mut frame = sealed(c, MessageRole::OneWay);
                 *frame.last_mut().unwrap() ^= 1;
                 frame
             },
@@ -169,40 +169,40 @@ async fn damaged_frames_of_a_member_are_counted_by_kind_and_others_go_on_being_s
             "reordered",
             |c| c.frames_bad_checksum,
             |c| {
-                let first = sealed(c, Role::Notice);
-                [sealed(c, Role::Notice), first].concat()
+                let first = sealed(c, MessageRole::OneWay);
+                [sealed(c, MessageRole::OneWay), first].concat()
             },
         ),
         (
             "answer to the acceptor",
             |c| c.frames_malformed,
-            |c| sealed(c, Role::Answer),
+            |c| sealed(c, MessageRole::Response),
         ),
         (
             "body longer than its frame",
             |c| c.frames_malformed,
             |c| {
-                let mut frame = frame(Role::Notice, b"body");
+                let mut frame = frame(MessageRole::OneWay, b"body");
                 frame.truncate(frame.len() - 1);
                 c.seal(&mut frame);
                 frame
             },
         ),
     ];
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
-    let (_nobody, at_three) = bound();
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
+    let (_unused, at_three) = bind_loopback();
     let one = start_on(one, config(1, 11, at_one, &[(2, at_two), (3, at_three)]));
     let two = start_on(two, config(2, 21, at_two, &[(1, at_one)]));
     two.connected_to(1).await;
-    for (name, counter, make) in cases {
+    for (name, counter, build) in cases {
         let before = one.transport.counters();
-        as_a_member(&one, make).await;
+        send_as_member(&one, build).await;
         eventually(name, || counter(&one.transport.counters()) == counter(&before) + 1).await;
         assert!(two.echo(1, "good").await.is_ok(), "after {name}");
     }
     let of_three = one
-        .seen
-        .notices
+        .recorded
+        .one_way_messages
         .lock()
         .unwrap()
         .iter()
@@ -212,25 +212,33 @@ async fn damaged_frames_of_a_member_are_counted_by_kind_and_others_go_on_being_s
 }
 
 #[tokio::test]
-async fn foreign_protocols_and_versions_are_refused_by_name() {
+async fn foreign_protocols_and_versions_are_rejected_with_reason() {
     let (one, two) = pair().await;
     let mut other_version = Vec::new();
-    hello::put(&mut other_version, PROTOCOL_VERSION + 1, Tag::Hello, &[0; 60]);
+    hello::put(
+        &mut other_version,
+        PROTOCOL_VERSION + 1,
+        HandshakeTag::PeerHello,
+        &[0; 60],
+    );
     let mut too_long = Vec::new();
-    hello::put(&mut too_long, PROTOCOL_VERSION, Tag::Hello, &[0; 1025]);
+    hello::put(&mut too_long, PROTOCOL_VERSION, HandshakeTag::PeerHello, &[0; 1025]);
     let mut no_hello = Vec::new();
-    hello::put(&mut no_hello, PROTOCOL_VERSION, Tag::Hello, b"?");
-    let cases: [(Refusal, &[u8]); 6] = [
-        (Refusal::Magic, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
-        (Refusal::Magic, b"\x10\x10\x00\x04MQTT\x04\x02\x00\x3c\x00\x04abcd"),
-        (Refusal::Magic, &[0; 4096]),
-        (Refusal::Version, &other_version),
-        (Refusal::Malformed, &too_long),
-        (Refusal::Malformed, &no_hello),
+    hello::put(&mut no_hello, PROTOCOL_VERSION, HandshakeTag::PeerHello, b"?");
+    let cases: [(HandshakeRejection, &[u8]); 6] = [
+        (HandshakeRejection::Magic, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
+        (
+            HandshakeRejection::Magic,
+            b"\x10\x10\x00\x04MQTT\x04\x02\x00\x3c\x00\x04abcd",
+        ),
+        (HandshakeRejection::Magic, &[0; 4096]),
+        (HandshakeRejection::Version, &other_version),
+        (HandshakeRejection::Malformed, &too_long),
+        (HandshakeRejection::Malformed, &no_hello),
     ];
     for (reason, bytes) in cases {
         let before = one.transport.counters().refused_for(reason);
-        say(one.at, bytes).await;
+        send_raw(one.at, bytes).await;
         eventually(reason.name(), || {
             one.transport.counters().refused_for(reason) == before + 1
         })
@@ -240,7 +248,7 @@ async fn foreign_protocols_and_versions_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_handshake_that_dawdles_is_ended() {
+async fn slow_handshake_times_out() {
     let (one, two) = pair().await;
     let mut slow = TcpStream::connect(one.at).await.unwrap();
     slow.write_all(b"HFPEER").await.unwrap();
@@ -250,8 +258,8 @@ async fn a_handshake_that_dawdles_is_ended() {
 }
 
 #[tokio::test]
-async fn a_crowd_of_strangers_is_bounded_and_members_come_in_all_the_same() {
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
+async fn handshake_flood_is_limited_and_members_still_connect() {
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
     let one = start_on(one, config(1, 11, at_one, &peers));
     let mut crowd = Vec::new();
@@ -277,19 +285,23 @@ fn run<T>(future: impl std::future::Future<Output = T>) -> T {
 }
 
 /// `make fuzz` says how many.
-fn few_unless_told() -> ProptestConfig {
-    let told = std::env::var_os("PROPTEST_CASES").is_some();
-    let cases = if told { ProptestConfig::default().cases } else { 128 };
+fn proptest_cases() -> ProptestConfig {
+    let is_overridden = std::env::var_os("PROPTEST_CASES").is_some();
+    let cases = if is_overridden {
+        ProptestConfig::default().cases
+    } else {
+        128
+    };
     ProptestConfig::with_cases(cases)
 }
 
 proptest! {
-    #![proptest_config(few_unless_told())]
+    #![proptest_config(proptest_cases())]
 
     #[test]
-    fn no_bytes_get_a_stranger_in(good_start in 0usize..14, noise in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn random_bytes_never_authenticate(good_start in 0usize..14, noise in prop::collection::vec(any::<u8>(), 0..400)) {
         let mut hello = Vec::new();
-        hello::put(&mut hello, PROTOCOL_VERSION, Tag::Hello, &[0; 60]);
+        hello::put(&mut hello, PROTOCOL_VERSION, HandshakeTag::PeerHello, &[0; 60]);
         hello.truncate(good_start);
         hello.extend_from_slice(&noise);
         let outcome = run(async {
@@ -297,7 +309,7 @@ proptest! {
             there.write_all(&hello).await.unwrap();
             there.shutdown().await.unwrap();
             let me = config(1, 1, "127.0.0.1:1".parse().unwrap(), &[]);
-            let ledger = Ledger::default();
+            let ledger = MemoryPeerLedger::default();
             let accepting = handshake::accept(&mut here, &me, |_| true, |_| true, &ledger, 0);
             tokio::time::timeout(Duration::from_secs(5), accepting).await
         });
@@ -305,22 +317,22 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_are_taken_for_a_frame(noise in prop::collection::vec(any::<u8>(), 1..400), len in prop::option::of(0u32..400)) {
+    fn random_bytes_never_parse_as_frame(noise in prop::collection::vec(any::<u8>(), 1..400), len in prop::option::of(0u32..400)) {
         let mut bytes = noise.clone();
         if let (Some(len), true) = (len, bytes.len() >= 4) {
             bytes[..4].copy_from_slice(&len.to_le_bytes());
         }
-        let mut reader = FrameReader::new(&bytes[..], Checker::new([7; 16], Direction::FromDialer), 1 << 20);
+        let mut reader = FrameReader::new(&bytes[..], FrameChecker::new([7; 16], FrameDirection::FromDialer), 1 << 20);
         prop_assert!(run(reader.next()).is_err());
     }
 }
 
 /// The same code runs on streams that are not sockets.
 #[tokio::test]
-async fn nodes_can_be_joined_by_pipes() {
-    let net = Arc::new(pipes::Net::default());
+async fn nodes_connect_over_pipes() {
+    let net = Arc::new(pipes::PipeNetwork::default());
     let at = |n: u16| std::net::SocketAddr::from(([127, 0, 0, 1], n));
-    let ledger = || Arc::new(Ledger::default());
+    let ledger = || Arc::new(MemoryPeerLedger::default());
     let one = start_with(net.clone(), config(1, 11, at(1), &[(2, at(2))]), ledger());
     let two = start_with(net.clone(), config(2, 21, at(2), &[(1, at(1))]), ledger());
     one.connected_to(2).await;
@@ -342,16 +354,16 @@ mod pipes {
     use futures::FutureExt;
     use tokio::sync::mpsc;
 
-    use crate::transport::{Arrived, ByteStream, Connector, Listener};
+    use crate::transport::{AcceptedStream, ByteStream, PeerConnector, PeerListener};
 
     type Stream = Box<dyn ByteStream>;
 
     #[derive(Default)]
-    pub struct Net(Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Stream>>>);
+    pub struct PipeNetwork(Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Stream>>>);
 
-    struct Accepting(mpsc::UnboundedReceiver<Stream>);
+    struct PipeListener(mpsc::UnboundedReceiver<Stream>);
 
-    impl Connector for Net {
+    impl PeerConnector for PipeNetwork {
         fn dial(&self, _: NodeId, address: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
             let (here, there) = tokio::io::duplex(1 << 16);
             let listener = self.0.lock().unwrap().get(&address).cloned();
@@ -362,18 +374,18 @@ mod pipes {
             async move { outcome.map(|()| Box::new(here) as Stream) }.boxed()
         }
 
-        fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
+        fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn PeerListener>> {
             let (sender, receiver) = mpsc::unbounded_channel();
             self.0.lock().unwrap().insert(address, sender);
-            Ok(Box::new(Accepting(receiver)))
+            Ok(Box::new(PipeListener(receiver)))
         }
     }
 
-    impl Listener for Accepting {
-        fn accept(&mut self) -> BoxFuture<'_, io::Result<Arrived>> {
+    impl PeerListener for PipeListener {
+        fn accept(&mut self) -> BoxFuture<'_, io::Result<AcceptedStream>> {
             async {
                 let stream = self.0.recv().await.ok_or(io::ErrorKind::NotConnected)?;
-                Ok(Arrived {
+                Ok(AcceptedStream {
                     stream,
                     certified: None,
                 })

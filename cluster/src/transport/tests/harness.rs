@@ -10,7 +10,7 @@ use actors::id::NodeId;
 use actors::time::{Clock, Timestamp};
 use bytes::Bytes;
 
-use crate::config::Secret;
+use crate::config::ClusterSecret;
 use crate::faults::Faults;
 use crate::transport::*;
 
@@ -25,9 +25,9 @@ pub const LONG: Duration = Duration::from_secs(10);
 /// Of the catalog that every node here says it has.
 pub const EPOCH: u64 = 7;
 
-pub struct RuntimeClock(pub tokio::time::Instant);
+pub struct TokioTestClock(pub tokio::time::Instant);
 
-impl Clock for RuntimeClock {
+impl Clock for TokioTestClock {
     fn now(&self) -> Timestamp {
         Timestamp(self.monotonic_ms())
     }
@@ -38,15 +38,15 @@ impl Clock for RuntimeClock {
 }
 
 #[derive(Default)]
-pub struct Recorder {
-    pub notices: Mutex<Vec<(NodeId, Class, u8, Bytes)>>,
+pub struct RecordingHandler {
+    pub one_way_messages: Mutex<Vec<(NodeId, TrafficClass, u8, Bytes)>>,
     pub events: Mutex<Vec<(NodeId, PeerEvent)>>,
-    pub strangers: Mutex<Vec<Stranger>>,
-    pub held: Mutex<Vec<(Bytes, Answer)>>,
+    pub unknown_peers: Mutex<Vec<UnknownPeer>>,
+    pub held: Mutex<Vec<(Bytes, PeerResponder)>>,
     pub requests: AtomicU64,
 }
 
-impl Recorder {
+impl RecordingHandler {
     pub fn events_of(&self, peer: NodeId) -> Vec<PeerEvent> {
         self.events
             .lock()
@@ -62,8 +62,8 @@ impl Recorder {
     }
 }
 
-impl Handler for Recorder {
-    fn request(&self, _from: NodeId, _class: Class, kind: u8, body: Bytes, answer: Answer) {
+impl TransportHandler for RecordingHandler {
+    fn request(&self, _from: NodeId, _class: TrafficClass, kind: u8, body: Bytes, answer: PeerResponder) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         match kind {
             HOLD => self.held.lock().unwrap().push((body, answer)),
@@ -73,8 +73,8 @@ impl Handler for Recorder {
         }
     }
 
-    fn notice(&self, from: NodeId, class: Class, kind: u8, body: Bytes) {
-        self.notices.lock().unwrap().push((from, class, kind, body));
+    fn on_message(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes) {
+        self.one_way_messages.lock().unwrap().push((from, class, kind, body));
     }
 
     fn peer(&self, peer: NodeId, event: PeerEvent) {
@@ -85,55 +85,61 @@ impl Handler for Recorder {
         EPOCH
     }
 
-    fn stranger(&self, stranger: Stranger) {
-        self.strangers.lock().unwrap().push(stranger);
+    fn on_unknown_peer(&self, unknown_peer: UnknownPeer) {
+        self.unknown_peers.lock().unwrap().push(unknown_peer);
     }
 }
 
 /// Knows each node under one uuid.
 #[derive(Default)]
-pub struct Ledger(Mutex<BTreeMap<NodeId, u128>>);
+pub struct MemoryPeerLedger(Mutex<BTreeMap<NodeId, u128>>);
 
-impl PeerLedger for Ledger {
-    fn admit(&self, node: NodeId, run: Run) -> Admission {
+impl PeerLedger for MemoryPeerLedger {
+    fn admit(&self, node: NodeId, run: NodeRun) -> PeerAdmission {
         if *self.0.lock().unwrap().entry(node).or_insert(run.uuid) == run.uuid {
-            Admission::Admitted
+            PeerAdmission::Admitted
         } else {
-            Admission::OtherDirectory
+            PeerAdmission::OtherDirectory
         }
     }
 }
 
-pub struct Node {
+pub struct TransportTestNode {
     pub id: NodeId,
     pub at: SocketAddr,
     pub transport: Transport,
-    pub seen: Arc<Recorder>,
+    pub recorded: Arc<RecordingHandler>,
 }
 
-impl Drop for Node {
+impl Drop for TransportTestNode {
     fn drop(&mut self) {
         self.transport.shutdown();
     }
 }
 
-impl Node {
+impl TransportTestNode {
     pub async fn connected_to(&self, peer: NodeId) {
         eventually("every class is connected", || {
             let ready = |class| self.transport.notify(peer, class, 255, Bytes::new()).is_ok();
-            self.transport.boot_of(peer).is_some() && Class::ALL.into_iter().all(ready)
+            self.transport.boot_of(peer).is_some() && TrafficClass::ALL.into_iter().all(ready)
         })
         .await;
     }
 
     pub async fn echo(&self, to: NodeId, body: &'static str) -> Result<Bytes, SendError> {
         self.transport
-            .request(to, Class::Append, ECHO, Bytes::from_static(body.as_bytes()), LONG)
+            .request(
+                to,
+                TrafficClass::Append,
+                ECHO,
+                Bytes::from_static(body.as_bytes()),
+                LONG,
+            )
             .await
     }
 }
 
-pub fn nonces(seed: u64) -> Nonces {
+pub fn nonces(seed: u64) -> NonceSource {
     let next = AtomicU64::new(0);
     Arc::new(move || {
         let n = next.fetch_add(1, Ordering::Relaxed);
@@ -142,7 +148,7 @@ pub fn nonces(seed: u64) -> Nonces {
 }
 
 pub fn config(node_id: NodeId, boot: u64, listen: SocketAddr, peers: &[(NodeId, SocketAddr)]) -> TransportConfig {
-    let clock: Arc<dyn Clock> = Arc::new(RuntimeClock(tokio::time::Instant::now()));
+    let clock: Arc<dyn Clock> = Arc::new(TokioTestClock(tokio::time::Instant::now()));
     TransportConfig {
         cluster_id: "test".to_owned(),
         node_id,
@@ -150,7 +156,7 @@ pub fn config(node_id: NodeId, boot: u64, listen: SocketAddr, peers: &[(NodeId, 
         node_uuid: u128::from(node_id) << 64,
         starts: 1,
         quarantined: false,
-        secret: Secret(b"between us".to_vec()),
+        secret: ClusterSecret(b"between us".to_vec()),
         listen,
         peers: peers.iter().map(|(id, at)| (*id, (*at).into())).collect(),
         queue_bytes_max: TransportConfig::QUEUE_BYTES_MAX,
@@ -165,7 +171,7 @@ pub fn config(node_id: NodeId, boot: u64, listen: SocketAddr, peers: &[(NodeId, 
 
 /// A listener at an address of its own. A node that comes back there finds its port free: at
 /// 127.0.0.1 any connection that somebody dials meanwhile may have been given it.
-pub fn bound() -> (StdListener, SocketAddr) {
+pub fn bind_loopback() -> (StdListener, SocketAddr) {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let [.., high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     let listener = StdListener::bind((Ipv4Addr::new(127, 1, high, low.max(1)), 0)).unwrap();
@@ -173,37 +179,45 @@ pub fn bound() -> (StdListener, SocketAddr) {
     (listener, at)
 }
 
-pub fn start_on(listener: StdListener, config: TransportConfig) -> Node {
+pub fn start_on(listener: StdListener, config: TransportConfig) -> TransportTestNode {
     start_with(
         Arc::new(TcpConnector::with_listener(listener)),
         config,
-        Arc::new(Ledger::default()),
+        Arc::new(MemoryPeerLedger::default()),
     )
 }
 
-pub fn start(config: TransportConfig) -> Node {
-    start_with(Arc::new(TcpConnector::default()), config, Arc::new(Ledger::default()))
+pub fn start(config: TransportConfig) -> TransportTestNode {
+    start_with(
+        Arc::new(TcpConnector::default()),
+        config,
+        Arc::new(MemoryPeerLedger::default()),
+    )
 }
 
-pub fn start_with(connector: Arc<dyn Connector>, config: TransportConfig, ledger: Arc<dyn PeerLedger>) -> Node {
-    let seen = Arc::<Recorder>::default();
+pub fn start_with(
+    connector: Arc<dyn PeerConnector>,
+    config: TransportConfig,
+    ledger: Arc<dyn PeerLedger>,
+) -> TransportTestNode {
+    let recorded = Arc::<RecordingHandler>::default();
     let (id, at) = (config.node_id, config.listen);
-    let transport = Transport::start(config, connector, seen.clone(), ledger).unwrap();
-    Node {
+    let transport = Transport::start(config, connector, recorded.clone(), ledger).unwrap();
+    TransportTestNode {
         id,
         at,
         transport,
-        seen,
+        recorded,
     }
 }
 
 /// Nodes 1 and 2, connected to each other.
-pub async fn pair() -> (Node, Node) {
+pub async fn pair() -> (TransportTestNode, TransportTestNode) {
     pair_with(|_| ()).await
 }
 
-pub async fn pair_with(adapt: impl Fn(&mut TransportConfig)) -> (Node, Node) {
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
+pub async fn pair_with(adapt: impl Fn(&mut TransportConfig)) -> (TransportTestNode, TransportTestNode) {
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
     let mut configs = [config(1, 11, at_one, &peers), config(2, 21, at_two, &peers)];
     configs.iter_mut().for_each(adapt);

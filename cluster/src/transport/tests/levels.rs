@@ -3,15 +3,15 @@
 use actors::level::Level;
 
 use super::harness::*;
-use super::proxy::say;
-use crate::transport::handshake::Refusal;
-use crate::transport::hello::{self, refusal_of, Tag, FIRST_VERSION, MAGIC};
+use super::proxy::send_raw;
+use crate::transport::handshake::HandshakeRejection;
+use crate::transport::hello::{self, refusal_of, HandshakeTag, FIRST_VERSION, MAGIC};
 
 #[tokio::test]
-async fn a_node_that_missed_a_higher_level_comes_in_all_the_same() {
+async fn node_unaware_of_higher_level_still_connects() {
     let (one, two) = pair_with(|config| {
         if config.node_id == 1 {
-            config.level.raise(Level::SPOKEN);
+            config.level.raise(Level::MAX_SUPPORTED);
         }
     })
     .await;
@@ -20,16 +20,19 @@ async fn a_node_that_missed_a_higher_level_comes_in_all_the_same() {
 }
 
 #[tokio::test]
-async fn an_older_version_is_refused_in_words_that_it_has() {
-    let (one, _two) = pair_with(|config| config.level.raise(Level::SPOKEN)).await;
-    let before = one.transport.counters().refused_for(Refusal::Version);
+async fn older_version_gets_a_rejection_it_can_decode() {
+    let (one, _two) = pair_with(|config| config.level.raise(Level::MAX_SUPPORTED)).await;
+    let before = one.transport.counters().refused_for(HandshakeRejection::Version);
     let mut older = Vec::new();
-    hello::put(&mut older, FIRST_VERSION, Tag::Hello, &[0; 60]);
-    let said = say(one.at, &older).await;
-    assert_eq!(one.transport.counters().refused_for(Refusal::Version), before + 1);
-    assert_eq!(said[..10], [&MAGIC[..], &FIRST_VERSION.to_le_bytes()].concat());
+    hello::put(&mut older, FIRST_VERSION, HandshakeTag::PeerHello, &[0; 60]);
+    let response = send_raw(one.at, &older).await;
     assert_eq!(
-        (said[10], refusal_of(&said[13..])),
-        (Tag::Refused as u8, Refusal::Version)
+        one.transport.counters().refused_for(HandshakeRejection::Version),
+        before + 1
+    );
+    assert_eq!(response[..10], [&MAGIC[..], &FIRST_VERSION.to_le_bytes()].concat());
+    assert_eq!(
+        (response[10], refusal_of(&response[13..])),
+        (HandshakeTag::Refused as u8, HandshakeRejection::Version)
     );
 }

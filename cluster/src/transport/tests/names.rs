@@ -11,24 +11,24 @@ use futures::future::BoxFuture;
 use futures::FutureExt;
 
 use super::harness::*;
-use crate::address::Address;
+use crate::address::NodeAddress;
 use crate::transport::*;
 
 /// TCP, with names that the test gives and takes away. Nobody answers for a name that is not there.
 #[derive(Default)]
-struct Hosts {
+struct FakeDnsConnector {
     tcp: TcpConnector,
     known: Mutex<BTreeMap<String, Vec<IpAddr>>>,
 }
 
-impl Hosts {
-    fn tell(&self, host: &str, addresses: &[SocketAddr]) {
+impl FakeDnsConnector {
+    fn set_addresses(&self, host: &str, addresses: &[SocketAddr]) {
         let addresses = addresses.iter().map(SocketAddr::ip).collect();
         self.known.lock().unwrap().insert(host.to_owned(), addresses);
     }
 }
 
-impl Connector for Hosts {
+impl PeerConnector for FakeDnsConnector {
     fn dial(&self, peer: NodeId, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
         self.tcp.dial(peer, address)
     }
@@ -45,45 +45,45 @@ impl Connector for Hosts {
         .boxed()
     }
 
-    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
+    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn PeerListener>> {
         self.tcp.listen(address)
     }
 }
 
 /// Node 1, which knows node 2 as `two`, at this port.
-fn who_knows_two(hosts: &Arc<Hosts>, port: u16) -> Node {
-    let (listener, at) = bound();
+fn start_with_named_peer(hosts: &Arc<FakeDnsConnector>, port: u16) -> TransportTestNode {
+    let (listener, at) = bind_loopback();
     drop(listener);
     let mut config = config(1, 11, at, &[]);
     let host = "two".to_owned();
-    config.peers = vec![(2, Address::Named { host, port })];
-    start_with(hosts.clone(), config, Arc::new(Ledger::default()))
+    config.peers = vec![(2, NodeAddress::Named { host, port })];
+    start_with(hosts.clone(), config, Arc::new(MemoryPeerLedger::default()))
 }
 
 /// Another address with the same port.
-fn elsewhere(port: u16, last: u8) -> SocketAddr {
+fn other_address(port: u16, last: u8) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(127, 2, 0, last), port))
 }
 
 #[tokio::test]
-async fn a_peer_that_comes_back_at_another_address_is_found_by_its_name() {
-    let hosts = Arc::<Hosts>::default();
-    let (listener, at) = bound();
-    hosts.tell("two", &[]);
-    let one = who_knows_two(&hosts, at.port());
+async fn peer_is_found_after_address_change() {
+    let hosts = Arc::<FakeDnsConnector>::default();
+    let (listener, at) = bind_loopback();
+    hosts.set_addresses("two", &[]);
+    let one = start_with_named_peer(&hosts, at.port());
     let two = start_on(listener, config(2, 21, at, &[(1, one.at)]));
     two.connected_to(1).await;
     assert_eq!(one.transport.boot_of(2), None, "nobody knows the name yet");
-    hosts.tell("two", &[at]);
+    hosts.set_addresses("two", &[at]);
     one.connected_to(2).await;
 
     drop(two);
     eventually("the process is known to be gone", || {
-        one.seen.events_of(2).contains(&PeerEvent::ProcessGone)
+        one.recorded.events_of(2).contains(&PeerEvent::ProcessGone)
     })
     .await;
-    let moved = elsewhere(at.port(), 1);
-    hosts.tell("two", &[moved]);
+    let moved = other_address(at.port(), 1);
+    hosts.set_addresses("two", &[moved]);
     let listener = StdListener::bind(moved).unwrap();
     let _two = start_on(listener, config(2, 22, moved, &[(1, one.at)]));
     one.connected_to(2).await;
@@ -91,17 +91,17 @@ async fn a_peer_that_comes_back_at_another_address_is_found_by_its_name() {
 }
 
 #[tokio::test]
-async fn one_of_several_addresses_is_enough_and_the_last_known_serves_while_nobody_answers() {
-    let hosts = Arc::<Hosts>::default();
-    let (listener, at) = bound();
-    hosts.tell("two", &[elsewhere(at.port(), 2), at, elsewhere(at.port(), 3)]);
-    let one = who_knows_two(&hosts, at.port());
+async fn any_address_suffices_and_cache_covers_resolver_outage() {
+    let hosts = Arc::<FakeDnsConnector>::default();
+    let (listener, at) = bind_loopback();
+    hosts.set_addresses("two", &[other_address(at.port(), 2), at, other_address(at.port(), 3)]);
+    let one = start_with_named_peer(&hosts, at.port());
     let two = start_on(listener, config(2, 21, at, &[(1, one.at)]));
     one.connected_to(2).await;
     hosts.known.lock().unwrap().clear();
     drop(two);
     eventually("a dead process is told from a lost one", || {
-        one.seen.events_of(2).contains(&PeerEvent::ProcessGone)
+        one.recorded.events_of(2).contains(&PeerEvent::ProcessGone)
     })
     .await;
     let _two = start(config(2, 22, at, &[(1, one.at)]));
@@ -112,7 +112,7 @@ async fn one_of_several_addresses_is_enough_and_the_last_known_serves_while_nobo
 
 /// What the system knows: whatever else stands for it, 127.0.0.1 is among it.
 #[tokio::test]
-async fn the_system_is_asked_for_names() {
+async fn system_resolver_resolves_localhost() {
     let connector = TcpConnector::default();
     let found = connector.lookup("localhost").await.unwrap();
     assert!(found.contains(&IpAddr::V4(Ipv4Addr::LOCALHOST)), "{found:?}");

@@ -12,20 +12,20 @@ fn up(boot: u64) -> PeerEvent {
 }
 
 #[tokio::test]
-async fn a_process_that_ends_is_gone_at_once_and_its_next_run_is_connected() {
+async fn process_exit_is_detected_and_next_boot_connects() {
     let (one, two) = pair().await;
-    assert_eq!(one.seen.events_of(2), [up(21)]);
+    assert_eq!(one.recorded.events_of(2), [up(21)]);
     let at = two.at;
-    let waiting = one.transport.request(2, Class::Append, HOLD, Bytes::new(), LONG);
-    eventually("the request is there", || two.seen.requests() == 1).await;
+    let waiting = one.transport.request(2, TrafficClass::Append, HOLD, Bytes::new(), LONG);
+    eventually("the request is there", || two.recorded.requests() == 1).await;
     drop(two);
     eventually("the process is known to be gone", || {
-        one.seen.events_of(2) == [up(21), GONE]
+        one.recorded.events_of(2) == [up(21), GONE]
     })
     .await;
     assert_eq!(
         waiting.await,
-        Err(SendError::NoAnswer(2)),
+        Err(SendError::NoResponse(2)),
         "it was written: the peer may have acted"
     );
     assert_eq!(one.transport.boot_of(2), None);
@@ -33,7 +33,7 @@ async fn a_process_that_ends_is_gone_at_once_and_its_next_run_is_connected() {
 
     let two = start(config(2, 22, at, &[(1, one.at)]));
     eventually("the next run is known", || {
-        one.seen.events_of(2) == [up(21), GONE, up(22)]
+        one.recorded.events_of(2) == [up(21), GONE, up(22)]
     })
     .await;
     one.connected_to(2).await;
@@ -43,20 +43,20 @@ async fn a_process_that_ends_is_gone_at_once_and_its_next_run_is_connected() {
 }
 
 #[tokio::test]
-async fn a_directory_that_changed_under_a_node_id_is_refused() {
+async fn changed_directory_for_node_id_is_rejected() {
     let (one, two) = pair().await;
     let at = two.at;
     drop(two);
     eventually("the process is known to be gone", || {
-        one.seen.events_of(2).contains(&GONE)
+        one.recorded.events_of(2).contains(&GONE)
     })
     .await;
     let mut changed = config(2, 22, at, &[(1, one.at)]);
     changed.node_uuid = 99;
     let two = start(changed);
     eventually("both directions are refused", || {
-        one.transport.counters().refused_for(Refusal::Ledger) > 0
-            && two.transport.counters().refused_by_peer_for(Refusal::Ledger) > 0
+        one.transport.counters().refused_for(HandshakeRejection::Ledger) > 0
+            && two.transport.counters().refused_by_peer_for(HandshakeRejection::Ledger) > 0
     })
     .await;
     assert_eq!(one.echo(2, "no").await, Err(SendError::NotSent(2)));
@@ -64,90 +64,96 @@ async fn a_directory_that_changed_under_a_node_id_is_refused() {
 }
 
 /// Node 2 comes back as somebody who remembers nothing, and dials nobody.
-async fn forgetful(secret: &[u8]) -> (Node, Node) {
+async fn wiped_pair(secret: &[u8]) -> (TransportTestNode, TransportTestNode) {
     let (one, two) = pair().await;
     let at = two.at;
     drop(two);
     eventually("the process is known to be gone", || {
-        one.seen.events_of(2).contains(&GONE)
+        one.recorded.events_of(2).contains(&GONE)
     })
     .await;
-    let mut forgetful = config(2, 22, at, &[]);
-    forgetful.node_uuid = 99;
-    forgetful.secret = crate::config::Secret(secret.to_vec());
-    (one, start(forgetful))
+    let mut wiped_pair = config(2, 22, at, &[]);
+    wiped_pair.node_uuid = 99;
+    wiped_pair.secret = crate::config::ClusterSecret(secret.to_vec());
+    (one, start(wiped_pair))
 }
 
 #[tokio::test]
-async fn a_node_that_forgot_its_cluster_is_told_by_those_it_does_not_know() {
-    let (one, two) = forgetful(b"between us").await;
+async fn wiped_node_gets_authenticated_rejection() {
+    let (one, two) = wiped_pair(b"between us").await;
     eventually("it hears that it is known otherwise", || {
-        two.transport.counters().disowned_for(Refusal::Ledger) > 0
+        two.transport.counters().disowned_for(HandshakeRejection::Ledger) > 0
     })
     .await;
     assert_eq!(one.echo(2, "no").await, Err(SendError::NotSent(2)));
 }
 
 #[tokio::test]
-async fn nobody_without_the_secret_makes_a_node_believe_that_it_forgot_something() {
-    let (_one, two) = forgetful(b"another").await;
+async fn rejection_without_secret_is_not_trusted() {
+    let (_one, two) = wiped_pair(b"another").await;
     eventually("the proofs do not match", || {
-        two.transport.counters().refused_by_peer_for(Refusal::Secret) > 0
+        two.transport.counters().refused_by_peer_for(HandshakeRejection::Secret) > 0
     })
     .await;
     let counters = two.transport.counters();
-    assert!(Refusal::ALL
+    assert!(HandshakeRejection::ALL
         .into_iter()
         .all(|reason| counters.disowned_for(reason) == 0));
 }
 
 /// An older copy of a node may know nobody, and not even that it was started since.
 #[tokio::test]
-async fn a_node_hears_which_catalog_those_have_that_it_does_not_know() {
-    let ((here, at), (there, at_stranger)) = (bound(), bound());
+async fn unknown_peers_are_reported_with_their_epoch() {
+    let ((here, at), (there, at_stranger)) = (bind_loopback(), bind_loopback());
     let one = start_on(here, config(1, 11, at, &[]));
     let mut without_secret = config(4, 41, at_stranger, &[(1, at)]);
-    without_secret.secret = crate::config::Secret(b"guess".to_vec());
+    without_secret.secret = crate::config::ClusterSecret(b"guess".to_vec());
     let without_secret = start_on(there, without_secret);
     eventually("nobody without the secret gets that far", || {
-        without_secret.transport.counters().refused_for(Refusal::Secret) > 0
+        without_secret
+            .transport
+            .counters()
+            .refused_for(HandshakeRejection::Secret)
+            > 0
     })
     .await;
-    let (there, at_stranger) = bound();
+    let (there, at_stranger) = bind_loopback();
     let _stranger = start_on(there, config(3, 31, at_stranger, &[(1, at)]));
     eventually("the stranger is heard out, and refused", || {
-        one.transport.counters().refused_for(Refusal::UnknownNode) > 0
+        one.transport.counters().refused_for(HandshakeRejection::UnknownNode) > 0
     })
     .await;
-    let told = Stranger {
+    let expected = UnknownPeer {
         node: 3,
         uuid: 3 << 64,
         epoch: EPOCH,
     };
-    let heard = one.seen.strangers.lock().unwrap().clone();
-    assert!(!heard.is_empty());
-    assert!(heard.iter().all(|stranger| *stranger == told), "{heard:?}");
+    let reported = one.recorded.unknown_peers.lock().unwrap().clone();
+    assert!(!reported.is_empty());
+    assert!(reported.iter().all(|stranger| *stranger == expected), "{reported:?}");
 }
 
 #[tokio::test]
-async fn another_secret_cluster_or_unknown_node_is_refused_by_name() {
+async fn wrong_secret_cluster_or_node_is_rejected_with_reason() {
     type Adapt = fn(&mut TransportConfig);
-    let cases: [(Refusal, Adapt); 3] = [
-        (Refusal::Secret, |c| c.secret = crate::config::Secret(b"guess".to_vec())),
-        (Refusal::Cluster, |c| c.cluster_id = "other".to_owned()),
-        (Refusal::UnknownNode, |c| c.node_id = 3),
+    let cases: [(HandshakeRejection, Adapt); 3] = [
+        (HandshakeRejection::Secret, |c| {
+            c.secret = crate::config::ClusterSecret(b"guess".to_vec())
+        }),
+        (HandshakeRejection::Cluster, |c| c.cluster_id = "other".to_owned()),
+        (HandshakeRejection::UnknownNode, |c| c.node_id = 3),
     ];
     let (one, two) = pair().await;
     for (reason, adapt) in cases {
-        let (listener, at) = bound();
+        let (listener, at) = bind_loopback();
         let mut stranger = config(2, 66, at, &[(1, one.at)]);
         adapt(&mut stranger);
         let stranger = start_on(listener, stranger);
         eventually("the stranger is refused, by one side or the other", || {
             let (here, there) = (one.transport.counters(), stranger.transport.counters());
             let refused = here.refused_for(reason) + there.refused_for(reason);
-            let told = here.refused_by_peer_for(reason) + there.refused_by_peer_for(reason);
-            refused > 0 && told > 0
+            let refused_by_peer = here.refused_by_peer_for(reason) + there.refused_by_peer_for(reason);
+            refused > 0 && refused_by_peer > 0
         })
         .await;
         assert_eq!(stranger.transport.boot_of(1), None);

@@ -17,19 +17,19 @@ use crate::transport::*;
 const CLASS_AT: usize = 13 + 8 + 16 + 8 + 8 + 8 + 1;
 
 #[derive(Clone, Default)]
-pub struct Proxy {
-    tapes: Arc<Mutex<Vec<Arc<Tape>>>>,
+pub struct RecordingProxy {
+    recordings: Arc<Mutex<Vec<Arc<ConnectionRecording>>>>,
     frozen: Arc<AtomicBool>,
 }
 
-pub struct Tape {
-    said: Mutex<Vec<u8>>,
+pub struct ConnectionRecording {
+    sent: Mutex<Vec<u8>>,
     inject: mpsc::UnboundedSender<Vec<u8>>,
 }
 
-impl Tape {
-    pub fn said(&self) -> Vec<u8> {
-        self.said.lock().unwrap().clone()
+impl ConnectionRecording {
+    pub fn sent(&self) -> Vec<u8> {
+        self.sent.lock().unwrap().clone()
     }
 
     /// Says this to the acceptor, after what the dialer has said so far.
@@ -38,7 +38,7 @@ impl Tape {
     }
 }
 
-impl Proxy {
+impl RecordingProxy {
     pub async fn start(to: SocketAddr) -> (Self, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
@@ -46,7 +46,7 @@ impl Proxy {
         let running = proxy.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(running.clone().carry(stream, to));
+                tokio::spawn(running.clone().forward(stream, to));
             }
         });
         (proxy, at)
@@ -57,44 +57,51 @@ impl Proxy {
     }
 
     /// The tapes of a class, oldest first.
-    pub fn tapes(&self, class: Class) -> Vec<Arc<Tape>> {
-        let of_class = |tape: &&Arc<Tape>| tape.said.lock().unwrap().get(CLASS_AT) == Some(&class.byte());
-        self.tapes.lock().unwrap().iter().filter(of_class).cloned().collect()
+    pub fn recordings(&self, class: TrafficClass) -> Vec<Arc<ConnectionRecording>> {
+        let of_class =
+            |recording: &&Arc<ConnectionRecording>| recording.sent.lock().unwrap().get(CLASS_AT) == Some(&class.byte());
+        self.recordings
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(of_class)
+            .cloned()
+            .collect()
     }
 
-    pub fn every_tape(&self) -> Vec<Arc<Tape>> {
-        self.tapes.lock().unwrap().clone()
+    pub fn all_recordings(&self) -> Vec<Arc<ConnectionRecording>> {
+        self.recordings.lock().unwrap().clone()
     }
 
-    async fn thawed(&self) {
+    async fn wait_unfrozen(&self) {
         while self.frozen.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    async fn carry(self, dialer: TcpStream, to: SocketAddr) {
+    async fn forward(self, dialer: TcpStream, to: SocketAddr) {
         let acceptor = TcpStream::connect(to).await.unwrap();
         let (mut from_dialer, mut to_dialer) = dialer.into_split();
         let (mut from_acceptor, mut to_acceptor) = acceptor.into_split();
         let (inject, mut injected) = mpsc::unbounded_channel();
-        let tape = Arc::new(Tape {
-            said: Mutex::default(),
+        let recording = Arc::new(ConnectionRecording {
+            sent: Mutex::default(),
             inject,
         });
-        self.tapes.lock().unwrap().push(tape.clone());
-        let there = async {
+        self.recordings.lock().unwrap().push(recording.clone());
+        let upstream = async {
             let mut buffer = vec![0; 1 << 16];
             loop {
-                self.thawed().await;
+                self.wait_unfrozen().await;
                 let bytes = tokio::select! {
                     Some(bytes) = injected.recv() => bytes,
                     n = from_dialer.read(&mut buffer) => {
                         let n = n.unwrap_or(0);
-                        tape.said.lock().unwrap().extend_from_slice(&buffer[..n]);
+                        recording.sent.lock().unwrap().extend_from_slice(&buffer[..n]);
                         buffer[..n].to_vec()
                     }
                 };
-                self.thawed().await;
+                self.wait_unfrozen().await;
                 if bytes.is_empty() || to_acceptor.write_all(&bytes).await.is_err() {
                     return;
                 }
@@ -103,20 +110,20 @@ impl Proxy {
         let back = async {
             let mut buffer = vec![0; 1 << 16];
             loop {
-                self.thawed().await;
+                self.wait_unfrozen().await;
                 let n = from_acceptor.read(&mut buffer).await.unwrap_or(0);
-                self.thawed().await;
+                self.wait_unfrozen().await;
                 if n == 0 || to_dialer.write_all(&buffer[..n]).await.is_err() {
                     return;
                 }
             }
         };
-        tokio::select! { () = there => {}, () = back => {} }
+        tokio::select! { () = upstream => {}, () = back => {} }
     }
 }
 
 /// Says `bytes` to `to` on a connection of their own, and waits until it is closed. Returns what came back.
-pub async fn say(to: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+pub async fn send_raw(to: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(to).await.unwrap();
     // The other side may close before it has read all.
     let _ = stream.write_all(bytes).await;
@@ -128,10 +135,10 @@ pub async fn say(to: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// The newest tape of a class, once it holds more than a handshake.
-pub async fn recorded(proxy: &Proxy, class: Class, longer_than: usize) -> Arc<Tape> {
-    let last = || proxy.tapes(class).last().cloned();
+pub async fn recorded(proxy: &RecordingProxy, class: TrafficClass, longer_than: usize) -> Arc<ConnectionRecording> {
+    let last = || proxy.recordings(class).last().cloned();
     eventually("something was recorded", || {
-        last().is_some_and(|tape| tape.said().len() > longer_than)
+        last().is_some_and(|recording| recording.sent().len() > longer_than)
     })
     .await;
     last().unwrap()

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use serde_json::{json, Value};
 
 use super::harness::*;
-use crate::faults::{Faults, Wanted};
+use crate::faults::{Faults, LeaseRequest};
 use crate::transport::*;
 
 /// Three connected nodes, and the fault leases of the first.
-async fn trio(level: Level) -> ([Node; 3], Arc<Faults>) {
-    let sockets = [1, 2, 3].map(|id| (id, bound()));
+async fn trio(level: Level) -> ([TransportTestNode; 3], Arc<Faults>) {
+    let sockets = [1, 2, 3].map(|id| (id, bind_loopback()));
     let peers: Vec<_> = sockets.iter().map(|(id, (_, at))| (*id, *at)).collect();
     let mut faults = Vec::new();
     let nodes = sockets.map(|(id, (listener, at))| {
@@ -31,11 +31,11 @@ async fn trio(level: Level) -> ([Node; 3], Arc<Faults>) {
 }
 
 fn install(faults: &Arc<Faults>, fault: &Value) {
-    let wanted = Wanted::parse(&json!({ "fault": fault, "ttl_ms": 600_000 })).unwrap();
-    faults.install("x", wanted).unwrap();
+    let spec = LeaseRequest::parse(&json!({ "fault": fault, "ttl_ms": 600_000 })).unwrap();
+    faults.install("x", spec).unwrap();
 }
 
-async fn relayed(one: &Node, two: &Node) {
+async fn relayed(one: &TransportTestNode, two: &TransportTestNode) {
     eventually("both ends relay through node 3", || {
         one.transport.relay_of(2) == Some(3) && two.transport.relay_of(1) == Some(3)
     })
@@ -50,26 +50,31 @@ async fn any_broken_link_is_relayed_until_it_is_back() {
         relayed(&one, &two).await;
         assert_eq!(one.echo(2, "there").await.unwrap(), "there", "{fault}");
         assert_eq!(two.echo(1, "back").await.unwrap(), "back", "{fault}");
-        assert_eq!(three.seen.requests(), 0, "the relay's handler sees nothing");
-        assert_eq!(one.seen.events_of(2).last(), Some(&PeerEvent::Connected { boot: 20 }));
+        assert_eq!(three.recorded.requests(), 0, "the relay's handler sees nothing");
+        assert_eq!(
+            one.recorded.events_of(2).last(),
+            Some(&PeerEvent::Connected { boot: 20 })
+        );
 
-        let notice = (1, Class::Device, 7, Bytes::from_static(b"hello"));
-        one.transport.notify(2, notice.1, notice.2, notice.3.clone()).unwrap();
+        let message = (1, TrafficClass::Device, 7, Bytes::from_static(b"hello"));
+        one.transport
+            .notify(2, message.1, message.2, message.3.clone())
+            .unwrap();
         eventually("the notice names its sender", || {
-            two.seen.notices.lock().unwrap().contains(&notice)
+            two.recorded.one_way_messages.lock().unwrap().contains(&message)
         })
         .await;
-        let dropped = one.transport.request(2, Class::Device, DROP, Bytes::new(), LONG);
-        assert_eq!(dropped.await, Err(SendError::NoAnswer(2)));
+        let dropped = one.transport.request(2, TrafficClass::Device, DROP, Bytes::new(), LONG);
+        assert_eq!(dropped.await, Err(SendError::NoResponse(2)));
 
-        let events = one.seen.events_of(2);
+        let events = one.recorded.events_of(2);
         faults.heal_all();
         eventually("the route is removed", || {
             one.transport.shared.peer(2).unwrap().route().is_none()
         })
         .await;
         assert_eq!(one.echo(2, "direct").await.unwrap(), "direct");
-        assert_eq!(one.seen.events_of(2), events, "the peer was reachable throughout");
+        assert_eq!(one.recorded.events_of(2), events, "the peer was reachable throughout");
     };
     let faults = [
         json!({ "kind": "link.cut", "peer": 2 }),
@@ -88,7 +93,7 @@ async fn a_peer_is_lost_with_its_relay() {
     relayed(&one, &two).await;
     drop(three);
     eventually("node 2 is unreachable", || one.transport.boot_of(2).is_none()).await;
-    assert_eq!(one.seen.events_of(2).last(), Some(&PeerEvent::Lost));
+    assert_eq!(one.recorded.events_of(2).last(), Some(&PeerEvent::Lost));
     assert_eq!(one.echo(2, "?").await, Err(SendError::NotSent(2)));
 }
 

@@ -7,27 +7,27 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::harness::*;
-use super::proxy::Proxy;
+use super::proxy::RecordingProxy;
 use crate::transport::tls::*;
 use crate::transport::*;
 
-struct Root {
+struct PeerTestCa {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-fn root() -> Root {
+fn root() -> PeerTestCa {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&key).unwrap().der().clone();
-    Root {
+    PeerTestCa {
         certificate,
         issuer: Issuer::new(params, key),
     }
 }
 
-impl Root {
+impl PeerTestCa {
     /// A certificate with these URIs, believed by whoever believes this root.
     fn issue(&self, uris: &[String], expired: bool) -> Arc<CertifiedKey> {
         let key = KeyPair::generate().unwrap();
@@ -46,7 +46,7 @@ impl Root {
         Arc::new(CertifiedKey::from_der(vec![certificate], key, &provider).unwrap())
     }
 
-    fn identity(&self, node: NodeId) -> PeerIdentity {
+    fn identity(&self, node: TlsTestNodeId) -> PeerIdentity {
         PeerIdentity {
             key: self.issue(&[node_uri("test", node)], false),
             roots: vec![self.certificate.clone()],
@@ -54,9 +54,9 @@ impl Root {
     }
 }
 
-type NodeId = actors::id::NodeId;
+type TlsTestNodeId = actors::id::NodeId;
 
-fn secured(identity: PeerIdentity, listener: std::net::TcpListener, config: TransportConfig) -> Node {
+fn secured(identity: PeerIdentity, listener: std::net::TcpListener, config: TransportConfig) -> TransportTestNode {
     secured_as(PeerMode::Require, identity, listener, config)
 }
 
@@ -65,16 +65,16 @@ fn secured_as(
     identity: PeerIdentity,
     listener: std::net::TcpListener,
     config: TransportConfig,
-) -> Node {
+) -> TransportTestNode {
     let tls = PeerTls::new("test", config.node_id, identity, mode).unwrap();
     let connector = TlsConnector::new(TcpConnector::with_listener(listener), Arc::new(tls));
-    start_with(Arc::new(connector), config, Arc::new(Ledger::default()))
+    start_with(Arc::new(connector), config, Arc::new(MemoryPeerLedger::default()))
 }
 
 #[tokio::test]
-async fn nodes_with_certificates_of_their_cluster_talk() {
+async fn nodes_with_cluster_certificates_connect() {
     let ca = root();
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
     let one = secured(ca.identity(1), one, config(1, 11, at_one, &peers));
     let two = secured(ca.identity(2), two, config(2, 21, at_two, &peers));
@@ -82,39 +82,45 @@ async fn nodes_with_certificates_of_their_cluster_talk() {
     two.connected_to(1).await;
     assert_eq!(one.echo(2, "hello").await.unwrap(), "hello");
     let large = bytes::Bytes::from(vec![7; 3 << 20]);
-    let echoed = one.transport.request(2, Class::Append, ECHO, large.clone(), LONG).await;
+    let echoed = one
+        .transport
+        .request(2, TrafficClass::Append, ECHO, large.clone(), LONG)
+        .await;
     assert_eq!(echoed.unwrap(), large);
     for node in [&one, &two] {
-        assert_eq!(node.transport.counters().refused_for(Refusal::Certificate), 0);
+        assert_eq!(
+            node.transport.counters().refused_for(HandshakeRejection::Certificate),
+            0
+        );
     }
 }
 
 /// Node 2, which knows the secret, shows something else than its own certificate: it neither gets
 /// in nor is believed, and that is counted.
-async fn is_refused(ca: &Root, identity: PeerIdentity) {
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
+async fn assert_rejected(ca: &PeerTestCa, identity: PeerIdentity) {
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
     let one = secured(ca.identity(1), one, config(1, 11, at_one, &peers));
-    let tls = PeerTls::showing("test", identity, PeerMode::Require).unwrap();
+    let tls = PeerTls::new_unchecked("test", identity, PeerMode::Require).unwrap();
     let connector = TlsConnector::new(TcpConnector::with_listener(two), Arc::new(tls));
     let two = start_with(
         Arc::new(connector),
         config(2, 21, at_two, &peers),
-        Arc::new(Ledger::default()),
+        Arc::new(MemoryPeerLedger::default()),
     );
-    nobody_comes_in(&one, &two).await;
+    assert_no_connection(&one, &two).await;
 }
 
-async fn nobody_comes_in(one: &Node, two: &Node) {
-    let refused = || one.transport.counters().refused_for(Refusal::Certificate);
+async fn assert_no_connection(one: &TransportTestNode, two: &TransportTestNode) {
+    let refused = || one.transport.counters().refused_for(HandshakeRejection::Certificate);
     eventually("both ways were refused more than once", || refused() >= 6).await;
     assert_eq!(one.transport.counters().connections, 0);
     assert_eq!(two.transport.counters().connections, 0);
     let connected = |event: &PeerEvent| matches!(event, PeerEvent::Connected { .. });
-    assert!(!one.seen.events_of(2).iter().any(connected));
+    assert!(!one.recorded.events_of(2).iter().any(connected));
 }
 
-fn showing(ca: &Root, key: Arc<CertifiedKey>) -> PeerIdentity {
+fn identity_with(ca: &PeerTestCa, key: Arc<CertifiedKey>) -> PeerIdentity {
     PeerIdentity {
         key,
         roots: vec![ca.certificate.clone()],
@@ -122,24 +128,24 @@ fn showing(ca: &Root, key: Arc<CertifiedKey>) -> PeerIdentity {
 }
 
 #[tokio::test]
-async fn a_devices_certificate_is_no_nodes() {
+async fn device_certificate_is_rejected() {
     let ca = root();
-    is_refused(&ca, showing(&ca, ca.issue(&[], false))).await;
+    assert_rejected(&ca, identity_with(&ca, ca.issue(&[], false))).await;
 }
 
 #[tokio::test]
 async fn another_clusters_certificate_is_refused() {
     let (ca, other) = (root(), root());
-    is_refused(&ca, other.identity(2)).await;
+    assert_rejected(&ca, other.identity(2)).await;
     // Of the same CA, which serves two clusters.
     let neighbour = ca.issue(&[node_uri("tests", 2)], false);
-    is_refused(&ca, showing(&ca, neighbour)).await;
+    assert_rejected(&ca, identity_with(&ca, neighbour)).await;
 }
 
 #[tokio::test]
 async fn an_expired_certificate_is_refused() {
     let ca = root();
-    is_refused(&ca, showing(&ca, ca.issue(&[node_uri("test", 2)], true))).await;
+    assert_rejected(&ca, identity_with(&ca, ca.issue(&[node_uri("test", 2)], true))).await;
 }
 
 /// The id is a member's, the key is not: another node's certificate, or one that somebody else
@@ -147,15 +153,15 @@ async fn an_expired_certificate_is_refused() {
 #[tokio::test]
 async fn a_known_id_from_a_wrong_key_is_refused() {
     let (ca, other) = (root(), root());
-    is_refused(&ca, showing(&ca, ca.issue(&[node_uri("test", 3)], false))).await;
-    is_refused(&ca, showing(&ca, other.issue(&[node_uri("test", 2)], false))).await;
+    assert_rejected(&ca, identity_with(&ca, ca.issue(&[node_uri("test", 3)], false))).await;
+    assert_rejected(&ca, identity_with(&ca, other.issue(&[node_uri("test", 2)], false))).await;
 }
 
 /// A certificate of this CA for an id that nobody gave out: the catalog knows no such member.
 #[tokio::test]
-async fn a_certified_node_that_is_no_member_is_refused() {
+async fn certified_non_member_is_rejected() {
     let ca = root();
-    let ((one, at_one), (nine, at_nine)) = (bound(), bound());
+    let ((one, at_one), (nine, at_nine)) = (bind_loopback(), bind_loopback());
     let one = secured(ca.identity(1), one, config(1, 11, at_one, &[(1, at_one)]));
     let nine = secured(
         ca.identity(9),
@@ -163,17 +169,17 @@ async fn a_certified_node_that_is_no_member_is_refused() {
         config(9, 91, at_nine, &[(1, at_one), (9, at_nine)]),
     );
     eventually("it was refused", || {
-        one.transport.counters().refused_for(Refusal::UnknownNode) >= 2
+        one.transport.counters().refused_for(HandshakeRejection::UnknownNode) >= 2
     })
     .await;
     assert_eq!(nine.transport.counters().connections, 0);
-    assert_eq!(one.transport.counters().refused_for(Refusal::Certificate), 0);
+    assert_eq!(one.transport.counters().refused_for(HandshakeRejection::Certificate), 0);
 }
 
 #[tokio::test]
 async fn a_caller_without_a_certificate_is_refused() {
     let ca = root();
-    let (listener, at) = bound();
+    let (listener, at) = bind_loopback();
     let one = secured(ca.identity(1), listener, config(1, 11, at, &[(1, at)]));
     let mut roots = rustls::RootCertStore::empty();
     roots.add(ca.certificate.clone()).unwrap();
@@ -185,12 +191,15 @@ async fn a_caller_without_a_certificate_is_refused() {
         .with_no_client_auth();
     let stream = tokio::net::TcpStream::connect(at).await.unwrap();
     let name = rustls::pki_types::ServerName::try_from("node").unwrap();
-    let shaken = tokio_rustls::TlsConnector::from(Arc::new(client))
+    let handshake_result = tokio_rustls::TlsConnector::from(Arc::new(client))
         .connect(name, stream)
         .await;
-    assert!(shaken.is_err(), "our certificate has no such name; it was shown");
+    assert!(
+        handshake_result.is_err(),
+        "our certificate has no such name; it was shown"
+    );
     eventually("it was refused", || {
-        one.transport.counters().refused_for(Refusal::Certificate) >= 1
+        one.transport.counters().refused_for(HandshakeRejection::Certificate) >= 1
     })
     .await;
     // And one that does not even speak TLS.
@@ -199,7 +208,7 @@ async fn a_caller_without_a_certificate_is_refused() {
         .await
         .unwrap();
     eventually("it was no peer", || {
-        one.transport.counters().refused_for(Refusal::Magic) >= 1
+        one.transport.counters().refused_for(HandshakeRejection::Magic) >= 1
     })
     .await;
 }
@@ -207,13 +216,13 @@ async fn a_caller_without_a_certificate_is_refused() {
 #[tokio::test]
 async fn plain_and_secured_nodes_do_not_mix() {
     let ca = root();
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
     let one = secured(ca.identity(1), one, config(1, 11, at_one, &peers));
     let two = start_on(two, config(2, 21, at_two, &peers));
     eventually("both have tried", || {
-        one.transport.counters().refused_for(Refusal::Magic) > 4
-            && two.transport.counters().refused_for(Refusal::Magic) > 4
+        one.transport.counters().refused_for(HandshakeRejection::Magic) > 4
+            && two.transport.counters().refused_for(HandshakeRejection::Magic) > 4
     })
     .await;
     assert_eq!(one.transport.counters().connections, 0);
@@ -222,7 +231,7 @@ async fn plain_and_secured_nodes_do_not_mix() {
 
 /// Off, accept, require: each node in turn, and at every step all talk to all.
 #[tokio::test]
-async fn a_cluster_is_switched_over_node_by_node() {
+async fn cluster_enables_tls_node_by_node() {
     let ca = root();
     let steps: [[Option<PeerMode>; 2]; 5] = [
         [None, None],
@@ -232,7 +241,7 @@ async fn a_cluster_is_switched_over_node_by_node() {
         [Some(PeerMode::Require), Some(PeerMode::Require)],
     ];
     for modes in steps {
-        let ((one, at_one), (two, at_two)) = (bound(), bound());
+        let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
         let peers = [(1, at_one), (2, at_two)];
         let [one, two] = [(1, one, at_one, modes[0]), (2, two, at_two, modes[1])].map(|(id, listener, at, mode)| {
             let config = config(id, 11, at, &peers);
@@ -247,29 +256,29 @@ async fn a_cluster_is_switched_over_node_by_node() {
         assert_eq!(two.echo(1, "back").await.unwrap(), "back", "{modes:?}");
     }
     // While plain callers are heard, a wrong certificate is still wrong.
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
     let one = secured_as(PeerMode::Accept, ca.identity(1), one, config(1, 11, at_one, &peers));
-    let tls = PeerTls::showing("test", root().identity(2), PeerMode::Require).unwrap();
+    let tls = PeerTls::new_unchecked("test", root().identity(2), PeerMode::Require).unwrap();
     let connector = TlsConnector::new(TcpConnector::with_listener(two), Arc::new(tls));
     let two = start_with(
         Arc::new(connector),
         config(2, 21, at_two, &peers),
-        Arc::new(Ledger::default()),
+        Arc::new(MemoryPeerLedger::default()),
     );
-    nobody_comes_in(&one, &two).await;
+    assert_no_connection(&one, &two).await;
 }
 
 /// Both believe both roots, one shows the new certificate, then the other; then the former root is
 /// believed no longer. Who is connected stays; each new connection meets what is in force.
 #[tokio::test]
-async fn roots_and_certificates_are_exchanged_while_nodes_talk() {
+async fn roots_and_certificates_rotate_without_downtime() {
     let (old, new) = (root(), root());
-    let both = |root: &Root, node| PeerIdentity {
+    let both = |root: &PeerTestCa, node| PeerIdentity {
         roots: vec![old.certificate.clone(), new.certificate.clone()],
         ..root.identity(node)
     };
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
     let tls = [(1, one, at_one), (2, two, at_two)].map(|(id, listener, at)| {
         let tls = Arc::new(PeerTls::new("test", id, old.identity(id), PeerMode::Require).unwrap());
@@ -277,7 +286,7 @@ async fn roots_and_certificates_are_exchanged_while_nodes_talk() {
         let config = config(id, 11, at, &peers);
         (
             tls,
-            start_with(Arc::new(connector), config, Arc::new(Ledger::default())),
+            start_with(Arc::new(connector), config, Arc::new(MemoryPeerLedger::default())),
         )
     });
     let [(tls_one, one), (tls_two, two)] = tls;
@@ -286,30 +295,30 @@ async fn roots_and_certificates_are_exchanged_while_nodes_talk() {
         tls_one.replace(1, both(shown_by_one, 1)).unwrap();
         tls_two.replace(2, both(shown_by_two, 2)).unwrap();
         assert_eq!(one.echo(2, "still here").await.unwrap(), "still here");
-        meets_again(&one, &two).await;
+        reconnect(&one, &two).await;
     }
     tls_one.replace(1, new.identity(1)).unwrap();
     tls_two.replace(2, new.identity(2)).unwrap();
-    meets_again(&one, &two).await;
-    assert_eq!(one.transport.counters().refused_for(Refusal::Certificate), 0);
+    reconnect(&one, &two).await;
+    assert_eq!(one.transport.counters().refused_for(HandshakeRejection::Certificate), 0);
     // One that does not name the node is not taken over.
     assert!(tls_one.replace(1, new.identity(2)).is_err());
-    meets_again(&one, &two).await;
+    reconnect(&one, &two).await;
     // The former root's certificates are worth nothing any more.
     tls_two.replace(2, both(&old, 2)).unwrap();
-    let refused = || one.transport.counters().refused_for(Refusal::Certificate);
+    let refused = || one.transport.counters().refused_for(HandshakeRejection::Certificate);
     one.transport.set_peers(&[]);
     one.transport.set_peers(&[(2, two.at.into())]);
     eventually("the former root's certificate was refused", || refused() >= 4).await;
 }
 
 /// Ends the connections that the first has dialed, and waits until there are new ones.
-async fn meets_again(one: &Node, two: &Node) {
+async fn reconnect(one: &TransportTestNode, two: &TransportTestNode) {
     let before = one.transport.counters().connections;
     one.transport.set_peers(&[]);
     one.transport.set_peers(&[(2, two.at.into())]);
     eventually("each class was dialed anew", || {
-        one.transport.counters().connections >= before + Class::ALL.len() as u64
+        one.transport.counters().connections >= before + TrafficClass::ALL.len() as u64
     })
     .await;
     one.connected_to(2).await;
@@ -322,35 +331,35 @@ fn a_node_does_not_start_with_anothers_certificate() {
     let start = |me, identity| PeerTls::new("test", me, identity, PeerMode::Require);
     assert!(start(1, ca.identity(1)).is_ok());
     assert!(start(1, ca.identity(2)).is_err());
-    assert!(start(2, showing(&ca, ca.issue(&[node_uri("tests", 2)], false))).is_err());
-    assert!(start(2, showing(&ca, ca.issue(&[], false))).is_err());
+    assert!(start(2, identity_with(&ca, ca.issue(&[node_uri("tests", 2)], false))).is_err());
+    assert!(start(2, identity_with(&ca, ca.issue(&[], false))).is_err());
 }
 
 /// Whom a node believes is a matter of certificates, not of addresses: whatever forwards bytes may
 /// stand between two, and can change none of them.
 #[tokio::test]
-async fn a_proxy_between_nodes_carries_what_it_cannot_read_or_change() {
+async fn proxy_cannot_read_or_modify_traffic() {
     let ca = root();
-    let ((one, at_one), (two, at_two)) = (bound(), bound());
-    let (proxy, at_proxy) = Proxy::start(at_two).await;
+    let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
+    let (proxy, at_proxy) = RecordingProxy::start(at_two).await;
     let one = secured(ca.identity(1), one, config(1, 11, at_one, &[(2, at_proxy)]));
     let _two = secured(ca.identity(2), two, config(2, 21, at_two, &[(1, at_one)]));
     one.connected_to(2).await;
     assert_eq!(one.echo(2, "not to be read").await.unwrap(), "not to be read");
-    let tapes = proxy.every_tape();
-    assert!(tapes.len() >= Class::ALL.len());
-    let reads = |words: &[u8]| {
-        tapes
+    let recordings = proxy.all_recordings();
+    assert!(recordings.len() >= TrafficClass::ALL.len());
+    let reads = |needle: &[u8]| {
+        recordings
             .iter()
-            .any(|tape| tape.said().windows(words.len()).any(|said| said == words))
+            .any(|recording| recording.sent().windows(needle.len()).any(|window| window == needle))
     };
     assert!(!reads(b"not to be read") && !reads(b"HFPEER"));
     let before = one.transport.counters().connections;
-    for tape in tapes {
-        tape.inject(vec![0x17; 64]);
+    for recording in recordings {
+        recording.inject(vec![0x17; 64]);
     }
     eventually("what was changed ended the connections", || {
-        one.transport.counters().connections >= before + Class::ALL.len() as u64
+        one.transport.counters().connections >= before + TrafficClass::ALL.len() as u64
     })
     .await;
     one.connected_to(2).await;

@@ -13,7 +13,7 @@ use crate::transport::*;
 #[tokio::test]
 async fn a_request_is_answered_in_every_class_and_both_directions() {
     let (one, two) = pair().await;
-    for class in Class::ALL {
+    for class in TrafficClass::ALL {
         for (from, to) in [(&one, &two), (&two, &one)] {
             let body = Bytes::from(format!("{class:?}"));
             assert_eq!(
@@ -22,35 +22,35 @@ async fn a_request_is_answered_in_every_class_and_both_directions() {
             );
         }
     }
-    assert!(one.transport.last_heard_ms(2).is_some());
+    assert!(one.transport.last_received_ms(2).is_some());
     assert_eq!(one.transport.boot_of(2), Some(21));
 }
 
 #[tokio::test]
-async fn thousands_in_flight_get_each_its_own_answer_and_share_frames() {
+async fn concurrent_requests_get_own_responses_and_share_frames() {
     let (one, _two) = pair().await;
     let before = one.transport.counters().frames_sent;
-    let asked = (0..20_000u32).map(|n| {
+    let requests = (0..20_000u32).map(|n| {
         let body = Bytes::copy_from_slice(&n.to_le_bytes());
-        let answer = one.transport.request(2, Class::Append, ECHO, body.clone(), LONG);
+        let answer = one.transport.request(2, TrafficClass::Append, ECHO, body.clone(), LONG);
         async move { answer.await == Ok(body) }
     });
-    assert!(join_all(asked).await.into_iter().all(|right| right));
+    assert!(join_all(requests).await.into_iter().all(|right| right));
     let frames = one.transport.counters().frames_sent - before;
     assert!(frames < 200, "20,000 messages took {frames} frames");
 }
 
 #[tokio::test]
-async fn notices_of_a_class_arrive_in_the_order_they_were_sent() {
+async fn one_way_messages_arrive_in_order() {
     let (one, two) = pair().await;
-    two.seen.notices.lock().unwrap().clear();
+    two.recorded.one_way_messages.lock().unwrap().clear();
     for n in 0..5_000u32 {
         one.transport
-            .notify(2, Class::Device, 7, Bytes::copy_from_slice(&n.to_le_bytes()))
+            .notify(2, TrafficClass::Device, 7, Bytes::copy_from_slice(&n.to_le_bytes()))
             .unwrap();
     }
     let of_seven = || -> Vec<u32> {
-        let notices = two.seen.notices.lock().unwrap();
+        let notices = two.recorded.one_way_messages.lock().unwrap();
         let bodies = notices
             .iter()
             .filter(|(_, _, kind, _)| *kind == 7)
@@ -62,40 +62,40 @@ async fn notices_of_a_class_arrive_in_the_order_they_were_sent() {
 }
 
 #[tokio::test]
-async fn bodies_up_to_a_frame_travel_and_larger_ones_are_refused_at_sending() {
+async fn oversized_bodies_are_rejected_on_send() {
     let (one, _two) = pair().await;
     let largest = Bytes::from(vec![7; one.transport.body_bytes_max()]);
     let answer = one
         .transport
-        .request(2, Class::Snapshot, ECHO, largest.clone(), LONG)
+        .request(2, TrafficClass::Snapshot, ECHO, largest.clone(), LONG)
         .await;
     assert!(answer == Ok(largest));
     let larger = Bytes::from(vec![7; one.transport.body_bytes_max() + 1]);
     let refused = one
         .transport
-        .request(2, Class::Snapshot, ECHO, larger.clone(), LONG)
+        .request(2, TrafficClass::Snapshot, ECHO, larger.clone(), LONG)
         .await;
     assert_eq!(refused, Err(SendError::NotSent(2)));
     assert_eq!(
-        one.transport.notify(2, Class::Snapshot, ECHO, larger),
+        one.transport.notify(2, TrafficClass::Snapshot, ECHO, larger),
         Err(SendError::NotSent(2))
     );
     assert_eq!(one.transport.counters().bodies_oversized, 2);
 }
 
 #[tokio::test]
-async fn a_deadline_ends_a_request_and_its_late_answer_is_ignored() {
+async fn request_times_out_and_late_response_is_ignored() {
     let (one, two) = pair().await;
     let short = one
         .transport
-        .request(2, Class::Append, HOLD, Bytes::new(), Duration::from_millis(30));
+        .request(2, TrafficClass::Append, HOLD, Bytes::new(), Duration::from_millis(30));
     let long = one
         .transport
-        .request(2, Class::Append, HOLD, Bytes::from_static(b"long"), LONG);
-    assert_eq!(short.await, Err(SendError::NoAnswer(2)));
+        .request(2, TrafficClass::Append, HOLD, Bytes::from_static(b"long"), LONG);
+    assert_eq!(short.await, Err(SendError::NoResponse(2)));
     assert_eq!(one.transport.counters().deadlines_passed, 1);
-    eventually("both are held", || two.seen.held.lock().unwrap().len() == 2).await;
-    for (body, answer) in two.seen.held.lock().unwrap().drain(..) {
+    eventually("both are held", || two.recorded.held.lock().unwrap().len() == 2).await;
+    for (body, answer) in two.recorded.held.lock().unwrap().drain(..) {
         answer.send(body);
     }
     assert_eq!(long.await, Ok(Bytes::from_static(b"long")));
@@ -103,34 +103,39 @@ async fn a_deadline_ends_a_request_and_its_late_answer_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_dropped_answer_is_told_at_once() {
+async fn dropped_responder_fails_request_immediately() {
     let (one, _two) = pair().await;
     let day = Duration::from_secs(86_400);
     assert_eq!(
-        one.transport.request(2, Class::Device, DROP, Bytes::new(), day).await,
-        Err(SendError::NoAnswer(2))
+        one.transport
+            .request(2, TrafficClass::Device, DROP, Bytes::new(), day)
+            .await,
+        Err(SendError::NoResponse(2))
     );
 }
 
 #[tokio::test]
-async fn a_panicking_handler_costs_its_connection_only() {
+async fn handler_panic_closes_only_its_connection() {
     let (one, two) = pair().await;
-    let outcome = one.transport.request(2, Class::Device, PANIC, Bytes::new(), LONG).await;
-    assert_eq!(outcome, Err(SendError::NoAnswer(2)));
+    let outcome = one
+        .transport
+        .request(2, TrafficClass::Device, PANIC, Bytes::new(), LONG)
+        .await;
+    assert_eq!(outcome, Err(SendError::NoResponse(2)));
     one.connected_to(2).await;
     assert_eq!(one.echo(2, "still there").await, Ok(Bytes::from_static(b"still there")));
     drop(two);
 }
 
 #[tokio::test]
-async fn nothing_is_sent_to_strangers_or_to_oneself() {
+async fn sending_to_unknown_node_or_self_fails() {
     let (one, _two) = pair().await;
     assert_eq!(one.echo(1, "me").await, Err(SendError::NotSent(1)));
     assert_eq!(one.echo(3, "who").await, Err(SendError::NotSent(3)));
 }
 
 #[tokio::test]
-async fn a_handler_that_does_not_answer_stops_the_reading_and_the_sending() {
+async fn unresponsive_handler_applies_backpressure() {
     let (one, two) = pair().await;
     let mebibyte = Bytes::from(vec![1; 1 << 20]);
     let outcomes = Arc::new(Mutex::new(Vec::new()));
@@ -138,7 +143,7 @@ async fn a_handler_that_does_not_answer_stops_the_reading_and_the_sending() {
         let outcomes = outcomes.clone();
         let done = Box::new(move |outcome: Result<Bytes, SendError>| outcomes.lock().unwrap().push(outcome.map(drop)));
         one.transport
-            .request_with(2, Class::Snapshot, HOLD, mebibyte.clone(), LONG * 10, done);
+            .request_with(2, TrafficClass::Snapshot, HOLD, mebibyte.clone(), LONG * 10, done);
         tokio::task::yield_now().await;
     }
     // 64 MiB unanswered there, 64 MiB queued here, and what the sockets hold between them.
@@ -153,12 +158,12 @@ async fn a_handler_that_does_not_answer_stops_the_reading_and_the_sending() {
         refused >= 40,
         "only {refused} of 200 were refused: what is queued is not bounded"
     );
-    assert_eq!(two.seen.held.lock().unwrap().len(), 64);
+    assert_eq!(two.recorded.held.lock().unwrap().len(), 64);
     // Other classes do not wait.
     assert_eq!(one.echo(2, "free").await, Ok(Bytes::from_static(b"free")));
     // And all that was accepted is answered once the handler does.
     eventually("everything is answered", || {
-        for (_, answer) in two.seen.held.lock().unwrap().drain(..) {
+        for (_, answer) in two.recorded.held.lock().unwrap().drain(..) {
             answer.send(Bytes::new());
         }
         outcomes.lock().unwrap().len() == 200
@@ -166,7 +171,7 @@ async fn a_handler_that_does_not_answer_stops_the_reading_and_the_sending() {
     .await;
     let answered = outcomes.lock().unwrap().iter().filter(|o| o.is_ok()).count();
     assert_eq!(answered + refused, 200);
-    assert_eq!(two.seen.requests.load(Ordering::Relaxed), answered as u64 + 1);
+    assert_eq!(two.recorded.requests.load(Ordering::Relaxed), answered as u64 + 1);
 }
 
 #[tokio::test]
@@ -181,8 +186,8 @@ async fn at_most_65536_requests_wait_on_one_connection() {
             }
         });
         one.transport
-            .request_with(2, Class::Append, HOLD, Bytes::new(), LONG, done);
+            .request_with(2, TrafficClass::Append, HOLD, Bytes::new(), LONG, done);
     }
     assert_eq!(*refused.lock().unwrap(), 4);
-    eventually("all are held", || two.seen.held.lock().unwrap().len() == 65_536).await;
+    eventually("all are held", || two.recorded.held.lock().unwrap().len() == 65_536).await;
 }

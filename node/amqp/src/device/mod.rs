@@ -2,7 +2,7 @@
 //! quota are those of every device.
 
 pub mod mqtt;
-pub mod words;
+pub mod translate;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,73 +11,73 @@ use std::rc::Rc;
 use rmqtt_codec::v5::ConnectAckReason;
 use tokio::sync::mpsc;
 
-use crate::address::Part;
-use crate::client::{status, At, Client, Desk, Use, DEVICES_MAX};
+use crate::address::AmqpDeviceEndpoint;
+use crate::client::{status, AmqpClient, AmqpLinkId, LinkPurpose, RequestNode, DEVICES_MAX};
 use crate::wire::performative::{Error, ACCEPTED, MODIFIED, RELEASED};
-use crate::wire::{Attach, Message, Value};
-use mqtt::{Ask, Login, Told};
-use words::{Down, TwinAsk};
+use crate::wire::{AmqpMessage, AmqpValue, Attach};
+use mqtt::{BridgeCommand, BridgeCredentials, BridgeEvent};
+use translate::{AmqpTwinRequest, DeviceBoundMessage};
 
 /// How often a message is sent to a client that gives it back, as Azure's hubs do it.
 const ATTEMPTS_MAX: u8 = 10;
 
 /// Which device, in which of its sign-ins, and what it is told.
-pub type FromDevice = (String, u64, Told);
+pub type DeviceBridgeEvent = (String, u64, BridgeEvent);
 /// A message of the client: its link, its number, and whether it wants no answer.
-type Which = (At, (u32, bool));
+type DeliveryRef = (AmqpLinkId, (u32, bool));
 
-pub struct Device {
+pub struct AmqpDevice {
     /// Tells sign-ins of one device from one another.
     incarnation: u64,
-    asks: mpsc::UnboundedSender<Ask>,
+    commands: mpsc::UnboundedSender<BridgeCommand>,
     last_token: u64,
-    waiting: BTreeMap<u64, Waiting>,
+    pending: BTreeMap<u64, PendingGatewayAction>,
     /// Tokens that are shown, until it is known what they are good for.
-    questions: Vec<(u16, Message)>,
+    token_requests: Vec<(u16, AmqpMessage)>,
     is_open: bool,
     /// Twin requests by the numbers under which MQTT has them, with the client's own.
-    twin_asks: BTreeMap<u64, Value>,
+    twin_requests: BTreeMap<u64, AmqpValue>,
     /// Sent to the client and not answered, with how often.
-    held: BTreeMap<u16, (Message, u8)>,
+    unsettled: BTreeMap<u16, (AmqpMessage, u8)>,
 }
 
 /// What happens once the gateway has answered.
-enum Waiting {
+enum PendingGatewayAction {
     Nothing,
     /// Of several messages in one, the last one answers.
-    Done(Which, Rc<RefCell<Batch>>),
-    Attach(u16, Box<Attach>, Part),
+    Settle(DeliveryRef, Rc<RefCell<PublishBatchState>>),
+    Attach(u16, Box<Attach>, AmqpDeviceEndpoint),
     /// The twin's changes are told from now on, or not any more.
-    Notifications(Which, Value),
+    Notifications(DeliveryRef, AmqpValue),
 }
 
 #[derive(Debug)]
-pub struct Batch {
+pub struct PublishBatchState {
     left: usize,
     result: Result<(), String>,
 }
 
-impl Device {
+impl AmqpDevice {
     pub fn is_open(&self) -> bool {
         self.is_open
     }
 
-    fn ask(&mut self, waiting: Waiting, ask: impl FnOnce(u64) -> Ask) {
+    fn send_command(&mut self, pending: PendingGatewayAction, build: impl FnOnce(u64) -> BridgeCommand) {
         self.last_token += 1;
-        self.waiting.insert(self.last_token, waiting);
+        self.pending.insert(self.last_token, pending);
         // Whoever has gone is told of below.
-        let _ = self.asks.send(ask(self.last_token));
+        let _ = self.commands.send(build(self.last_token));
     }
 }
 
-fn gone() -> Error {
+fn not_authenticated() -> Error {
     Error::new("amqp:unauthorized-access", "show a token of the device at $cbs first")
 }
 
 /// Status code and error condition of a refusal that says nothing about the device's credentials. Azure's SDKs retry
 /// after these, and give up after an authentication error.
-fn retryable(refusal: ConnectAckReason) -> Option<(i32, &'static str)> {
-    match refusal {
+fn retryable(rejection: ConnectAckReason) -> Option<(i32, &'static str)> {
+    match rejection {
         ConnectAckReason::QuotaExceeded => Some((429, "com.microsoft:device-container-throttled")),
         ConnectAckReason::ServerUnavailable | ConnectAckReason::UseAnotherServer => {
             Some((503, "com.microsoft:server-busy"))
@@ -86,26 +86,31 @@ fn retryable(refusal: ConnectAckReason) -> Option<(i32, &'static str)> {
     }
 }
 
-fn refused(why: impl Into<String>) -> Error {
-    Error::new("amqp:not-allowed", why)
+fn not_allowed(reason: impl Into<String>) -> Error {
+    Error::new("amqp:not-allowed", reason)
 }
 
-impl Client {
+impl AmqpClient {
     /// A token of a device: it counts if the device's session opens by it.
-    pub fn sign_device_in(&mut self, device: String, host: String, token: String, question: (u16, Message)) {
-        if let Some(known) = self.devices.get_mut(&device).filter(|known| known.is_open) {
-            let _ = known.asks.send(Ask::Renew { password: token });
-            let (channel, message) = question;
+    pub fn authenticate_device(&mut self, device: String, host: String, token: String, request: (u16, AmqpMessage)) {
+        if let Some(state) = self.devices.get_mut(&device).filter(|state| state.is_open) {
+            let _ = state.commands.send(BridgeCommand::Renew { password: token });
+            let (channel, message) = request;
             let reply_to = message.properties.reply_to.clone();
-            let answer = status(&message, 200, "OK", Value::Null);
-            return self.answer(channel, (Desk::Cbs, reply_to.as_deref()), answer);
+            let response = status(&message, 200, "OK", AmqpValue::Null);
+            return self.respond(channel, (RequestNode::Cbs, reply_to.as_deref()), response);
         }
         if !self.devices.contains_key(&device) && !self.start_device(&device, host, Some(token)) {
-            let answer = status(&question.1, 403, "one connection speaks for fewer devices", Value::Null);
-            return self.answer(question.0, (Desk::Cbs, None), answer);
+            let response = status(
+                &request.1,
+                403,
+                "one connection speaks for fewer devices",
+                AmqpValue::Null,
+            );
+            return self.respond(request.0, (RequestNode::Cbs, None), response);
         }
-        if let Some(known) = self.devices.get_mut(&device) {
-            known.questions.push(question);
+        if let Some(state) = self.devices.get_mut(&device) {
+            state.token_requests.push(request);
         }
     }
 
@@ -115,188 +120,206 @@ impl Client {
         }
         self.incarnation += 1;
         let incarnation = self.incarnation;
-        let (asks, asked) = mpsc::unbounded_channel();
-        let login = Login {
+        let (commands, command_rx) = mpsc::unbounded_channel();
+        let login = BridgeCredentials {
             host,
             device: device.to_owned(),
             password,
         };
-        let (told, name) = (self.told.clone(), device.to_owned());
-        let tell = move |what| {
+        let (events, name) = (self.device_events.clone(), device.to_owned());
+        let emit = move |event| {
             // Whoever has gone does not want to know.
-            let _ = told.send((name.clone(), incarnation, what));
+            let _ = events.send((name.clone(), incarnation, event));
         };
-        actix_rt::spawn(mqtt::run(self.way.clone(), login, asked, tell));
-        let started = Device {
+        actix_rt::spawn(mqtt::run(self.peer_info.clone(), login, command_rx, emit));
+        let started = AmqpDevice {
             incarnation,
-            asks,
+            commands,
             last_token: 0,
-            waiting: BTreeMap::new(),
-            questions: Vec::new(),
+            pending: BTreeMap::new(),
+            token_requests: Vec::new(),
             is_open: false,
-            twin_asks: BTreeMap::new(),
-            held: BTreeMap::new(),
+            twin_requests: BTreeMap::new(),
+            unsettled: BTreeMap::new(),
         };
         self.devices.insert(device.to_owned(), started);
         true
     }
 
-    pub fn find_device(
+    pub fn resolve_device_link(
         &mut self,
         (channel, attach): (u16, &Attach),
         device: String,
-        (part, receives): (Part, bool),
-    ) -> Option<Result<Use, Error>> {
+        (endpoint, receives): (AmqpDeviceEndpoint, bool),
+    ) -> Option<Result<LinkPurpose, Error>> {
         if !self.devices.contains_key(&device) {
             // Who has a certificate shows no token.
-            let is_in = !self.way.certificates.is_empty() && self.start_device(&device, self.hostname.clone(), None);
-            if !is_in {
-                return Some(Err(gone()));
+            let is_started =
+                !self.peer_info.certificates.is_empty() && self.start_device(&device, self.hostname.clone(), None);
+            if !is_started {
+                return Some(Err(not_authenticated()));
             }
         }
-        let filter = match (part, receives) {
-            (Part::Telemetry | Part::Twin | Part::Methods, false) => return Some(Ok(Use::Device(device, part))),
-            (Part::Messages, true) => words::devicebound(&device),
-            (Part::Twin, true) => words::TWIN_ANSWERS.to_owned(),
-            (Part::Methods, true) => words::METHODS.to_owned(),
-            (Part::Telemetry, true) => return Some(Err(refused("devices write there"))),
-            (Part::Messages, false) => return Some(Err(refused("programs write to /messages/devicebound"))),
+        let filter = match (endpoint, receives) {
+            (AmqpDeviceEndpoint::Telemetry | AmqpDeviceEndpoint::Twin | AmqpDeviceEndpoint::Methods, false) => {
+                return Some(Ok(LinkPurpose::Device(device, endpoint)))
+            }
+            (AmqpDeviceEndpoint::Messages, true) => translate::devicebound(&device),
+            (AmqpDeviceEndpoint::Twin, true) => translate::TWIN_RESPONSES.to_owned(),
+            (AmqpDeviceEndpoint::Methods, true) => translate::METHODS.to_owned(),
+            (AmqpDeviceEndpoint::Telemetry, true) => return Some(Err(not_allowed("devices write there"))),
+            (AmqpDeviceEndpoint::Messages, false) => {
+                return Some(Err(not_allowed("programs write to /messages/devicebound")))
+            }
         };
-        let known = self.devices.get_mut(&device)?;
-        let waiting = Waiting::Attach(channel, Box::new(attach.clone()), part);
-        known.ask(waiting, |token| Ask::Subscribe { filter, token });
+        let state = self.devices.get_mut(&device)?;
+        let pending = PendingGatewayAction::Attach(channel, Box::new(attach.clone()), endpoint);
+        state.send_command(pending, |token| BridgeCommand::Subscribe { filter, token });
         None
     }
 
-    pub fn unsubscribe(&mut self, device: &str, part: Part) {
-        let Some(known) = self.devices.get_mut(device) else {
+    pub fn unsubscribe(&mut self, device: &str, endpoint: AmqpDeviceEndpoint) {
+        let Some(state) = self.devices.get_mut(device) else {
             return;
         };
-        let filters = match part {
-            Part::Telemetry => vec![],
-            Part::Messages => vec![words::devicebound(device)],
-            Part::Twin => vec![words::TWIN_ANSWERS.to_owned(), words::DESIRED.to_owned()],
-            Part::Methods => vec![words::METHODS.to_owned()],
+        let filters = match endpoint {
+            AmqpDeviceEndpoint::Telemetry => vec![],
+            AmqpDeviceEndpoint::Messages => vec![translate::devicebound(device)],
+            AmqpDeviceEndpoint::Twin => vec![translate::TWIN_RESPONSES.to_owned(), translate::DESIRED.to_owned()],
+            AmqpDeviceEndpoint::Methods => vec![translate::METHODS.to_owned()],
         };
         for filter in filters {
-            known.ask(Waiting::Nothing, |token| Ask::Unsubscribe { filter, token });
+            state.send_command(PendingGatewayAction::Nothing, |token| BridgeCommand::Unsubscribe {
+                filter,
+                token,
+            });
         }
     }
 
     /// Telemetry.
-    pub fn publish(&mut self, device: &str, which: Which, messages: Vec<Message>) {
-        let all = messages.into_iter().map(|message| words::telemetry(device, message));
+    pub fn publish(&mut self, device: &str, delivery: DeliveryRef, messages: Vec<AmqpMessage>) {
+        let all = messages
+            .into_iter()
+            .map(|message| translate::telemetry(device, message));
         match all.collect::<Result<Vec<_>, _>>() {
-            Ok(all) => self.publish_all(device, which, all),
+            Ok(all) => self.publish_all(device, delivery, all),
             Err(error) => {
                 let error = Error::new("amqp:decode-error", error.to_string());
-                self.done(which.0, which.1, Err(error));
+                self.settle(delivery.0, delivery.1, Err(error));
             }
         }
     }
 
     /// What else a device sends.
-    pub fn take_from_device(&mut self, (device, part): (&str, Part), which: Which, message: Message) {
-        let result = match part {
-            Part::Twin => self.ask_twin(device, which, message),
-            Part::Methods => {
-                let answer = words::method_answer(message);
-                answer.map(|publish| self.publish_all(device, which, vec![publish]))
+    pub fn on_device_message(
+        &mut self,
+        (device, endpoint): (&str, AmqpDeviceEndpoint),
+        delivery: DeliveryRef,
+        message: AmqpMessage,
+    ) {
+        let result = match endpoint {
+            AmqpDeviceEndpoint::Twin => self.send_twin_request(device, delivery, message),
+            AmqpDeviceEndpoint::Methods => {
+                let response = translate::method_response(message);
+                response.map(|publish| self.publish_all(device, delivery, vec![publish]))
             }
-            Part::Telemetry | Part::Messages => Ok(()),
+            AmqpDeviceEndpoint::Telemetry | AmqpDeviceEndpoint::Messages => Ok(()),
         };
         if let Err(error) = result {
             let error = Error::new("amqp:decode-error", error.to_string());
-            self.done(which.0, which.1, Err(error));
+            self.settle(delivery.0, delivery.1, Err(error));
         }
     }
 
-    fn publish_all(&mut self, device: &str, which: Which, all: Vec<(String, Vec<u8>)>) {
-        let batch = Batch {
+    fn publish_all(&mut self, device: &str, delivery: DeliveryRef, all: Vec<(String, Vec<u8>)>) {
+        let batch = PublishBatchState {
             left: all.len(),
             result: Ok(()),
         };
         let batch = Rc::new(RefCell::new(batch));
         match self.devices.get_mut(device) {
-            Some(known) if !all.is_empty() => {
+            Some(state) if !all.is_empty() => {
                 for (topic, body) in all {
-                    known.ask(Waiting::Done(which, batch.clone()), |token| Ask::Publish {
-                        topic,
-                        body,
-                        token,
+                    state.send_command(PendingGatewayAction::Settle(delivery, batch.clone()), |token| {
+                        BridgeCommand::Publish { topic, body, token }
                     });
                 }
             }
-            Some(_) => self.done(which.0, which.1, Ok(())),
-            None => self.done(which.0, which.1, Err(gone())),
+            Some(_) => self.settle(delivery.0, delivery.1, Ok(())),
+            None => self.settle(delivery.0, delivery.1, Err(not_authenticated())),
         }
     }
 
-    fn ask_twin(&mut self, device: &str, which: Which, message: Message) -> Result<(), crate::wire::Malformed> {
+    fn send_twin_request(
+        &mut self,
+        device: &str,
+        delivery: DeliveryRef,
+        message: AmqpMessage,
+    ) -> Result<(), crate::wire::MalformedAmqp> {
         let correlation = message.properties.correlation_id.clone();
-        let Some(known) = self.devices.get_mut(device) else {
-            self.done(which.0, which.1, Err(gone()));
+        let Some(state) = self.devices.get_mut(device) else {
+            self.settle(delivery.0, delivery.1, Err(not_authenticated()));
             return Ok(());
         };
-        let rid = known.last_token + 1;
-        let filter = words::DESIRED.to_owned();
-        match words::twin(message, rid)? {
-            TwinAsk::Publish(topic, body) => {
-                known.twin_asks.insert(rid, correlation);
-                self.publish_all(device, which, vec![(topic, body)]);
+        let rid = state.last_token + 1;
+        let filter = translate::DESIRED.to_owned();
+        match translate::twin(message, rid)? {
+            AmqpTwinRequest::Publish(topic, body) => {
+                state.twin_requests.insert(rid, correlation);
+                self.publish_all(device, delivery, vec![(topic, body)]);
             }
-            TwinAsk::Subscribe => {
-                let waiting = Waiting::Notifications(which, correlation);
-                known.ask(waiting, |token| Ask::Subscribe { filter, token });
+            AmqpTwinRequest::Subscribe => {
+                let pending = PendingGatewayAction::Notifications(delivery, correlation);
+                state.send_command(pending, |token| BridgeCommand::Subscribe { filter, token });
             }
-            TwinAsk::Unsubscribe => {
-                let waiting = Waiting::Notifications(which, correlation);
-                known.ask(waiting, |token| Ask::Unsubscribe { filter, token });
+            AmqpTwinRequest::Unsubscribe => {
+                let pending = PendingGatewayAction::Notifications(delivery, correlation);
+                state.send_command(pending, |token| BridgeCommand::Unsubscribe { filter, token });
             }
         }
         Ok(())
     }
 
     /// What the gateway says.
-    pub fn device_told(&mut self, (device, incarnation, told): FromDevice) {
-        let Some(known) = self
+    pub fn on_bridge_event(&mut self, (device, incarnation, event): DeviceBridgeEvent) {
+        let Some(state) = self
             .devices
             .get_mut(&device)
-            .filter(|known| known.incarnation == incarnation)
+            .filter(|state| state.incarnation == incarnation)
         else {
             return;
         };
-        match told {
-            Told::Open => {
-                known.is_open = true;
-                self.answer_questions(&device, 200, "OK");
+        match event {
+            BridgeEvent::Connected => {
+                state.is_open = true;
+                self.respond_to_token_requests(&device, 200, "OK");
             }
-            Told::Done { token, result } => {
-                if let Some(waiting) = known.waiting.remove(&token) {
-                    self.gateway_answered(device, waiting, result);
+            BridgeEvent::Done { token, result } => {
+                if let Some(pending) = state.pending.remove(&token) {
+                    self.on_gateway_response(device, pending, result);
                 }
             }
-            Told::Arrived { topic, body, packet } => self.arrived(&device, (&topic, body), packet),
-            Told::Gone(why, refusal) => self.device_gone(&device, &why, refusal),
+            BridgeEvent::Received { topic, body, packet } => self.on_gateway_publish(&device, (&topic, body), packet),
+            BridgeEvent::Disconnected(reason, rejection) => self.on_device_disconnected(&device, &reason, rejection),
         }
     }
 
-    fn answer_questions(&mut self, device: &str, code: i32, why: &str) {
-        let known = self.devices.get_mut(device);
-        let questions = known
-            .map(|known| std::mem::take(&mut known.questions))
+    fn respond_to_token_requests(&mut self, device: &str, code: i32, reason: &str) {
+        let state = self.devices.get_mut(device);
+        let token_requests = state
+            .map(|state| std::mem::take(&mut state.token_requests))
             .unwrap_or_default();
-        for (channel, question) in questions {
-            let reply_to = question.properties.reply_to.clone();
-            let answer = status(&question, code, why, Value::Null);
-            self.answer(channel, (Desk::Cbs, reply_to.as_deref()), answer);
+        for (channel, request) in token_requests {
+            let reply_to = request.properties.reply_to.clone();
+            let response = status(&request, code, reason, AmqpValue::Null);
+            self.respond(channel, (RequestNode::Cbs, reply_to.as_deref()), response);
         }
     }
 
-    fn gateway_answered(&mut self, device: String, waiting: Waiting, result: Result<(), String>) {
-        match waiting {
-            Waiting::Nothing => {}
-            Waiting::Done((at, which), batch) => {
+    fn on_gateway_response(&mut self, device: String, pending: PendingGatewayAction, result: Result<(), String>) {
+        match pending {
+            PendingGatewayAction::Nothing => {}
+            PendingGatewayAction::Settle((at, delivery), batch) => {
                 let mut batch = batch.borrow_mut();
                 batch.left = batch.left.saturating_sub(1);
                 if result.is_err() {
@@ -304,125 +327,144 @@ impl Client {
                 }
                 if batch.left == 0 {
                     let result = std::mem::replace(&mut batch.result, Ok(()));
-                    self.done(at, which, result.map_err(refused));
+                    self.settle(at, delivery, result.map_err(not_allowed));
                 }
             }
-            Waiting::Attach(channel, attach, part) => {
-                let found = result.map(|()| Use::Device(device, part));
-                self.found(channel, &attach, found.map_err(refused));
+            PendingGatewayAction::Attach(channel, attach, endpoint) => {
+                let found = result.map(|()| LinkPurpose::Device(device, endpoint));
+                self.complete_attach(channel, &attach, found.map_err(not_allowed));
             }
-            Waiting::Notifications((at, which), correlation) => {
-                self.done(at, which, Ok(()));
+            PendingGatewayAction::Notifications((at, delivery), correlation) => {
+                self.settle(at, delivery, Ok(()));
                 let code = if result.is_ok() { 200 } else { 500 };
-                let answer = words::twin_answer(correlation, code, None, Vec::new());
-                self.put_on_link(&device, Part::Twin, answer, None);
+                let response = translate::twin_response(correlation, code, None, Vec::new());
+                self.put_on_link(&device, AmqpDeviceEndpoint::Twin, response, None);
             }
         }
     }
 
     /// Puts a message on the link by which the device hears of this; `false`: there is none.
-    fn put_on_link(&mut self, device: &str, part: Part, message: Message, token: Option<u64>) -> bool {
-        let is_meant = |what: &Use| matches!(what, Use::Device(of, is) if of == device && *is == part);
+    fn put_on_link(
+        &mut self,
+        device: &str,
+        endpoint: AmqpDeviceEndpoint,
+        message: AmqpMessage,
+        token: Option<u64>,
+    ) -> bool {
+        let is_target =
+            |purpose: &LinkPurpose| matches!(purpose, LinkPurpose::Device(of, is) if of == device && *is == endpoint);
         let found = self
             .links()
-            .find(|(_, link)| link.receives && is_meant(&link.what))
+            .find(|(_, link)| link.receives && is_target(&link.purpose))
             .map(|(at, _)| at);
         let Some(at) = found else { return false };
         self.send(at, message, token);
         true
     }
 
-    fn arrived(&mut self, device: &str, (topic, body): (&str, Vec<u8>), packet: u16) {
-        let answer_body = body.clone();
-        let down = words::down(topic, body);
-        if let Some(Down::Message(message)) = down {
-            let is_sent = self.put_on_link(device, Part::Messages, message.clone(), Some(packet.into()));
+    fn on_gateway_publish(&mut self, device: &str, (topic, body): (&str, Vec<u8>), packet: u16) {
+        let response_body = body.clone();
+        let down = translate::from_mqtt(topic, body);
+        if let Some(DeviceBoundMessage::Message(message)) = down {
+            let is_sent = self.put_on_link(
+                device,
+                AmqpDeviceEndpoint::Messages,
+                message.clone(),
+                Some(packet.into()),
+            );
             // Without a link it stays in the device's queue.
-            if let Some(known) = self.devices.get_mut(device).filter(|_| is_sent) {
-                known.held.insert(packet, (message, 1));
+            if let Some(state) = self.devices.get_mut(device).filter(|_| is_sent) {
+                state.unsettled.insert(packet, (message, 1));
             }
             return;
         }
         self.acknowledge(device, packet, true);
         match down {
-            Some(Down::TwinAnswer { rid, status, version }) => {
-                let known = self.devices.get_mut(device);
-                if let Some(correlation) = known.and_then(|known| known.twin_asks.remove(&rid)) {
-                    let answer = words::twin_answer(correlation, status, version, answer_body);
-                    self.put_on_link(device, Part::Twin, answer, None);
+            Some(DeviceBoundMessage::TwinResponse { rid, status, version }) => {
+                let state = self.devices.get_mut(device);
+                if let Some(correlation) = state.and_then(|state| state.twin_requests.remove(&rid)) {
+                    let response = translate::twin_response(correlation, status, version, response_body);
+                    self.put_on_link(device, AmqpDeviceEndpoint::Twin, response, None);
                 }
             }
-            Some(Down::Desired(patch)) => drop(self.put_on_link(device, Part::Twin, patch, None)),
-            Some(Down::Method(call)) => drop(self.put_on_link(device, Part::Methods, call, None)),
-            Some(Down::Message(_)) | None => {}
+            Some(DeviceBoundMessage::Desired(patch)) => {
+                drop(self.put_on_link(device, AmqpDeviceEndpoint::Twin, patch, None))
+            }
+            Some(DeviceBoundMessage::Method(call)) => {
+                drop(self.put_on_link(device, AmqpDeviceEndpoint::Methods, call, None))
+            }
+            Some(DeviceBoundMessage::Message(_)) | None => {}
         }
     }
 
     fn acknowledge(&mut self, device: &str, packet: u16, accepted: bool) {
-        if let Some(known) = self.devices.get_mut(device).filter(|_| packet != 0) {
-            let _ = known.asks.send(Ask::Acknowledge { packet, accepted });
+        if let Some(state) = self.devices.get_mut(device).filter(|_| packet != 0) {
+            let _ = state.commands.send(BridgeCommand::Acknowledge { packet, accepted });
         }
     }
 
     /// What the client did with a message of the device's queue.
-    pub fn message_answered(&mut self, device: &str, at: At, token: u64, state: &Value) {
+    pub fn on_message_disposition(&mut self, device: &str, at: AmqpLinkId, token: u64, state: &AmqpValue) {
         let Ok(packet) = u16::try_from(token) else { return };
         let Some((message, attempts)) = self
             .devices
             .get_mut(device)
-            .and_then(|known| known.held.remove(&packet))
+            .and_then(|entry| entry.unsettled.remove(&packet))
         else {
             return;
         };
         let code = match state {
-            Value::Described(code, _) => code.as_u64(),
+            AmqpValue::Described(code, _) => code.as_u64(),
             _ => Some(ACCEPTED),
         };
         match code {
             Some(RELEASED | MODIFIED) if attempts < ATTEMPTS_MAX => {
                 self.send(at, message.clone(), Some(token));
-                if let Some(known) = self.devices.get_mut(device) {
-                    known.held.insert(packet, (message, attempts + 1));
+                if let Some(entry) = self.devices.get_mut(device) {
+                    entry.unsettled.insert(packet, (message, attempts + 1));
                 }
             }
             code => self.acknowledge(device, packet, code == Some(ACCEPTED)),
         }
     }
 
-    fn device_gone(&mut self, device: &str, why: &str, refusal: Option<ConnectAckReason>) {
-        let was_open = self.devices.get(device).is_some_and(|known| known.is_open);
-        let retryable = refusal.and_then(retryable);
+    fn on_device_disconnected(&mut self, device: &str, reason: &str, rejection: Option<ConnectAckReason>) {
+        let was_open = self.devices.get(device).is_some_and(|state| state.is_open);
+        let retryable = rejection.and_then(retryable);
         if !was_open && retryable.is_none() {
-            self.note_refusal();
+            self.record_auth_failure();
         }
-        self.answer_questions(device, retryable.map_or(401, |(status, _)| status), why);
-        let Some(known) = self.devices.remove(device) else {
+        self.respond_to_token_requests(device, retryable.map_or(401, |(status, _)| status), reason);
+        let Some(state) = self.devices.remove(device) else {
             return;
         };
-        for waiting in known.waiting.into_values() {
-            match waiting {
-                Waiting::Attach(channel, attach, _) => {
-                    let error = retryable.map_or_else(gone, |(_, condition)| Error::new(condition, why));
-                    self.found(channel, &attach, Err(error));
+        for pending in state.pending.into_values() {
+            match pending {
+                PendingGatewayAction::Attach(channel, attach, _) => {
+                    let error =
+                        retryable.map_or_else(not_authenticated, |(_, condition)| Error::new(condition, reason));
+                    self.complete_attach(channel, &attach, Err(error));
                 }
                 // Its link ends below.
-                Waiting::Nothing | Waiting::Done(..) | Waiting::Notifications(..) => {}
+                PendingGatewayAction::Nothing
+                | PendingGatewayAction::Settle(..)
+                | PendingGatewayAction::Notifications(..) => {}
             }
         }
-        let is_own = |what: &Use| matches!(what, Use::Device(of, _) if of == device);
-        let own = self.links().filter(|(_, link)| is_own(&link.what));
-        let own: Vec<At> = own.map(|(at, _)| at).collect();
+        let is_own = |purpose: &LinkPurpose| matches!(purpose, LinkPurpose::Device(of, _) if of == device);
+        let own = self.links().filter(|(_, link)| is_own(&link.purpose));
+        let own: Vec<AmqpLinkId> = own.map(|(at, _)| at).collect();
         let condition = if was_open {
             "amqp:connection:forced"
         } else {
             retryable.map_or("amqp:unauthorized-access", |(_, condition)| condition)
         };
         for at in own {
-            self.end_link(at, Error::new(condition, why));
+            self.end_link(at, Error::new(condition, reason));
         }
         // It was the only one: clients connect anew, here or at another node.
         if was_open && self.devices.is_empty() && self.grants.is_empty() {
-            self.close(Error::new("amqp:connection:forced", why));
+            self.close(Error::new("amqp:connection:forced", reason));
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use node_base::pipe::{Pipe, Pipes};
+use node_base::pipe::{Pipe, PipeAcceptor};
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{self, Packet};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf};
@@ -20,20 +20,20 @@ use tokio_util::codec::{Decoder as _, Encoder as _};
 /// Bytes in the pipe, each way.
 const PIPE_BYTES: usize = 64 << 10;
 /// Of packets that wait for the pipe; beyond, the device is asked for nothing more.
-const WAITING_BYTES_MAX: usize = 256 << 10;
+const PENDING_BYTES_MAX: usize = 256 << 10;
 /// Messages that a device may have, and not have answered.
 const MESSAGES_MAX: u16 = 32;
 /// For the gateway's answer to a sign-in.
-const SIGN_IN: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the gateway keeps the session of a connection that broke off, or that signs in with a new token.
 const EXPIRY_SECS: u32 = 60;
 /// For what is on its way when a new token comes.
-const SETTLING: Duration = Duration::from_secs(10);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection that a device came by, and where its MQTT goes.
 #[derive(Clone)]
-pub struct Way {
-    pub pipes: Arc<dyn Pipes>,
+pub struct AmqpPeerInfo {
+    pub pipes: Arc<dyn PipeAcceptor>,
     pub peer: SocketAddr,
     pub certificates: Vec<CertificateDer<'static>>,
     pub server_name: Option<String>,
@@ -41,7 +41,7 @@ pub struct Way {
 }
 
 #[derive(Clone)]
-pub struct Login {
+pub struct BridgeCredentials {
     /// Of the hub, as the client knows it.
     pub host: String,
     pub device: String,
@@ -51,7 +51,7 @@ pub struct Login {
 
 /// What the device wants. What has a token is answered under it.
 #[derive(Debug)]
-pub enum Ask {
+pub enum BridgeCommand {
     Publish {
         topic: String,
         body: Vec<u8>,
@@ -77,132 +77,137 @@ pub enum Ask {
 }
 
 #[derive(Debug)]
-pub enum Told {
+pub enum BridgeEvent {
     /// It is signed in.
-    Open,
+    Connected,
     Done {
         token: u64,
         result: Result<(), String>,
     },
     /// `packet`: to be acknowledged; 0: not.
-    Arrived {
+    Received {
         topic: String,
         body: Vec<u8>,
         packet: u16,
     },
     /// There will be nothing more, and why; with the gateway's reason code if it refused the sign-in.
-    Gone(String, Option<v5::ConnectAckReason>),
+    Disconnected(String, Option<v5::ConnectAckReason>),
 }
 
 /// Serves one device until either side has enough.
-pub async fn run(way: Way, login: Login, asks: mpsc::UnboundedReceiver<Ask>, tell: impl Fn(Told)) {
-    let mut device = Device {
-        way,
+pub async fn run(
+    peer_info: AmqpPeerInfo,
+    login: BridgeCredentials,
+    commands: mpsc::UnboundedReceiver<BridgeCommand>,
+    emit: impl Fn(BridgeEvent),
+) {
+    let mut device = MqttBridge {
+        peer_info,
         login,
-        asks,
-        tell,
-        waiting: BTreeMap::new(),
+        commands,
+        emit,
+        pending: BTreeMap::new(),
         filters: BTreeSet::new(),
-        arrived: BTreeSet::new(),
+        unacknowledged: BTreeSet::new(),
         last_id: 0,
-        refusal: None,
+        rejection: None,
     };
-    let why = match device.serve().await {
-        Ok(why) => why,
+    let cause = match device.serve().await {
+        Ok(cause) => cause,
         Err(error) => error.to_string(),
     };
-    (device.tell)(Told::Gone(why, device.refusal));
+    (device.emit)(BridgeEvent::Disconnected(cause, device.rejection));
 }
 
-struct Device<T> {
-    way: Way,
-    login: Login,
-    asks: mpsc::UnboundedReceiver<Ask>,
-    tell: T,
+struct MqttBridge<T> {
+    peer_info: AmqpPeerInfo,
+    login: BridgeCredentials,
+    commands: mpsc::UnboundedReceiver<BridgeCommand>,
+    emit: T,
     /// Sent, and not answered by the gateway.
-    waiting: BTreeMap<u16, u64>,
+    pending: BTreeMap<u16, u64>,
     filters: BTreeSet<String>,
     /// Packets that the device has, and has not acknowledged.
-    arrived: BTreeSet<u16>,
+    unacknowledged: BTreeSet<u16>,
     last_id: u16,
-    refusal: Option<v5::ConnectAckReason>,
+    rejection: Option<v5::ConnectAckReason>,
 }
 
-enum Next {
+enum BridgeTransition {
     /// The client has gone.
     End,
     Renew(String),
 }
 
-impl<T: Fn(Told)> Device<T> {
+impl<T: Fn(BridgeEvent)> MqttBridge<T> {
     async fn serve(&mut self) -> io::Result<String> {
         let mut is_first = true;
         loop {
             let mut link = self.connect(is_first).await?;
-            let ack = match timeout(SIGN_IN, link.signed_in()).await?? {
+            let ack = match timeout(CONNECT_TIMEOUT, link.read_connack()).await?? {
                 Ok(ack) => ack,
-                Err((reason, why)) => {
-                    self.refusal = Some(reason);
-                    return Ok(why);
+                Err((reason, cause)) => {
+                    self.rejection = Some(reason);
+                    return Ok(cause);
                 }
             };
             if is_first {
-                (self.tell)(Told::Open);
+                (self.emit)(BridgeEvent::Connected);
             } else if !ack.session_present {
-                self.arrived.clear();
+                self.unacknowledged.clear();
                 for filter in self.filters.clone() {
                     // Nobody waits for the answer again.
-                    self.ask(&mut link, Ask::Subscribe { filter, token: 0 })?;
+                    self.submit_command(&mut link, BridgeCommand::Subscribe { filter, token: 0 })?;
                 }
             }
             is_first = false;
-            let room = ack.receive_max;
-            match self.exchange(&mut link, usize::from(room.get())).await? {
-                Ok(Next::Renew(password)) => {
+            let receive_max = ack.receive_max;
+            match self.exchange(&mut link, usize::from(receive_max.get())).await? {
+                Ok(BridgeTransition::Renew(password)) => {
                     // The session goes on.
                     link.send(Packet::Disconnect(v5::Disconnect::default()))?;
                     link.flush().await?;
                     self.login.password = Some(password);
                 }
-                Ok(Next::End) => {
-                    let goodbye = v5::Disconnect {
+                Ok(BridgeTransition::End) => {
+                    let disconnect = v5::Disconnect {
                         session_expiry_interval_secs: Some(0),
                         ..v5::Disconnect::default()
                     };
-                    link.send(Packet::Disconnect(goodbye))?;
+                    link.send(Packet::Disconnect(disconnect))?;
                     link.flush().await?;
                     return Ok("the client has gone".to_owned());
                 }
-                Err(why) => return Ok(why),
+                Err(cause) => return Ok(cause),
             }
         }
     }
 
-    async fn connect(&self, is_first: bool) -> io::Result<Link> {
-        let (own, theirs) = tokio::io::duplex(PIPE_BYTES);
-        let Way {
+    async fn connect(&self, is_first: bool) -> io::Result<GatewayPipe> {
+        let (bridge_end, gateway_end) = tokio::io::duplex(PIPE_BYTES);
+        let AmqpPeerInfo {
             pipes,
             peer,
             certificates,
             server_name,
-            is_private,
-        } = self.way.clone();
+            is_private: is_encrypted,
+        } = self.peer_info.clone();
         pipes.take(Pipe {
-            stream: theirs,
+            stream: gateway_end,
             peer,
             certificates,
             server_name,
-            is_private,
+            is_encrypted,
         });
-        let (read, write) = tokio::io::split(own);
-        let mut link = Link {
+        let (read, write) = tokio::io::split(bridge_end);
+        let mut link = GatewayPipe {
             read,
             write,
             codec: v5::Codec::default(),
             received: BytesMut::new(),
-            waiting: BytesMut::new(),
+            pending: BytesMut::new(),
         };
-        let Login { host, device, password } = &self.login;
+        let BridgeCredentials { host, device, password } = &self.login;
         let connect = v5::Connect {
             clean_start: is_first,
             session_expiry_interval_secs: EXPIRY_SECS,
@@ -220,37 +225,41 @@ impl<T: Fn(Told)> Device<T> {
     }
 
     /// Passes on what comes from both sides; `Err`: the gateway ended it, and why.
-    async fn exchange(&mut self, link: &mut Link, room: usize) -> io::Result<Result<Next, String>> {
+    async fn exchange(
+        &mut self,
+        link: &mut GatewayPipe,
+        receive_max: usize,
+    ) -> io::Result<Result<BridgeTransition, String>> {
         let mut renewal: Option<(String, Instant)> = None;
         loop {
-            if let Some((password, _)) = renewal.take_if(|_| self.waiting.is_empty()) {
-                return Ok(Ok(Next::Renew(password)));
+            if let Some((password, _)) = renewal.take_if(|_| self.pending.is_empty()) {
+                return Ok(Ok(BridgeTransition::Renew(password)));
             }
-            let has_room = self.waiting.len() < room && link.waiting.len() < WAITING_BYTES_MAX;
-            let may_ask = renewal.is_none() && has_room;
+            let has_capacity = self.pending.len() < receive_max && link.pending.len() < PENDING_BYTES_MAX;
+            let accepts_command = renewal.is_none() && has_capacity;
             let until = renewal.as_ref().map_or_else(Instant::now, |(_, until)| *until);
-            let has_waiting = !link.waiting.is_empty();
-            let Link {
+            let has_pending = !link.pending.is_empty();
+            let GatewayPipe {
                 read,
                 write,
                 codec,
                 received,
-                waiting,
+                pending,
             } = link;
             tokio::select! {
-                packet = next(read, codec, received) => match packet? {
+                packet = read_packet(read, codec, received) => match packet? {
                     Some(packet) => {
-                        if let Some(why) = self.received(packet) {
-                            return Ok(Err(why));
+                        if let Some(cause) = self.received(packet) {
+                            return Ok(Err(cause));
                         }
                     }
                     None => return Ok(Err("the gateway has closed the connection".to_owned())),
                 },
-                written = write.write_buf(waiting), if has_waiting => drop(written?),
-                ask = self.asks.recv(), if may_ask => match ask {
-                    None => return Ok(Ok(Next::End)),
-                    Some(Ask::Renew { password }) => renewal = Some((password, Instant::now() + SETTLING)),
-                    Some(ask) => self.ask(link, ask)?,
+                written = write.write_buf(pending), if has_pending => drop(written?),
+                command = self.commands.recv(), if accepts_command => match command {
+                    None => return Ok(Ok(BridgeTransition::End)),
+                    Some(BridgeCommand::Renew { password }) => renewal = Some((password, Instant::now() + RENEWAL_TIMEOUT)),
+                    Some(command) => self.submit_command(link, command)?,
                 },
                 () = tokio::time::sleep_until(until), if renewal.is_some() => {
                     return Ok(Err("the gateway did not answer in time".to_owned()));
@@ -259,50 +268,50 @@ impl<T: Fn(Told)> Device<T> {
         }
     }
 
-    fn wait(&mut self, token: u64) -> NonZeroU16 {
+    fn allocate_packet_id(&mut self, token: u64) -> NonZeroU16 {
         loop {
             self.last_id = self.last_id.wrapping_add(1);
-            if let Some(id) = NonZeroU16::new(self.last_id).filter(|id| !self.waiting.contains_key(&id.get())) {
-                self.waiting.insert(id.get(), token);
+            if let Some(id) = NonZeroU16::new(self.last_id).filter(|id| !self.pending.contains_key(&id.get())) {
+                self.pending.insert(id.get(), token);
                 return id;
             }
         }
     }
 
-    fn ask(&mut self, link: &mut Link, ask: Ask) -> io::Result<()> {
-        let packet = match ask {
-            Ask::Publish { topic, body, token } => Packet::Publish(Box::new(Publish {
+    fn submit_command(&mut self, link: &mut GatewayPipe, command: BridgeCommand) -> io::Result<()> {
+        let packet = match command {
+            BridgeCommand::Publish { topic, body, token } => Packet::Publish(Box::new(Publish {
                 dup: false,
                 retain: false,
                 qos: QoS::AtLeastOnce,
                 topic: topic.into(),
-                packet_id: Some(self.wait(token)),
+                packet_id: Some(self.allocate_packet_id(token)),
                 payload: body.into(),
                 properties: Some(v5::PublishProperties::default()),
             })),
-            Ask::Subscribe { filter, token } => {
+            BridgeCommand::Subscribe { filter, token } => {
                 self.filters.insert(filter.clone());
                 let options = v5::SubscriptionOptions {
                     qos: QoS::AtLeastOnce,
                     ..v5::SubscriptionOptions::default()
                 };
                 Packet::Subscribe(v5::Subscribe {
-                    packet_id: self.wait(token),
+                    packet_id: self.allocate_packet_id(token),
                     id: None,
                     user_properties: Vec::new(),
                     topic_filters: vec![(filter.into(), options)],
                 })
             }
-            Ask::Unsubscribe { filter, token } => {
+            BridgeCommand::Unsubscribe { filter, token } => {
                 self.filters.remove(&filter);
                 Packet::Unsubscribe(v5::Unsubscribe {
-                    packet_id: self.wait(token),
+                    packet_id: self.allocate_packet_id(token),
                     user_properties: Vec::new(),
                     topic_filters: vec![filter.into()],
                 })
             }
-            Ask::Acknowledge { packet, accepted } => {
-                self.arrived.remove(&packet);
+            BridgeCommand::Acknowledge { packet, accepted } => {
+                self.unacknowledged.remove(&packet);
                 let Some(packet_id) = NonZeroU16::new(packet) else {
                     return Ok(());
                 };
@@ -317,7 +326,7 @@ impl<T: Fn(Told)> Device<T> {
                     reason_string: None,
                 })
             }
-            Ask::Renew { .. } => return Ok(()),
+            BridgeCommand::Renew { .. } => return Ok(()),
         };
         link.send(packet)
     }
@@ -327,9 +336,9 @@ impl<T: Fn(Told)> Device<T> {
         let (id, result) = match packet {
             Packet::PublishAck(ack) => {
                 let refused = |reason: v5::PublishAckReason| (u8::from(reason) >= 128).then(|| format!("{reason:?}"));
-                let told = ack.reason_string.map(|text| text.to_string());
-                let why = refused(ack.reason_code).map(|code| told.unwrap_or(code));
-                (ack.packet_id, why.map_or(Ok(()), Err))
+                let description = ack.reason_string.map(|text| text.to_string());
+                let cause = refused(ack.reason_code).map(|code| description.unwrap_or(code));
+                (ack.packet_id, cause.map_or(Ok(()), Err))
             }
             Packet::SubscribeAck(ack) => {
                 let refused = ack.status.iter().find(|status| u8::from(**status) >= 128);
@@ -343,14 +352,14 @@ impl<T: Fn(Told)> Device<T> {
                 self.publish(*publish);
                 return None;
             }
-            Packet::Disconnect(goodbye) => {
-                let code = format!("{:?}", goodbye.reason_code);
-                return Some(goodbye.reason_string.map_or(code, |text| text.to_string()));
+            Packet::Disconnect(disconnect) => {
+                let code = format!("{:?}", disconnect.reason_code);
+                return Some(disconnect.reason_string.map_or(code, |text| text.to_string()));
             }
             _ => return None,
         };
-        if let Some(token) = self.waiting.remove(&id.get()) {
-            (self.tell)(Told::Done { token, result });
+        if let Some(token) = self.pending.remove(&id.get()) {
+            (self.emit)(BridgeEvent::Done { token, result });
         }
         None
     }
@@ -358,10 +367,10 @@ impl<T: Fn(Told)> Device<T> {
     fn publish(&mut self, publish: Publish) {
         let packet = publish.packet_id.map_or(0, NonZeroU16::get);
         // After a new sign-in it comes again, and the device has it.
-        if packet != 0 && !self.arrived.insert(packet) && publish.dup {
+        if packet != 0 && !self.unacknowledged.insert(packet) && publish.dup {
             return;
         }
-        (self.tell)(Told::Arrived {
+        (self.emit)(BridgeEvent::Received {
             topic: publish.topic.to_string(),
             body: publish.payload.to_vec(),
             packet,
@@ -369,28 +378,28 @@ impl<T: Fn(Told)> Device<T> {
     }
 }
 
-struct Link {
+struct GatewayPipe {
     read: ReadHalf<DuplexStream>,
     write: WriteHalf<DuplexStream>,
     codec: v5::Codec,
     received: BytesMut,
     /// To be written.
-    waiting: BytesMut,
+    pending: BytesMut,
 }
 
-impl Link {
+impl GatewayPipe {
     fn send(&mut self, packet: Packet) -> io::Result<()> {
-        let encoded = self.codec.encode(packet, &mut self.waiting);
+        let encoded = self.codec.encode(packet, &mut self.pending);
         encoded.map_err(|error| io::Error::other(format!("{error:?}")))
     }
 
     async fn flush(&mut self) -> io::Result<()> {
-        self.write.write_all_buf(&mut self.waiting).await
+        self.write.write_all_buf(&mut self.pending).await
     }
 
     /// `Err`: nobody is let in, and why.
-    async fn signed_in(&mut self) -> io::Result<Result<v5::ConnectAck, (v5::ConnectAckReason, String)>> {
-        match next(&mut self.read, &mut self.codec, &mut self.received).await? {
+    async fn read_connack(&mut self) -> io::Result<Result<v5::ConnectAck, (v5::ConnectAckReason, String)>> {
+        match read_packet(&mut self.read, &mut self.codec, &mut self.received).await? {
             Some(Packet::ConnectAck(ack)) if ack.reason_code == v5::ConnectAckReason::Success => Ok(Ok(*ack)),
             Some(Packet::ConnectAck(ack)) => {
                 let code = format!("{:?}", ack.reason_code);
@@ -408,7 +417,7 @@ impl Link {
 }
 
 /// `None`: the gateway has closed. May be broken off at any time.
-async fn next(
+async fn read_packet(
     read: &mut ReadHalf<DuplexStream>,
     codec: &mut v5::Codec,
     received: &mut BytesMut,

@@ -8,22 +8,22 @@ use std::fmt;
 use actors::time::Timestamp;
 
 /// How long a reader that is silent keeps its partition.
-const LASTS_MS: u64 = 60_000;
+const LEASE_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct PartitionLease {
     pub epoch: u64,
     /// Which reader, by a number of chance.
-    pub by: u64,
+    pub owner: u64,
     pub until: Timestamp,
 }
 
-impl Claim {
-    pub fn new(epoch: u64, by: u64, now: Timestamp) -> Self {
+impl PartitionLease {
+    pub fn new(epoch: u64, owner: u64, now: Timestamp) -> Self {
         Self {
             epoch,
-            by,
-            until: now.plus_millis(LASTS_MS),
+            owner,
+            until: now.plus_millis(LEASE_MS),
         }
     }
 
@@ -33,7 +33,7 @@ impl Claim {
         let mut word = |name| words.next().and_then(|word| word.strip_prefix(name));
         Some(Self {
             epoch: word("epoch=")?.parse().ok()?,
-            by: u64::from_str_radix(word("by=")?, 16).ok()?,
+            owner: u64::from_str_radix(word("by=")?, 16).ok()?,
             until: Timestamp(word("until=")?.parse().ok()?),
         })
     }
@@ -44,9 +44,9 @@ impl Claim {
     }
 }
 
-impl fmt::Display for Claim {
+impl fmt::Display for PartitionLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "epoch={} by={:x} until={}", self.epoch, self.by, self.until.0)
+        write!(f, "epoch={} by={:x} until={}", self.epoch, self.owner, self.until.0)
     }
 }
 
@@ -57,12 +57,12 @@ mod tests {
     #[test]
     fn a_higher_or_equal_epoch_displaces() {
         let now = Timestamp(1_000);
-        let claim = Claim::new(5, 0xab, now);
-        assert_eq!(Claim::read(&claim.to_string()), Some(claim));
-        assert_eq!(Claim::read("mine"), None);
+        let lease = PartitionLease::new(5, 0xab, now);
+        assert_eq!(PartitionLease::read(&lease.to_string()), Some(lease));
+        assert_eq!(PartitionLease::read("mine"), None);
         for (epoch, yields) in [(None, false), (Some(4), false), (Some(5), true), (Some(6), true)] {
-            assert_eq!(claim.yields(epoch, now), yields, "{epoch:?}");
+            assert_eq!(lease.yields(epoch, now), yields, "{epoch:?}");
         }
-        assert!(claim.yields(None, now.plus_millis(LASTS_MS)), "it is silent");
+        assert!(lease.yields(None, now.plus_millis(LEASE_MS)), "it is silent");
     }
 }

@@ -1,9 +1,9 @@
 //! Where a reader begins: the filter that clients of event hubs attach with.
 
 use actors::time::Timestamp;
-use cluster::api::FeedFrom;
+use cluster::api::FeedStart;
 
-use crate::wire::Value;
+use crate::wire::AmqpValue;
 
 const FILTER: &str = "apache.org:selector-filter:string";
 const NAMES: [&str; 2] = ["amqp.annotation.x-opt-offset", "amqp.annotation.x-opt-sequence-number"];
@@ -13,23 +13,23 @@ const TIME: &str = "amqp.annotation.x-opt-enqueued-time";
 ///
 /// # Errors
 /// What is not understood.
-pub fn begin(filters: &Value) -> Result<FeedFrom, String> {
-    let Value::Map(pairs) = filters else {
-        return Ok(FeedFrom::End);
+pub fn start_position(filters: &AmqpValue) -> Result<FeedStart, String> {
+    let AmqpValue::Map(pairs) = filters else {
+        return Ok(FeedStart::End);
     };
-    let named = |key: &Value| key.as_text().is_some_and(|name| name == FILTER || name == "string");
+    let named = |key: &AmqpValue| key.as_text().is_some_and(|name| name == FILTER || name == "string");
     let Some((_, filter)) = pairs
         .iter()
-        .find(|(key, value)| named(key) || value.plain().as_text().is_some())
+        .find(|(key, value)| named(key) || value.undescribed().as_text().is_some())
     else {
-        return Ok(FeedFrom::End);
+        return Ok(FeedStart::End);
     };
-    let text = filter.plain().as_text().ok_or("the filter is no text")?;
+    let text = filter.undescribed().as_text().ok_or("the filter is no text")?;
     read(text).ok_or_else(|| format!("the filter {text:?} is not understood: it is {} > 'NUMBER'", NAMES[0]))
 }
 
 /// `NAME > 'VALUE'`, or `>=`.
-fn read(text: &str) -> Option<FeedFrom> {
+fn read(text: &str) -> Option<FeedStart> {
     let text = text.trim();
     let name_end = text.find(|c: char| c == '>' || c.is_whitespace())?;
     let (name, rest) = text.split_at(name_end);
@@ -41,7 +41,7 @@ fn read(text: &str) -> Option<FeedFrom> {
     let value = rest.trim().trim_matches('\'');
     if name.eq_ignore_ascii_case(TIME) {
         let at: u64 = value.parse().ok()?;
-        return Some(FeedFrom::Time(Timestamp(if inclusive {
+        return Some(FeedStart::Time(Timestamp(if inclusive {
             at
         } else {
             at.checked_add(1)?
@@ -51,11 +51,11 @@ fn read(text: &str) -> Option<FeedFrom> {
         return None;
     }
     match value {
-        "-1" | "@earliest" => Some(FeedFrom::Oldest),
-        "@latest" => Some(FeedFrom::End),
+        "-1" | "@earliest" => Some(FeedStart::Oldest),
+        "@latest" => Some(FeedStart::End),
         number => {
             let number: u64 = number.parse().ok()?;
-            Some(FeedFrom::Number(if inclusive {
+            Some(FeedStart::Number(if inclusive {
                 number
             } else {
                 number.checked_add(1)?
@@ -69,20 +69,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_begin_where_they_say() {
+    fn selectors_set_the_start_position() {
         for (text, expected) in [
-            ("amqp.annotation.x-opt-offset > '-1'", Some(FeedFrom::Oldest)),
-            ("amqp.annotation.x-opt-offset > '@latest'", Some(FeedFrom::End)),
-            ("amqp.annotation.x-opt-offset > '41'", Some(FeedFrom::Number(42))),
-            ("amqp.annotation.x-opt-offset >= '41'", Some(FeedFrom::Number(41))),
-            ("amqp.annotation.x-opt-sequence-number > 41", Some(FeedFrom::Number(42))),
+            ("amqp.annotation.x-opt-offset > '-1'", Some(FeedStart::Oldest)),
+            ("amqp.annotation.x-opt-offset > '@latest'", Some(FeedStart::End)),
+            ("amqp.annotation.x-opt-offset > '41'", Some(FeedStart::Number(42))),
+            ("amqp.annotation.x-opt-offset >= '41'", Some(FeedStart::Number(41))),
+            (
+                "amqp.annotation.x-opt-sequence-number > 41",
+                Some(FeedStart::Number(42)),
+            ),
             (
                 "amqp.annotation.x-opt-enqueued-time >= '5'",
-                Some(FeedFrom::Time(Timestamp(5))),
+                Some(FeedStart::Time(Timestamp(5))),
             ),
             (
                 "amqp.annotation.x-opt-enqueued-time>'5'",
-                Some(FeedFrom::Time(Timestamp(6))),
+                Some(FeedStart::Time(Timestamp(6))),
             ),
             ("amqp.annotation.x-opt-offset < '41'", None),
             ("amqp.annotation.x-opt-offset > 'x'", None),
@@ -91,13 +94,14 @@ mod tests {
         ] {
             assert_eq!(read(text), expected, "{text}");
         }
-        assert_eq!(begin(&Value::Null), Ok(FeedFrom::End));
-        let described = |text: &str| Value::Described(Value::symbol(FILTER).into(), Value::text(text).into());
-        let filters = |text| Value::Map(vec![(Value::symbol(FILTER), described(text))]);
+        assert_eq!(start_position(&AmqpValue::Null), Ok(FeedStart::End));
+        let described =
+            |text: &str| AmqpValue::Described(AmqpValue::symbol(FILTER).into(), AmqpValue::text(text).into());
+        let filters = |text| AmqpValue::Map(vec![(AmqpValue::symbol(FILTER), described(text))]);
         assert_eq!(
-            begin(&filters("amqp.annotation.x-opt-offset > '-1'")),
-            Ok(FeedFrom::Oldest)
+            start_position(&filters("amqp.annotation.x-opt-offset > '-1'")),
+            Ok(FeedStart::Oldest)
         );
-        assert!(begin(&filters("room = 4")).is_err());
+        assert!(start_position(&filters("room = 4")).is_err());
     }
 }

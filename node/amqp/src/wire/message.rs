@@ -1,6 +1,6 @@
 //! Messages: sections behind one another.
 
-use super::value::{Malformed, Reader, Value};
+use super::value::{AmqpReader, AmqpValue, MalformedAmqp};
 
 const HEADER: u64 = 0x70;
 const DELIVERY_ANNOTATIONS: u64 = 0x71;
@@ -15,65 +15,65 @@ const FOOTER: u64 = 0x78;
 const BATCH: u32 = 0x8001_3700;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Message {
+pub struct AmqpMessage {
     /// Only written.
-    pub delivery_annotations: Vec<(Value, Value)>,
-    pub annotations: Vec<(Value, Value)>,
-    pub properties: Properties,
-    pub application: Vec<(Value, Value)>,
-    pub body: Body,
+    pub delivery_annotations: Vec<(AmqpValue, AmqpValue)>,
+    pub annotations: Vec<(AmqpValue, AmqpValue)>,
+    pub properties: AmqpProperties,
+    pub application: Vec<(AmqpValue, AmqpValue)>,
+    pub body: AmqpBody,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Body {
+pub enum AmqpBody {
     Data(Vec<u8>),
-    Value(Value),
+    Value(AmqpValue),
 }
 
-impl Default for Body {
+impl Default for AmqpBody {
     fn default() -> Self {
         Self::Data(Vec::new())
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Properties {
+pub struct AmqpProperties {
     /// Text, a number, or 16 bytes.
-    pub message_id: Value,
-    pub user_id: Value,
+    pub message_id: AmqpValue,
+    pub user_id: AmqpValue,
     pub to: Option<String>,
     pub subject: Option<String>,
     pub reply_to: Option<String>,
-    pub correlation_id: Value,
+    pub correlation_id: AmqpValue,
     pub content_type: Option<String>,
     pub content_encoding: Option<String>,
     /// Milliseconds since 1970.
     pub expires_at: Option<i64>,
 }
 
-impl Message {
+impl AmqpMessage {
     /// # Errors
     /// The bytes hold no message.
-    pub fn read(bytes: &[u8]) -> Result<Self, Malformed> {
-        let (mut reader, mut message) = (Reader::new(bytes), Self::default());
+    pub fn read(bytes: &[u8]) -> Result<Self, MalformedAmqp> {
+        let (mut reader, mut message) = (AmqpReader::new(bytes), Self::default());
         let mut has_data = false;
         while !reader.is_empty() {
-            let Value::Described(descriptor, value) = reader.value()? else {
-                return Err(Malformed("a message whose section is nameless"));
+            let AmqpValue::Described(descriptor, value) = reader.value()? else {
+                return Err(MalformedAmqp("a message whose section is nameless"));
             };
             match (descriptor.as_u64(), *value) {
                 (Some(HEADER | DELIVERY_ANNOTATIONS | FOOTER), _) => {}
-                (Some(ANNOTATIONS), Value::Map(pairs)) => message.annotations = pairs,
-                (Some(PROPERTIES), Value::List(fields)) => message.properties = Properties::read(fields),
-                (Some(APPLICATION), Value::Map(pairs)) => message.application = pairs,
+                (Some(ANNOTATIONS), AmqpValue::Map(pairs)) => message.annotations = pairs,
+                (Some(PROPERTIES), AmqpValue::List(fields)) => message.properties = AmqpProperties::read(fields),
+                (Some(APPLICATION), AmqpValue::Map(pairs)) => message.application = pairs,
                 // There may be several, which are one.
-                (Some(DATA), Value::Binary(bytes)) => match &mut message.body {
-                    Body::Data(data) if has_data => data.extend(bytes),
-                    body => (*body, has_data) = (Body::Data(bytes), true),
+                (Some(DATA), AmqpValue::Binary(bytes)) => match &mut message.body {
+                    AmqpBody::Data(data) if has_data => data.extend(bytes),
+                    body => (*body, has_data) = (AmqpBody::Data(bytes), true),
                 },
-                (Some(VALUE), value) => message.body = Body::Value(value),
-                (Some(SEQUENCE), value @ Value::List(_)) => message.body = Body::Value(value),
-                _ => return Err(Malformed("a message with an odd section")),
+                (Some(VALUE), value) => message.body = AmqpBody::Value(value),
+                (Some(SEQUENCE), value @ AmqpValue::List(_)) => message.body = AmqpBody::Value(value),
+                _ => return Err(MalformedAmqp("a message with an odd section")),
             }
         }
         Ok(message)
@@ -83,14 +83,14 @@ impl Message {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub fn read_all(format: u32, bytes: &[u8]) -> Result<Vec<Self>, Malformed> {
+    pub fn read_all(format: u32, bytes: &[u8]) -> Result<Vec<Self>, MalformedAmqp> {
         if format != BATCH {
             return Self::read(bytes).map(|message| vec![message]);
         }
-        let (mut reader, mut all) = (Reader::new(bytes), Vec::new());
+        let (mut reader, mut all) = (AmqpReader::new(bytes), Vec::new());
         while !reader.is_empty() {
-            if let Value::Described(descriptor, value) = reader.value()? {
-                if let (Some(DATA), Value::Binary(bytes)) = (descriptor.as_u64(), *value) {
+            if let AmqpValue::Described(descriptor, value) = reader.value()? {
+                if let (Some(DATA), AmqpValue::Binary(bytes)) = (descriptor.as_u64(), *value) {
                     all.push(Self::read(&bytes)?);
                 }
             }
@@ -100,30 +100,31 @@ impl Message {
 
     pub fn bytes(self) -> Vec<u8> {
         let mut out = Vec::new();
-        let mut put =
-            |code: u64, value: Value| Value::Described(Value::Ulong(code).into(), value.into()).write(&mut out);
+        let mut put = |code: u64, value: AmqpValue| {
+            AmqpValue::Described(AmqpValue::Ulong(code).into(), value.into()).write(&mut out)
+        };
         if !self.delivery_annotations.is_empty() {
-            put(DELIVERY_ANNOTATIONS, Value::Map(self.delivery_annotations));
+            put(DELIVERY_ANNOTATIONS, AmqpValue::Map(self.delivery_annotations));
         }
         if !self.annotations.is_empty() {
-            put(ANNOTATIONS, Value::Map(self.annotations));
+            put(ANNOTATIONS, AmqpValue::Map(self.annotations));
         }
         let properties = self.properties.fields();
         if !properties.is_empty() {
-            put(PROPERTIES, Value::List(properties));
+            put(PROPERTIES, AmqpValue::List(properties));
         }
         if !self.application.is_empty() {
-            put(APPLICATION, Value::Map(self.application));
+            put(APPLICATION, AmqpValue::Map(self.application));
         }
         match self.body {
-            Body::Data(data) => put(DATA, Value::Binary(data)),
-            Body::Value(value) => put(VALUE, value),
+            AmqpBody::Data(data) => put(DATA, AmqpValue::Binary(data)),
+            AmqpBody::Value(value) => put(VALUE, value),
         }
         out
     }
 
     /// An application property, by its name.
-    pub fn asked(&self, name: &str) -> Option<&Value> {
+    pub fn application_property(&self, name: &str) -> Option<&AmqpValue> {
         let mut pairs = self.application.iter();
         pairs
             .find(|(key, _)| key.as_text() == Some(name))
@@ -131,7 +132,7 @@ impl Message {
     }
 
     /// An annotation, by its name.
-    pub fn annotated(&self, name: &str) -> Option<&Value> {
+    pub fn annotation(&self, name: &str) -> Option<&AmqpValue> {
         let mut pairs = self.annotations.iter();
         pairs
             .find(|(key, _)| key.as_text() == Some(name))
@@ -139,28 +140,28 @@ impl Message {
     }
 }
 
-impl Body {
+impl AmqpBody {
     /// The content, whichever way the client wrote it.
     ///
     /// # Errors
     /// It is a list, a map or the like.
-    pub fn into_bytes(self) -> Result<Vec<u8>, Malformed> {
+    pub fn into_bytes(self) -> Result<Vec<u8>, MalformedAmqp> {
         match self {
-            Self::Data(bytes) | Self::Value(Value::Binary(bytes)) => Ok(bytes),
-            Self::Value(Value::Null) => Ok(Vec::new()),
-            Self::Value(value) => match value.told() {
+            Self::Data(bytes) | Self::Value(AmqpValue::Binary(bytes)) => Ok(bytes),
+            Self::Value(AmqpValue::Null) => Ok(Vec::new()),
+            Self::Value(value) => match value.to_text() {
                 Some(text) => Ok(text.into_bytes()),
-                None => Err(Malformed("a body of lists or maps; send bytes or text")),
+                None => Err(MalformedAmqp("a body of lists or maps; send bytes or text")),
             },
         }
     }
 }
 
-impl Properties {
-    fn read(fields: Vec<Value>) -> Self {
+impl AmqpProperties {
+    fn read(fields: Vec<AmqpValue>) -> Self {
         let mut fields = fields.into_iter();
         let mut next = || fields.next().unwrap_or_default();
-        let text = |value: Value| value.as_text().map(str::to_owned);
+        let text = |value: AmqpValue| value.as_text().map(str::to_owned);
         Self {
             message_id: next(),
             user_id: next(),
@@ -171,15 +172,15 @@ impl Properties {
             content_type: text(next()),
             content_encoding: text(next()),
             expires_at: match next() {
-                Value::Timestamp(at) => Some(at),
+                AmqpValue::Timestamp(at) => Some(at),
                 _ => None,
             },
         }
     }
 
-    fn fields(self) -> Vec<Value> {
-        let text = |text: Option<String>| text.map_or(Value::Null, Value::Text);
-        let symbol = |text: Option<String>| text.map_or(Value::Null, Value::Symbol);
+    fn fields(self) -> Vec<AmqpValue> {
+        let text = |text: Option<String>| text.map_or(AmqpValue::Null, AmqpValue::Text);
+        let symbol = |text: Option<String>| text.map_or(AmqpValue::Null, AmqpValue::Symbol);
         let mut fields = vec![
             self.message_id,
             self.user_id,
@@ -189,9 +190,9 @@ impl Properties {
             self.correlation_id,
             symbol(self.content_type),
             symbol(self.content_encoding),
-            self.expires_at.map_or(Value::Null, Value::Timestamp),
+            self.expires_at.map_or(AmqpValue::Null, AmqpValue::Timestamp),
         ];
-        while fields.last().is_some_and(Value::is_null) {
+        while fields.last().is_some_and(AmqpValue::is_null) {
             fields.pop();
         }
         fields
@@ -203,43 +204,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_read_as_it_was_written() {
-        let message = Message {
-            annotations: vec![(Value::symbol("x-opt-offset"), Value::text("7"))],
-            properties: Properties {
-                message_id: Value::text("m-1"),
+    fn message_round_trips() {
+        let message = AmqpMessage {
+            annotations: vec![(AmqpValue::symbol("x-opt-offset"), AmqpValue::text("7"))],
+            properties: AmqpProperties {
+                message_id: AmqpValue::text("m-1"),
                 content_type: Some("application/json".into()),
                 expires_at: Some(5),
-                ..Properties::default()
+                ..AmqpProperties::default()
             },
-            application: vec![(Value::text("room"), Value::text("4"))],
-            body: Body::Data(b"{}".to_vec()),
-            ..Message::default()
+            application: vec![(AmqpValue::text("room"), AmqpValue::text("4"))],
+            body: AmqpBody::Data(b"{}".to_vec()),
+            ..AmqpMessage::default()
         };
-        assert_eq!(Message::read(&message.clone().bytes()), Ok(message));
-        let empty = Message::default();
-        assert_eq!(Message::read(&empty.clone().bytes()), Ok(empty));
+        assert_eq!(AmqpMessage::read(&message.clone().bytes()), Ok(message));
+        let empty = AmqpMessage::default();
+        assert_eq!(AmqpMessage::read(&empty.clone().bytes()), Ok(empty));
     }
 
     #[test]
-    fn a_body_of_several_pieces_is_one() {
+    fn data_sections_are_concatenated() {
         let mut bytes = Vec::new();
         for piece in [b"a".to_vec(), b"b".to_vec()] {
-            Value::Described(Value::Ulong(DATA).into(), Value::Binary(piece).into()).write(&mut bytes);
+            AmqpValue::Described(AmqpValue::Ulong(DATA).into(), AmqpValue::Binary(piece).into()).write(&mut bytes);
         }
-        assert_eq!(Message::read(&bytes).unwrap().body, Body::Data(b"ab".to_vec()));
-        let message = |text: &str| Message {
-            body: Body::Data(text.as_bytes().to_vec()),
-            ..Message::default()
+        assert_eq!(AmqpMessage::read(&bytes).unwrap().body, AmqpBody::Data(b"ab".to_vec()));
+        let message = |text: &str| AmqpMessage {
+            body: AmqpBody::Data(text.as_bytes().to_vec()),
+            ..AmqpMessage::default()
         };
         let mut batch = Vec::new();
         for text in ["a", "b"] {
-            let bytes = Value::Binary(message(text).bytes());
-            Value::Described(Value::Ulong(DATA).into(), bytes.into()).write(&mut batch);
+            let bytes = AmqpValue::Binary(message(text).bytes());
+            AmqpValue::Described(AmqpValue::Ulong(DATA).into(), bytes.into()).write(&mut batch);
         }
-        assert_eq!(Message::read_all(BATCH, &batch), Ok(vec![message("a"), message("b")]));
-        let list = Body::Value(Value::List(vec![Value::Null]));
+        assert_eq!(
+            AmqpMessage::read_all(BATCH, &batch),
+            Ok(vec![message("a"), message("b")])
+        );
+        let list = AmqpBody::Value(AmqpValue::List(vec![AmqpValue::Null]));
         assert!(list.into_bytes().is_err());
-        assert_eq!(Body::Value(Value::text("on")).into_bytes(), Ok(b"on".to_vec()));
+        assert_eq!(AmqpBody::Value(AmqpValue::text("on")).into_bytes(), Ok(b"on".to_vec()));
     }
 }

@@ -7,7 +7,7 @@ pub mod performative;
 mod tests;
 pub mod value;
 
-pub use frame::{Frame, Kind, HEADER};
-pub use message::{Body, Message, Properties};
-pub use performative::{Attach, Begin, Disposition, Flow, Open, Performative, Transfer};
-pub use value::{Malformed, Reader, Value};
+pub use frame::{AmqpFrame, AmqpFrameType, HEADER};
+pub use message::{AmqpBody, AmqpMessage, AmqpProperties};
+pub use performative::{Attach, BeginFrame, Disposition, FlowFrame, OpenFrame, Performative, Transfer};
+pub use value::{AmqpReader, AmqpValue, MalformedAmqp};

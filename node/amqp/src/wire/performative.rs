@@ -1,6 +1,6 @@
 //! What frames say: the nine performatives, as far as anybody here reads or writes them.
 
-use super::value::{Malformed, Reader, Value};
+use super::value::{AmqpReader, AmqpValue, MalformedAmqp};
 
 const OPEN: u64 = 0x10;
 const BEGIN: u64 = 0x11;
@@ -15,10 +15,10 @@ const ERROR: u64 = 0x1d;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Performative {
-    Open(Open),
-    Begin(Begin),
+    OpenFrame(OpenFrame),
+    BeginFrame(BeginFrame),
     Attach(Box<Attach>),
-    Flow(Flow),
+    FlowFrame(FlowFrame),
     /// The message, or a part of it, follows in the frame.
     Transfer(Transfer),
     Disposition(Disposition),
@@ -37,7 +37,7 @@ pub enum Performative {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Open {
+pub struct OpenFrame {
     pub container: String,
     /// Whom the client means.
     pub hostname: Option<String>,
@@ -47,7 +47,7 @@ pub struct Open {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Begin {
+pub struct BeginFrame {
     /// Of the other's session, in an answer.
     pub remote_channel: Option<u16>,
     pub next_outgoing: u32,
@@ -65,19 +65,19 @@ pub struct Attach {
     /// 0: unsettled, 1: settled, 2: both.
     pub sender_settles: u8,
     pub receiver_settles: u8,
-    pub source: Value,
-    pub target: Value,
+    pub source: AmqpValue,
+    pub target: AmqpValue,
     pub delivery_count: Option<u32>,
     pub message_bytes_max: Option<u64>,
     /// A symbol, or a list of symbols.
-    pub desired_capabilities: Value,
-    pub properties: Value,
+    pub desired_capabilities: AmqpValue,
+    pub properties: AmqpValue,
 }
 
 impl Attach {
     pub fn desires(&self, capability: &str) -> bool {
         match &self.desired_capabilities {
-            Value::List(all) => all.iter().any(|one| one.as_text() == Some(capability)),
+            AmqpValue::List(all) => all.iter().any(|one| one.as_text() == Some(capability)),
             one => one.as_text() == Some(capability),
         }
     }
@@ -85,15 +85,15 @@ impl Attach {
     /// Where the link leads: the source of whoever receives, the target of whoever sends.
     pub fn address(&self) -> &str {
         let terminus = if self.receives { &self.source } else { &self.target };
-        match terminus.plain() {
-            Value::List(fields) => fields.first().and_then(Value::as_text).unwrap_or_default(),
+        match terminus.undescribed() {
+            AmqpValue::List(fields) => fields.first().and_then(AmqpValue::as_text).unwrap_or_default(),
             _ => "",
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Flow {
+pub struct FlowFrame {
     pub next_incoming: Option<u32>,
     pub incoming_window: u32,
     pub next_outgoing: u32,
@@ -125,7 +125,7 @@ pub struct Disposition {
     pub first: u32,
     pub last: Option<u32>,
     pub settled: bool,
-    pub state: Value,
+    pub state: AmqpValue,
 }
 
 /// What became of a delivery.
@@ -139,7 +139,7 @@ pub struct Error {
     /// One of AMQP's, or of Azure's.
     pub condition: String,
     pub description: String,
-    pub info: Vec<(Value, Value)>,
+    pub info: Vec<(AmqpValue, AmqpValue)>,
 }
 
 impl Error {
@@ -151,20 +151,30 @@ impl Error {
         }
     }
 
-    pub fn value(&self) -> Value {
+    pub fn value(&self) -> AmqpValue {
         let info = match self.info.is_empty() {
-            true => Value::Null,
-            false => Value::Map(self.info.clone()),
+            true => AmqpValue::Null,
+            false => AmqpValue::Map(self.info.clone()),
         };
-        let fields = vec![Value::symbol(&self.condition), Value::text(&self.description), info];
+        let fields = vec![
+            AmqpValue::symbol(&self.condition),
+            AmqpValue::text(&self.description),
+            info,
+        ];
         described(ERROR, fields)
     }
 
-    fn read(value: &Value) -> Option<Self> {
-        let Value::List(fields) = value.plain() else {
+    fn read(value: &AmqpValue) -> Option<Self> {
+        let AmqpValue::List(fields) = value.undescribed() else {
             return None;
         };
-        let text = |at: usize| fields.get(at).and_then(Value::as_text).unwrap_or_default().to_owned();
+        let text = |at: usize| {
+            fields
+                .get(at)
+                .and_then(AmqpValue::as_text)
+                .unwrap_or_default()
+                .to_owned()
+        };
         Some(Self {
             condition: text(0),
             description: text(1),
@@ -173,15 +183,15 @@ impl Error {
     }
 }
 
-pub fn described(code: u64, fields: Vec<Value>) -> Value {
-    Value::Described(Value::Ulong(code).into(), Value::List(fields).into())
+pub fn described(code: u64, fields: Vec<AmqpValue>) -> AmqpValue {
+    AmqpValue::Described(AmqpValue::Ulong(code).into(), AmqpValue::List(fields).into())
 }
 
 /// The code and fields of a list that is described by a number.
-pub fn fields(value: Value) -> Option<(u64, Vec<Value>)> {
+pub fn fields(value: AmqpValue) -> Option<(u64, Vec<AmqpValue>)> {
     match value {
-        Value::Described(descriptor, value) => match (*descriptor, *value) {
-            (Value::Ulong(code), Value::List(fields)) => Some((code, fields)),
+        AmqpValue::Described(descriptor, value) => match (*descriptor, *value) {
+            (AmqpValue::Ulong(code), AmqpValue::List(fields)) => Some((code, fields)),
             _ => None,
         },
         _ => None,
@@ -189,22 +199,22 @@ pub fn fields(value: Value) -> Option<(u64, Vec<Value>)> {
 }
 
 /// Fields by their places; those that are left out are null.
-struct Fields(Vec<Value>);
+struct PerformativeFields(Vec<AmqpValue>);
 
-impl Fields {
-    fn take(&mut self, at: usize) -> Value {
+impl PerformativeFields {
+    fn take(&mut self, at: usize) -> AmqpValue {
         self.0
             .get_mut(at)
-            .map_or(Value::Null, |value| std::mem::replace(value, Value::Null))
+            .map_or(AmqpValue::Null, |value| std::mem::replace(value, AmqpValue::Null))
     }
 
     fn u32(&mut self, at: usize) -> Option<u32> {
         self.take(at).as_u32()
     }
 
-    fn must(&mut self, at: usize) -> Result<u32, Malformed> {
+    fn required_u32(&mut self, at: usize) -> Result<u32, MalformedAmqp> {
         self.u32(at)
-            .ok_or(Malformed("a performative without a number that it needs"))
+            .ok_or(MalformedAmqp("a performative without a number that it needs"))
     }
 
     fn bool(&mut self, at: usize) -> bool {
@@ -225,27 +235,27 @@ impl Performative {
     ///
     /// # Errors
     /// It is none, or lacks what it needs.
-    pub fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (code, list) = fields(reader.value()?).ok_or(Malformed("a frame without a performative"))?;
-        let mut fields = Fields(list);
+    pub fn read(reader: &mut AmqpReader<'_>) -> Result<Self, MalformedAmqp> {
+        let (code, list) = fields(reader.value()?).ok_or(MalformedAmqp("a frame without a performative"))?;
+        let mut fields = PerformativeFields(list);
         Ok(match code {
-            OPEN => Self::Open(Open {
+            OPEN => Self::OpenFrame(OpenFrame {
                 container: fields.text(0).unwrap_or_default(),
                 hostname: fields.text(1),
                 frame_bytes_max: fields.u32(2),
                 channel_max: fields.u32(3).and_then(|number| number.try_into().ok()),
                 idle_ms: fields.u32(4),
             }),
-            BEGIN => Self::Begin(Begin {
+            BEGIN => Self::BeginFrame(BeginFrame {
                 remote_channel: fields.u32(0).and_then(|number| number.try_into().ok()),
-                next_outgoing: fields.must(1)?,
-                incoming_window: fields.must(2)?,
-                outgoing_window: fields.must(3)?,
+                next_outgoing: fields.required_u32(1)?,
+                incoming_window: fields.required_u32(2)?,
+                outgoing_window: fields.required_u32(3)?,
                 handle_max: fields.u32(4),
             }),
             ATTACH => Self::Attach(Box::new(Attach {
-                name: fields.text(0).ok_or(Malformed("a link without a name"))?,
-                handle: fields.must(1)?,
+                name: fields.text(0).ok_or(MalformedAmqp("a link without a name"))?,
+                handle: fields.required_u32(1)?,
                 receives: fields.bool(2),
                 sender_settles: fields.u8(3).unwrap_or(2),
                 receiver_settles: fields.u8(4).unwrap_or(0),
@@ -256,11 +266,11 @@ impl Performative {
                 desired_capabilities: fields.take(12),
                 properties: fields.take(13),
             })),
-            FLOW => Self::Flow(Flow {
+            FLOW => Self::FlowFrame(FlowFrame {
                 next_incoming: fields.u32(0),
-                incoming_window: fields.must(1)?,
-                next_outgoing: fields.must(2)?,
-                outgoing_window: fields.must(3)?,
+                incoming_window: fields.required_u32(1)?,
+                next_outgoing: fields.required_u32(2)?,
+                outgoing_window: fields.required_u32(3)?,
                 handle: fields.u32(4),
                 delivery_count: fields.u32(5),
                 credit: fields.u32(6),
@@ -268,10 +278,10 @@ impl Performative {
                 echo: fields.bool(9),
             }),
             TRANSFER => Self::Transfer(Transfer {
-                handle: fields.must(0)?,
+                handle: fields.required_u32(0)?,
                 delivery: fields.u32(1),
                 tag: match fields.take(2) {
-                    Value::Binary(tag) => tag,
+                    AmqpValue::Binary(tag) => tag,
                     _ => Vec::new(),
                 },
                 format: fields.u32(3).unwrap_or(0),
@@ -281,13 +291,13 @@ impl Performative {
             }),
             DISPOSITION => Self::Disposition(Disposition {
                 by_receiver: fields.bool(0),
-                first: fields.must(1)?,
+                first: fields.required_u32(1)?,
                 last: fields.u32(2),
                 settled: fields.bool(3),
                 state: fields.take(4),
             }),
             DETACH => Self::Detach {
-                handle: fields.must(0)?,
+                handle: fields.required_u32(0)?,
                 closed: fields.bool(1),
                 error: Error::read(&fields.take(2)),
             },
@@ -297,7 +307,7 @@ impl Performative {
             CLOSE => Self::Close {
                 error: Error::read(&fields.take(0)),
             },
-            _ => return Err(Malformed("a performative that does not exist")),
+            _ => return Err(MalformedAmqp("a performative that does not exist")),
         })
     }
 
@@ -313,101 +323,106 @@ impl Performative {
             DETACH => 3,
             _ => 1,
         };
-        fields.resize(count, Value::Null);
+        fields.resize(count, AmqpValue::Null);
         described(code, fields).write(out);
     }
 
-    fn fields(self) -> (u64, Vec<Value>) {
-        let uint = |number: Option<u32>| number.map_or(Value::Null, Value::Uint);
-        let ushort = |number: Option<u16>| number.map_or(Value::Null, Value::Ushort);
-        let text = |text: Option<String>| text.map_or(Value::Null, Value::Text);
-        let error = |error: Option<Error>| error.map_or(Value::Null, |error| error.value());
+    fn fields(self) -> (u64, Vec<AmqpValue>) {
+        let uint = |number: Option<u32>| number.map_or(AmqpValue::Null, AmqpValue::Uint);
+        let ushort = |number: Option<u16>| number.map_or(AmqpValue::Null, AmqpValue::Ushort);
+        let text = |text: Option<String>| text.map_or(AmqpValue::Null, AmqpValue::Text);
+        let error = |error: Option<Error>| error.map_or(AmqpValue::Null, |error| error.value());
         match self {
-            Self::Open(open) => (
+            Self::OpenFrame(open) => (
                 OPEN,
                 vec![
-                    Value::Text(open.container),
+                    AmqpValue::Text(open.container),
                     text(open.hostname),
                     uint(open.frame_bytes_max),
                     ushort(open.channel_max),
                     uint(open.idle_ms),
                 ],
             ),
-            Self::Begin(begin) => (
+            Self::BeginFrame(begin) => (
                 BEGIN,
                 vec![
                     ushort(begin.remote_channel),
-                    Value::Uint(begin.next_outgoing),
-                    Value::Uint(begin.incoming_window),
-                    Value::Uint(begin.outgoing_window),
+                    AmqpValue::Uint(begin.next_outgoing),
+                    AmqpValue::Uint(begin.incoming_window),
+                    AmqpValue::Uint(begin.outgoing_window),
                     uint(begin.handle_max),
                 ],
             ),
             Self::Attach(attach) => (
                 ATTACH,
                 vec![
-                    Value::Text(attach.name),
-                    Value::Uint(attach.handle),
-                    Value::Bool(attach.receives),
-                    Value::Ubyte(attach.sender_settles),
-                    Value::Ubyte(attach.receiver_settles),
+                    AmqpValue::Text(attach.name),
+                    AmqpValue::Uint(attach.handle),
+                    AmqpValue::Bool(attach.receives),
+                    AmqpValue::Ubyte(attach.sender_settles),
+                    AmqpValue::Ubyte(attach.receiver_settles),
                     attach.source,
                     attach.target,
-                    Value::Null,
-                    Value::Null,
+                    AmqpValue::Null,
+                    AmqpValue::Null,
                     uint(attach.delivery_count),
-                    attach.message_bytes_max.map_or(Value::Null, Value::Ulong),
-                    Value::Null,
+                    attach.message_bytes_max.map_or(AmqpValue::Null, AmqpValue::Ulong),
+                    AmqpValue::Null,
                     attach.desired_capabilities,
                     attach.properties,
                 ],
             ),
-            Self::Flow(flow) => (
+            Self::FlowFrame(flow) => (
                 FLOW,
                 vec![
                     uint(flow.next_incoming),
-                    Value::Uint(flow.incoming_window),
-                    Value::Uint(flow.next_outgoing),
-                    Value::Uint(flow.outgoing_window),
+                    AmqpValue::Uint(flow.incoming_window),
+                    AmqpValue::Uint(flow.next_outgoing),
+                    AmqpValue::Uint(flow.outgoing_window),
                     uint(flow.handle),
                     uint(flow.delivery_count),
                     uint(flow.credit),
-                    Value::Null,
-                    Value::Bool(flow.drain),
-                    Value::Bool(flow.echo),
+                    AmqpValue::Null,
+                    AmqpValue::Bool(flow.drain),
+                    AmqpValue::Bool(flow.echo),
                 ],
             ),
             Self::Transfer(transfer) => (
                 TRANSFER,
                 vec![
-                    Value::Uint(transfer.handle),
+                    AmqpValue::Uint(transfer.handle),
                     uint(transfer.delivery),
                     match transfer.delivery {
-                        Some(_) => Value::Binary(transfer.tag),
-                        None => Value::Null,
+                        Some(_) => AmqpValue::Binary(transfer.tag),
+                        None => AmqpValue::Null,
                     },
-                    transfer.delivery.map_or(Value::Null, |_| Value::Uint(transfer.format)),
-                    Value::Bool(transfer.settled),
-                    Value::Bool(transfer.more),
+                    transfer
+                        .delivery
+                        .map_or(AmqpValue::Null, |_| AmqpValue::Uint(transfer.format)),
+                    AmqpValue::Bool(transfer.settled),
+                    AmqpValue::Bool(transfer.more),
                 ],
             ),
             Self::Disposition(disposition) => (
                 DISPOSITION,
                 vec![
-                    Value::Bool(disposition.by_receiver),
-                    Value::Uint(disposition.first),
+                    AmqpValue::Bool(disposition.by_receiver),
+                    AmqpValue::Uint(disposition.first),
                     uint(disposition.last),
-                    Value::Bool(disposition.settled),
+                    AmqpValue::Bool(disposition.settled),
                     disposition.state,
                 ],
             ),
             Self::Detach {
                 handle,
                 closed,
-                error: why,
-            } => (DETACH, vec![Value::Uint(handle), Value::Bool(closed), error(why)]),
-            Self::End { error: why } => (END, vec![error(why)]),
-            Self::Close { error: why } => (CLOSE, vec![error(why)]),
+                error: cause,
+            } => (
+                DETACH,
+                vec![AmqpValue::Uint(handle), AmqpValue::Bool(closed), error(cause)],
+            ),
+            Self::End { error: cause } => (END, vec![error(cause)]),
+            Self::Close { error: cause } => (CLOSE, vec![error(cause)]),
         }
     }
 }
@@ -417,16 +432,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn performatives_are_read_as_they_were_written() {
+    fn performatives_round_trip() {
         let all = [
-            Performative::Open(Open {
+            Performative::OpenFrame(OpenFrame {
                 container: "me".into(),
                 hostname: Some("hub.test".into()),
                 frame_bytes_max: Some(65_536),
                 channel_max: Some(7),
                 idle_ms: Some(1_000),
             }),
-            Performative::Begin(Begin {
+            Performative::BeginFrame(BeginFrame {
                 remote_channel: Some(1),
                 next_outgoing: 2,
                 incoming_window: 3,
@@ -439,18 +454,18 @@ mod tests {
                 receives: true,
                 sender_settles: 1,
                 receiver_settles: 1,
-                source: described(0x28, vec![Value::text("telemetry")]),
+                source: described(0x28, vec![AmqpValue::text("telemetry")]),
                 target: described(0x29, vec![]),
                 delivery_count: Some(0),
                 message_bytes_max: Some(9),
-                desired_capabilities: Value::symbol("wish"),
-                properties: Value::Map(Vec::new()),
+                desired_capabilities: AmqpValue::symbol("wish"),
+                properties: AmqpValue::Map(Vec::new()),
             })),
-            Performative::Flow(Flow {
+            Performative::FlowFrame(FlowFrame {
                 handle: Some(1),
                 credit: Some(10),
                 drain: true,
-                ..Flow::default()
+                ..FlowFrame::default()
             }),
             Performative::Transfer(Transfer {
                 handle: 1,
@@ -478,7 +493,7 @@ mod tests {
             let mut bytes = Vec::new();
             performative.clone().write(&mut bytes);
             bytes.extend(b"payload");
-            let mut reader = Reader::new(&bytes);
+            let mut reader = AmqpReader::new(&bytes);
             assert_eq!(Performative::read(&mut reader), Ok(performative));
             assert_eq!(reader.rest(), b"payload");
         }

@@ -4,31 +4,39 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::performative::described;
-use super::{Attach, Body, Flow, Frame, Kind, Message, Performative, Reader, Transfer, Value};
+use super::{
+    AmqpBody, AmqpFrame, AmqpFrameType, AmqpMessage, AmqpReader, AmqpValue, Attach, FlowFrame, Performative, Transfer,
+};
 
 const ROUNDS: usize = 20_000;
 /// Constructors of compound values, and extreme lengths.
 const NOTABLE_BYTES: [u8; 10] = [0x00, 0x7f, 0x80, 0xb0, 0xc0, 0xc1, 0xd0, 0xe0, 0xf0, 0xff];
 
 fn valid_frames() -> Vec<Vec<u8>> {
-    let map = vec![(Value::symbol("key"), Value::TextArray(vec!["a".into(), "b".into()]))];
+    let map = vec![(
+        AmqpValue::symbol("key"),
+        AmqpValue::TextArray(vec!["a".into(), "b".into()]),
+    )];
     let attach = Attach {
-        source: described(0x28, vec![Value::text("telemetry"), Value::Map(map.clone())]),
+        source: described(0x28, vec![AmqpValue::text("telemetry"), AmqpValue::Map(map.clone())]),
         ..Attach::default()
     };
-    let message = Message {
+    let message = AmqpMessage {
         annotations: map,
-        body: Body::Value(Value::List(vec![Value::Timestamp(1), Value::Binary(vec![0; 9])])),
-        ..Message::default()
+        body: AmqpBody::Value(AmqpValue::List(vec![
+            AmqpValue::Timestamp(1),
+            AmqpValue::Binary(vec![0; 9]),
+        ])),
+        ..AmqpMessage::default()
     };
     let frames = [
         (Performative::Attach(Box::new(attach)), Vec::new()),
-        (Performative::Flow(Flow::default()), Vec::new()),
+        (Performative::FlowFrame(FlowFrame::default()), Vec::new()),
         (Performative::Transfer(Transfer::default()), message.bytes()),
     ];
     let encode = |(performative, payload): (Performative, Vec<u8>)| {
         let mut bytes = Vec::new();
-        Frame::put(&mut bytes, Kind::Amqp, 0, |out| {
+        AmqpFrame::put(&mut bytes, AmqpFrameType::Amqp, 0, |out| {
             performative.write(out);
             out.extend(payload);
         });
@@ -37,18 +45,18 @@ fn valid_frames() -> Vec<Vec<u8>> {
     frames.map(encode).into()
 }
 
-fn parse(mut bytes: Vec<u8>) -> Option<Message> {
-    let frame = Frame::take(&mut bytes, 1 << 16).ok()??;
+fn parse(mut bytes: Vec<u8>) -> Option<AmqpMessage> {
+    let frame = AmqpFrame::take(&mut bytes, 1 << 16).ok()??;
     let _ = crate::sasl::init(&frame.body);
-    let mut reader = Reader::new(&frame.body);
+    let mut reader = AmqpReader::new(&frame.body);
     Performative::read(&mut reader).ok()?;
     let payload = reader.rest();
-    let _ = Message::read_all(0x8001_3700, payload);
-    Message::read(payload).ok()
+    let _ = AmqpMessage::read_all(0x8001_3700, payload);
+    AmqpMessage::read(payload).ok()
 }
 
 #[test]
-fn damaged_frames_never_cause_a_panic() {
+fn corrupt_frames_never_cause_a_panic() {
     let seed = std::env::var("HOLDFAST_SEED").map_or(1, |text| text.parse().expect("a number"));
     println!("repeat with HOLDFAST_SEED={seed}");
     let (mut random, frames) = (SmallRng::seed_from_u64(seed), valid_frames());

@@ -8,7 +8,7 @@ const DEPTH_MAX: usize = 16;
 const EMPTY_MAX: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Value {
+pub enum AmqpValue {
     #[default]
     Null,
     Bool(bool),
@@ -28,22 +28,22 @@ pub enum Value {
     Text(String),
     Symbol(String),
     /// Arrays are read as lists.
-    List(Vec<Value>),
+    List(Vec<AmqpValue>),
     /// Only written, where a client casts to it.
     TextArray(Vec<String>),
     SymbolArray(Vec<String>),
-    Map(Vec<(Value, Value)>),
-    Described(Box<Value>, Box<Value>),
+    Map(Vec<(AmqpValue, AmqpValue)>),
+    Described(Box<AmqpValue>, Box<AmqpValue>),
 }
 
 /// These bytes are no AMQP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no AMQP: {0}")]
-pub struct Malformed(pub &'static str);
+pub struct MalformedAmqp(pub &'static str);
 
-const SHORT: Malformed = Malformed("a value ends early");
+const TRUNCATED: MalformedAmqp = MalformedAmqp("a value ends early");
 
-impl Value {
+impl AmqpValue {
     pub fn symbol(text: &str) -> Self {
         Self::Symbol(text.to_owned())
     }
@@ -89,7 +89,7 @@ impl Value {
     }
 
     /// Of a map, by a name that is a string or a symbol.
-    pub fn get(&self, name: &str) -> Option<&Value> {
+    pub fn get(&self, name: &str) -> Option<&AmqpValue> {
         match self {
             Self::Map(pairs) => pairs
                 .iter()
@@ -100,15 +100,15 @@ impl Value {
     }
 
     /// What a description describes, and anything else itself.
-    pub fn plain(&self) -> &Value {
+    pub fn undescribed(&self) -> &AmqpValue {
         match self {
-            Self::Described(_, value) => value.plain(),
+            Self::Described(_, value) => value.undescribed(),
             value => value,
         }
     }
 
     /// For people and for properties, which are text here.
-    pub fn told(&self) -> Option<String> {
+    pub fn to_text(&self) -> Option<String> {
         Some(match self {
             Self::Null | Self::List(_) | Self::Map(_) | Self::TextArray(_) | Self::SymbolArray(_) => return None,
             Self::Bool(is) => is.to_string(),
@@ -125,18 +125,18 @@ impl Value {
             }
             Self::Binary(bytes) => String::from_utf8(bytes.clone()).ok()?,
             Self::Text(text) | Self::Symbol(text) => text.clone(),
-            Self::Described(_, value) => return value.told(),
+            Self::Described(_, value) => return value.to_text(),
         })
     }
 }
 
 /// Reads values, one behind the other.
 #[derive(Clone)]
-pub struct Reader<'b> {
+pub struct AmqpReader<'b> {
     bytes: &'b [u8],
 }
 
-impl<'b> Reader<'b> {
+impl<'b> AmqpReader<'b> {
     pub fn new(bytes: &'b [u8]) -> Self {
         Self { bytes }
     }
@@ -150,24 +150,24 @@ impl<'b> Reader<'b> {
         self.bytes
     }
 
-    fn take(&mut self, count: usize) -> Result<&'b [u8], Malformed> {
-        let (taken, rest) = self.bytes.split_at_checked(count).ok_or(SHORT)?;
+    fn take(&mut self, count: usize) -> Result<&'b [u8], MalformedAmqp> {
+        let (taken, rest) = self.bytes.split_at_checked(count).ok_or(TRUNCATED)?;
         self.bytes = rest;
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (taken, rest) = self.bytes.split_first_chunk::<N>().ok_or(SHORT)?;
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedAmqp> {
+        let (taken, rest) = self.bytes.split_first_chunk::<N>().ok_or(TRUNCATED)?;
         self.bytes = rest;
         Ok(*taken)
     }
 
-    fn u8(&mut self) -> Result<u8, Malformed> {
+    fn u8(&mut self) -> Result<u8, MalformedAmqp> {
         self.array::<1>().map(|[byte]| byte)
     }
 
     /// A length or count of one byte, or of four.
-    fn count(&mut self, is_long: bool) -> Result<usize, Malformed> {
+    fn count(&mut self, is_long: bool) -> Result<usize, MalformedAmqp> {
         match is_long {
             true => self.array().map(|bytes| u32::from_be_bytes(bytes) as usize),
             false => self.u8().map(usize::from),
@@ -176,126 +176,126 @@ impl<'b> Reader<'b> {
 
     /// # Errors
     /// The bytes hold no value.
-    pub fn value(&mut self) -> Result<Value, Malformed> {
-        self.within(DEPTH_MAX)
+    pub fn value(&mut self) -> Result<AmqpValue, MalformedAmqp> {
+        self.read_nested(DEPTH_MAX)
     }
 
-    fn within(&mut self, depth: usize) -> Result<Value, Malformed> {
+    fn read_nested(&mut self, depth: usize) -> Result<AmqpValue, MalformedAmqp> {
         let code = self.u8()?;
         if code != 0 {
-            return self.of(code, depth);
+            return self.read_typed(code, depth);
         }
         let depth = deeper(depth)?;
-        let descriptor = self.within(depth)?;
-        Ok(Value::Described(descriptor.into(), self.within(depth)?.into()))
+        let descriptor = self.read_nested(depth)?;
+        Ok(AmqpValue::Described(descriptor.into(), self.read_nested(depth)?.into()))
     }
 
     /// What follows a constructor.
-    fn of(&mut self, code: u8, depth: usize) -> Result<Value, Malformed> {
+    fn read_typed(&mut self, code: u8, depth: usize) -> Result<AmqpValue, MalformedAmqp> {
         let text = |bytes: &[u8]| {
-            let text = std::str::from_utf8(bytes).map_err(|_| Malformed("text that is not UTF-8"))?;
+            let text = std::str::from_utf8(bytes).map_err(|_| MalformedAmqp("text that is not UTF-8"))?;
             Ok(text.to_owned())
         };
         Ok(match code {
-            0x40 => Value::Null,
-            0x41 => Value::Bool(true),
-            0x42 => Value::Bool(false),
-            0x56 => Value::Bool(self.u8()? != 0),
-            0x50 => Value::Ubyte(self.u8()?),
-            0x51 => Value::Int(i8::from_be_bytes(self.array()?).into()),
-            0x60 => Value::Ushort(u16::from_be_bytes(self.array()?)),
-            0x61 => Value::Int(i16::from_be_bytes(self.array()?).into()),
-            0x43 => Value::Uint(0),
-            0x52 => Value::Uint(self.u8()?.into()),
-            0x70 => Value::Uint(u32::from_be_bytes(self.array()?)),
-            0x44 => Value::Ulong(0),
-            0x53 => Value::Ulong(self.u8()?.into()),
-            0x80 => Value::Ulong(u64::from_be_bytes(self.array()?)),
-            0x54 => Value::Int(i8::from_be_bytes(self.array()?).into()),
-            0x71 => Value::Int(i32::from_be_bytes(self.array()?)),
-            0x55 => Value::Long(i8::from_be_bytes(self.array()?).into()),
-            0x81 => Value::Long(i64::from_be_bytes(self.array()?)),
-            0x72 => Value::Double(f32::from_be_bytes(self.array()?).into()),
-            0x82 => Value::Double(f64::from_be_bytes(self.array()?)),
+            0x40 => AmqpValue::Null,
+            0x41 => AmqpValue::Bool(true),
+            0x42 => AmqpValue::Bool(false),
+            0x56 => AmqpValue::Bool(self.u8()? != 0),
+            0x50 => AmqpValue::Ubyte(self.u8()?),
+            0x51 => AmqpValue::Int(i8::from_be_bytes(self.array()?).into()),
+            0x60 => AmqpValue::Ushort(u16::from_be_bytes(self.array()?)),
+            0x61 => AmqpValue::Int(i16::from_be_bytes(self.array()?).into()),
+            0x43 => AmqpValue::Uint(0),
+            0x52 => AmqpValue::Uint(self.u8()?.into()),
+            0x70 => AmqpValue::Uint(u32::from_be_bytes(self.array()?)),
+            0x44 => AmqpValue::Ulong(0),
+            0x53 => AmqpValue::Ulong(self.u8()?.into()),
+            0x80 => AmqpValue::Ulong(u64::from_be_bytes(self.array()?)),
+            0x54 => AmqpValue::Int(i8::from_be_bytes(self.array()?).into()),
+            0x71 => AmqpValue::Int(i32::from_be_bytes(self.array()?)),
+            0x55 => AmqpValue::Long(i8::from_be_bytes(self.array()?).into()),
+            0x81 => AmqpValue::Long(i64::from_be_bytes(self.array()?)),
+            0x72 => AmqpValue::Double(f32::from_be_bytes(self.array()?).into()),
+            0x82 => AmqpValue::Double(f64::from_be_bytes(self.array()?)),
             0x73 => {
                 let char = char::from_u32(u32::from_be_bytes(self.array()?));
-                Value::Text(char.ok_or(Malformed("a character that is none"))?.into())
+                AmqpValue::Text(char.ok_or(MalformedAmqp("a character that is none"))?.into())
             }
-            0x83 => Value::Timestamp(i64::from_be_bytes(self.array()?)),
-            0x98 => Value::Uuid(self.array()?),
+            0x83 => AmqpValue::Timestamp(i64::from_be_bytes(self.array()?)),
+            0x98 => AmqpValue::Uuid(self.array()?),
             0xa0 | 0xb0 => {
                 let length = self.count(code == 0xb0)?;
-                Value::Binary(self.take(length)?.to_vec())
+                AmqpValue::Binary(self.take(length)?.to_vec())
             }
             0xa1 | 0xb1 => {
                 let length = self.count(code == 0xb1)?;
-                Value::Text(text(self.take(length)?)?)
+                AmqpValue::Text(text(self.take(length)?)?)
             }
             0xa3 | 0xb3 => {
                 let length = self.count(code == 0xb3)?;
-                Value::Symbol(text(self.take(length)?)?)
+                AmqpValue::Symbol(text(self.take(length)?)?)
             }
-            0x45 => Value::List(Vec::new()),
+            0x45 => AmqpValue::List(Vec::new()),
             0xc0 | 0xd0 => {
                 let (mut inside, count) = self.compound(code == 0xd0)?;
-                Value::List(inside.values(count, deeper(depth)?)?)
+                AmqpValue::List(inside.values(count, deeper(depth)?)?)
             }
             0xc1 | 0xd1 => {
                 let (mut inside, count) = self.compound(code == 0xd1)?;
                 if count % 2 != 0 {
-                    return Err(Malformed("a map with half a pair"));
+                    return Err(MalformedAmqp("a map with half a pair"));
                 }
                 let mut values = inside.values(count, deeper(depth)?)?.into_iter();
                 let mut pairs = Vec::with_capacity(count / 2);
                 while let (Some(key), Some(value)) = (values.next(), values.next()) {
                     pairs.push((key, value));
                 }
-                Value::Map(pairs)
+                AmqpValue::Map(pairs)
             }
             0xe0 | 0xf0 => {
                 let (inside, count) = self.compound(code == 0xf0)?;
-                Value::List(inside.elements(count, deeper(depth)?)?)
+                AmqpValue::List(inside.elements(count, deeper(depth)?)?)
             }
             // Nobody here computes with them, and read wrongly they would be worse than refused.
-            0x74 | 0x84 | 0x94 => return Err(Malformed("decimal numbers are not understood")),
-            _ => return Err(Malformed("a type that does not exist")),
+            0x74 | 0x84 | 0x94 => return Err(MalformedAmqp("decimal numbers are not understood")),
+            _ => return Err(MalformedAmqp("a type that does not exist")),
         })
     }
 
     /// The bytes of a list, map or array, and how many elements they are said to hold.
-    fn compound(&mut self, is_long: bool) -> Result<(Self, usize), Malformed> {
+    fn compound(&mut self, is_long: bool) -> Result<(Self, usize), MalformedAmqp> {
         let length = self.count(is_long)?;
         let mut inside = Self::new(self.take(length)?);
         let count = inside.count(is_long)?;
         Ok((inside, count))
     }
 
-    fn values(&mut self, count: usize, depth: usize) -> Result<Vec<Value>, Malformed> {
+    fn values(&mut self, count: usize, depth: usize) -> Result<Vec<AmqpValue>, MalformedAmqp> {
         // Each takes a byte at least.
         if count > self.bytes.len() {
-            return Err(SHORT);
+            return Err(TRUNCATED);
         }
-        (0..count).map(|_| self.within(depth)).collect()
+        (0..count).map(|_| self.read_nested(depth)).collect()
     }
 
     /// Of an array, whose elements have one constructor.
-    fn elements(mut self, count: usize, depth: usize) -> Result<Vec<Value>, Malformed> {
+    fn elements(mut self, count: usize, depth: usize) -> Result<Vec<AmqpValue>, MalformedAmqp> {
         if count == 0 {
             return Ok(Vec::new());
         }
         let mut code = self.u8()?;
         let mut descriptor = None;
         if code == 0 {
-            descriptor = Some(self.within(depth)?);
+            descriptor = Some(self.read_nested(depth)?);
             code = self.u8()?;
         }
         if count > self.bytes.len().max(EMPTY_MAX) {
-            return Err(SHORT);
+            return Err(TRUNCATED);
         }
         let element = |_| {
-            let value = self.of(code, depth)?;
+            let value = self.read_typed(code, depth)?;
             Ok(match &descriptor {
-                Some(descriptor) => Value::Described(descriptor.clone().into(), value.into()),
+                Some(descriptor) => AmqpValue::Described(descriptor.clone().into(), value.into()),
                 None => value,
             })
         };
@@ -303,11 +303,13 @@ impl<'b> Reader<'b> {
     }
 }
 
-fn deeper(depth: usize) -> Result<usize, Malformed> {
-    depth.checked_sub(1).ok_or(Malformed("values too deep in one another"))
+fn deeper(depth: usize) -> Result<usize, MalformedAmqp> {
+    depth
+        .checked_sub(1)
+        .ok_or(MalformedAmqp("values too deep in one another"))
 }
 
-impl Value {
+impl AmqpValue {
     /// Appends it, in its shortest form.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
@@ -376,12 +378,12 @@ fn sized(out: &mut Vec<u8>, (short, long): (u8, u8), bytes: &[u8]) {
 
 fn compound(out: &mut Vec<u8>, code: u8, count: usize, write: impl FnOnce(&mut Vec<u8>)) {
     out.push(code);
-    let begin = out.len();
+    let start = out.len();
     out.extend([0; 4]);
     out.extend(length(count));
     write(out);
-    let bytes = length(out.len() - begin - 4);
-    out[begin..begin + 4].copy_from_slice(&bytes);
+    let bytes = length(out.len() - start - 4);
+    out[start..start + 4].copy_from_slice(&bytes);
 }
 
 fn array(out: &mut Vec<u8>, constructor: u8, texts: &[String]) {
@@ -398,38 +400,38 @@ fn array(out: &mut Vec<u8>, constructor: u8, texts: &[String]) {
 mod tests {
     use super::*;
 
-    fn read(bytes: &[u8]) -> Result<Value, Malformed> {
-        let mut reader = Reader::new(bytes);
+    fn read(bytes: &[u8]) -> Result<AmqpValue, MalformedAmqp> {
+        let mut reader = AmqpReader::new(bytes);
         let value = reader.value()?;
         assert!(reader.is_empty(), "{:?} is left", reader.rest());
         Ok(value)
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn values_round_trip() {
         let long = "ä".repeat(200);
         let values = [
-            Value::Null,
-            Value::Bool(true),
-            Value::Ubyte(7),
-            Value::Ushort(5671),
-            Value::Uint(0),
-            Value::Uint(255),
-            Value::Uint(256),
-            Value::Ulong(u64::MAX),
-            Value::Int(-1),
-            Value::Long(i64::MIN),
-            Value::Double(0.5),
-            Value::Timestamp(1_700_000_000_000),
-            Value::Uuid([9; 16]),
-            Value::Binary(vec![0; 300]),
-            Value::text(&long),
-            Value::symbol("amqp:accepted:list"),
-            Value::List(Vec::new()),
+            AmqpValue::Null,
+            AmqpValue::Bool(true),
+            AmqpValue::Ubyte(7),
+            AmqpValue::Ushort(5671),
+            AmqpValue::Uint(0),
+            AmqpValue::Uint(255),
+            AmqpValue::Uint(256),
+            AmqpValue::Ulong(u64::MAX),
+            AmqpValue::Int(-1),
+            AmqpValue::Long(i64::MIN),
+            AmqpValue::Double(0.5),
+            AmqpValue::Timestamp(1_700_000_000_000),
+            AmqpValue::Uuid([9; 16]),
+            AmqpValue::Binary(vec![0; 300]),
+            AmqpValue::text(&long),
+            AmqpValue::symbol("amqp:accepted:list"),
+            AmqpValue::List(Vec::new()),
         ];
-        let map = values.iter().map(|value| (value.clone(), Value::Null)).collect();
-        let all = Value::List(vec![Value::List(values.to_vec()), Value::Map(map)]);
-        let described = Value::Described(Value::Ulong(0x24).into(), all.into());
+        let map = values.iter().map(|value| (value.clone(), AmqpValue::Null)).collect();
+        let all = AmqpValue::List(vec![AmqpValue::List(values.to_vec()), AmqpValue::Map(map)]);
+        let described = AmqpValue::Described(AmqpValue::Ulong(0x24).into(), all.into());
         let mut bytes = Vec::new();
         described.write(&mut bytes);
         assert_eq!(read(&bytes), Ok(described));
@@ -440,16 +442,16 @@ mod tests {
         let two = [0xe0, 6, 2, 0xa3, 1, b'a', 1, b'b'];
         assert_eq!(
             read(&two),
-            Ok(Value::List(vec![Value::symbol("a"), Value::symbol("b")]))
+            Ok(AmqpValue::List(vec![AmqpValue::symbol("a"), AmqpValue::symbol("b")]))
         );
-        assert_eq!(read(&[0xe0, 1, 0]), Ok(Value::List(Vec::new())));
+        assert_eq!(read(&[0xe0, 1, 0]), Ok(AmqpValue::List(Vec::new())));
         let mut bytes = Vec::new();
-        Value::SymbolArray(vec!["a".into(), "b".into()]).write(&mut bytes);
+        AmqpValue::SymbolArray(vec!["a".into(), "b".into()]).write(&mut bytes);
         assert_eq!(read(&bytes), read(&two));
     }
 
     #[test]
-    fn a_few_bytes_ask_for_little() {
+    fn invalid_lengths_and_deep_nesting_are_rejected() {
         for bytes in [
             &[0xb0, 0xff, 0xff, 0xff, 0xff][..],
             &[0xd0, 0, 0, 0, 4, 0xff, 0xff, 0xff, 0xff],
@@ -462,9 +464,9 @@ mod tests {
             assert!(read(bytes).is_err(), "{bytes:?}");
         }
         assert!(read(&[0; 100_000]).is_err(), "descriptions of descriptions");
-        let mut deep = Value::Null;
+        let mut deep = AmqpValue::Null;
         for _ in 0..=DEPTH_MAX {
-            deep = Value::List(vec![deep]);
+            deep = AmqpValue::List(vec![deep]);
         }
         let mut bytes = Vec::new();
         deep.write(&mut bytes);

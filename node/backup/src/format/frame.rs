@@ -16,18 +16,18 @@ const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum BackupFrameKind {
     /// JSON of a `BaseHead`.
     BaseHead = 1,
     Rows = 2,
     /// JSON of a `BaseEnd`.
     BaseEnd = 3,
     Entries = 4,
-    /// JSON of `Contents`.
+    /// JSON of `LogObjectFooter`.
     LogEnd = 5,
 }
 
-impl Kind {
+impl BackupFrameKind {
     fn of(byte: u8) -> Option<Self> {
         let kinds = [Self::BaseHead, Self::Rows, Self::BaseEnd, Self::Entries, Self::LogEnd];
         kinds.into_iter().find(|kind| *kind as u8 == byte)
@@ -37,24 +37,24 @@ impl Kind {
 /// What is wrong with some bytes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Damage(pub String);
+pub struct BackupFormatError(pub String);
 
-impl Damage {
-    pub fn new(what: &str) -> Self {
-        Self(what.to_owned())
+impl BackupFormatError {
+    pub fn new(reason: &str) -> Self {
+        Self(reason.to_owned())
     }
 }
 
 /// # Errors
 /// The content is too long for a frame.
-pub fn seal(kind: Kind, content: &[u8]) -> Result<Bytes, Damage> {
+pub fn seal(kind: BackupFrameKind, content: &[u8]) -> Result<Bytes, BackupFormatError> {
     if content.len() > CONTENT_BYTES_MAX {
         let bytes = content.len();
-        return Err(Damage(format!("{bytes} bytes do not fit into one frame")));
+        return Err(BackupFormatError(format!("{bytes} bytes do not fit into one frame")));
     }
     let mut out = vec![0; HEADER_BYTES + lz4_flex::block::get_maximum_output_size(content.len())];
-    let packed = lz4_flex::block::compress_into(content, &mut out[HEADER_BYTES..]);
-    let (packing, stored) = match packed {
+    let compressed = lz4_flex::block::compress_into(content, &mut out[HEADER_BYTES..]);
+    let (compression, stored) = match compressed {
         Ok(stored) if stored < content.len() => (LZ4, stored),
         _ => {
             out.truncate(HEADER_BYTES);
@@ -64,7 +64,7 @@ pub fn seal(kind: Kind, content: &[u8]) -> Result<Bytes, Damage> {
     };
     out.truncate(HEADER_BYTES + stored);
     out[..4].copy_from_slice(&MAGIC);
-    out[4..8].copy_from_slice(&[VERSION, kind as u8, packing, 0]);
+    out[4..8].copy_from_slice(&[VERSION, kind as u8, compression, 0]);
     let length = |bytes: usize| u32::try_from(bytes).expect("a content's bound fits").to_le_bytes();
     out[8..12].copy_from_slice(&length(stored));
     out[12..16].copy_from_slice(&length(content.len()));
@@ -87,52 +87,52 @@ pub fn trailer(last_frame_bytes: usize) -> Bytes {
 ///
 /// # Errors
 /// The object was cut off, or is none of ours.
-pub fn last_frame_bytes(object: &[u8]) -> Result<usize, Damage> {
+pub fn last_frame_bytes(object: &[u8]) -> Result<usize, BackupFormatError> {
     let end = object.len().checked_sub(TRAILER_BYTES).map(|from| &object[from..]);
     let end = end.filter(|end| end[4..] == END_MAGIC);
-    let end = end.ok_or_else(|| Damage::new("its end is missing"))?;
+    let end = end.ok_or_else(|| BackupFormatError::new("its end is missing"))?;
     let bytes = u32::from_le_bytes([end[0], end[1], end[2], end[3]]) as usize;
     if !(HEADER_BYTES..=HEADER_BYTES + CONTENT_BYTES_MAX).contains(&bytes) {
-        return Err(Damage::new("its end has an impossible length"));
+        return Err(BackupFormatError::new("its end has an impossible length"));
     }
     Ok(bytes)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
-    pub kind: Kind,
-    packing: u8,
+pub struct BackupFrameHeader {
+    pub kind: BackupFrameKind,
+    compression: u8,
     pub stored: usize,
     content: usize,
     sum: u64,
     head: [u8; 16],
 }
 
-impl Header {
+impl BackupFrameHeader {
     /// # Errors
     /// Says what is wrong with it.
-    pub fn read(bytes: &[u8; HEADER_BYTES]) -> Result<Self, Damage> {
+    pub fn read(bytes: &[u8; HEADER_BYTES]) -> Result<Self, BackupFormatError> {
         let number = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]) as usize;
         if bytes[..4] != MAGIC {
-            return Err(Damage::new("no frame begins here"));
+            return Err(BackupFormatError::new("no frame begins here"));
         }
         if bytes[4] != VERSION {
-            return Err(Damage(format!(
+            return Err(BackupFormatError(format!(
                 "format version {} is not known to this program",
                 bytes[4]
             )));
         }
-        let kind = Kind::of(bytes[5]).ok_or_else(|| Damage::new("a frame of an unknown kind"))?;
+        let kind = BackupFrameKind::of(bytes[5]).ok_or_else(|| BackupFormatError::new("a frame of an unknown kind"))?;
         let (stored, content) = (number(8), number(12));
         if stored > CONTENT_BYTES_MAX || content > CONTENT_BYTES_MAX {
-            return Err(Damage::new("a frame of an impossible length"));
+            return Err(BackupFormatError::new("a frame of an impossible length"));
         }
         let (mut head, mut sum) = ([0; 16], [0; 8]);
         head.copy_from_slice(&bytes[..16]);
         sum.copy_from_slice(&bytes[16..]);
         Ok(Self {
             kind,
-            packing: bytes[6],
+            compression: bytes[6],
             stored,
             content,
             sum: u64::from_le_bytes(sum),
@@ -144,21 +144,21 @@ impl Header {
     ///
     /// # Errors
     /// They are others than were written.
-    pub fn open(&self, stored: Bytes) -> Result<Bytes, Damage> {
+    pub fn open(&self, stored: Bytes) -> Result<Bytes, BackupFormatError> {
         if stored.len() != self.stored || checksum(&self.head, &stored) != self.sum {
-            return Err(Damage::new("the checksum does not match"));
+            return Err(BackupFormatError::new("the checksum does not match"));
         }
-        match self.packing {
+        match self.compression {
             PLAIN if self.content == stored.len() => Ok(stored),
             LZ4 => {
                 let content = lz4_flex::block::decompress(&stored, self.content);
-                let content = content.map_err(|error| Damage(error.to_string()))?;
+                let content = content.map_err(|error| BackupFormatError(error.to_string()))?;
                 match content.len() == self.content {
                     true => Ok(content.into()),
-                    false => Err(Damage::new("a content of another length")),
+                    false => Err(BackupFormatError::new("a content of another length")),
                 }
             }
-            _ => Err(Damage::new("a packing that this program does not know")),
+            _ => Err(BackupFormatError::new("a packing that this program does not know")),
         }
     }
 }
@@ -166,10 +166,12 @@ impl Header {
 /// Kind and content of a frame that is there whole.
 ///
 /// # Errors
-/// As [`Header::read`] and [`Header::open`].
-pub fn open(frame: &Bytes) -> Result<(Kind, Bytes), Damage> {
-    let header = frame.first_chunk().ok_or_else(|| Damage::new("a frame was cut off"))?;
-    let header = Header::read(header)?;
+/// As [`BackupFrameHeader::read`] and [`BackupFrameHeader::open`].
+pub fn open(frame: &Bytes) -> Result<(BackupFrameKind, Bytes), BackupFormatError> {
+    let header = frame
+        .first_chunk()
+        .ok_or_else(|| BackupFormatError::new("a frame was cut off"))?;
+    let header = BackupFrameHeader::read(header)?;
     Ok((header.kind, header.open(frame.slice(HEADER_BYTES..))?))
 }
 
@@ -181,41 +183,41 @@ fn checksum(head: &[u8], stored: &[u8]) -> u64 {
 }
 
 /// Reads numbers and byte strings one after the other.
-pub struct Cursor(pub Bytes);
+pub struct FrameContentCursor(pub Bytes);
 
-impl Cursor {
+impl FrameContentCursor {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// # Errors
     /// Fewer bytes are left.
-    pub fn take(&mut self, bytes: usize) -> Result<Bytes, Damage> {
+    pub fn take(&mut self, bytes: usize) -> Result<Bytes, BackupFormatError> {
         match bytes <= self.0.len() {
             true => Ok(self.0.split_to(bytes)),
-            false => Err(Damage::new("a content that ends too early")),
+            false => Err(BackupFormatError::new("a content that ends too early")),
         }
     }
 
     /// # Errors
     /// As [`Self::take`].
-    pub fn number<const N: usize>(&mut self) -> Result<[u8; N], Damage> {
+    pub fn number<const N: usize>(&mut self) -> Result<[u8; N], BackupFormatError> {
         let taken = self.take(N)?;
         taken
             .first_chunk()
             .copied()
-            .ok_or_else(|| Damage::new("a content that ends too early"))
+            .ok_or_else(|| BackupFormatError::new("a content that ends too early"))
     }
 
     /// # Errors
     /// As [`Self::take`].
-    pub fn u32(&mut self) -> Result<u32, Damage> {
+    pub fn u32(&mut self) -> Result<u32, BackupFormatError> {
         self.number().map(u32::from_le_bytes)
     }
 
     /// # Errors
     /// As [`Self::take`].
-    pub fn u64(&mut self) -> Result<u64, Damage> {
+    pub fn u64(&mut self) -> Result<u64, BackupFormatError> {
         self.number().map(u64::from_le_bytes)
     }
 }

@@ -10,12 +10,12 @@
 //! ```
 
 pub mod base;
-mod end;
+mod footer;
 mod frame;
 pub mod log;
 mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use end::end_of;
-pub(crate) use frame::Damage;
+pub use footer::read_footer;
+pub(crate) use frame::BackupFormatError;

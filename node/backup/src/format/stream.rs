@@ -3,13 +3,13 @@
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 
-use super::frame::{Damage, Header, Kind, HEADER_BYTES, TRAILER_BYTES};
-use crate::depot::{Depot, DepotError, Reading};
+use super::frame::{BackupFormatError, BackupFrameHeader, BackupFrameKind, HEADER_BYTES, TRAILER_BYTES};
+use crate::blob_store::{BlobReader, BlobStore, BlobStoreError};
 
 /// The frames of an object, first to last. Holds one frame and two pieces in memory.
-pub struct Frames {
+pub struct BackupFrameStream {
     object: String,
-    reading: Reading,
+    reader: BlobReader,
     buffer: BytesMut,
     /// Where `buffer` begins.
     offset: u64,
@@ -18,19 +18,19 @@ pub struct Frames {
 }
 
 /// A frame, opened.
-pub struct Frame {
+pub struct BackupFrame {
     pub offset: u64,
-    pub kind: Kind,
+    pub kind: BackupFrameKind,
     pub content: Bytes,
 }
 
-impl Frames {
+impl BackupFrameStream {
     /// # Errors
-    /// See [`DepotError`].
-    pub async fn of(depot: &Depot, object: &str) -> Result<Self, DepotError> {
+    /// See [`BlobStoreError`].
+    pub async fn open(store: &BlobStore, object: &str) -> Result<Self, BlobStoreError> {
         Ok(Self {
             object: object.to_owned(),
-            reading: depot.read(object).await?,
+            reader: store.read(object).await?,
             buffer: BytesMut::new(),
             offset: 0,
             last: 0,
@@ -41,30 +41,30 @@ impl Frames {
     ///
     /// # Errors
     /// `Damaged` names the place; nothing behind it is read.
-    pub async fn next(&mut self) -> Result<Option<Frame>, DepotError> {
-        if self.reading.bytes - self.offset <= TRAILER_BYTES as u64 {
+    pub async fn next(&mut self) -> Result<Option<BackupFrame>, BlobStoreError> {
+        if self.reader.bytes - self.offset <= TRAILER_BYTES as u64 {
             let end = super::frame::last_frame_bytes(&self.rest().await?);
-            let end = end.map_err(|damage| self.damaged(&damage))?;
+            let end = end.map_err(|corruption| self.corruption_error(&corruption))?;
             return match end == self.last {
                 true => Ok(None),
-                false => Err(self.damaged(&Damage::new("its end tells another length"))),
+                false => Err(self.corruption_error(&BackupFormatError::new("its end tells another length"))),
             };
         }
         self.fill(HEADER_BYTES).await?;
-        let header = self.buffer.first_chunk().map(Header::read);
-        let header = header.unwrap_or_else(|| Err(Damage::new("a frame was cut off")));
-        let header = header.map_err(|damage| self.damaged(&damage))?;
+        let header = self.buffer.first_chunk().map(BackupFrameHeader::read);
+        let header = header.unwrap_or_else(|| Err(BackupFormatError::new("a frame was cut off")));
+        let header = header.map_err(|corruption| self.corruption_error(&corruption))?;
         self.fill(HEADER_BYTES + header.stored).await?;
         if self.buffer.len() < HEADER_BYTES + header.stored {
-            return Err(self.damaged(&Damage::new("a frame was cut off")));
+            return Err(self.corruption_error(&BackupFormatError::new("a frame was cut off")));
         }
         let frame = self.buffer.split_to(HEADER_BYTES + header.stored).freeze();
         let content = header.open(frame.slice(HEADER_BYTES..));
-        let content = content.map_err(|damage| self.damaged(&damage))?;
+        let content = content.map_err(|corruption| self.corruption_error(&corruption))?;
         let offset = self.offset;
         self.last = frame.len();
         self.offset += frame.len() as u64;
-        Ok(Some(Frame {
+        Ok(Some(BackupFrame {
             offset,
             kind: header.kind,
             content,
@@ -77,22 +77,22 @@ impl Frames {
     }
 
     /// Reads until so many bytes are there, or the object ends.
-    async fn fill(&mut self, bytes: usize) -> Result<(), DepotError> {
+    async fn fill(&mut self, bytes: usize) -> Result<(), BlobStoreError> {
         while self.buffer.len() < bytes {
-            match self.reading.pieces.next().await {
-                Some(piece) => self.buffer.extend_from_slice(&piece?),
+            match self.reader.chunks.next().await {
+                Some(chunk) => self.buffer.extend_from_slice(&chunk?),
                 None => break,
             }
         }
         Ok(())
     }
 
-    async fn rest(&mut self) -> Result<Bytes, DepotError> {
+    async fn rest(&mut self) -> Result<Bytes, BlobStoreError> {
         self.fill(TRAILER_BYTES + 1).await?;
         Ok(self.buffer.clone().freeze())
     }
 
-    pub fn damaged(&self, damage: &Damage) -> DepotError {
-        DepotError::damaged(&self.object, self.offset, damage)
+    pub fn corruption_error(&self, corruption: &BackupFormatError) -> BlobStoreError {
+        BlobStoreError::damaged(&self.object, self.offset, corruption)
     }
 }

@@ -6,38 +6,40 @@ use actors::id::ShardId;
 use actors::level::Level;
 use actors::time::Timestamp;
 use bytes::Bytes;
-use cluster::backup::{BaseHead, Logged, Position, Row};
+use cluster::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
 use futures::executor::block_on;
 use object_store::memory::InMemory;
 use proptest::prelude::*;
 
-use super::base::{BaseReader, BaseWriter};
-use super::log::{contents, open_entries, seal_contents, seal_entries, Contents, LogReader, Span};
-use crate::depot::{Depot, DepotError};
+use super::base::{FullBackupReader, FullBackupWriter};
+use super::log::{
+    contents, decode_span, encode_entries, encode_footer, LogEntrySpan, LogObjectFooter, LogObjectReader,
+};
+use crate::blob_store::{BlobStore, BlobStoreError};
 
-fn depot() -> Depot {
-    Depot::of(Arc::new(InMemory::new()), "memory")
+fn memory_store() -> BlobStore {
+    BlobStore::from_store(Arc::new(InMemory::new()), "memory")
 }
 
-fn head() -> BaseHead {
-    BaseHead {
+fn head() -> FullBackupHeader {
+    FullBackupHeader {
         shard: ShardId(3),
-        position: Position { term: 2, index: 77 },
+        position: RaftPosition { term: 2, index: 77 },
         terms: vec![(1, 1), (2, 50)],
-        level: Level::SPOKEN,
+        level: Level::MAX_SUPPORTED,
     }
 }
 
-fn base_of(pieces: &[Vec<Row>]) -> Vec<Bytes> {
-    let mut writer = BaseWriter::default();
+fn encode_full_backup(pieces: &[Vec<BackupRow>]) -> Vec<Bytes> {
+    let mut writer = FullBackupWriter::default();
     let mut parts = vec![writer.head(&head()).unwrap()];
     parts.extend(pieces.iter().map(|rows| writer.rows(rows).unwrap()));
     parts.extend(writer.end("digest".into()).unwrap().0);
     parts
 }
 
-async fn read_base(depot: &Depot) -> Result<Vec<Row>, DepotError> {
-    let mut reader = BaseReader::open(depot, "object").await?;
+async fn read_full_backup(store: &BlobStore) -> Result<Vec<BackupRow>, BlobStoreError> {
+    let mut reader = FullBackupReader::open(store, "object").await?;
     let mut all = Vec::new();
     loop {
         let rows = reader.rows().await?;
@@ -51,20 +53,20 @@ async fn read_base(depot: &Depot) -> Result<Vec<Row>, DepotError> {
 }
 
 /// Entries from index 10 on, in frames of any size.
-fn log_of(frames: &[Vec<Option<Vec<u8>>>]) -> (Vec<Bytes>, Vec<Logged>) {
-    let (mut parts, mut contents, mut all) = (Vec::new(), Contents::default(), Vec::new());
+fn encode_log(frames: &[Vec<Option<Vec<u8>>>]) -> (Vec<Bytes>, Vec<PlainLogEntry>) {
+    let (mut parts, mut contents, mut all) = (Vec::new(), LogObjectFooter::default(), Vec::new());
     let mut offset = 0;
     for frame in frames.iter().filter(|frame| !frame.is_empty()) {
         let from = 10 + all.len() as u64;
-        let entries = (from..).zip(frame).map(|(index, payload)| Logged {
+        let entries = (from..).zip(frame).map(|(index, payload)| PlainLogEntry {
             index,
             term: 4,
             payload: payload.clone().map(Bytes::from),
         });
-        let entries: Vec<Logged> = entries.collect();
-        let sealed = seal_entries(ShardId(3), &entries).unwrap();
+        let entries: Vec<PlainLogEntry> = entries.collect();
+        let sealed = encode_entries(ShardId(3), &entries).unwrap();
         let bytes = sealed.len() as u64;
-        contents.spans.push(Span {
+        contents.spans.push(LogEntrySpan {
             shard: ShardId(3),
             first: from,
             last: from + entries.len() as u64 - 1,
@@ -76,12 +78,12 @@ fn log_of(frames: &[Vec<Option<Vec<u8>>>]) -> (Vec<Bytes>, Vec<Logged>) {
         all.extend(entries);
     }
     contents.written = Timestamp(9);
-    parts.extend(seal_contents(&contents).unwrap());
+    parts.extend(encode_footer(&contents).unwrap());
     (parts, all)
 }
 
-async fn read_log(depot: &Depot) -> Result<Vec<Logged>, DepotError> {
-    let mut reader = LogReader::open(depot, "object").await?;
+async fn read_log(store: &BlobStore) -> Result<Vec<PlainLogEntry>, BlobStoreError> {
+    let mut reader = LogObjectReader::open(store, "object").await?;
     let mut all = Vec::new();
     while let Some((shard, entries)) = reader.next().await? {
         assert_eq!(shard, ShardId(3));
@@ -90,17 +92,17 @@ async fn read_log(depot: &Depot) -> Result<Vec<Logged>, DepotError> {
     Ok(all)
 }
 
-async fn read_by_spans(depot: &Depot) -> Result<Vec<Logged>, DepotError> {
+async fn read_by_spans(store: &BlobStore) -> Result<Vec<PlainLogEntry>, BlobStoreError> {
     let mut all = Vec::new();
-    for span in contents(depot, "object").await?.spans {
-        let frame = depot.ranges("object", &[span.range()]).await?.remove(0);
-        let entries = open_entries(&span, &frame);
-        all.extend(entries.map_err(|damage| DepotError::damaged("object", span.offset, damage))?);
+    for span in contents(store, "object").await?.spans {
+        let frame = store.ranges("object", &[span.range()]).await?.remove(0);
+        let entries = decode_span(&span, &frame);
+        all.extend(entries.map_err(|damage| BlobStoreError::damaged("object", span.offset, damage))?);
     }
     Ok(all)
 }
 
-fn rows() -> impl Strategy<Value = Vec<Vec<Row>>> {
+fn rows() -> impl Strategy<Value = Vec<Vec<BackupRow>>> {
     let bytes = || prop::collection::vec(any::<u8>(), 0..200);
     let piece = prop::collection::vec((bytes(), bytes()), 0..20);
     prop::collection::vec(piece, 0..6)
@@ -112,7 +114,7 @@ fn frames() -> impl Strategy<Value = Vec<Vec<Option<Vec<u8>>>>> {
 }
 
 /// Changes some bytes, or cuts something off.
-fn mangle(parts: Vec<Bytes>, (at, bits, cut): (prop::sample::Index, u8, Option<prop::sample::Index>)) -> Vec<u8> {
+fn corrupt(parts: Vec<Bytes>, (at, bits, cut): (prop::sample::Index, u8, Option<prop::sample::Index>)) -> Vec<u8> {
     let mut object = parts.concat();
     match cut {
         Some(cut) => object.truncate(cut.index(object.len())),
@@ -124,7 +126,7 @@ fn mangle(parts: Vec<Bytes>, (at, bits, cut): (prop::sample::Index, u8, Option<p
     object
 }
 
-fn mangling() -> impl Strategy<Value = (prop::sample::Index, u8, Option<prop::sample::Index>)> {
+fn corruption_strategy() -> impl Strategy<Value = (prop::sample::Index, u8, Option<prop::sample::Index>)> {
     (
         any::<prop::sample::Index>(),
         1..=255u8,
@@ -132,62 +134,62 @@ fn mangling() -> impl Strategy<Value = (prop::sample::Index, u8, Option<prop::sa
     )
 }
 
-fn is_damaged<T: std::fmt::Debug>(read: Result<T, DepotError>) -> bool {
-    matches!(read, Err(DepotError::Damaged { object, .. }) if object == "object")
+fn is_corrupt<T: std::fmt::Debug>(read: Result<T, BlobStoreError>) -> bool {
+    matches!(read, Err(BlobStoreError::Damaged { object, .. }) if object == "object")
 }
 
 proptest! {
     #[test]
-    fn objects_read_back_as_they_were_written(rows in rows(), frames in frames()) {
+    fn objects_round_trip(rows in rows(), frames in frames()) {
         block_on(async {
-            let depot = depot();
-            depot.put("object", base_of(&rows)).await.unwrap();
-            assert_eq!(read_base(&depot).await.unwrap(), rows.concat());
-            let (log, entries) = log_of(&frames);
-            depot.put("object", log).await.unwrap();
-            assert_eq!(read_log(&depot).await.unwrap(), entries);
-            assert_eq!(read_by_spans(&depot).await.unwrap(), entries);
+            let store = memory_store();
+            store.put("object", encode_full_backup(&rows)).await.unwrap();
+            assert_eq!(read_full_backup(&store).await.unwrap(), rows.concat());
+            let (log, entries) = encode_log(&frames);
+            store.put("object", log).await.unwrap();
+            assert_eq!(read_log(&store).await.unwrap(), entries);
+            assert_eq!(read_by_spans(&store).await.unwrap(), entries);
         });
     }
 
     #[test]
-    fn damage_is_found_wherever_it_is(rows in rows(), frames in frames(), mangling in mangling()) {
+    fn corruption_is_detected_anywhere(rows in rows(), frames in frames(), corruption in corruption_strategy()) {
         block_on(async {
-            let depot = depot();
-            depot.put("object", vec![mangle(base_of(&rows), mangling).into()]).await.unwrap();
-            assert!(is_damaged(read_base(&depot).await));
-            depot.put("object", vec![mangle(log_of(&frames).0, mangling).into()]).await.unwrap();
-            assert!(is_damaged(read_log(&depot).await));
+            let store = memory_store();
+            store.put("object", vec![corrupt(encode_full_backup(&rows), corruption).into()]).await.unwrap();
+            assert!(is_corrupt(read_full_backup(&store).await));
+            store.put("object", vec![corrupt(encode_log(&frames).0, corruption).into()]).await.unwrap();
+            assert!(is_corrupt(read_log(&store).await));
         });
     }
 
     #[test]
-    fn any_bytes_are_refused_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), frame in any::<bool>()) {
+    fn arbitrary_bytes_are_rejected_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), frame in any::<bool>()) {
         block_on(async {
-            let depot = depot();
+            let store = memory_store();
             // With a beginning that is taken for a frame, lengths are believed until the bytes are not there.
             let begin: &[u8] = if frame { b"HFBK\x01\x02\x01\x00\xff\xff\xff\x03\xff\xff\xff\x03" } else { b"" };
-            depot.put("object", vec![[begin, &bytes].concat().into()]).await.unwrap();
-            assert!(is_damaged(read_base(&depot).await));
-            assert!(is_damaged(read_log(&depot).await));
-            assert!(is_damaged(contents(&depot, "object").await));
+            store.put("object", vec![[begin, &bytes].concat().into()]).await.unwrap();
+            assert!(is_corrupt(read_full_backup(&store).await));
+            assert!(is_corrupt(read_log(&store).await));
+            assert!(is_corrupt(contents(&store, "object").await));
         });
     }
 }
 
 #[test]
-fn a_log_object_keeps_its_places_when_it_grows() {
+fn log_offsets_stay_valid_when_object_grows() {
     block_on(async {
-        let depot = depot();
+        let store = memory_store();
         let frames = vec![vec![Some(vec![1; 50])], vec![None, Some(vec![2; 500])]];
-        depot.put("object", log_of(&frames[..1]).0).await.unwrap();
-        let before = contents(&depot, "object").await.unwrap();
-        depot.put("object", log_of(&frames).0).await.unwrap();
-        let frame = depot
+        store.put("object", encode_log(&frames[..1]).0).await.unwrap();
+        let before = contents(&store, "object").await.unwrap();
+        store.put("object", encode_log(&frames).0).await.unwrap();
+        let frame = store
             .ranges("object", &[before.spans[0].range()])
             .await
             .unwrap()
             .remove(0);
-        assert_eq!(open_entries(&before.spans[0], &frame).unwrap().len(), 1);
+        assert_eq!(decode_span(&before.spans[0], &frame).unwrap().len(), 1);
     });
 }

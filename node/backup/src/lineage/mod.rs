@@ -9,11 +9,11 @@ use std::path::Path;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::depot::{Depot, DepotError};
-use crate::layout::{BaseName, History};
-use crate::library::histories;
+use crate::blob_store::{BlobStore, BlobStoreError};
+use crate::inventory::histories;
+use crate::layout::{BackupHistory, FullBackupName};
 use crate::manifest::Manifest;
-use crate::reached::{self, Reached};
+use crate::progress_file::{self, NodeBackupProgress};
 
 /// In the state directory of a restored node.
 pub const ANCESTORS_FILE: &str = "backup-ancestors.json";
@@ -34,14 +34,17 @@ pub struct Lineage {
 
 impl Lineage {
     /// # Errors
-    /// See [`DepotError`].
-    pub async fn read(depot: &Depot, history: &History) -> Result<Self, DepotError> {
-        let recorded = Manifest::read(depot, history).await?.map(|manifest| manifest.lineage);
+    /// See [`BlobStoreError`].
+    pub async fn read(store: &BlobStore, history: &BackupHistory) -> Result<Self, BlobStoreError> {
+        let recorded = Manifest::read(store, history).await?.map(|manifest| manifest.lineage);
         if let Some(lineage) = recorded.as_ref().filter(|lineage| !lineage.ancestors.is_empty()) {
             return Ok(lineage.clone());
         }
-        let listed = depot.list(&format!("{}/catalog", history.bases())).await?;
-        let bases: Vec<BaseName> = listed.iter().filter_map(|base| BaseName::parse(&base.name)).collect();
+        let listed = store.list(&format!("{}/catalog", history.bases())).await?;
+        let bases: Vec<FullBackupName> = listed
+            .iter()
+            .filter_map(|base| FullBackupName::parse(&base.name))
+            .collect();
         let mut lineage = recorded.unwrap_or_else(|| Self {
             started: bases.iter().map(|base| base.at).min().unwrap_or_default(),
             ancestors: Vec::new(),
@@ -49,8 +52,8 @@ impl Lineage {
         // Earlier versions recorded no ancestors. A cluster that they restored descends from the clusters with its id
         // that had stopped before it started.
         if bases.iter().any(is_restored) {
-            for other in histories(depot, Some(history.cluster_id())).await? {
-                if other != *history && last_write(depot, &other).await? < lineage.started {
+            for other in histories(store, Some(history.cluster_id())).await? {
+                if other != *history && last_write(store, &other).await? < lineage.started {
                     lineage.ancestors.push(other.folder);
                 }
             }
@@ -58,7 +61,7 @@ impl Lineage {
         Ok(lineage)
     }
 
-    pub fn descends_from(&self, history: &History) -> bool {
+    pub fn descends_from(&self, history: &BackupHistory) -> bool {
         self.ancestors.contains(&history.folder)
     }
 
@@ -70,26 +73,32 @@ impl Lineage {
 }
 
 /// Whether a restored cluster wrote this full backup.
-pub(crate) fn is_restored(base: &BaseName) -> bool {
+pub(crate) fn is_restored(base: &FullBackupName) -> bool {
     base.position.term >= RESTORED_TERM_MIN
 }
 
 /// Whether one backup descends from the other, or both from a third.
-pub fn are_related((one, of_one): (&History, &Lineage), (other, of_other): (&History, &Lineage)) -> bool {
-    of_one.descends_from(other)
-        || of_other.descends_from(one)
-        || of_one.ancestors.iter().any(|name| of_other.ancestors.contains(name))
+pub fn are_related(
+    (one, one_lineage): (&BackupHistory, &Lineage),
+    (other, other_lineage): (&BackupHistory, &Lineage),
+) -> bool {
+    one_lineage.descends_from(other)
+        || other_lineage.descends_from(one)
+        || one_lineage
+            .ancestors
+            .iter()
+            .any(|name| other_lineage.ancestors.contains(name))
 }
 
 /// When a node last wrote its progress file, by the cluster's clock, so that copying a store does not change it.
 ///
 /// # Errors
-/// See [`DepotError`].
-pub async fn last_write(depot: &Depot, history: &History) -> Result<Timestamp, DepotError> {
+/// See [`BlobStoreError`].
+pub async fn last_write(store: &BlobStore, history: &BackupHistory) -> Result<Timestamp, BlobStoreError> {
     let mut last = Timestamp::default();
-    for listed in reached::list(depot, history).await? {
-        let progress: Option<Reached> = depot.get_json_if_valid(&listed.name).await?;
-        last = last.max(progress.map_or(listed.written, |progress| progress.written));
+    for listed in progress_file::list(store, history).await? {
+        let progress: Option<NodeBackupProgress> = store.get_json_if_valid(&listed.name).await?;
+        last = last.max(progress.map_or(listed.modified, |progress| progress.written));
     }
     Ok(last)
 }
@@ -98,8 +107,8 @@ pub async fn last_write(depot: &Depot, history: &History) -> Result<Timestamp, D
 ///
 /// # Errors
 /// The disk failed.
-pub fn write_ancestors(state_dir: &Path, source: &History, of_source: &Lineage) -> io::Result<()> {
-    let ancestors = std::iter::once(&source.folder).chain(&of_source.ancestors);
+pub fn write_ancestors(state_dir: &Path, source: &BackupHistory, source_lineage: &Lineage) -> io::Result<()> {
+    let ancestors = std::iter::once(&source.folder).chain(&source_lineage.ancestors);
     let ancestors: Vec<&String> = ancestors.take(ANCESTORS_MAX).collect();
     let mut file = std::fs::File::create(state_dir.join(ANCESTORS_FILE))?;
     file.write_all(&serde_json::to_vec(&ancestors)?)?;
@@ -122,11 +131,11 @@ pub fn read_ancestors(state_dir: &Path) -> Vec<String> {
 
 /// Treats a backup of another cluster id that this user may not read as absent: unrelated clusters may share a store.
 pub(crate) fn unless_foreign<T>(
-    result: Result<T, DepotError>,
-    (own, other): (&History, &History),
-) -> Result<Option<T>, DepotError> {
+    result: Result<T, BlobStoreError>,
+    (own, other): (&BackupHistory, &BackupHistory),
+) -> Result<Option<T>, BlobStoreError> {
     match result {
-        Err(DepotError::Permission(_)) if own.cluster_id() != other.cluster_id() => Ok(None),
+        Err(BlobStoreError::Permission(_)) if own.cluster_id() != other.cluster_id() => Ok(None),
         result => result.map(Some),
     }
 }

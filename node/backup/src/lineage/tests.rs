@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
-use cluster::backup::Position;
+use cluster::backup::RaftPosition;
 
 use super::*;
 use crate::erasure::{erase, erasures, Erasure};
-use crate::retention::tidy;
-use crate::settings::DepotSettings;
-use crate::testing::Flaky;
+use crate::retention::delete_expired;
+use crate::settings::BlobStoreSettings;
+use crate::testing::FlakyStore;
 
 const HOUR_MS: u64 = 3600 * 1000;
 
@@ -25,50 +25,50 @@ fn device() -> DeviceKey {
 
 /// The backup of a cluster that ran between two times, in hours before now. Without `keep_hours` it has no manifest.
 async fn backup(
-    depot: &Depot,
+    store: &BlobStore,
     name: &str,
     ancestors: &[&str],
     (from, to): (u64, u64),
-    keep_hours: Option<u64>,
+    retention_hours: Option<u64>,
 ) -> Lineage {
-    let history = History::named(name);
+    let history = BackupHistory::named(name);
     let lineage = Lineage {
         started: hours_ago(from),
         ancestors: ancestors.iter().map(ToString::to_string).collect(),
     };
     let term = 1 + ancestors.len() as u64 * RESTORED_TERM_MIN;
-    let base = BaseName {
+    let base = FullBackupName {
         shard: ShardId::CATALOG,
-        position: Position { term, index: 1 },
+        position: RaftPosition { term, index: 1 },
         at: lineage.started,
     };
-    depot.put(&history.base(&base), vec!["rows".into()]).await.unwrap();
-    let progress = Reached {
+    store.put(&history.base(&base), vec!["rows".into()]).await.unwrap();
+    let progress = NodeBackupProgress {
         written: hours_ago(to),
-        ..Reached::default()
+        ..NodeBackupProgress::default()
     };
-    depot.put_json(&history.reached(1), &progress).await.unwrap();
-    let Some(keep_hours) = keep_hours else {
+    store.put_json(&history.progress_file(1), &progress).await.unwrap();
+    let Some(retention_hours) = retention_hours else {
         return Lineage::default();
     };
     let manifest = Manifest {
-        keep_seconds: keep_hours * 3600,
+        keep_seconds: retention_hours * 3600,
         lineage: lineage.clone(),
         ..Manifest::default()
     };
-    depot.put_json(&history.manifest(), &manifest).await.unwrap();
+    store.put_json(&history.manifest(), &manifest).await.unwrap();
     lineage
 }
 
-async fn is_erased_in(depot: &Depot, name: &str) -> bool {
-    let found = erasures(depot, &History::named(name)).await.unwrap();
+async fn is_erased_in(store: &BlobStore, name: &str) -> bool {
+    let found = erasures(store, &BackupHistory::named(name)).await.unwrap();
     found.erased_at(&device()).is_some()
 }
 
 #[tokio::test]
 async fn an_erasure_covers_the_backups_that_its_cluster_has_replaced() {
     let original = "plant-0000000a";
-    for (what, name, ancestors, original_ran_until, keep, covered) in [
+    for (case, name, ancestors, original_ran_until, retention, covered) in [
         (
             "restored under another id",
             "new-0000000b",
@@ -113,37 +113,37 @@ async fn an_erasure_covers_the_backups_that_its_cluster_has_replaced() {
         ),
         ("unrelated without a manifest", "plant-0000000b", &[], 60, None, false),
     ] {
-        let depot = Arc::new(Flaky::default()).depot();
-        backup(&depot, original, &[], (100, original_ran_until), keep).await;
+        let store = Arc::new(FlakyStore::default()).blob_store();
+        backup(&store, original, &[], (100, original_ran_until), retention).await;
         let erasure = Erasure {
             device: device(),
             at: hours_ago(1),
-            lineage: backup(&depot, name, ancestors, (50, 0), keep).await,
+            lineage: backup(&store, name, ancestors, (50, 0), retention).await,
         };
-        erase(&depot, &History::named(name), &erasure).await.unwrap();
-        assert!(is_erased_in(&depot, name).await, "{what}");
-        assert_eq!(is_erased_in(&depot, original).await, covered, "{what}");
+        erase(&store, &BackupHistory::named(name), &erasure).await.unwrap();
+        assert!(is_erased_in(&store, name).await, "{case}");
+        assert_eq!(is_erased_in(&store, original).await, covered, "{case}");
     }
 }
 
 #[tokio::test]
 async fn an_erasure_survives_a_damaged_record_or_manifest() {
-    let (original, restored) = ("plant-0000000a", History::named("new-0000000b"));
+    let (original, restored) = ("plant-0000000a", BackupHistory::named("new-0000000b"));
     for damages_record in [true, false] {
-        let depot = Arc::new(Flaky::default()).depot();
-        backup(&depot, original, &[], (100, 60), Some(1)).await;
+        let store = Arc::new(FlakyStore::default()).blob_store();
+        backup(&store, original, &[], (100, 60), Some(1)).await;
         let erasure = Erasure {
             device: device(),
             at: hours_ago(1),
-            lineage: backup(&depot, &restored.folder, &[original], (50, 0), Some(1)).await,
+            lineage: backup(&store, &restored.folder, &[original], (50, 0), Some(1)).await,
         };
-        erase(&depot, &restored, &erasure).await.unwrap();
+        erase(&store, &restored, &erasure).await.unwrap();
         let object = match damages_record {
-            true => format!("{}/{}", restored.erased_all(), erasure.file()),
+            true => format!("{}/{}", restored.erasure_folder(), erasure.file()),
             false => restored.manifest(),
         };
-        depot.put(&object, Vec::new()).await.unwrap();
-        assert!(is_erased_in(&depot, original).await, "{object}");
+        store.put(&object, Vec::new()).await.unwrap();
+        assert!(is_erased_in(&store, original).await, "{object}");
     }
 }
 
@@ -157,26 +157,26 @@ fn set_modified(path: &Path, time: SystemTime) {
 #[tokio::test]
 async fn only_related_backups_expire_and_not_before_their_own_retention_period() {
     let original = "plant-0000000a";
-    for (what, ancestors, keep_hours, expires) in [
+    for (case, ancestors, retention_hours, expires) in [
         ("ancestor", &[original][..], Some(24), true),
         ("ancestor with a longer period", &[original], Some(100), false),
         ("ancestor without a manifest", &[original], None, false),
         ("unrelated, same id", &[], Some(1), false),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let settings = DepotSettings {
-            place: dir.path().display().to_string(),
-            ..DepotSettings::default()
+        let settings = BlobStoreSettings {
+            location: dir.path().display().to_string(),
+            ..BlobStoreSettings::default()
         };
-        let depot = Depot::open(&settings).unwrap();
-        backup(&depot, original, &[], (100, 60), keep_hours).await;
+        let store = BlobStore::open(&settings).unwrap();
+        backup(&store, original, &[], (100, 60), retention_hours).await;
         set_modified(dir.path(), UNIX_EPOCH + Duration::from_millis(hours_ago(60).0));
-        let current = History::named("plant-0000000b");
-        backup(&depot, &current.folder, ancestors, (50, 0), Some(1)).await;
-        tidy(&depot, &current, Duration::from_secs(3600), hours_ago(0))
+        let current = BackupHistory::named("plant-0000000b");
+        backup(&store, &current.folder, ancestors, (50, 0), Some(1)).await;
+        delete_expired(&store, &current, Duration::from_secs(3600), hours_ago(0))
             .await
             .unwrap();
-        assert_eq!(depot.list(original).await.unwrap().is_empty(), expires, "{what}");
+        assert_eq!(store.list(original).await.unwrap().is_empty(), expires, "{case}");
     }
 }
 
@@ -184,10 +184,10 @@ async fn only_related_backups_expire_and_not_before_their_own_retention_period()
 fn a_restore_records_its_source_and_the_ancestors_of_the_source() {
     let dir = tempfile::tempdir().unwrap();
     assert!(read_ancestors(dir.path()).is_empty());
-    let of_source = Lineage {
+    let source_lineage = Lineage {
         ancestors: vec!["first".to_owned()],
         ..Lineage::default()
     };
-    write_ancestors(dir.path(), &History::named("second"), &of_source).unwrap();
+    write_ancestors(dir.path(), &BackupHistory::named("second"), &source_lineage).unwrap();
     assert_eq!(read_ancestors(dir.path()), ["second", "first"]);
 }

@@ -6,58 +6,62 @@ use std::sync::{Arc, Mutex};
 
 use actors::device::RootId;
 use actors::time::Timestamp;
-use cluster::backup::{receipts_of, GroupReplay, GroupRows, Logged, Renewed, Replayed, Restoration};
+use cluster::backup::{
+    receipts_of, GroupReplay, GroupRowWriter, PlainLogEntry, ReplayOutcome, RestoredGroup, StateRestore,
+};
 
-use super::{Acknowledged, Compared, Progress, RestoreError, RECEIPTS_MAX};
-use crate::depot::Depot;
+use super::{AcknowledgedMessage, BackupRestoreProgress, DigestComparison, RestoreError, RECEIPTS_MAX};
+use crate::blob_store::BlobStore;
 use crate::erasure::Erasures;
-use crate::format::base::BaseReader;
-use crate::format::end_of;
-use crate::library::{check_object, BaseFile, Cache, Replay, ShardPlan, Survey};
+use crate::format::base::FullBackupReader;
+use crate::format::read_footer;
+use crate::inventory::{
+    check_object, BackupInventory, BackupLogReplay, FullBackupFile, LogObjectCache, ShardRestorePlan,
+};
 
 /// Entries between two looks at what need not stay in memory.
-const REST_EVERY: usize = 4096;
+const EVICT_INTERVAL: usize = 4096;
 
 /// What all groups share.
-pub(super) struct Context {
-    pub depot: Depot,
-    pub cache: Cache,
+pub(super) struct ShardRestoreContext {
+    pub store: BlobStore,
+    pub cache: LogObjectCache,
     pub erased: Arc<Erasures>,
     /// Nothing that happened later is applied.
     pub until: Option<Timestamp>,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<BackupRestoreProgress>,
     pub roots: Mutex<BTreeSet<RootId>>,
 }
 
 /// The log from an older base to the one that a plan begins with.
-pub(super) struct Check {
-    pub from: ShardPlan,
-    to: BaseFile,
+pub(super) struct ReplayVerification {
+    pub from: ShardRestorePlan,
+    to: FullBackupFile,
 }
 
-impl Check {
+impl ReplayVerification {
     /// `None` where there is no older base, or not all of the log behind it.
-    pub fn of(survey: &Survey, plan: &ShardPlan) -> Option<Self> {
+    pub fn for_plan(survey: &BackupInventory, plan: &ShardRestorePlan) -> Option<Self> {
         let bases = survey.bases.get(&plan.shard)?;
-        let place = bases.iter().position(|base| *base == plan.base)?;
-        let older = bases.get(place.checked_sub(1)?)?;
+        let index = bases.iter().position(|base| *base == plan.base)?;
+        let older = bases.get(index.checked_sub(1)?)?;
         let (from, to) = survey.replay_to_next(older)?;
         (to == plan.base).then_some(Self { from, to })
     }
 }
 
-pub(super) struct Done {
-    pub renewed: Renewed,
-    pub compared: Option<Compared>,
-    pub receipts: Vec<Acknowledged>,
+pub(super) struct ShardRestoreResult {
+    pub renewed: RestoredGroup,
+    pub compared: Option<DigestComparison>,
+    pub receipts: Vec<AcknowledgedMessage>,
 }
 
 pub(super) async fn restore(
-    context: Arc<Context>,
-    restoration: &Restoration,
-    (plan, point): (ShardPlan, Timestamp),
-    check: Option<Check>,
-) -> Result<Done, RestoreError> {
+    context: Arc<ShardRestoreContext>,
+    restoration: &StateRestore,
+    (plan, point): (ShardRestorePlan, Timestamp),
+    check: Option<ReplayVerification>,
+) -> Result<ShardRestoreResult, RestoreError> {
     let first = check.as_ref().map_or(&plan, |check| &check.from);
     let (mut group, digest) = rows(&context, restoration, first).await?;
     let mut receipts = VecDeque::new();
@@ -65,8 +69,8 @@ pub(super) async fn restore(
     if let Some(check) = &check {
         group = replay(&context, group, check.from.clone(), &mut receipts).await?;
         // A real restore starts from this full backup, so the drill must read all of it.
-        check_object(&context.depot, &check.to.object).await?;
-        let recorded = end_of(&context.depot, &check.to.object).await?.digest;
+        check_object(&context.store, &check.to.object).await?;
+        let recorded = read_footer(&context.store, &check.to.object).await?.digest;
         (group, compared) = compare(group, recorded, true).await?;
     } else if context.until.is_none() {
         (group, compared) = compare(group, digest, false).await?;
@@ -90,7 +94,7 @@ pub(super) async fn restore(
         group.finish(&erased, point)
     })
     .await?;
-    Ok(Done {
+    Ok(ShardRestoreResult {
         renewed,
         compared,
         receipts: receipts.into(),
@@ -99,9 +103,9 @@ pub(super) async fn restore(
 
 /// The group as it was, to be read.
 pub(super) async fn replayed(
-    context: &Arc<Context>,
-    restoration: &Restoration,
-    plan: ShardPlan,
+    context: &Arc<ShardRestoreContext>,
+    restoration: &StateRestore,
+    plan: ShardRestorePlan,
 ) -> Result<GroupReplay, RestoreError> {
     let (group, _) = rows(context, restoration, &plan).await?;
     replay(context, group, plan, &mut VecDeque::new()).await
@@ -109,18 +113,18 @@ pub(super) async fn replayed(
 
 /// The group as its base has it, and the digest of that.
 async fn rows(
-    context: &Arc<Context>,
-    restoration: &Restoration,
-    plan: &ShardPlan,
+    context: &Arc<ShardRestoreContext>,
+    restoration: &StateRestore,
+    plan: &ShardRestorePlan,
 ) -> Result<(GroupReplay, String), RestoreError> {
-    let mut reader = BaseReader::open(&context.depot, &plan.base.object).await?;
+    let mut reader = FullBackupReader::open(&context.store, &plan.base.object).await?;
     let group = Arc::new(restoration.group(reader.head.clone())?);
     let mut writing = tokio::spawn(async { Ok(()) });
     let mut seen = 0;
     loop {
         // The next rows are read while the former are written.
         let rows = reader.rows().await?;
-        written(writing).await?;
+        join_write(writing).await?;
         context
             .progress
             .read
@@ -137,11 +141,12 @@ async fn rows(
         });
     }
     let digest = reader.end().map(|end| end.digest.clone()).unwrap_or_default();
-    let group: GroupRows = Arc::into_inner(group).ok_or_else(|| std::io::Error::other("rows are still written"))?;
+    let group: GroupRowWriter =
+        Arc::into_inner(group).ok_or_else(|| std::io::Error::other("rows are still written"))?;
     Ok((blocking(move || group.complete()).await?, digest))
 }
 
-async fn written(writing: tokio::task::JoinHandle<std::io::Result<()>>) -> Result<(), RestoreError> {
+async fn join_write(writing: tokio::task::JoinHandle<std::io::Result<()>>) -> Result<(), RestoreError> {
     Ok(writing.await.map_err(std::io::Error::other)??)
 }
 
@@ -149,9 +154,9 @@ async fn compare(
     group: GroupReplay,
     recorded: String,
     replayed: bool,
-) -> Result<(GroupReplay, Option<Compared>), RestoreError> {
+) -> Result<(GroupReplay, Option<DigestComparison>), RestoreError> {
     blocking(move || {
-        let compared = Compared {
+        let compared = DigestComparison {
             shard: group.shard(),
             index: group.position().index,
             replayed,
@@ -163,20 +168,20 @@ async fn compare(
 }
 
 async fn replay(
-    context: &Arc<Context>,
+    context: &Arc<ShardRestoreContext>,
     mut group: GroupReplay,
-    plan: ShardPlan,
-    receipts: &mut VecDeque<Acknowledged>,
+    plan: ShardRestorePlan,
+    receipts: &mut VecDeque<AcknowledgedMessage>,
 ) -> Result<GroupReplay, RestoreError> {
-    let mut log = Replay::new(context.cache.clone(), plan);
-    let (mut since_rest, mut ended) = (0, false);
+    let mut log = BackupLogReplay::new(context.cache.clone(), plan);
+    let (mut since_evict, mut ended) = (0, false);
     while !ended {
         let entries = log.next().await?;
         if entries.is_empty() {
             break;
         }
-        since_rest += entries.len();
-        let rest = since_rest >= REST_EVERY;
+        since_evict += entries.len();
+        let evict = since_evict >= EVICT_INTERVAL;
         let until = context.until;
         let applied = blocking(move || {
             let mut found = Vec::new();
@@ -185,8 +190,8 @@ async fn replay(
                     return Ok((group, found, true));
                 }
             }
-            if rest {
-                group.rest()?;
+            if evict {
+                group.evict_idle()?;
             }
             Ok((group, found, false))
         });
@@ -194,7 +199,7 @@ async fn replay(
         (group, found, ended) = applied.await?;
         receipts.extend(found);
         receipts.drain(..receipts.len().saturating_sub(RECEIPTS_MAX));
-        since_rest = if rest { 0 } else { since_rest };
+        since_evict = if evict { 0 } else { since_evict };
     }
     Ok(group)
 }
@@ -202,19 +207,19 @@ async fn replay(
 /// Says whether later entries may follow.
 fn apply(
     group: &mut GroupReplay,
-    entry: &Logged,
+    entry: &PlainLogEntry,
     until: Option<Timestamp>,
-    receipts: &mut Vec<Acknowledged>,
+    receipts: &mut Vec<AcknowledgedMessage>,
 ) -> std::io::Result<bool> {
     match group.apply(entry, until)? {
-        Replayed::Applied => {
+        ReplayOutcome::Applied => {
             let newest = receipts_of(group.shard(), entry).next_back();
-            receipts.extend(newest.map(|(device, receipt)| Acknowledged { device, receipt }));
+            receipts.extend(newest.map(|(device, receipt)| AcknowledgedMessage { device, receipt }));
             Ok(true)
         }
-        Replayed::Known => Ok(true),
-        Replayed::Later => Ok(false),
-        Replayed::Ahead => Err(std::io::Error::other(format!(
+        ReplayOutcome::AlreadyApplied => Ok(true),
+        ReplayOutcome::PastRestorePoint => Ok(false),
+        ReplayOutcome::Gap => Err(std::io::Error::other(format!(
             "entries of shard {} are missing before entry {}",
             group.shard(),
             entry.index

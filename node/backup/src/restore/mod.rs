@@ -1,6 +1,6 @@
 //! Makes the state of a cluster out of a backup: every shard's base, and the log behind it up to one moment.
 //!
-//! What comes out is a [`Restoration`], of which a new cluster's directories are made. Knows nothing of those.
+//! What comes out is a [`StateRestore`], of which a new cluster's directories are made. Knows nothing of those.
 
 mod group;
 mod shard_reader;
@@ -15,33 +15,35 @@ use actors::device::RootId;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
-use cluster::backup::{active_root_in_entry, active_root_in_row, Renewed, Restoration};
+use cluster::backup::{active_root_in_entry, active_root_in_row, RestoredGroup, StateRestore};
 use cluster::storage::reserve::disk_free;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 pub use shard_reader::{AccessReport, ShardReader};
 
-use crate::depot::{Depot, DepotError};
+use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::erasure::Erasures;
-use crate::format::base::BaseReader;
-use crate::format::end_of;
-use crate::layout::History;
-use crate::library::{Cache, Plan, Replay, ShardPlan, Survey, Unrestorable};
+use crate::format::base::FullBackupReader;
+use crate::format::read_footer;
+use crate::inventory::{
+    BackupInventory, BackupLogReplay, LogObjectCache, RestorePlan, RestorePlanError, ShardRestorePlan,
+};
+use crate::layout::BackupHistory;
 use crate::lineage::{write_ancestors, Lineage};
 use source::RestoreSource;
 
 /// Groups that are restored at the same time.
-const AT_ONCE: usize = 2;
+const CONCURRENCY: usize = 2;
 /// Receipts of the newest messages that are kept of each shard.
 const RECEIPTS_MAX: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error(transparent)]
-    Depot(#[from] DepotError),
+    Store(#[from] BlobStoreError),
     #[error(transparent)]
-    Unrestorable(#[from] Unrestorable),
-    #[error("the device was erased at {}, and no restore brings it back", node_base::stamp::text(*.0))]
+    Unrestorable(#[from] RestorePlanError),
+    #[error("the device was erased at {}, and no restore brings it back", node_base::rfc3339::text(*.0))]
     Erased(Timestamp),
     #[error("cannot write what is restored: {0}")]
     Disk(#[from] std::io::Error),
@@ -49,9 +51,9 @@ pub enum RestoreError {
 
 /// What to restore.
 #[derive(Clone)]
-pub struct Order {
-    pub depot: Depot,
-    pub history: History,
+pub struct BackupRestoreRequest {
+    pub store: BlobStore,
+    pub history: BackupHistory,
     /// `None`: the newest moment that there is.
     pub to: Option<Timestamp>,
     /// Whether to begin further back than needed, and to compare with the digests on the way.
@@ -62,13 +64,13 @@ pub struct Order {
 
 /// How far a restore has come. Bytes are those of the depot's objects.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct BackupRestoreProgress {
     read: AtomicU64,
     total: AtomicU64,
     rows: AtomicU64,
 }
 
-impl Progress {
+impl BackupRestoreProgress {
     /// Bytes read, and bytes to read; 0 until that is known.
     pub fn bytes(&self) -> (u64, u64) {
         (self.read.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
@@ -82,7 +84,7 @@ impl Progress {
 
 /// A digest that was recorded while the shard lived, and whether the restored rows have it.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub struct Compared {
+pub struct DigestComparison {
     pub shard: ShardId,
     /// The last entry in both.
     pub index: u64,
@@ -93,37 +95,41 @@ pub struct Compared {
 
 /// A message that was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Acknowledged {
+pub struct AcknowledgedMessage {
     pub device: DeviceKey,
     pub receipt: Receipt,
 }
 
 /// A state without a cluster.
-pub struct Restored {
-    pub restoration: Restoration,
-    pub groups: Vec<Renewed>,
+pub struct RestoredBackupState {
+    pub restoration: StateRestore,
+    pub groups: Vec<RestoredGroup>,
     pub at: Timestamp,
     pub shard_count: u16,
     /// Root keys without which keys of devices cannot be read.
     pub roots: BTreeSet<RootId>,
-    pub compared: Vec<Compared>,
+    pub compared: Vec<DigestComparison>,
     /// Of the newest messages.
-    pub receipts: Vec<Acknowledged>,
+    pub receipts: Vec<AcknowledgedMessage>,
     pub rows_bytes: u64,
     pub access: AccessReport,
     /// Damaged or missing objects that the restore worked around, for the operator.
     pub warnings: Vec<String>,
 }
 
-impl Order {
+impl BackupRestoreRequest {
     /// Restores into `work`, an empty directory of which nothing but the state remains.
     ///
     /// # Errors
     /// See [`RestoreError`]; what was written is of no use then.
-    pub async fn restore(&self, work: &Path, progress: &Arc<Progress>) -> Result<Restored, RestoreError> {
+    pub async fn restore(
+        &self,
+        work: &Path,
+        progress: &Arc<BackupRestoreProgress>,
+    ) -> Result<RestoredBackupState, RestoreError> {
         let mut source = RestoreSource::open(self).await?;
         let erased = Arc::new(self.all_erasures(work).await?);
-        let lineage = Lineage::read(&self.depot, &self.history).await?;
+        let lineage = Lineage::read(&self.store, &self.history).await?;
         let mut attempt = 0;
         loop {
             let state = state_dir(work, attempt);
@@ -148,38 +154,41 @@ impl Order {
         source: &RestoreSource,
         (work, state): (&Path, &Path),
         erased: Arc<Erasures>,
-        progress: &Arc<Progress>,
-    ) -> Result<Restored, RestoreError> {
+        progress: &Arc<BackupRestoreProgress>,
+    ) -> Result<RestoredBackupState, RestoreError> {
         let RestoreSource { survey, plan, .. } = source;
-        self.check_room(plan, work).await?;
+        self.check_disk_space(plan, work).await?;
         let copies = work.join("log-objects");
         std::fs::create_dir_all(&copies)?;
-        let restoration = Restoration::begin(state)?;
-        progress.total.store(bytes_of(survey, plan), Ordering::Relaxed);
+        let restoration = StateRestore::create(state)?;
+        progress.total.store(total_bytes(survey, plan), Ordering::Relaxed);
         progress.read.store(0, Ordering::Relaxed);
         progress.rows.store(0, Ordering::Relaxed);
         let mut warnings = source.warnings();
         warnings.extend(erased.warnings(plan.at));
-        let shared = Arc::new(group::Context {
-            depot: self.depot.clone(),
-            cache: Cache::new(self.depot.clone(), copies.clone()),
+        let shared = Arc::new(group::ShardRestoreContext {
+            store: self.store.clone(),
+            cache: LogObjectCache::new(self.store.clone(), copies.clone()),
             erased,
             until: self.to,
             progress: progress.clone(),
             roots: Mutex::default(),
         });
         let groups = plan.shards.iter().map(|shard| {
-            let check = self.check.then(|| group::Check::of(survey, shard)).flatten();
+            let check = self
+                .check
+                .then(|| group::ReplayVerification::for_plan(survey, shard))
+                .flatten();
             group::restore(shared.clone(), &restoration, (shard.clone(), plan.at), check)
         });
-        let groups: Vec<group::Done> = futures::stream::iter(groups)
-            .buffer_unordered(AT_ONCE)
+        let groups: Vec<group::ShardRestoreResult> = futures::stream::iter(groups)
+            .buffer_unordered(CONCURRENCY)
             .try_collect()
             .await?;
         std::fs::remove_dir_all(&copies)?;
         let roots = std::mem::take(&mut *shared.roots.lock().expect("no holder of this lock panics"));
         let access = self.access_report(work, &restoration).await;
-        Ok(Restored {
+        Ok(RestoredBackupState {
             access,
             restoration,
             groups: groups.iter().map(|done| done.renewed).collect(),
@@ -194,7 +203,7 @@ impl Order {
     }
 }
 
-impl Order {
+impl BackupRestoreRequest {
     /// The cluster's root key at the restored moment: a restore that lacks it at its end has read everything for
     /// nothing.
     ///
@@ -211,8 +220,8 @@ impl Order {
     }
 
     /// `None` also if the log changes the key and a time is given: the restore may end before that entry.
-    async fn root_in(&self, catalog: ShardPlan) -> Result<Option<RootId>, RestoreError> {
-        let mut reader = BaseReader::open(&self.depot, &catalog.base.object).await?;
+    async fn root_in(&self, catalog: ShardRestorePlan) -> Result<Option<RootId>, RestoreError> {
+        let mut reader = FullBackupReader::open(&self.store, &catalog.base.object).await?;
         let mut root = None;
         loop {
             let rows = reader.rows().await?;
@@ -221,7 +230,7 @@ impl Order {
             }
             root = rows.iter().find_map(active_root_in_row).or(root);
         }
-        let mut log = Replay::new(Cache::direct(self.depot.clone()), catalog);
+        let mut log = BackupLogReplay::new(LogObjectCache::direct(self.store.clone()), catalog);
         loop {
             let entries = log.next().await?;
             if entries.is_empty() {
@@ -234,10 +243,10 @@ impl Order {
     }
 
     /// A disk that fills up in the middle of it may be one that others need.
-    async fn check_room(&self, plan: &Plan, work: &Path) -> Result<(), RestoreError> {
+    async fn check_disk_space(&self, plan: &RestorePlan, work: &Path) -> Result<(), RestoreError> {
         let mut rows = 0;
         for shard in &plan.shards {
-            rows += end_of(&self.depot, &shard.base.object).await?.bytes;
+            rows += read_footer(&self.store, &shard.base.object).await?.bytes;
         }
         let needed = rows.saturating_mul(1 + u64::from(self.nodes));
         let free = disk_free(work)?;
@@ -263,12 +272,12 @@ fn state_dir(work: &Path, attempt: usize) -> std::path::PathBuf {
     }
 }
 
-fn shard_plan(plan: &Plan, shard: ShardId) -> Result<ShardPlan, Unrestorable> {
+fn shard_plan(plan: &RestorePlan, shard: ShardId) -> Result<ShardRestorePlan, RestorePlanError> {
     let found = plan.shards.iter().find(|plan| plan.shard == shard);
-    found.cloned().ok_or(Unrestorable::Nothing)
+    found.cloned().ok_or(RestorePlanError::NoBackup)
 }
 
-fn bytes_of(survey: &Survey, plan: &Plan) -> u64 {
+fn total_bytes(survey: &BackupInventory, plan: &RestorePlan) -> u64 {
     let logs: BTreeSet<&String> = plan.shards.iter().flat_map(|shard| &shard.logs).collect();
     let logs = survey.logs.iter().filter(|log| logs.contains(&log.object));
     let bases = plan.shards.iter().map(|shard| shard.base.bytes);

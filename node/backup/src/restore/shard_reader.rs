@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex};
 use actors::device::DeviceState;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
-use cluster::backup::{GroupReplay, Restoration, Reverted};
+use cluster::backup::{GroupReplay, RevertedChange, StateRestore};
 use node_base::clock;
 
 use super::source::RestoreSource;
-use super::{group, shard_plan, state_dir, Order, RestoreError};
+use super::{group, shard_plan, state_dir, BackupRestoreRequest, RestoreError};
 use crate::erasure::{erasures, Erasures};
-use crate::library::Cache;
-use crate::reached;
+use crate::inventory::LogObjectCache;
+use crate::progress_file;
 
 /// What a restore undoes of later revocations.
 #[derive(Clone, Debug)]
@@ -22,14 +22,17 @@ pub enum AccessReport {
     /// The newest point was restored, so the backup knows of no later change.
     Newest,
     /// Compared with the backup's newest point, `until`.
-    Compared { until: Timestamp, reverted: Vec<Reverted> },
+    Compared {
+        until: Timestamp,
+        reverted: Vec<RevertedChange>,
+    },
     /// The newest point could not be read, for this reason.
     Failed(String),
 }
 
 /// One point of a backup. Holds one shard on the disk at a time.
 pub struct ShardReader {
-    context: Arc<group::Context>,
+    context: Arc<group::ShardRestoreContext>,
     source: tokio::sync::Mutex<RestoreSource>,
     at: Timestamp,
     state_dir: PathBuf,
@@ -61,7 +64,7 @@ impl ShardReader {
         }
         let mut attempt = 0;
         loop {
-            let restoration = Restoration::begin(&state_dir(&self.state_dir, attempt))?;
+            let restoration = StateRestore::create(&state_dir(&self.state_dir, attempt))?;
             match group::replayed(&self.context, &restoration, shard_plan(&source.plan, shard)?).await {
                 Ok(group) => return Ok(group),
                 Err(error) => source.fall_back(error, Some(shard)).await?,
@@ -84,7 +87,7 @@ impl ShardReader {
     }
 }
 
-impl Order {
+impl BackupRestoreRequest {
     /// Opens the ordered point. `work` is a scratch directory, which the caller deletes.
     ///
     /// # Errors
@@ -103,7 +106,7 @@ impl Order {
         if let Err(error) = std::fs::remove_dir_all(&scratch) {
             tracing::debug!(%error, "failed to remove the scratch directory of the newest catalog");
         }
-        let mut all = erasures(&self.depot, &self.history).await?;
+        let mut all = erasures(&self.store, &self.history).await?;
         match listed {
             Ok(listed) => all.add_unrecorded(listed),
             // Damage after the restore point may be the reason for the restore.
@@ -127,9 +130,9 @@ impl Order {
         std::fs::create_dir_all(&copies)?;
         Ok(ShardReader {
             at: source.plan.at,
-            context: Arc::new(group::Context {
-                depot: self.depot.clone(),
-                cache: Cache::new(self.depot.clone(), copies),
+            context: Arc::new(group::ShardRestoreContext {
+                store: self.store.clone(),
+                cache: LogObjectCache::new(self.store.clone(), copies),
                 erased: Arc::default(),
                 until: to,
                 progress: Arc::default(),
@@ -143,7 +146,7 @@ impl Order {
     }
 
     /// Never fails the restore: damage after the restore point may be the reason for it.
-    pub(super) async fn access_report(&self, work: &Path, restored: &Restoration) -> AccessReport {
+    pub(super) async fn access_report(&self, work: &Path, restored: &StateRestore) -> AccessReport {
         // A drill's cluster is deleted again, so it grants no access.
         if self.to.is_none() || self.check {
             return AccessReport::Newest;
@@ -156,10 +159,10 @@ impl Order {
         report.unwrap_or_else(|error| AccessReport::Failed(error.to_string()))
     }
 
-    async fn compare_with_newest(&self, scratch: &Path, restored: &Restoration) -> Result<AccessReport, RestoreError> {
+    async fn compare_with_newest(&self, scratch: &Path, restored: &StateRestore) -> Result<AccessReport, RestoreError> {
         let newest = self.reader_at(scratch, None).await?;
         let mut reverted = Vec::new();
-        for shard in reached::groups(newest.shard_count) {
+        for shard in progress_file::all_shards(newest.shard_count) {
             let later = newest.read(shard).await?;
             reverted.extend(restored.reverted(&later, clock::now())?);
         }

@@ -3,38 +3,43 @@
 use std::collections::BTreeSet;
 
 use actors::id::ShardId;
-use node_base::stamp;
+use node_base::rfc3339;
 
-use super::{group, Order, RestoreError};
-use crate::depot::DepotError;
-use crate::layout::BaseName;
-use crate::library::{check_object, survey, Plan, Scope, Survey};
-use crate::reached;
+use super::{group, BackupRestoreRequest, RestoreError};
+use crate::blob_store::BlobStoreError;
+use crate::inventory::{check_object, survey, BackupInventory, BackupScanScope, RestorePlan};
+use crate::layout::FullBackupName;
+use crate::progress_file;
 
 pub(super) struct RestoreSource {
-    order: Order,
+    request: BackupRestoreRequest,
     /// Whether a fallback must reach the same restore point, because parts of it are already in use.
     pub is_pinned: bool,
-    pub survey: Survey,
-    pub plan: Plan,
+    pub survey: BackupInventory,
+    pub plan: RestorePlan,
     /// Objects that were verified, with either result.
     verified: BTreeSet<String>,
     /// Objects that failed verification.
-    failed: Vec<DepotError>,
+    failed: Vec<BlobStoreError>,
 }
 
 impl RestoreSource {
-    pub async fn open(order: &Order) -> Result<Self, RestoreError> {
-        let mut found = survey(&order.depot, &order.history, Scope::Moment(order.to)).await?;
-        let expected = order.to.or(reached::restorable(&found.reached));
+    pub async fn open(request: &BackupRestoreRequest) -> Result<Self, RestoreError> {
+        let mut found = survey(
+            &request.store,
+            &request.history,
+            BackupScanScope::RestorePoint(request.to),
+        )
+        .await?;
+        let expected = request.to.or(progress_file::restorable(&found.reached));
         // The objects that lead past a gap may be older than those that an intact backup needs.
-        if !found.plan(order.to).is_ok_and(|plan| Some(plan.at) >= expected) {
-            found = survey(&order.depot, &order.history, Scope::All).await?;
+        if !found.plan(request.to).is_ok_and(|plan| Some(plan.at) >= expected) {
+            found = survey(&request.store, &request.history, BackupScanScope::All).await?;
         }
         Ok(Self {
-            order: order.clone(),
+            request: request.clone(),
             is_pinned: false,
-            plan: found.plan(order.to)?,
+            plan: found.plan(request.to)?,
             survey: found,
             verified: BTreeSet::new(),
             failed: Vec::new(),
@@ -47,19 +52,19 @@ impl RestoreSource {
     /// # Errors
     /// `error`, unless it is about one object and the backup can be restored without that object.
     pub async fn fall_back(&mut self, error: RestoreError, only: Option<ShardId>) -> Result<(), RestoreError> {
-        let is_lost = matches!(&error, RestoreError::Depot(error) if error.lost_object().is_some());
+        let is_lost = matches!(&error, RestoreError::Store(error) if error.lost_object().is_some());
         if !is_lost || !self.verify_plan(only).await? {
             return Err(error);
         }
-        self.survey = survey(&self.order.depot, &self.order.history, Scope::All).await?;
+        self.survey = survey(&self.request.store, &self.request.history, BackupScanScope::All).await?;
         loop {
             for error in &self.failed {
-                self.survey.exclude_damage(&self.order.depot, error.clone()).await?;
+                self.survey.exclude_damage(&self.request.store, error.clone()).await?;
             }
-            let to = self.is_pinned.then_some(self.plan.at).or(self.order.to);
+            let to = self.is_pinned.then_some(self.plan.at).or(self.request.to);
             match self.survey.plan(to) {
                 Ok(plan) => self.plan = plan,
-                Err(_) => return Err(self.failed.first().cloned().map_or(error, RestoreError::Depot)),
+                Err(_) => return Err(self.failed.first().cloned().map_or(error, RestoreError::Store)),
             }
             if !self.verify_plan(only).await? {
                 return Ok(());
@@ -68,7 +73,7 @@ impl RestoreSource {
     }
 
     /// Returns whether an object failed.
-    async fn verify_plan(&mut self, only: Option<ShardId>) -> Result<bool, DepotError> {
+    async fn verify_plan(&mut self, only: Option<ShardId>) -> Result<bool, BlobStoreError> {
         let mut objects = BTreeSet::new();
         for plan in self
             .plan
@@ -76,7 +81,11 @@ impl RestoreSource {
             .iter()
             .filter(|plan| only.is_none_or(|shard| shard == plan.shard))
         {
-            let check = self.order.check.then(|| group::Check::of(&self.survey, plan)).flatten();
+            let check = self
+                .request
+                .check
+                .then(|| group::ReplayVerification::for_plan(&self.survey, plan))
+                .flatten();
             for plan in std::iter::once(plan).chain(check.as_ref().map(|check| &check.from)) {
                 objects.insert(plan.base.object.clone());
                 objects.extend(plan.logs.iter().cloned());
@@ -85,7 +94,7 @@ impl RestoreSource {
         objects.retain(|object| !self.verified.contains(object));
         let failed_before = self.failed.len();
         for object in objects {
-            match check_object(&self.order.depot, &object).await {
+            match check_object(&self.request.store, &object).await {
                 Ok(()) => {}
                 Err(error) if error.lost_object() == Some(object.as_str()) => self.failed.push(error),
                 Err(error) => return Err(error),
@@ -100,7 +109,7 @@ impl RestoreSource {
         let mut warnings = Vec::new();
         for error in &self.survey.damaged {
             let object = error.lost_object().unwrap_or_default();
-            let replacement = BaseName::parse(object).and_then(|lost| {
+            let replacement = FullBackupName::parse(object).and_then(|lost| {
                 let used = self.plan.shards.iter().find(|plan| plan.shard == lost.shard)?.base.name;
                 (used.at < lost.at && lost.at <= self.plan.at).then_some(used)
             });
@@ -108,9 +117,9 @@ impl RestoreSource {
                 warnings.push(format!(
                     "{error}; shard {} was restored from the older full backup of {} and the log after it",
                     used.shard,
-                    stamp::text(used.at)
+                    rfc3339::text(used.at)
                 ));
-            } else if object.starts_with(&self.order.history.reached_all()) && !self.survey.assumed.is_empty() {
+            } else if object.starts_with(&self.request.history.progress_folder()) && !self.survey.assumed.is_empty() {
                 warnings.push(format!(
                     "{error}; without this progress file the restore cannot confirm that the newest log objects are present"
                 ));
@@ -118,12 +127,12 @@ impl RestoreSource {
                 warnings.push(format!("{error}; the restore did not use the damaged data"));
             }
         }
-        let reported = reached::restorable(&self.survey.reached);
-        if let Some(reported) = reported.filter(|reported| self.order.to.is_none() && self.plan.at < *reported) {
+        let reported = progress_file::restorable(&self.survey.reached);
+        if let Some(reported) = reported.filter(|reported| self.request.to.is_none() && self.plan.at < *reported) {
             warnings.push(format!(
                 "the backup was written until {}, but objects are missing or damaged: changes after {} are not restored",
-                stamp::text(reported),
-                stamp::text(self.plan.at)
+                rfc3339::text(reported),
+                rfc3339::text(self.plan.at)
             ));
         }
         warnings

@@ -1,30 +1,35 @@
 //! Whether an API token counts.
 
 use actors::time::Timestamp;
-use cluster::catalog::access::{Access, ApiToken};
+use cluster::catalog::access::{AccessControl, ApiToken};
 
-use crate::stamp;
+use crate::rfc3339;
 
 /// Why a token does not count.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadToken {
+pub enum InvalidApiToken {
     #[error("the token is not valid here (it may have been replaced or revoked)")]
     Unknown,
     /// Only who has the secret is told so much.
-    #[error("the token {id} expired at {}", stamp::text(*.at))]
+    #[error("the token {id} expired at {}", rfc3339::text(*.at))]
     Expired { id: String, at: Timestamp },
 }
 
 /// The token of this id and secret.
 ///
 /// # Errors
-/// See [`BadToken`].
-pub fn of_token<'a>(access: &'a Access, id: &str, secret: &str, now: Timestamp) -> Result<&'a ApiToken, BadToken> {
-    let token = access.tokens.get(id).filter(|token| token.is_of(secret));
-    let token = token.ok_or(BadToken::Unknown)?;
+/// See [`InvalidApiToken`].
+pub fn verify_token<'a>(
+    access: &'a AccessControl,
+    id: &str,
+    secret: &str,
+    now: Timestamp,
+) -> Result<&'a ApiToken, InvalidApiToken> {
+    let token = access.tokens.get(id).filter(|token| token.matches_secret(secret));
+    let token = token.ok_or(InvalidApiToken::Unknown)?;
     if token.expires <= now {
         let (id, at) = (id.to_owned(), token.expires);
-        return Err(BadToken::Expired { id, at });
+        return Err(InvalidApiToken::Expired { id, at });
     }
     Ok(token)
 }

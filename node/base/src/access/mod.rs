@@ -6,4 +6,4 @@ pub mod operation;
 pub mod permission;
 pub mod right;
 
-pub use bearer::{of_token, BadToken};
+pub use bearer::{verify_token, InvalidApiToken};

@@ -74,7 +74,7 @@ impl Permission {
 
     /// Whether it is about the things of one tenant, so that a tenant's token may have it. The others
     /// are about what all tenants share.
-    pub fn is_of_tenants(self) -> bool {
+    pub fn is_tenant_scoped(self) -> bool {
         use Permission::*;
         match self {
             DevicesRead | DevicesWrite | CredentialsManage | TwinsWrite | TelemetryWrite | MessagesWrite
@@ -99,7 +99,7 @@ impl Permissions {
     /// What a token of this role permits, narrowed to `scopes` unless there are none. Words that
     /// are not known here permit nothing.
     pub fn granted(role: &str, scopes: &[String]) -> Self {
-        let role = Role::parse(role).map_or(Self::NONE, Role::permissions);
+        let role = AccessRole::parse(role).map_or(Self::NONE, AccessRole::permissions);
         if scopes.is_empty() {
             return role;
         }
@@ -108,20 +108,20 @@ impl Permissions {
     }
 
     /// As [`Self::granted`], of a token that is good for that tenant only.
-    pub fn granted_of(tenant: Option<TenantId>, role: &str, scopes: &[String]) -> Self {
+    pub fn granted_for_tenant(tenant: Option<TenantId>, role: &str, scopes: &[String]) -> Self {
         let granted = Self::granted(role, scopes);
         match tenant {
-            Some(_) => granted.within_tenants(),
+            Some(_) => granted.tenant_scoped(),
             None => granted,
         }
     }
 
     /// Those that are about the things of one tenant.
-    pub fn within_tenants(self) -> Self {
+    pub fn tenant_scoped(self) -> Self {
         let shared = Permission::ALL
             .iter()
             .copied()
-            .filter(|permission| !permission.is_of_tenants());
+            .filter(|permission| !permission.is_tenant_scoped());
         self.without(Self::of(&shared.collect::<Vec<_>>()))
     }
 
@@ -145,13 +145,13 @@ impl Permissions {
     }
 
     pub fn names(self) -> Vec<&'static str> {
-        let held = Permission::ALL.iter().filter(|permission| self.has(**permission));
-        held.map(|permission| permission.name()).collect()
+        let granted = Permission::ALL.iter().filter(|permission| self.has(**permission));
+        granted.map(|permission| permission.name()).collect()
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum AccessRole {
     /// Everything, tokens included.
     Owner,
     /// Everything but handing out tokens and reading who did what.
@@ -162,22 +162,27 @@ pub enum Role {
     Auditor,
 }
 
-impl Role {
-    pub const ALL: [Role; 4] = [Role::Owner, Role::Operator, Role::Developer, Role::Auditor];
+impl AccessRole {
+    pub const ALL: [AccessRole; 4] = [
+        AccessRole::Owner,
+        AccessRole::Operator,
+        AccessRole::Developer,
+        AccessRole::Auditor,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Role::Owner => "owner",
-            Role::Operator => "operator",
-            Role::Developer => "developer",
-            Role::Auditor => "auditor",
+            AccessRole::Owner => "owner",
+            AccessRole::Operator => "operator",
+            AccessRole::Developer => "developer",
+            AccessRole::Auditor => "auditor",
         }
     }
 
     /// The name in help and messages. [`Self::name`] is the name that is stored and that the API returns.
     pub fn display_name(self) -> &'static str {
         match self {
-            Role::Auditor => "viewer",
+            AccessRole::Auditor => "viewer",
             other => other.name(),
         }
     }
@@ -198,9 +203,9 @@ impl Role {
         use Permission::*;
         let all = Permissions::of(Permission::ALL);
         match self {
-            Role::Owner => all,
-            Role::Operator => all.without(Permissions::of(&[TokensWrite, AuditRead, BackupCopy])),
-            Role::Developer => Permissions::of(&[
+            AccessRole::Owner => all,
+            AccessRole::Operator => all.without(Permissions::of(&[TokensWrite, AuditRead, BackupCopy])),
+            AccessRole::Developer => Permissions::of(&[
                 DevicesRead,
                 DevicesWrite,
                 TwinsWrite,
@@ -210,7 +215,7 @@ impl Role {
                 ClusterRead,
                 MetricsRead,
             ]),
-            Role::Auditor => Permissions::of(&[
+            AccessRole::Auditor => Permissions::of(&[
                 DevicesRead,
                 ClusterRead,
                 NodeRead,
@@ -233,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn words_that_nobody_knows_permit_nothing() {
+    fn unknown_roles_and_scopes_grant_nothing() {
         assert!(Permissions::granted("emperor", &[]).is_empty());
         assert!(Permissions::granted("Owner", &[]).is_empty());
         assert!(Permissions::granted("owner", &scopes(&["devices:everything"])).is_empty());
@@ -243,7 +248,7 @@ mod tests {
     fn scopes_narrow_a_role_and_never_widen_it() {
         let narrowed = Permissions::granted("developer", &scopes(&["devices:read", "cluster:write"]));
         assert_eq!(narrowed.names(), ["devices:read"]);
-        for role in Role::ALL {
+        for role in AccessRole::ALL {
             let all: Vec<String> = scopes(&Permissions::of(Permission::ALL).names());
             assert_eq!(Permissions::granted(role.name(), &all), role.permissions());
         }
@@ -251,18 +256,22 @@ mod tests {
 
     /// Only an owner hands out tokens; who looks changes nothing.
     #[test]
-    fn roles_permit_what_they_say() {
-        for role in Role::ALL {
-            let may = role.permissions();
-            assert_eq!(may.has(Permission::TokensWrite), role == Role::Owner, "{role:?}");
+    fn roles_grant_expected_permissions() {
+        for role in AccessRole::ALL {
+            let permissions = role.permissions();
             assert_eq!(
-                may.has(Permission::ClusterWrite),
-                matches!(role, Role::Owner | Role::Operator),
+                permissions.has(Permission::TokensWrite),
+                role == AccessRole::Owner,
+                "{role:?}"
+            );
+            assert_eq!(
+                permissions.has(Permission::ClusterWrite),
+                matches!(role, AccessRole::Owner | AccessRole::Operator),
                 "{role:?}"
             );
         }
         let reads = |name: &&str| name.ends_with(":read");
-        assert!(Role::Auditor.permissions().names().iter().all(reads));
+        assert!(AccessRole::Auditor.permissions().names().iter().all(reads));
         assert_eq!(
             Permission::ALL.iter().filter(|p| p.name().ends_with(":read")).count(),
             8
@@ -270,27 +279,30 @@ mod tests {
     }
 
     #[test]
-    fn no_role_and_no_scope_gives_a_tenants_token_what_all_tenants_share() {
+    fn tenant_tokens_never_get_cluster_permissions() {
         let all = scopes(&Permissions::of(Permission::ALL).names());
-        for role in Role::ALL {
+        for role in AccessRole::ALL {
             for scopes in [&[][..], &all] {
-                let granted = Permissions::granted_of(Some(TenantId(2)), role.name(), scopes);
+                let granted = Permissions::granted_for_tenant(Some(TenantId(2)), role.name(), scopes);
                 let shared = ["cluster:", "node:", "backup:", "chaos:", "metrics:", "tenants:"];
                 for name in granted.names() {
                     assert!(!shared.iter().any(|prefix| name.starts_with(prefix)), "{role:?} {name}");
                 }
-                assert_eq!(Permissions::granted_of(None, role.name(), scopes), role.permissions());
+                assert_eq!(
+                    Permissions::granted_for_tenant(None, role.name(), scopes),
+                    role.permissions()
+                );
             }
         }
     }
 
     /// The table in the documentation is this one.
     #[test]
-    fn the_documented_table_is_the_one_in_force() {
+    fn documented_table_matches_code() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/access.md");
         let text = std::fs::read_to_string(path).unwrap();
         for permission in Permission::ALL {
-            let marks: Vec<&str> = Role::ALL
+            let marks: Vec<&str> = AccessRole::ALL
                 .iter()
                 .map(|role| if role.permissions().has(*permission) { "yes" } else { "" })
                 .collect();

@@ -54,7 +54,7 @@ impl Right {
     }
 
     /// Those of the policies that each hub of Azure's begins with.
-    pub fn of_well_known(policy: &str) -> Option<&'static [Right]> {
+    pub fn for_default_policy(policy: &str) -> Option<&'static [Right]> {
         Some(match policy {
             "iothubowner" => &Self::ALL,
             "service" => &[Right::ServiceConnect],
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_that_nobody_knows_permit_nothing() {
+    fn unknown_rights_grant_nothing() {
         for word in ["", "registryread", "Owner", "devices:read"] {
             assert!(permitted(&[word.to_owned()]).is_empty(), "{word}");
         }
@@ -85,10 +85,10 @@ mod tests {
 
     /// No right is about what all tenants share, nor hands out rights.
     #[test]
-    fn no_right_permits_more_than_devices() {
+    fn rights_grant_only_device_permissions() {
         for right in Right::ALL {
             let permitted = right.permissions();
-            assert!(permitted.without(permitted.within_tenants()).is_empty(), "{right:?}");
+            assert!(permitted.without(permitted.tenant_scoped()).is_empty(), "{right:?}");
             assert!(!permitted.has(Permission::TokensRead) && !permitted.has(Permission::TokensWrite));
             assert_eq!(Right::parse(right.name()), Some(right));
         }
@@ -96,7 +96,7 @@ mod tests {
 
     /// The table in the documentation is this one.
     #[test]
-    fn the_documented_table_is_the_one_in_force() {
+    fn documented_table_matches_code() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/access.md");
         let text = std::fs::read_to_string(path).unwrap();
         for right in Right::ALL {

@@ -2,8 +2,8 @@
 
 use actors::wire::text::quoted;
 
-use super::reader::Reader;
-use crate::depot::endpoint;
+use super::reader::ConfigReader;
+use crate::backup_location::endpoint;
 
 const SECTION: &str = "artifacts";
 const KIB: u64 = 1 << 10;
@@ -32,7 +32,7 @@ impl Default for Artifacts {
     }
 }
 
-pub(super) fn read(reader: &mut Reader<'_>) -> Artifacts {
+pub(super) fn read(reader: &mut ConfigReader<'_>) -> Artifacts {
     let default = Artifacts::default();
     let mut number = |name, default: u64, low, high| reader.integer(SECTION, name, Some(default), low..=high);
     let bytes_per_sec = number("bytes_per_sec", default.bytes_per_sec, 64 * KIB, 1 << 40);
@@ -46,7 +46,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Artifacts {
     }
 }
 
-fn url(reader: &mut Reader<'_>) -> Option<String> {
+fn url(reader: &mut ConfigReader<'_>) -> Option<String> {
     let text = reader.optional_text(SECTION, "url")?;
     match endpoint(&text) {
         Ok(url) => Some(url.as_str().trim_end_matches('/').to_owned()),
@@ -56,7 +56,7 @@ fn url(reader: &mut Reader<'_>) -> Option<String> {
                  \"https://fleet.example.com\"",
                 quoted(&text)
             );
-            reader.refuse(SECTION, "url", reason);
+            reader.reject(SECTION, "url", reason);
             None
         }
     }

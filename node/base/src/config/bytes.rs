@@ -18,15 +18,15 @@ pub fn parse(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = (&text[..end], text[end..].trim());
-    let unclear = || format!("{text:?} is no size; write a whole number and a unit, such as \"4GiB\" or \"500MB\"");
-    let number: u64 = number.parse().map_err(|_| unclear())?;
+    let invalid = || format!("{text:?} is no size; write a whole number and a unit, such as \"4GiB\" or \"500MB\"");
+    let number: u64 = number.parse().map_err(|_| invalid())?;
     let known = || UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
     let unit = if unit.is_empty() {
         1
     } else {
-        known().ok_or_else(unclear)?.1
+        known().ok_or_else(invalid)?.1
     };
-    number.checked_mul(unit).ok_or_else(unclear)
+    number.checked_mul(unit).ok_or_else(invalid)
 }
 
 /// In the largest unit that leaves a whole number.
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn parses_and_formats_sizes() {
         for (text, bytes) in [
             ("4GiB", 4 << 30),
             (" 500 MB ", 500_000_000),

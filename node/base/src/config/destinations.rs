@@ -4,18 +4,20 @@ use std::path::Path;
 use std::sync::Arc;
 
 use actors::wire::text::{self, quoted};
-use cluster::catalog::tenants::is_name;
-use cluster::config::Secret;
+use cluster::catalog::tenants::is_valid_name;
+use cluster::config::ClusterSecret;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use rustls::pki_types::CertificateDer;
 
-use super::hints::nearest;
-use super::reader::{Reader, Row};
+use super::hints::unknown_name_message;
+use super::reader::{ConfigReader, ConfigTable};
 use super::security::{read_small, SECRET_BYTES_MAX};
-use super::settings::Setting;
+use super::settings::ConfigSetting;
 use super::{schema, NodeConfig};
-use crate::destinations::{signing_key, Destination, Destinations, Mail, Place, SaslMechanism, WebhookFormat};
-use crate::identity::Mode;
+use crate::destinations::{
+    signing_key, Destination, DestinationTarget, Destinations, Mail, SaslMechanism, WebhookFormat,
+};
+use crate::identity::SecurityMode;
 use crate::tls;
 
 pub const SECTION: &str = "destinations";
@@ -50,46 +52,46 @@ const RESERVED_HEADERS: [&str; 7] = [
 const ADDRESSES_MAX: usize = 50;
 
 /// Those that are well-formed; problems of the others are recorded.
-pub fn read(reader: &mut Reader<'_>, directory: &Path, mode: Mode) -> Destinations {
+pub fn read(reader: &mut ConfigReader<'_>, directory: &Path, mode: SecurityMode) -> Destinations {
     let rows = reader.tables(SECTION);
     if rows.len() > DESTINATIONS_MAX {
         let reason = format!(
             "has {} destinations, at most {DESTINATIONS_MAX} are allowed",
             rows.len()
         );
-        reader.refuse_line(rows[0].1.line, SECTION, reason);
+        reader.reject_line(rows[0].1.line, SECTION, reason);
         return Destinations::new();
     }
-    let read = |(name, row): &(String, Row)| {
-        let mut one = One {
+    let read = |(name, row): &(String, ConfigTable)| {
+        let mut parser = DestinationParser {
             reader: &mut *reader,
             name,
             row,
         };
-        Some((name.clone(), Arc::new(one.read(directory, mode)?)))
+        Some((name.clone(), Arc::new(parser.read(directory, mode)?)))
     };
     rows.iter().filter_map(read).collect()
 }
 
 /// As people read them: without paths of webhooks, which may be secrets.
-pub fn settings(reader: &Reader<'_>, config: &NodeConfig) -> Vec<Setting> {
-    let setting = |(name, destination): (&String, &Arc<Destination>)| Setting {
+pub fn settings(reader: &ConfigReader<'_>, config: &NodeConfig) -> Vec<ConfigSetting> {
+    let setting = |(name, destination): (&String, &Arc<Destination>)| ConfigSetting {
         key: format!("{SECTION}.{name}"),
-        value: Some(format!("{:?}", destination.place.to_string())),
-        place: reader.place(SECTION, name),
+        value: Some(format!("{:?}", destination.target.to_string())),
+        origin: reader.source(SECTION, name),
         file: config.file.clone(),
     };
     config.destinations.iter().map(setting).collect()
 }
 
-struct One<'r, 'a> {
-    reader: &'r mut Reader<'a>,
+struct DestinationParser<'r, 'a> {
+    reader: &'r mut ConfigReader<'a>,
     name: &'r str,
-    row: &'r Row,
+    row: &'r ConfigTable,
 }
 
-impl One<'_, '_> {
-    fn refuse(&mut self, field: &str, reason: impl Into<String>) {
+impl DestinationParser<'_, '_> {
+    fn reject(&mut self, field: &str, reason: impl Into<String>) {
         let line = self.row.values.get(field).map_or(self.row.line, |(_, line)| *line);
         let key = format!("{SECTION}.{}", self.name);
         let key = if field.is_empty() {
@@ -97,27 +99,27 @@ impl One<'_, '_> {
         } else {
             format!("{key}.{field}")
         };
-        self.reader.refuse_line(line, &key, reason);
+        self.reader.reject_line(line, &key, reason);
     }
 
     fn text(&mut self, field: &str) -> Option<String> {
         let (value, _) = self.row.values.get(field)?;
         let text = value.as_str().map(str::trim).filter(|text| !text.is_empty());
         if text.is_none() {
-            self.refuse(field, "must be text in quotes");
+            self.reject(field, "must be text in quotes");
         }
         text.map(str::to_owned)
     }
 
     /// `None` beside a recorded problem.
-    fn read(&mut self, directory: &Path, mode: Mode) -> Option<Destination> {
-        let lawful = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
-        if !(1..=64).contains(&self.name.len()) || !self.name.chars().all(lawful) {
-            self.refuse("", "is no name; 1 to 64 letters, digits, - and _ are allowed");
+    fn read(&mut self, directory: &Path, mode: SecurityMode) -> Option<Destination> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+        if !(1..=64).contains(&self.name.len()) || !self.name.chars().all(is_allowed) {
+            self.reject("", "is no name; 1 to 64 letters, digits, - and _ are allowed");
         }
-        let strange = self.row.values.keys().filter(|name| !FIELDS.contains(&name.as_str()));
-        for name in strange.cloned().collect::<Vec<_>>() {
-            self.refuse(&name, nearest(&name, FIELDS.into_iter(), "key"));
+        let unknown = self.row.values.keys().filter(|name| !FIELDS.contains(&name.as_str()));
+        for name in unknown.cloned().collect::<Vec<_>>() {
+            self.reject(&name, unknown_name_message(&name, FIELDS.into_iter(), "key"));
         }
         let (tenants, plaintext) = (self.tenants(), self.plaintext());
         let user = self.text("user");
@@ -128,41 +130,43 @@ impl One<'_, '_> {
             .text("ca_file")
             .and_then(|file| self.roots(&schema::resolve(directory, &file)));
         if !self.row.values.contains_key("url") {
-            self.refuse("url", "is missing and has no default");
+            self.reject("url", "is missing and has no default");
         }
-        let place = match Place::parse(&self.text("url")?) {
-            Ok(place) => place,
+        let target = match DestinationTarget::parse(&self.text("url")?) {
+            Ok(target) => target,
             Err(reason) => {
-                self.refuse("url", reason);
+                self.reject("url", reason);
                 return None;
             }
         };
-        if mode == Mode::Production && place.is_overheard() && !plaintext {
+        if mode == SecurityMode::Production && target.is_remote_plaintext() && !plaintext {
             let reason = format!(
-                "everybody on the way to {place} can read the fleet's data; use TLS (https, kafkas, mqtts), or say \
+                "everybody on the way to {target} can read the fleet's data; use TLS (https, kafkas, mqtts), or say \
                  plaintext = true"
             );
-            self.refuse("url", reason);
+            self.reject("url", reason);
         }
-        match (&place, &user, &secret) {
-            (Place::Webhook(_), Some(_), _) => self.refuse(
+        match (&target, &user, &secret) {
+            (DestinationTarget::Webhook(_), Some(_), _) => self.reject(
                 "user",
                 "belongs to Kafka and MQTT; a webhook knows none, but header_files can set Authorization",
             ),
-            (Place::Kafka { .. }, None, Some(_)) => self.refuse("user", "is missing: whose password is it?"),
-            (Place::Kafka { .. }, Some(_), None) if !self.row.values.contains_key("secret_file") => {
-                self.refuse("secret_file", "is missing: Kafka's users have a password");
+            (DestinationTarget::Kafka { .. }, None, Some(_)) => {
+                self.reject("user", "is missing: whose password is it?")
             }
-            (Place::Webhook(_), None, Some(secret)) if signing_key(&secret.0).is_none() => {
-                self.refuse("secret_file", "holds whsec_, and behind it no base64");
+            (DestinationTarget::Kafka { .. }, Some(_), None) if !self.row.values.contains_key("secret_file") => {
+                self.reject("secret_file", "is missing: Kafka's users have a password");
+            }
+            (DestinationTarget::Webhook(_), None, Some(secret)) if signing_key(&secret.0).is_none() => {
+                self.reject("secret_file", "holds whsec_, and behind it no base64");
             }
             _ => {}
         }
-        let mail = self.mail(&place);
-        let sasl_mechanism = self.sasl_mechanism(&place, user.is_some());
+        let mail = self.mail(&target);
+        let sasl_mechanism = self.sasl_mechanism(&target, user.is_some());
         for field in ["format", "headers", "header_files"] {
-            if self.row.values.contains_key(field) && !matches!(place, Place::Webhook(_)) {
-                self.refuse(field, "applies only to a webhook");
+            if self.row.values.contains_key(field) && !matches!(target, DestinationTarget::Webhook(_)) {
+                self.reject(field, "applies only to a webhook");
             }
         }
         Some(Destination {
@@ -171,7 +175,7 @@ impl One<'_, '_> {
             sasl_mechanism,
             plaintext,
             mail,
-            place,
+            target,
             user,
             secret,
             roots,
@@ -184,61 +188,61 @@ impl One<'_, '_> {
         let mut all = WebhookFormat::ALL.into_iter();
         let format = all.find(|format| format.name().eq_ignore_ascii_case(&name));
         if format.is_none() {
-            self.refuse("format", "must be slack, teams, pagerduty or alertmanager");
+            self.reject("format", "must be slack, teams, pagerduty or alertmanager");
         }
         if format == Some(WebhookFormat::PagerDuty) && !self.row.values.contains_key("secret_file") {
-            self.refuse("secret_file", "is missing: it holds PagerDuty's integration key");
+            self.reject("secret_file", "is missing: it holds PagerDuty's integration key");
         }
         format
     }
 
     /// Errors never quote a value.
-    fn headers(&mut self, directory: &Path, mode: Mode) -> HeaderMap {
+    fn headers(&mut self, directory: &Path, mode: SecurityMode) -> HeaderMap {
         let (row, mut headers) = (self.row, HeaderMap::new());
         for field in ["headers", "header_files"] {
             let Some((value, _)) = row.values.get(field) else {
                 continue;
             };
             let Some(table) = value.as_inline_table() else {
-                self.refuse(field, "must be an inline table: { Name = \"…\" }");
+                self.reject(field, "must be an inline table: { Name = \"…\" }");
                 continue;
             };
             for (name, value) in table.iter() {
                 let Some(text) = value.as_str().map(str::trim) else {
-                    self.refuse(field, "each value must be text in quotes");
+                    self.reject(field, "each value must be text in quotes");
                     continue;
                 };
                 let value = match field {
-                    "headers" => Some(Secret(text.as_bytes().to_vec())),
+                    "headers" => Some(ClusterSecret(text.as_bytes().to_vec())),
                     _ => self.secret(field, &schema::resolve(directory, text), mode),
                 };
                 if let Some(Err(reason)) = value.map(|value| add_header(&mut headers, name, &value.0)) {
-                    self.refuse(field, reason);
+                    self.reject(field, reason);
                 }
             }
         }
         headers
     }
 
-    fn sasl_mechanism(&mut self, place: &Place, has_user: bool) -> Option<SaslMechanism> {
+    fn sasl_mechanism(&mut self, target: &DestinationTarget, has_user: bool) -> Option<SaslMechanism> {
         let name = self.text("sasl_mechanism")?;
-        if !matches!(place, Place::Kafka { .. }) || !has_user {
-            self.refuse("sasl_mechanism", "applies only to a Kafka destination with a user");
+        if !matches!(target, DestinationTarget::Kafka { .. }) || !has_user {
+            self.reject("sasl_mechanism", "applies only to a Kafka destination with a user");
         }
         let mut all = SaslMechanism::ALL.into_iter();
         let mechanism = all.find(|mechanism| mechanism.name().eq_ignore_ascii_case(&name));
         if mechanism.is_none() {
-            self.refuse("sasl_mechanism", "must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512");
+            self.reject("sasl_mechanism", "must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512");
         }
         mechanism
     }
 
     /// Who writes and who is written to; `None` where that makes no sense, or beside a recorded problem.
-    fn mail(&mut self, place: &Place) -> Option<Mail> {
-        if !matches!(place, Place::Mail { .. }) {
+    fn mail(&mut self, target: &DestinationTarget) -> Option<Mail> {
+        if !matches!(target, DestinationTarget::Mail { .. }) {
             for field in ["from", "to"] {
                 if self.row.values.contains_key(field) {
-                    self.refuse(field, "belongs to mail: smtps://HOST:465");
+                    self.reject(field, "belongs to mail: smtps://HOST:465");
                 }
             }
             return None;
@@ -246,7 +250,7 @@ impl One<'_, '_> {
         let from = match self.row.values.contains_key("from") {
             true => self.text("from"),
             false => {
-                self.refuse("from", "is missing: who writes the mail?");
+                self.reject("from", "is missing: who writes the mail?");
                 None
             }
         };
@@ -257,22 +261,23 @@ impl One<'_, '_> {
         let many = many.map(|all| all.iter().map(|one| trimmed(one.as_str())).collect());
         let to: Vec<String> = one.or(many).unwrap_or_default();
         if to.is_empty() || to.len() > ADDRESSES_MAX {
-            self.refuse(
+            self.reject(
                 "to",
                 format!("names who gets the mail, 1 to {ADDRESSES_MAX} addresses: [\"ops@example.com\"]"),
             );
         }
-        let odd = |text: &&String| {
+        let invalid = |text: &&String| {
             let address = text
                 .rsplit_once('<')
                 .map_or(text.as_str(), |(_, rest)| rest.trim_end_matches('>'));
             let parts = address.split_once('@');
-            !parts.is_some_and(|(who, host)| !who.is_empty() && !host.is_empty()) || text.contains(char::is_control)
+            !parts.is_some_and(|(local_part, host)| !local_part.is_empty() && !host.is_empty())
+                || text.contains(char::is_control)
         };
         for (field, texts) in [("from", from.as_slice()), ("to", &to)] {
-            if let Some(odd) = texts.iter().find(odd) {
-                let reason = format!("{} is no address of mail, such as ops@example.com", quoted(odd));
-                self.refuse(field, reason);
+            if let Some(invalid) = texts.iter().find(invalid) {
+                let reason = format!("{} is no address of mail, such as ops@example.com", quoted(invalid));
+                self.reject(field, reason);
             }
         }
         Some(Mail { from: from?, to })
@@ -286,12 +291,12 @@ impl One<'_, '_> {
             .as_array()
             .map(|array| array.iter().map(|item| item.as_str().map(str::to_owned)));
         let Some(names) = names.and_then(Iterator::collect::<Option<Vec<String>>>) else {
-            self.refuse("tenants", "must be an array of names, such as [\"default\"]");
+            self.reject("tenants", "must be an array of names, such as [\"default\"]");
             return Vec::new();
         };
-        if let Some(odd) = names.iter().find(|name| *name != "*" && !is_name(name)) {
-            let reason = format!("{} is no tenant's name; \"*\" stands for all of them", quoted(odd));
-            self.refuse("tenants", reason);
+        if let Some(invalid) = names.iter().find(|name| *name != "*" && !is_valid_name(name)) {
+            let reason = format!("{} is no tenant's name; \"*\" stands for all of them", quoted(invalid));
+            self.reject("tenants", reason);
         }
         names
     }
@@ -301,16 +306,16 @@ impl One<'_, '_> {
             return false;
         };
         value.as_bool().unwrap_or_else(|| {
-            self.refuse("plaintext", "must be true or false");
+            self.reject("plaintext", "must be true or false");
             false
         })
     }
 
-    fn secret(&mut self, field: &str, file: &Path, mode: Mode) -> Option<Secret> {
+    fn secret(&mut self, field: &str, file: &Path, mode: SecurityMode) -> Option<ClusterSecret> {
         let bytes = read_small(file).map_err(|error| format!("cannot read {}: {error}", file.display()));
         let private = match mode {
-            Mode::Production => tls::is_private(file, 0o037),
-            Mode::Development => Ok(()),
+            SecurityMode::Production => tls::check_private(file, 0o037),
+            SecurityMode::Development => Ok(()),
         };
         let token = bytes.and_then(|bytes| {
             private?;
@@ -321,14 +326,14 @@ impl One<'_, '_> {
                 _ => text::trim_token(&text),
             };
             match (1..=SECRET_BYTES_MAX).contains(&token.len()) {
-                true => Ok(Secret(token.as_bytes().to_vec())),
+                true => Ok(ClusterSecret(token.as_bytes().to_vec())),
                 false => Err(format!(
                     "{} holds no secret; it has 1 to {SECRET_BYTES_MAX} bytes",
                     file.display()
                 )),
             }
         });
-        token.map_err(|reason| self.refuse(field, reason)).ok()
+        token.map_err(|reason| self.reject(field, reason)).ok()
     }
 
     fn roots(&mut self, file: &Path) -> Option<Vec<CertificateDer<'static>>> {
@@ -336,7 +341,7 @@ impl One<'_, '_> {
             tls::check_roots(&roots).map_err(|reason| format!("{} {reason}", file.display()))?;
             Ok(roots)
         });
-        roots.map_err(|reason| self.refuse("ca_file", reason)).ok()
+        roots.map_err(|reason| self.reject("ca_file", reason)).ok()
     }
 }
 

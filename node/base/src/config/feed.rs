@@ -2,13 +2,13 @@
 
 use cluster::config::FeedLimits;
 
-use super::reader::Reader;
+use super::reader::ConfigReader;
 use super::schema::secs;
 
 const SECTION: &str = "feed";
 const DAY: u64 = 24 * 3600;
 
-pub(super) fn read(reader: &mut Reader<'_>) -> FeedLimits {
+pub(super) fn read(reader: &mut ConfigReader<'_>) -> FeedLimits {
     let default = FeedLimits::default();
     FeedLimits {
         age: reader.duration(SECTION, "retention", default.age, secs(0)..=secs(7 * DAY)),

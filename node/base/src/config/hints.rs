@@ -4,10 +4,10 @@
 const NAME_BYTES_MAX: usize = 64;
 
 /// Where the lines of a text begin.
-pub struct Lines(Vec<usize>);
+pub struct LineIndex(Vec<usize>);
 
-impl Lines {
-    pub fn of(text: &str) -> Self {
+impl LineIndex {
+    pub fn new(text: &str) -> Self {
         Self(text.match_indices('\n').map(|(at, _)| at + 1).collect())
     }
 
@@ -18,23 +18,23 @@ impl Lines {
 }
 
 /// What a word processor made of a line that would be TOML.
-pub fn typography(line: &str) -> Option<String> {
-    let (odd, meant) = line.chars().find_map(|c| match c {
+pub fn typography_hint(line: &str) -> Option<String> {
+    let (found, expected) = line.chars().find_map(|c| match c {
         '\u{201c}' | '\u{201d}' | '\u{201e}' | '\u{201f}' | '\u{2033}' | '\u{ab}' | '\u{bb}' => Some((c, "\"")),
         '\u{2018}' | '\u{2019}' | '\u{201a}' | '\u{201b}' | '\u{2032}' => Some((c, "'")),
         '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' | '\u{200b}' => Some((c, "a plain space")),
         _ => None,
     })?;
-    let shown = if odd.is_whitespace() || odd == '\u{200b}' {
-        format!("a space of another kind (U+{:04X})", u32::from(odd))
+    let shown = if found.is_whitespace() || found == '\u{200b}' {
+        format!("a space of another kind (U+{:04X})", u32::from(found))
     } else {
-        odd.to_string()
+        found.to_string()
     };
-    Some(format!("; the line has {shown} where TOML wants {meant}"))
+    Some(format!("; the line has {shown} where TOML wants {expected}"))
 }
 
 /// What is expected, with the unit that the key's name has.
-pub fn whole_number(name: &str) -> &'static str {
+pub fn expected_integer(name: &str) -> &'static str {
     match name {
         name if name.contains("bytes") => "a whole number of bytes without a unit, such as 1048576",
         name if name.ends_with("_ms") => "a whole number of milliseconds without a unit, such as 250",
@@ -43,10 +43,10 @@ pub fn whole_number(name: &str) -> &'static str {
 }
 
 /// `unknown key`, with the most similar known name when one is near enough to be meant.
-pub fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>, what: &str) -> String {
+pub fn unknown_name_message<'n>(name: &str, known: impl Iterator<Item = &'n str>, kind: &str) -> String {
     match similar(name, known) {
-        Some(candidate) => format!("unknown {what}; did you mean `{candidate}`?"),
-        None => format!("unknown {what}"),
+        Some(candidate) => format!("unknown {kind}; did you mean `{candidate}`?"),
+        None => format!("unknown {kind}"),
     }
 }
 

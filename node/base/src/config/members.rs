@@ -1,10 +1,10 @@
 //! The array `cluster.members`: who belongs to the cluster and where each one listens.
 
-use cluster::config::Member;
-use cluster::Address;
+use cluster::config::ClusterMember;
+use cluster::NodeAddress;
 
-use super::hints::nearest;
-use super::reader::{Reader, Row};
+use super::hints::unknown_name_message;
+use super::reader::{ConfigReader, ConfigTable};
 
 /// Most members a cluster file may name.
 pub const MEMBERS_MAX: usize = 256;
@@ -12,39 +12,39 @@ pub const MEMBERS_MAX: usize = 256;
 const FIELDS: [&str; 5] = ["id", "peer", "mqtt", "http", "zone"];
 
 /// The members that are well-formed; problems of the others are recorded.
-pub fn read(reader: &mut Reader<'_>) -> Vec<Member> {
+pub fn read(reader: &mut ConfigReader<'_>) -> Vec<ClusterMember> {
     let rows = reader.rows("cluster", "members");
     if rows.len() > MEMBERS_MAX {
         let reason = format!("has {} members, at most {MEMBERS_MAX} are allowed", rows.len());
-        reader.refuse("cluster", "members", reason);
+        reader.reject("cluster", "members", reason);
         return Vec::new();
     }
-    let mut members: Vec<Member> = Vec::new();
+    let mut members: Vec<ClusterMember> = Vec::new();
     for row in &rows {
         let Some(member) = member(reader, row) else { continue };
-        if let Some(clash) = clash(&members, &member) {
-            reader.refuse_line(row.line, "cluster.members", clash);
+        if let Some(find_conflict) = conflict(&members, &member) {
+            reader.reject_line(row.line, "cluster.members", find_conflict);
         }
         members.push(member);
     }
     members
 }
 
-fn member(reader: &mut Reader<'_>, row: &Row) -> Option<Member> {
+fn member(reader: &mut ConfigReader<'_>, row: &ConfigTable) -> Option<ClusterMember> {
     for (name, (_, line)) in &row.values {
         if !FIELDS.contains(&name.as_str()) {
-            let reason = nearest(name, FIELDS.into_iter(), "key");
-            reader.refuse_line(*line, &format!("cluster.members.{name}"), reason);
+            let reason = unknown_name_message(name, FIELDS.into_iter(), "key");
+            reader.reject_line(*line, &format!("cluster.members.{name}"), reason);
         }
     }
     let id = match row.values.get("id").map(|(value, line)| (value.as_integer(), *line)) {
         Some((Some(id), _)) if (1..=i64::from(u32::MAX)).contains(&id) => u64::try_from(id).ok(),
         Some((_, line)) => {
-            reader.refuse_line(line, "cluster.members.id", "must be a whole number from 1");
+            reader.reject_line(line, "cluster.members.id", "must be a whole number from 1");
             None
         }
         None => {
-            reader.refuse_line(row.line, "cluster.members.id", "is missing and has no default");
+            reader.reject_line(row.line, "cluster.members.id", "is missing and has no default");
             None
         }
     };
@@ -55,11 +55,11 @@ fn member(reader: &mut Reader<'_>, row: &Row) -> Option<Member> {
         None => Some("zone-1".to_owned()),
         Some((Some(zone), _)) if !zone.is_empty() && zone.len() <= 64 => Some(zone.to_owned()),
         Some((_, line)) => {
-            reader.refuse_line(line, "cluster.members.zone", "must be a text of 1 to 64 characters");
+            reader.reject_line(line, "cluster.members.zone", "must be a text of 1 to 64 characters");
             None
         }
     };
-    Some(Member {
+    Some(ClusterMember {
         id: id?,
         peer: peer?,
         mqtt: mqtt?,
@@ -68,15 +68,15 @@ fn member(reader: &mut Reader<'_>, row: &Row) -> Option<Member> {
     })
 }
 
-fn address(reader: &mut Reader<'_>, row: &Row, name: &str) -> Option<Address> {
+fn address(reader: &mut ConfigReader<'_>, row: &ConfigTable, name: &str) -> Option<NodeAddress> {
     let key = format!("cluster.members.{name}");
     let Some((value, line)) = row.values.get(name) else {
-        reader.refuse_line(row.line, &key, "is missing and has no default");
+        reader.reject_line(row.line, &key, "is missing and has no default");
         return None;
     };
     let parsed = value.as_str().and_then(|text| text.parse().ok());
     if parsed.is_none() {
-        reader.refuse_line(
+        reader.reject_line(
             *line,
             &key,
             "must be HOST:PORT in quotes, such as \"127.0.0.1:7400\" or \"node-1:7400\"",
@@ -85,15 +85,15 @@ fn address(reader: &mut Reader<'_>, row: &Row, name: &str) -> Option<Address> {
     parsed
 }
 
-fn clash(members: &[Member], new: &Member) -> Option<String> {
+fn conflict(members: &[ClusterMember], new: &ClusterMember) -> Option<String> {
     for old in members {
         if old.id == new.id {
             return Some(format!("id {} is there twice; ids are never reused", new.id));
         }
-        let mine = [&new.peer, &new.mqtt, &new.http];
+        let addresses = [&new.peer, &new.mqtt, &new.http];
         if let Some(shared) = [&old.peer, &old.mqtt, &old.http]
             .into_iter()
-            .find(|address| mine.contains(address))
+            .find(|address| addresses.contains(address))
         {
             return Some(format!("members {} and {} both use {shared}", old.id, new.id));
         }

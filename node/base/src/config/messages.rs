@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use actors::device::Policy;
 
-use super::reader::Reader;
+use super::reader::ConfigReader;
 use super::schema::{secs, size};
 
 const SECTION: &str = "messages";
 const YEAR_SECS: u64 = 365 * 24 * 3600;
 
 #[derive(Clone, Debug)]
-pub struct Messages {
+pub struct MessagesSection {
     /// Messages waiting for one device.
     pub queue_max: usize,
     pub payload_bytes_max: usize,
@@ -25,7 +25,7 @@ pub struct Messages {
     pub feedback_max: usize,
 }
 
-pub(super) fn read(reader: &mut Reader<'_>) -> Messages {
+pub(super) fn read(reader: &mut ConfigReader<'_>) -> MessagesSection {
     let policy = Policy::default();
     let mut count = |name, default: usize, low, high| size(reader, SECTION, name, default as u64, low, high);
     let queue_max = count("queue_max", policy.message_queue_max, 1, 1000);
@@ -42,13 +42,13 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Messages {
         time("ttl_max", policy.message_ttl_secs_max),
     );
     if ttl > ttl_max {
-        reader.refuse(
+        reader.reject(
             SECTION,
             "ttl",
             "is longer than messages.ttl_max, which bounds every message",
         );
     }
-    Messages {
+    MessagesSection {
         queue_max,
         payload_bytes_max,
         ttl,
@@ -59,9 +59,9 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Messages {
     }
 }
 
-impl Messages {
+impl MessagesSection {
     /// Puts these bounds into a policy.
-    pub(super) fn bound(&self, policy: Policy) -> Policy {
+    pub(super) fn apply_to(&self, policy: Policy) -> Policy {
         let secs = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
         Policy {
             message_queue_max: self.queue_max,

@@ -32,25 +32,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::device::{KeyCare, Policy};
+use actors::device::{KeyProtection, Policy};
 use actors::id::NodeId;
 use actors::shell::LivePolicy;
 use actors::wire::text;
-use cluster::config::{ClusterConfig, FeedLimits, Member, Secret};
+use cluster::config::{ClusterConfig, ClusterMember, ClusterSecret, FeedLimits};
 use cluster::transport::tls::{PeerIdentity, PeerMode, PeerTls};
-use cluster::Address;
+use cluster::NodeAddress;
 use rustls::pki_types::CertificateDer;
 
 use crate::destinations::Destinations;
-use crate::identity::Mode;
+use crate::identity::SecurityMode;
 use crate::keys::Keyring;
 use crate::observe::logs::LogFormat;
-use crate::tls::{Facts, Identity};
+use crate::tls::{CertificateInfo, TlsIdentity};
 
 pub use artifacts::Artifacts;
-pub use reader::{KnownKey, Place, Problem};
-pub use seeds::Seed;
-pub use settings::{Change, Setting};
+pub use reader::{ConfigProblem, KnownKey, ValueSource};
+pub use seeds::SeedNode;
+pub use settings::{ConfigChange, ConfigSetting};
 pub use variables::OTHERS as OTHER_VARIABLES;
 
 /// Largest configuration file that is read, in bytes.
@@ -61,32 +61,32 @@ pub const FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct NodeConfig {
     /// Where it was read from; relative paths in it start at this file's directory.
     pub file: PathBuf,
-    pub node: Node,
+    pub node: NodeSection,
     pub cluster: ClusterSection,
     pub listen: Listen,
-    pub limits: Limits,
+    pub limits: LimitsSection,
     pub retention: Retention,
-    pub messages: messages::Messages,
+    pub messages: messages::MessagesSection,
     pub artifacts: Artifacts,
     pub feed: FeedLimits,
     pub destinations: Destinations,
-    pub raft: Raft,
+    pub raft: RaftSection,
     pub storage: Storage,
     pub backup: backup::Backup,
     pub security: Security,
     pub azure: Azure,
-    pub tls: Tls,
-    pub log: Log,
-    pub devices: Devices,
+    pub tls: TlsSection,
+    pub log: LogSection,
+    pub devices: DevicesSection,
     pub chaos: Chaos,
     /// Every key with its value and where that came from; secrets are not in it.
-    pub settings: Vec<Setting>,
+    pub settings: Vec<ConfigSetting>,
     /// What is accepted and hardly meant; a person should read it.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<ConfigProblem>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Node {
+pub struct NodeSection {
     /// `None`: a node that joins is given one.
     pub id: Option<NodeId>,
     pub data_dir: PathBuf,
@@ -100,20 +100,20 @@ pub struct Node {
 #[derive(Clone, Debug)]
 pub struct ClusterSection {
     pub id: String,
-    pub secret: Secret,
+    pub secret: ClusterSecret,
     /// The founders; empty for a node that joins.
-    pub members: Vec<Member>,
+    pub members: Vec<ClusterMember>,
     /// Nodes that may let this one in.
-    pub join: Vec<Seed>,
+    pub join: Vec<SeedNode>,
     /// Who vouches for those that are asked over HTTPS; empty: the roots for peers.
     pub join_roots: Vec<CertificateDer<'static>>,
     /// Stands for the one time that a founder may begin the cluster; `None`: it may whenever its
     /// directory is empty.
-    pub begin_file: Option<PathBuf>,
+    pub bootstrap_file: Option<PathBuf>,
     /// The host by which others find a node that joins; `None`: what it listens on.
-    pub announce: Option<String>,
+    pub advertised_host: Option<String>,
     /// What vouches for it; `None`: the operator's token.
-    pub join_token: Option<Secret>,
+    pub join_token: Option<ClusterSecret>,
     pub shards: u16,
     pub replication: u8,
 }
@@ -136,7 +136,7 @@ pub struct Listen {
     pub amqp: Option<SocketAddr>,
     pub amqps: Option<SocketAddr>,
     /// By what back ends find this node, if not by the address that other nodes dial.
-    pub kafka_advertised: Option<Address>,
+    pub kafka_advertised: Option<NodeAddress>,
     pub remote: ListenRemote,
     /// Whose pages may open a WebSocket, beside those of this machine.
     pub ws_origins: Vec<String>,
@@ -146,7 +146,7 @@ pub struct Listen {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenRemote {
     None,
-    Tls,
+    TlsSection,
     All,
 }
 
@@ -174,7 +174,7 @@ impl Listen {
 }
 
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct LimitsSection {
     /// MQTT connections of this node; beyond, CONNECT is answered with "server busy".
     pub connections_max: usize,
     /// Time from accept, or from the end of the TLS handshake, to a complete CONNECT.
@@ -198,7 +198,7 @@ pub struct Limits {
     /// Largest HTTP request body, in bytes.
     pub http_body_bytes_max: usize,
     /// Bytes of large HTTP answers that clients have not read.
-    pub http_answer_bytes_max: usize,
+    pub http_response_bytes_max: usize,
     /// HTTP connections of this node.
     pub http_connections_max: usize,
     pub event_subscribers_max: usize,
@@ -227,7 +227,7 @@ pub struct Retention {
 }
 
 #[derive(Clone, Debug)]
-pub struct Raft {
+pub struct RaftSection {
     pub heartbeat: Duration,
     pub election_min: Duration,
     pub election_max: Duration,
@@ -246,9 +246,9 @@ pub struct Storage {
 /// Who may come in.
 #[derive(Clone, Debug)]
 pub struct Security {
-    pub mode: Mode,
+    pub mode: SecurityMode,
     /// `None`: there are API tokens only.
-    pub operator_token: Option<Secret>,
+    pub operator_token: Option<ClusterSecret>,
     /// The root keys; `None`: keys are kept as they are.
     pub keyring: Option<Arc<Keyring>>,
     /// Where they were read, if that is a file.
@@ -265,15 +265,15 @@ pub struct Azure {
 }
 
 #[derive(Clone, Debug)]
-pub struct Tls {
+pub struct TlsSection {
     /// What TLS listeners show; there is one wherever there is such a listener.
-    pub identity: Option<Identity>,
+    pub identity: Option<TlsIdentity>,
     /// What nodes show to each other, and whom they believe; `None`: peers are plain.
     pub peers: Option<PeerSection>,
     /// Whether any of the listeners' keys was there.
-    is_given: bool,
+    is_configured: bool,
     /// Whether they are to be: what cannot be used was reported where it was read.
-    wants_peers: bool,
+    peer_tls_requested: bool,
     /// Roots of those who issue devices' certificates.
     pub device_roots: Vec<CertificateDer<'static>>,
 }
@@ -283,7 +283,7 @@ pub struct Tls {
 pub struct PeerSection {
     pub identity: PeerIdentity,
     /// Of the certificate this node shows.
-    pub facts: Facts,
+    pub facts: CertificateInfo,
     pub mode: PeerMode,
 }
 
@@ -298,14 +298,14 @@ impl fmt::Debug for PeerSection {
 }
 
 #[derive(Clone, Debug)]
-pub struct Log {
+pub struct LogSection {
     /// A `tracing` filter such as `info,cluster=debug`.
     pub filter: String,
     pub format: LogFormat,
 }
 
 #[derive(Clone, Debug)]
-pub struct Devices {
+pub struct DevicesSection {
     pub auto_register: bool,
 }
 
@@ -323,15 +323,15 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// At least one, and how many more there are.
-    Refused {
-        problems: Vec<Problem>,
+    Invalid {
+        problems: Vec<ConfigProblem>,
         more: usize,
     },
 }
 
 impl ConfigError {
-    pub fn refused(problem: Problem) -> Self {
-        Self::Refused {
+    pub fn invalid(problem: ConfigProblem) -> Self {
+        Self::Invalid {
             problems: vec![problem],
             more: 0,
         }
@@ -342,8 +342,8 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreadable { file, source } => write!(f, "cannot read {}: {source}", file.display()),
-            Self::Refused { problems, more } => {
-                let lines: Vec<String> = problems.iter().map(Problem::to_string).collect();
+            Self::Invalid { problems, more } => {
+                let lines: Vec<String> = problems.iter().map(ConfigProblem::to_string).collect();
                 f.write_str(&lines.join("\n"))?;
                 match more {
                     0 => Ok(()),
@@ -370,8 +370,8 @@ pub fn load(file: &Path) -> Result<NodeConfig, ConfigError> {
 /// As [`load`].
 pub fn load_with(file: &Path, more: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
     let text = read_text(file)?;
-    let mut environment =
-        variables::all().map_err(|name| refused(file, Place::Variable(name), "holds bytes that are not UTF-8"))?;
+    let mut environment = variables::all()
+        .map_err(|name| invalid(file, ValueSource::Variable(name), "holds bytes that are not UTF-8"))?;
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
     environment.extend(more.iter().map(owned));
     parse(file, &text, environment).map(|(config, _)| config)
@@ -396,13 +396,13 @@ pub fn read_text(file: &Path) -> Result<String, ConfigError> {
         let reason = format!("it has more than {FILE_BYTES_MAX} bytes; that is no configuration of a node");
         return Err(unreadable(std::io::Error::new(std::io::ErrorKind::InvalidData, reason)));
     }
-    text::decode(&bytes).map_err(|error| refused(file, Place::Line(error.line()), &error.to_string()))
+    text::decode(&bytes).map_err(|error| invalid(file, ValueSource::Line(error.line()), &error.to_string()))
 }
 
-fn refused(file: &Path, place: Place, reason: &str) -> ConfigError {
-    ConfigError::refused(Problem {
+fn invalid(file: &Path, location: ValueSource, reason: &str) -> ConfigError {
+    ConfigError::invalid(ConfigProblem {
         file: file.to_owned(),
-        place,
+        source: location,
         key: String::new(),
         reason: reason.to_owned(),
     })
@@ -420,18 +420,18 @@ pub fn parse(
     let allow_unsafe = environment
         .get("HOLDFAST_ALLOW_UNSAFE")
         .is_some_and(|value| value == "1");
-    let mut reader = reader::Reader::new(file, text, environment).map_err(ConfigError::refused)?;
+    let mut reader = reader::ConfigReader::new(file, text, environment).map_err(ConfigError::invalid)?;
     let mut config = schema::read(&mut reader, file);
-    check::contradictions(&mut reader, &config, allow_unsafe);
+    check::validate(&mut reader, &config, allow_unsafe);
     let named = destinations::settings(&reader, &config);
     let read = reader.finish();
     if read.problems.is_empty() {
-        config.settings = settings::of(&read.known, file);
+        config.settings = settings::from_known_keys(&read.known, file);
         config.settings.extend(named);
         config.warnings = read.warnings;
         Ok((config, read.known))
     } else {
-        Err(ConfigError::Refused {
+        Err(ConfigError::Invalid {
             problems: read.problems,
             more: read.more,
         })
@@ -440,7 +440,7 @@ pub fn parse(
 
 /// Which node this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Who {
+pub struct NodeBootstrapInfo {
     pub id: NodeId,
     pub shards: u16,
     /// What an empty directory is to be called; `None`: by chance.
@@ -449,23 +449,27 @@ pub struct Who {
 
 impl NodeConfig {
     /// What others are told of an address: a node may listen on all of them.
-    pub fn announced(&self, listened: SocketAddr, of: impl Fn(&Member) -> &Address) -> Address {
+    pub fn advertised_address(
+        &self,
+        listen_address: SocketAddr,
+        of: impl Fn(&ClusterMember) -> &NodeAddress,
+    ) -> NodeAddress {
         let me = self
             .cluster
             .members
             .iter()
             .find(|member| Some(member.id) == self.node.id);
-        match (me, &self.cluster.announce) {
+        match (me, &self.cluster.advertised_host) {
             (Some(me), _) => of(me).clone(),
-            (None, Some(host)) => Address::new(host, listened.port()),
-            (None, None) => listened.into(),
+            (None, Some(host)) => NodeAddress::new(host, listen_address.port()),
+            (None, None) => listen_address.into(),
         }
     }
 
     pub fn policy(&self) -> Policy {
         Policy {
             auto_register: self.devices.auto_register,
-            open_devices: self.security.mode == Mode::Development,
+            open_devices: self.security.mode == SecurityMode::Development,
             telemetry_count_max: self.retention.telemetry_count,
             audit_records_max: self.retention.audit_records,
             audit_age_secs: u32::try_from(self.retention.audit_age.as_secs()).unwrap_or(u32::MAX),
@@ -476,7 +480,7 @@ impl NodeConfig {
             packet_ids_max: self.limits.packet_ids_max,
             subscriptions_max: self.limits.subscriptions_max,
             session_expiry_secs_max: u32::try_from(self.limits.session_expiry_max.as_secs()).unwrap_or(u32::MAX),
-            ..self.messages.bound(Policy::default())
+            ..self.messages.apply_to(Policy::default())
         }
     }
 
@@ -496,33 +500,33 @@ impl NodeConfig {
     }
 
     /// Once per process: it lives as long as that.
-    fn key_care(&self) -> KeyCare {
+    fn key_protection(&self) -> KeyProtection {
         let Some(keyring) = self.security.keyring.clone() else {
-            return KeyCare::default();
+            return KeyProtection::default();
         };
         let keyring: &'static Arc<Keyring> = Box::leak(Box::new(keyring));
-        KeyCare::by(&**keyring)
+        KeyProtection::with_wrapper(&**keyring)
     }
 
     /// `who` is known from the file, the data directory, or the cluster that let this node in.
-    pub fn cluster_config(&self, who: Who, peer_tls: Option<Arc<PeerTls>>) -> ClusterConfig {
+    pub fn cluster_config(&self, bootstrap: NodeBootstrapInfo, peer_tls: Option<Arc<PeerTls>>) -> ClusterConfig {
         ClusterConfig {
             seed: rand::random(),
             cluster_id: self.cluster.id.clone(),
             secret: self.cluster.secret.clone(),
-            node_id: who.id,
+            node_id: bootstrap.id,
             listen: self.listen.peer,
-            me: Member {
-                id: who.id,
-                peer: self.announced(self.listen.peer, |member| &member.peer),
-                mqtt: self.announced(self.listen.mqtt, |member| &member.mqtt),
-                http: self.announced(self.listen.http, |member| &member.http),
+            me: ClusterMember {
+                id: bootstrap.id,
+                peer: self.advertised_address(self.listen.peer, |member| &member.peer),
+                mqtt: self.advertised_address(self.listen.mqtt, |member| &member.mqtt),
+                http: self.advertised_address(self.listen.http, |member| &member.http),
                 zone: self.node.zone.clone(),
             },
-            fresh_uuid: who.fresh_uuid,
+            fresh_uuid: bootstrap.fresh_uuid,
             members: self.cluster.members.clone(),
             data_dir: self.node.data_dir.clone(),
-            shards: who.shards,
+            shards: bootstrap.shards,
             replication: self.cluster.replication,
             workers: self.node.workers,
             heartbeat: self.raft.heartbeat,
@@ -532,7 +536,7 @@ impl NodeConfig {
             telemetry_age_max: self.retention.telemetry_age,
             feed: self.feed,
             policy: LivePolicy::new(Policy {
-                keys: self.key_care(),
+                keys: self.key_protection(),
                 ..self.policy()
             }),
             shard_queue_max: self.limits.shard_queue_max,

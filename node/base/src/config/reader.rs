@@ -16,7 +16,7 @@ use toml_edit::{Document, Item, Key, TableLike, Value};
 
 use super::aliases::{self, KeyAlias};
 use super::bytes;
-use super::hints::{nearest, typography, whole_number, Lines};
+use super::hints::{expected_integer, typography_hint, unknown_name_message, LineIndex};
 use super::variables;
 
 /// Problems that are told; there is no use in more.
@@ -26,32 +26,32 @@ const KEY_BYTES_MAX: usize = 128;
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ValueSource {
     /// A line of the file, from 1.
     Line(usize),
     /// An environment variable.
     Variable(String),
     /// Nothing set it; the file as a whole is to blame.
-    Nowhere,
+    Unset,
 }
 
 /// One thing that is wrong with a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct ConfigProblem {
     pub file: PathBuf,
-    pub place: Place,
+    pub source: ValueSource,
     /// `section.key`; empty when the text is not TOML at all.
     pub key: String,
     pub reason: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ConfigProblem {
     /// `file:line: key: reason`, or the variable's name in place of file and line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
-            Place::Line(line) => write!(f, "{}:{line}: ", self.file.display())?,
-            Place::Variable(name) => write!(f, "environment variable {name}: ")?,
-            Place::Nowhere => write!(f, "{}: ", self.file.display())?,
+        match &self.source {
+            ValueSource::Line(line) => write!(f, "{}:{line}: ", self.file.display())?,
+            ValueSource::Variable(name) => write!(f, "environment variable {name}: ")?,
+            ValueSource::Unset => write!(f, "{}: ", self.file.display())?,
         }
         if self.key.is_empty() {
             f.write_str(&self.reason)
@@ -69,44 +69,44 @@ pub struct KnownKey {
     /// As TOML text; `None`: it has none.
     pub default: Option<String>,
     /// What was given, as TOML text, and where; `None`: nothing was.
-    pub given: Option<(String, Place)>,
+    pub configured: Option<(String, ValueSource)>,
 }
 
 /// What came of reading a file.
-pub struct Finished {
+pub struct ConfigReadResult {
     /// In the order in which they were asked for.
     pub known: Vec<KnownKey>,
     /// In the order of the file, at most [`PROBLEMS_MAX`].
-    pub problems: Vec<Problem>,
+    pub problems: Vec<ConfigProblem>,
     /// Problems beyond those.
     pub more: usize,
     /// What is accepted and hardly meant.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<ConfigProblem>,
 }
 
-pub struct Reader<'a> {
+pub struct ConfigReader<'a> {
     file: &'a Path,
-    lines: Lines,
+    lines: LineIndex,
     document: Document<&'a str>,
     environment: BTreeMap<String, String>,
     known: Vec<KnownKey>,
     /// Sections whose tables people name.
-    named: Vec<&'static str>,
-    problems: Vec<Problem>,
-    warnings: Vec<Problem>,
+    named_sections: Vec<&'static str>,
+    problems: Vec<ConfigProblem>,
+    warnings: Vec<ConfigProblem>,
 }
 
 /// One element of an array of tables, such as a member.
-pub struct Row {
+pub struct ConfigTable {
     pub line: usize,
     pub values: BTreeMap<String, (Value, usize)>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ConfigReader<'a> {
     /// # Errors
     /// The text is not TOML; says where and why.
-    pub fn new(file: &'a Path, text: &'a str, environment: BTreeMap<String, String>) -> Result<Self, Problem> {
-        let lines = Lines::of(text);
+    pub fn new(file: &'a Path, text: &'a str, environment: BTreeMap<String, String>) -> Result<Self, ConfigProblem> {
+        let lines = LineIndex::new(text);
         match Document::parse(text) {
             Ok(document) => Ok(Self {
                 file,
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
                 document,
                 environment,
                 known: Vec::new(),
-                named: Vec::new(),
+                named_sections: Vec::new(),
                 problems: Vec::new(),
                 warnings: Vec::new(),
             }),
@@ -122,10 +122,10 @@ impl<'a> Reader<'a> {
                 let start = error.span().map(|span| span.start);
                 let line = start.map(|start| lines.line_of(start));
                 let message = error.message().lines().collect::<Vec<_>>().join("; ");
-                let hint = line.and_then(|line| typography(text.lines().nth(line - 1)?));
-                Err(Problem {
+                let hint = line.and_then(|line| typography_hint(text.lines().nth(line - 1)?));
+                Err(ConfigProblem {
                     file: file.to_owned(),
-                    place: line.map_or(Place::Nowhere, Place::Line),
+                    source: line.map_or(ValueSource::Unset, ValueSource::Line),
                     key: String::new(),
                     reason: format!("not TOML: {message}{}", hint.unwrap_or_default()),
                 })
@@ -151,36 +151,36 @@ impl<'a> Reader<'a> {
     }
 
     pub fn optional_text(&mut self, section: &'static str, name: &'static str) -> Option<String> {
-        self.know(section, name, None);
-        let (value, place) = self.find(section, name, true)?;
+        self.register_key(section, name, None);
+        let (value, source) = self.find(section, name, true)?;
         match value.as_str() {
             Some(text) if !text.trim().is_empty() => Some(text.to_owned()),
             Some(_) => {
-                self.wrong(section, name, place, "is empty".to_owned());
+                self.add_problem(section, name, source, "is empty".to_owned());
                 None
             }
             None => {
-                self.wrong_type(section, name, place, &value, "text in quotes");
+                self.wrong_type(section, name, source, &value, "text in quotes");
                 None
             }
         }
     }
 
     pub fn boolean(&mut self, section: &'static str, name: &'static str, default: bool) -> bool {
-        self.know(section, name, Some(default.to_string()));
-        let Some((value, place)) = self.find(section, name, false) else {
+        self.register_key(section, name, Some(default.to_string()));
+        let Some((value, source)) = self.find(section, name, false) else {
             return default;
         };
         value.as_bool().unwrap_or_else(|| {
-            self.wrong_type(section, name, place, &value, "true or false");
+            self.wrong_type(section, name, source, &value, "true or false");
             default
         })
     }
 
     /// Texts of an array; of a variable, separated by commas. Empty when the key is not there.
     pub fn texts(&mut self, section: &'static str, name: &'static str) -> Vec<String> {
-        self.know(section, name, None);
-        let Some((value, place)) = self.find(section, name, true) else {
+        self.register_key(section, name, None);
+        let Some((value, source)) = self.find(section, name, true) else {
             return Vec::new();
         };
         if let Some(text) = value.as_str() {
@@ -196,7 +196,7 @@ impl<'a> Reader<'a> {
                 self.wrong_type(
                     section,
                     name,
-                    place,
+                    source,
                     &value,
                     "an array of texts, such as [\"127.0.0.1:8080\"]",
                 );
@@ -212,14 +212,14 @@ impl<'a> Reader<'a> {
         name: &'static str,
         range: RangeInclusive<u64>,
     ) -> Option<u64> {
-        self.know(section, name, None);
-        let (value, place) = self.find(section, name, false)?;
+        self.register_key(section, name, None);
+        let (value, source) = self.find(section, name, false)?;
         let number = value.as_integer().and_then(|number| u64::try_from(number).ok());
         if number.is_some_and(|number| range.contains(&number)) {
             return number;
         }
         if value.as_integer().is_none() {
-            self.wrong_type(section, name, place, &value, whole_number(name));
+            self.wrong_type(section, name, source, &value, expected_integer(name));
         } else {
             let reason = format!(
                 "{} is out of range, {}..={} is allowed",
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
                 range.start(),
                 range.end()
             );
-            self.wrong(section, name, place, reason);
+            self.add_problem(section, name, source, reason);
         }
         Some(*range.start())
     }
@@ -240,16 +240,16 @@ impl<'a> Reader<'a> {
         default: Option<u64>,
         range: RangeInclusive<u64>,
     ) -> u64 {
-        self.know(section, name, default.map(|number| number.to_string()));
+        self.register_key(section, name, default.map(|number| number.to_string()));
         let fallback = default.unwrap_or(*range.start());
-        let Some((value, place)) = self.find(section, name, false) else {
+        let Some((value, source)) = self.find(section, name, false) else {
             if default.is_none() {
                 self.missing(section, name);
             }
             return fallback;
         };
         let Some(number) = value.as_integer() else {
-            self.wrong_type(section, name, place, &value, whole_number(name));
+            self.wrong_type(section, name, source, &value, expected_integer(name));
             return fallback;
         };
         match u64::try_from(number) {
@@ -260,7 +260,7 @@ impl<'a> Reader<'a> {
                     range.start(),
                     range.end()
                 );
-                self.wrong(section, name, place, reason);
+                self.add_problem(section, name, source, reason);
                 fallback
             }
         }
@@ -274,28 +274,28 @@ impl<'a> Reader<'a> {
         default: Duration,
         range: RangeInclusive<Duration>,
     ) -> Duration {
-        self.know(section, name, Some(format!("{:?}", duration::show(default))));
-        let Some((value, place)) = self.find(section, name, true) else {
+        self.register_key(section, name, Some(format!("{:?}", duration::show(default))));
+        let Some((value, source)) = self.find(section, name, true) else {
             return default;
         };
         let Some(text) = value.as_str() else {
-            self.wrong_type(section, name, place, &value, "a duration such as \"10s\" or \"500ms\"");
+            self.wrong_type(section, name, source, &value, "a duration such as \"10s\" or \"500ms\"");
             return default;
         };
         match duration::parse(text) {
             Ok(found) if range.contains(&found) => found,
             Ok(found) => {
                 let (low, high) = (duration::show(*range.start()), duration::show(*range.end()));
-                self.wrong(
+                self.add_problem(
                     section,
                     name,
-                    place,
+                    source,
                     format!("{} is out of range, {low}..={high} is allowed", duration::show(found)),
                 );
                 default
             }
             Err(reason) => {
-                self.wrong(section, name, place, reason);
+                self.add_problem(section, name, source, reason);
                 default
             }
         }
@@ -309,13 +309,13 @@ impl<'a> Reader<'a> {
         default: u64,
         range: RangeInclusive<u64>,
     ) -> u64 {
-        self.know(section, name, Some(format!("{:?}", bytes::show(default))));
-        let Some((value, place)) = self.find(section, name, true) else {
+        self.register_key(section, name, Some(format!("{:?}", bytes::show(default))));
+        let Some((value, source)) = self.find(section, name, true) else {
             return default;
         };
         let number = value.as_integer().map(|number| number.to_string());
         let Some(text) = number.as_deref().or(value.as_str()) else {
-            self.wrong_type(section, name, place, &value, "a size such as \"4GiB\"");
+            self.wrong_type(section, name, source, &value, "a size such as \"4GiB\"");
             return default;
         };
         match bytes::parse(text) {
@@ -323,11 +323,11 @@ impl<'a> Reader<'a> {
             Ok(found) => {
                 let [found, low, high] = [found, *range.start(), *range.end()].map(bytes::show);
                 let reason = format!("{found} is out of range, {low}..={high} is allowed");
-                self.wrong(section, name, place, reason);
+                self.add_problem(section, name, source, reason);
                 default
             }
             Err(reason) => {
-                self.wrong(section, name, place, reason);
+                self.add_problem(section, name, source, reason);
                 default
             }
         }
@@ -335,25 +335,25 @@ impl<'a> Reader<'a> {
 
     /// Whether a key that is known here was left out.
     pub fn is_absent(&mut self, section: &'static str, name: &'static str) -> bool {
-        self.know(section, name, None);
+        self.register_key(section, name, None);
         !self.environment.contains_key(&variables::name(section, name))
             && self.section(section).and_then(|table| table.get(name)).is_none()
     }
 
     /// An array of tables (`[[section.name]]` or inline). Required; empty beside a problem.
-    pub fn rows(&mut self, section: &'static str, name: &'static str) -> Vec<Row> {
-        self.know(section, name, None);
+    pub fn rows(&mut self, section: &'static str, name: &'static str) -> Vec<ConfigTable> {
+        self.register_key(section, name, None);
         let variable = variables::name(section, name);
         if let Some(text) = self.environment.remove(&variable) {
             return match text.parse::<Value>().ok().as_ref().and_then(Value::as_array) {
                 Some(array) => {
                     let rows = self.inline_rows(section, name, array);
-                    self.note(section, name, rows_text(&rows), Place::Variable(variable));
+                    self.record_value(section, name, rows_text(&rows), ValueSource::Variable(variable));
                     rows
                 }
                 None => {
                     let reason = "must be a TOML array of tables, such as [{ id = 1, … }]".to_owned();
-                    self.wrong(section, name, Place::Variable(variable), reason);
+                    self.add_problem(section, name, ValueSource::Variable(variable), reason);
                     Vec::new()
                 }
             };
@@ -361,23 +361,25 @@ impl<'a> Reader<'a> {
         let item = self.section(section).and_then(|table| table.get(name)).cloned();
         match item {
             Some(Item::ArrayOfTables(tables)) => {
-                let rows: Vec<Row> = tables
+                let rows: Vec<ConfigTable> = tables
                     .iter()
                     .map(|table| self.row(table, table.span().map_or(0, |span| span.start)))
                     .collect();
-                let place = rows.first().map_or(Place::Nowhere, |row| Place::Line(row.line));
-                self.note(section, name, rows_text(&rows), place);
+                let source = rows
+                    .first()
+                    .map_or(ValueSource::Unset, |row| ValueSource::Line(row.line));
+                self.record_value(section, name, rows_text(&rows), source);
                 rows
             }
             Some(Item::Value(Value::Array(array))) => {
                 let rows = self.inline_rows(section, name, &array);
-                let place = self.place(section, name);
-                self.note(section, name, rows_text(&rows), place);
+                let source = self.source(section, name);
+                self.record_value(section, name, rows_text(&rows), source);
                 rows
             }
             Some(_) => {
-                let place = self.place(section, name);
-                self.wrong(section, name, place, "must be an array of tables".to_owned());
+                let source = self.source(section, name);
+                self.add_problem(section, name, source, "must be an array of tables".to_owned());
                 Vec::new()
             }
             None => {
@@ -388,92 +390,94 @@ impl<'a> Reader<'a> {
     }
 
     /// The tables of a section, each under the name that somebody gave it.
-    pub fn tables(&mut self, section: &'static str) -> Vec<(String, Row)> {
-        self.named.push(section);
-        let (mut rows, mut wrong) = (Vec::new(), Vec::new());
+    pub fn tables(&mut self, section: &'static str) -> Vec<(String, ConfigTable)> {
+        self.named_sections.push(section);
+        let (mut rows, mut invalid) = (Vec::new(), Vec::new());
         let start = |key: Option<&Key>| key.and_then(Key::span).map_or(0, |span| span.start);
         if let Some(item) = self.document.get(section) {
             let Some(tables) = item.as_table_like() else {
                 let line = self.lines.line_of(start(self.document.key(section)));
-                self.refuse_line(line, section, format!("must be a section: [{section}.NAME]"));
+                self.reject_line(line, section, format!("must be a section: [{section}.NAME]"));
                 return rows;
             };
             for (name, item) in tables.iter() {
                 let (start, key) = (start(tables.key(name)), format!("{section}.{name}"));
                 let Some(table) = item.as_table_like() else {
-                    wrong.push((start, key, format!("must be a table: [{section}.NAME]")));
+                    invalid.push((start, key, format!("must be a table: [{section}.NAME]")));
                     continue;
                 };
                 let below = table.iter().filter(|(_, item)| !item.is_value());
-                wrong.extend(below.map(|(below, _)| (start, format!("{key}.{below}"), "must be a value".to_owned())));
+                invalid.extend(below.map(|(below, _)| (start, format!("{key}.{below}"), "must be a value".to_owned())));
                 rows.push((name.to_owned(), self.row(table, start)));
             }
         }
-        for (start, key, reason) in wrong {
-            self.refuse_line(self.lines.line_of(start), &key, reason);
+        for (start, key, reason) in invalid {
+            self.reject_line(self.lines.line_of(start), &key, reason);
         }
         rows
     }
 
-    fn inline_rows(&mut self, section: &'static str, name: &'static str, array: &toml_edit::Array) -> Vec<Row> {
+    fn inline_rows(&mut self, section: &'static str, name: &'static str, array: &toml_edit::Array) -> Vec<ConfigTable> {
         let mut rows = Vec::new();
         for value in array {
             let start = value.span().map_or(0, |span| span.start);
             match value.as_inline_table() {
                 Some(table) => rows.push(self.row(table, start)),
                 None => {
-                    let place = Place::Line(self.lines.line_of(start));
-                    self.wrong(section, name, place, "each element must be a table".to_owned());
+                    let source = ValueSource::Line(self.lines.line_of(start));
+                    self.add_problem(section, name, source, "each element must be a table".to_owned());
                 }
             }
         }
         rows
     }
 
-    fn row(&self, table: &dyn TableLike, start: usize) -> Row {
+    fn row(&self, table: &dyn TableLike, start: usize) -> ConfigTable {
         let line = self.lines.line_of(start);
         let values = table.iter().filter_map(|(key, item)| {
             let value = item.as_value()?.clone();
             let at = value.span().map_or(line, |span| self.lines.line_of(span.start));
             Some((key.to_owned(), (value, at)))
         });
-        Row {
+        ConfigTable {
             line,
             values: values.collect(),
         }
     }
 
     /// Where a key was set; the file as a whole when it was not.
-    pub fn place(&self, section: &str, name: &str) -> Place {
+    pub fn source(&self, section: &str, name: &str) -> ValueSource {
         let name = self.name_in_use(section, name);
         let variable = variables::name(section, name);
         if self.environment.contains_key(&variable) {
-            return Place::Variable(variable);
+            return ValueSource::Variable(variable);
         }
         self.place_in_file(section, name)
     }
 
-    fn place_in_file(&self, section: &str, name: &str) -> Place {
+    fn place_in_file(&self, section: &str, name: &str) -> ValueSource {
         let Some(table) = self.section(section) else {
-            return Place::Nowhere;
+            return ValueSource::Unset;
         };
         let span = table
             .key(name)
             .and_then(toml_edit::Key::span)
             .or_else(|| table.get(name).and_then(Item::span));
-        span.map_or(Place::Nowhere, |span| Place::Line(self.lines.line_of(span.start)))
+        span.map_or(ValueSource::Unset, |span| {
+            ValueSource::Line(self.lines.line_of(span.start))
+        })
     }
 
     /// Records what is wrong with a key, at the place where it was set.
-    pub fn refuse(&mut self, section: &str, name: &str, reason: impl Into<String>) {
-        let place = self.place(section, name);
-        self.wrong(section, name, place, reason.into());
+    pub fn reject(&mut self, section: &str, name: &str, reason: impl Into<String>) {
+        let source = self.source(section, name);
+        self.add_problem(section, name, source, reason.into());
     }
 
-    pub fn refuse_line(&mut self, line: usize, key: &str, reason: impl Into<String>) {
-        self.problems.push(Problem {
+    pub fn reject_line(&mut self, line: usize, key: &str, reason: impl Into<String>) {
+        self.problems.push(ConfigProblem {
             file: self.file.to_owned(),
-            place: Place::Line(line),
+            source: ValueSource::Line(line),
             key: key.to_owned(),
             reason: reason.into(),
         });
@@ -481,32 +485,32 @@ impl<'a> Reader<'a> {
 
     /// Tells of something that is accepted, at the place where it was set.
     pub fn warn(&mut self, section: &str, name: &str, reason: impl Into<String>) {
-        self.warnings.push(Problem {
+        self.warnings.push(ConfigProblem {
             file: self.file.to_owned(),
-            place: self.place(section, name),
+            source: self.source(section, name),
             key: format!("{section}.{name}"),
             reason: reason.into(),
         });
     }
 
     /// Refuses what nobody asked for, in the file and among the variables.
-    pub fn finish(mut self) -> Finished {
+    pub fn finish(mut self) -> ConfigReadResult {
         for alias in aliases::KEYS {
             self.check_alias_conflict(alias);
         }
         let unknown = self.unknown_in_file();
         self.unknown_in_environment();
-        self.problems.sort_by_key(|problem| match &problem.place {
-            Place::Line(line) => *line,
-            Place::Nowhere => usize::MAX - 1,
-            Place::Variable(_) => usize::MAX,
+        self.problems.sort_by_key(|problem| match &problem.source {
+            ValueSource::Line(line) => *line,
+            ValueSource::Unset => usize::MAX - 1,
+            ValueSource::Variable(_) => usize::MAX,
         });
         // A key that serves two ends is read for both.
         self.problems.dedup();
         self.warnings.dedup();
         let more = (self.problems.len() + unknown).saturating_sub(PROBLEMS_MAX);
         self.problems.truncate(PROBLEMS_MAX);
-        Finished {
+        ConfigReadResult {
             known: self.known,
             problems: self.problems,
             more,
@@ -516,11 +520,19 @@ impl<'a> Reader<'a> {
 
     /// Returns how many there are beyond those that are told.
     fn unknown_in_file(&mut self) -> usize {
-        let sections = self.known.iter().map(|key| key.section).chain(self.named.clone());
+        let sections = self
+            .known
+            .iter()
+            .map(|key| key.section)
+            .chain(self.named_sections.clone());
         let sections: HashSet<&str> = sections.collect();
         let known: HashSet<(&str, &str)> = self.accepted_names().into_iter().collect();
         let mut found: Vec<(usize, &str, Option<&str>)> = Vec::new();
-        for (section, item) in self.document.iter().filter(|(name, _)| !self.named.contains(name)) {
+        for (section, item) in self
+            .document
+            .iter()
+            .filter(|(name, _)| !self.named_sections.contains(name))
+        {
             let start = |table: &dyn TableLike, name: &str| {
                 table
                     .key(name)
@@ -538,41 +550,41 @@ impl<'a> Reader<'a> {
         found.sort_unstable();
         let more = found.len().saturating_sub(PROBLEMS_MAX);
         found.truncate(PROBLEMS_MAX);
-        let told = found.into_iter().map(|(start, section, name)| {
+        let reported = found.into_iter().map(|(start, section, name)| {
             let (key, hint) = match name {
                 None => (
                     section.to_owned(),
-                    nearest(section, sections.iter().copied(), "section"),
+                    unknown_name_message(section, sections.iter().copied(), "section"),
                 ),
                 Some(name) => {
                     let names = self.known.iter().filter(|key| key.section == section);
-                    let hint = nearest(name, names.map(|key| key.name), "key");
+                    let hint = unknown_name_message(name, names.map(|key| key.name), "key");
                     (format!("{section}.{name}"), hint)
                 }
             };
             (self.lines.line_of(start), key, hint)
         });
-        for (line, key, reason) in told.collect::<Vec<_>>() {
+        for (line, key, reason) in reported.collect::<Vec<_>>() {
             let key = match key.len() <= KEY_BYTES_MAX {
                 true => key,
                 false => quoted(&key).to_string(),
             };
-            self.refuse_line(line, &key, reason);
+            self.reject_line(line, &key, reason);
         }
         more
     }
 
     fn unknown_in_environment(&mut self) {
-        let known = variables::Known::new(self.accepted_names().into_iter());
+        let known = variables::KnownEnvVars::new(self.accepted_names().into_iter());
         for (name, value) in &self.environment {
-            let (list, reason) = match known.judge(name, value) {
-                variables::Judged::Fine => continue,
-                variables::Judged::Refused(reason) => (&mut self.problems, reason),
-                variables::Judged::Ignored(reason) => (&mut self.warnings, reason),
+            let (list, reason) = match known.classify(name, value) {
+                variables::EnvVarStatus::Accepted => continue,
+                variables::EnvVarStatus::Rejected(reason) => (&mut self.problems, reason),
+                variables::EnvVarStatus::Ignored(reason) => (&mut self.warnings, reason),
             };
-            list.push(Problem {
+            list.push(ConfigProblem {
                 file: self.file.to_owned(),
-                place: Place::Variable(name.clone()),
+                source: ValueSource::Variable(name.clone()),
                 key: String::new(),
                 reason,
             });
@@ -601,7 +613,7 @@ impl<'a> Reader<'a> {
     /// Rejects different values for a key and its alias, in the file or among the variables.
     fn check_alias_conflict(&mut self, alias: &KeyAlias) {
         let (section, names) = (alias.section, [alias.name, alias.former]);
-        let text = |value: &Value| value.as_str().map_or_else(|| bare(value), str::to_owned);
+        let text = |value: &Value| value.as_str().map_or_else(|| to_toml_text(value), str::to_owned);
         let differ = |values: [Option<String>; 2]| matches!(values, [Some(a), Some(b)] if a != b);
         let mut conflicts = Vec::new();
         let in_file = |name: &str| Some(text(self.section(section)?.get(name)?.as_value()?));
@@ -612,19 +624,19 @@ impl<'a> Reader<'a> {
         let [variable, former] = names.map(|name| variables::name(section, name));
         let in_environment = |name: &String| Some(text(&variables::text(self.environment.get(name)?.trim())));
         if differ([&variable, &former].map(in_environment)) {
-            conflicts.push((Place::Variable(variable), former));
+            conflicts.push((ValueSource::Variable(variable), former));
         }
-        for (place, former) in conflicts {
-            self.problems.push(Problem {
+        for (source, former) in conflicts {
+            self.problems.push(ConfigProblem {
                 file: self.file.to_owned(),
-                place,
+                source,
                 key: format!("{section}.{}", alias.name),
                 reason: format!("its former name {former} is also set, to a different value; remove one of them"),
             });
         }
     }
 
-    fn find(&mut self, section: &str, name: &str, as_text: bool) -> Option<(Value, Place)> {
+    fn find(&mut self, section: &str, name: &str, as_text: bool) -> Option<(Value, ValueSource)> {
         let name_in_use = self.name_in_use(section, name);
         let variable = variables::name(section, name_in_use);
         if let Some(text) = self.environment.get(&variable) {
@@ -634,38 +646,38 @@ impl<'a> Reader<'a> {
                 true => variables::text(text.trim()),
                 false => variables::value(text.trim()),
             };
-            let place = Place::Variable(variable);
-            self.note(section, name, bare(&value), place.clone());
-            return Some((value, place));
+            let source = ValueSource::Variable(variable);
+            self.record_value(section, name, to_toml_text(&value), source.clone());
+            return Some((value, source));
         }
         let value = self.section(section)?.get(name_in_use)?.as_value().cloned();
-        let place = self.place(section, name);
+        let source = self.source(section, name);
         if value.is_none() {
-            self.wrong(section, name, place.clone(), "must be a value, not a table".to_owned());
+            self.add_problem(section, name, source.clone(), "must be a value, not a table".to_owned());
         }
         let value = value?;
-        self.note(section, name, bare(&value), place.clone());
-        Some((value, place))
+        self.record_value(section, name, to_toml_text(&value), source.clone());
+        Some((value, source))
     }
 
     fn section(&self, section: &str) -> Option<&dyn TableLike> {
         self.document.get(section)?.as_table_like()
     }
 
-    fn know(&mut self, section: &'static str, name: &'static str, default: Option<String>) {
+    fn register_key(&mut self, section: &'static str, name: &'static str, default: Option<String>) {
         self.known.push(KnownKey {
             section,
             name,
             default,
-            given: None,
+            configured: None,
         });
     }
 
     /// Remembers what was given for a key.
-    fn note(&mut self, section: &str, name: &str, text: String, place: Place) {
+    fn record_value(&mut self, section: &str, name: &str, text: String, source: ValueSource) {
         let known = self.known.iter_mut().rev();
         for key in known.filter(|key| key.section == section && key.name == name).take(1) {
-            key.given = Some((text.clone(), place.clone()));
+            key.configured = Some((text.clone(), source.clone()));
         }
     }
 
@@ -679,29 +691,29 @@ impl<'a> Reader<'a> {
         // A key that is there with a wrong value was reported already.
         let key = format!("{section}.{name}");
         if !self.problems.iter().any(|problem| problem.key == key) {
-            self.wrong(
+            self.add_problem(
                 section,
                 name,
-                Place::Nowhere,
+                ValueSource::Unset,
                 "is missing and has no default".to_owned(),
             );
         }
     }
 
-    fn wrong_type(&mut self, section: &str, name: &str, place: Place, value: &Value, wanted: &str) {
-        self.wrong(
+    fn wrong_type(&mut self, section: &str, name: &str, source: ValueSource, value: &Value, expected: &str) {
+        self.add_problem(
             section,
             name,
-            place,
-            format!("is {}, must be {wanted}", value.type_name()),
+            source,
+            format!("is {}, must be {expected}", value.type_name()),
         );
     }
 
-    fn wrong(&mut self, section: &str, name: &str, place: Place, reason: String) {
+    fn add_problem(&mut self, section: &str, name: &str, source: ValueSource, reason: String) {
         let name = self.name_in_use(section, name);
-        self.problems.push(Problem {
+        self.problems.push(ConfigProblem {
             file: self.file.to_owned(),
-            place,
+            source,
             key: format!("{section}.{name}"),
             reason,
         });
@@ -709,18 +721,18 @@ impl<'a> Reader<'a> {
 }
 
 /// A value as TOML, without the comment beside it.
-fn bare(value: &Value) -> String {
+fn to_toml_text(value: &Value) -> String {
     let mut value = value.clone();
     value.decor_mut().clear();
     value.to_string()
 }
 
-fn rows_text(rows: &[Row]) -> String {
-    let row = |row: &Row| {
+fn rows_text(rows: &[ConfigTable]) -> String {
+    let row = |row: &ConfigTable| {
         let fields = row
             .values
             .iter()
-            .map(|(name, (value, _))| format!("{name} = {}", bare(value)));
+            .map(|(name, (value, _))| format!("{name} = {}", to_toml_text(value)));
         format!("{{ {} }}", fields.collect::<Vec<_>>().join(", "))
     };
     format!("[{}]", rows.iter().map(row).collect::<Vec<_>>().join(", "))

@@ -10,14 +10,14 @@ use actors::device::Policy;
 use actors::id::NodeId;
 use actors::wire::text::quoted;
 use cluster::address::is_host;
-use cluster::config::Member;
-use cluster::Address;
+use cluster::config::ClusterMember;
+use cluster::NodeAddress;
 
-use super::reader::Reader;
-use super::seeds::{self, Seed};
+use super::reader::ConfigReader;
+use super::seeds::{self, SeedNode};
 use super::{
-    artifacts, backup, destinations, feed, members, messages, security, tls, Chaos, ClusterSection, Devices, Limits,
-    Listen, Log, Node, NodeConfig, Raft, Retention, Storage,
+    artifacts, backup, destinations, feed, members, messages, security, tls, Chaos, ClusterSection, DevicesSection,
+    LimitsSection, Listen, LogSection, NodeConfig, NodeSection, RaftSection, Retention, Storage,
 };
 use crate::destinations::Destinations;
 use crate::observe::logs::{LogFormat, FILTER_DEFAULT};
@@ -28,7 +28,7 @@ const DAY: u64 = 24 * 3600;
 
 /// Reads every key. Where one is refused, its default stands in, so that all problems of a file
 /// are found in one go.
-pub fn read(reader: &mut Reader<'_>, file: &Path) -> NodeConfig {
+pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
     let directory = file.parent().unwrap_or(Path::new("")).to_owned();
     let node = node(reader, &directory);
     let data_dir = node.data_dir.clone();
@@ -49,7 +49,7 @@ pub fn read(reader: &mut Reader<'_>, file: &Path) -> NodeConfig {
             audit_records: size(reader, "retention", "audit_records", 100_000, 1_000, 10_000_000) as u32,
             audit_age: reader.duration("retention", "audit_age", secs(400 * DAY), secs(DAY)..=secs(3650 * DAY)),
         },
-        raft: Raft {
+        raft: RaftSection {
             heartbeat: millis(reader.integer("raft", "heartbeat_ms", Some(100), 10..=10_000)),
             election_min: millis(reader.integer("raft", "election_min_ms", Some(400), 50..=60_000)),
             election_max: millis(reader.integer("raft", "election_max_ms", Some(600), 60..=120_000)),
@@ -70,7 +70,7 @@ pub fn read(reader: &mut Reader<'_>, file: &Path) -> NodeConfig {
         azure: security::azure(reader),
         tls: tls::read(reader, &directory),
         log: log(reader),
-        devices: Devices {
+        devices: DevicesSection {
             auto_register: reader.boolean("devices", "auto_register", false),
         },
         chaos: Chaos {
@@ -83,7 +83,7 @@ pub fn read(reader: &mut Reader<'_>, file: &Path) -> NodeConfig {
     config
 }
 
-fn node(reader: &mut Reader<'_>, directory: &Path) -> Node {
+fn node(reader: &mut ConfigReader<'_>, directory: &Path) -> NodeSection {
     let id = reader.optional_integer("node", "id", 1..=u64::from(u32::MAX));
     let data_dir = directory.join(reader.text("node", "data_dir"));
     let zone = reader.text_or("node", "zone", "zone-1");
@@ -92,7 +92,7 @@ fn node(reader: &mut Reader<'_>, directory: &Path) -> Node {
         0 => std::thread::available_parallelism().map_or(1, usize::from).min(256),
         workers => workers,
     };
-    Node {
+    NodeSection {
         id,
         data_dir,
         zone,
@@ -101,17 +101,17 @@ fn node(reader: &mut Reader<'_>, directory: &Path) -> Node {
     }
 }
 
-fn cluster(reader: &mut Reader<'_>, directory: &Path, me: Option<NodeId>) -> ClusterSection {
+fn cluster(reader: &mut ConfigReader<'_>, directory: &Path, me: Option<NodeId>) -> ClusterSection {
     let id = reader.text("cluster", "id");
     check_name(reader, "cluster", "id", &id);
     let secret = security::secret(reader, "cluster", "secret", "secret_file", directory);
-    let (members, join) = others(reader, me);
+    let (members, join) = members_or_seeds(reader, me);
     ClusterSection {
-        announce: announce(reader),
+        advertised_host: advertised_host(reader),
         join_token: security::optional_secret(reader, "cluster", "join_token", "join_token_file", directory),
         join_roots: seeds::roots(reader, directory),
         join,
-        begin_file: reader
+        bootstrap_file: reader
             .optional_text("cluster", "bootstrap_file")
             .map(|file| resolve(directory, &file)),
         id,
@@ -124,7 +124,7 @@ fn cluster(reader: &mut Reader<'_>, directory: &Path, me: Option<NodeId>) -> Clu
 
 /// The founders, or else whom to ask: one file may serve both those that are listed and those that
 /// join, who are told of the others.
-fn others(reader: &mut Reader<'_>, me: Option<NodeId>) -> (Vec<Member>, Vec<Seed>) {
+fn members_or_seeds(reader: &mut ConfigReader<'_>, me: Option<NodeId>) -> (Vec<ClusterMember>, Vec<SeedNode>) {
     let join = seeds::read(reader);
     if join.is_empty() {
         return (members::read(reader), join);
@@ -140,20 +140,20 @@ fn others(reader: &mut Reader<'_>, me: Option<NodeId>) -> (Vec<Member>, Vec<Seed
 }
 
 /// The host by which others find this node, where what it listens on does not say.
-fn announce(reader: &mut Reader<'_>) -> Option<String> {
+fn advertised_host(reader: &mut ConfigReader<'_>) -> Option<String> {
     let host = reader.optional_text("cluster", "advertised_host")?;
     if host.parse::<IpAddr>().is_err() && !is_host(&host) {
         let reason = format!(
             "{} is no host; write a name or an IP address, without a port",
             quoted(&host)
         );
-        reader.refuse("cluster", "advertised_host", reason);
+        reader.reject("cluster", "advertised_host", reason);
         return None;
     }
     Some(host)
 }
 
-fn listen(reader: &mut Reader<'_>) -> Listen {
+fn listen(reader: &mut ConfigReader<'_>) -> Listen {
     Listen {
         mqtt: address(reader, "mqtt", "127.0.0.1:1883"),
         http: address(reader, "http", "127.0.0.1:8080"),
@@ -166,13 +166,13 @@ fn listen(reader: &mut Reader<'_>) -> Listen {
         kafkas: optional_address(reader, "kafkas", "127.0.0.1:9093"),
         amqp: optional_address(reader, "amqp", "127.0.0.1:5672"),
         amqps: optional_address(reader, "amqps", "127.0.0.1:5671"),
-        kafka_advertised: advertised(reader),
+        kafka_advertised: kafka_advertised(reader),
         remote: tls::remote(reader),
         ws_origins: origins(reader),
     }
 }
 
-fn limits(reader: &mut Reader<'_>) -> Limits {
+fn limits(reader: &mut ConfigReader<'_>) -> LimitsSection {
     let policy = Policy::default();
     let section = "limits";
     let mut count = |name, default: usize, low, high| size(reader, section, name, default as u64, low, high);
@@ -184,7 +184,7 @@ fn limits(reader: &mut Reader<'_>) -> Limits {
     let inflight_bytes_max = count("inflight_bytes_max", 256 * MIB as usize, MIB, 1 << 36);
     let buffer_bytes_max = count("buffer_bytes_max", 256 * MIB as usize, MIB, 1 << 36);
     let http_body_bytes_max = count("http_body_bytes_max", 256 * KIB as usize, 1024, 2 * MIB);
-    let http_answer_bytes_max = count("http_response_bytes_max", 128 * MIB as usize, 16 * MIB, 1 << 36);
+    let http_response_bytes_max = count("http_response_bytes_max", 128 * MIB as usize, 16 * MIB, 1 << 36);
     let http_connections_max = count("http_connections_max", 1024, 8, 65_536);
     let event_subscribers_max = count("event_subscribers_max", 128, 1, 10_000);
     let shard_queue_max = count("shard_queue_max", 10_000, 1, 1_000_000);
@@ -196,7 +196,7 @@ fn limits(reader: &mut Reader<'_>) -> Limits {
     let packet_ids_max = count("packet_ids_max", policy.packet_ids_max, 1, 4096);
     let subscriptions_max = count("subscriptions_max", policy.subscriptions_max, 1, 1024);
     let mut time = |name, default, low, high| reader.duration(section, name, default, low..=high);
-    Limits {
+    LimitsSection {
         connections_max,
         connect_timeout: time("connect_timeout", secs(5), millis(100), secs(300)),
         tls_handshake_timeout: time("tls_handshake_timeout", secs(30), millis(100), secs(300)),
@@ -208,7 +208,7 @@ fn limits(reader: &mut Reader<'_>) -> Limits {
         slow_reader_timeout: time("slow_reader_timeout", secs(30), secs(1), secs(3600)),
         memory_bytes_max: memory_bytes_max as u64,
         http_body_bytes_max,
-        http_answer_bytes_max,
+        http_response_bytes_max,
         http_connections_max,
         event_subscribers_max,
         http_request_deadline: time("http_request_deadline", secs(10), millis(100), secs(60)),
@@ -231,10 +231,10 @@ fn limits(reader: &mut Reader<'_>) -> Limits {
     }
 }
 
-fn log(reader: &mut Reader<'_>) -> Log {
+fn log(reader: &mut ConfigReader<'_>) -> LogSection {
     let filter = reader.text_or("log", "filter", FILTER_DEFAULT);
     if let Err(error) = tracing_subscriber::EnvFilter::try_new(&filter) {
-        reader.refuse(
+        reader.reject(
             "log",
             "filter",
             format!("{} is no log filter: {error}", quoted(&filter)),
@@ -242,19 +242,19 @@ fn log(reader: &mut Reader<'_>) -> Log {
     }
     let text = reader.text_or("log", "format", "text");
     let format = text.parse().unwrap_or_else(|_| {
-        reader.refuse(
+        reader.reject(
             "log",
             "format",
             format!("{} is unknown, \"text\" or \"json\" is allowed", quoted(&text)),
         );
         LogFormat::Text
     });
-    Log { filter, format }
+    LogSection { filter, format }
 }
 
 /// Reads a number that fits the machine's memory.
 pub(super) fn size(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigReader<'_>,
     section: &'static str,
     name: &'static str,
     default: u64,
@@ -265,27 +265,27 @@ pub(super) fn size(
     usize::try_from(number).expect("ranges stay below the address space")
 }
 
-fn address(reader: &mut Reader<'_>, name: &'static str, default: &str) -> SocketAddr {
+fn address(reader: &mut ConfigReader<'_>, name: &'static str, default: &str) -> SocketAddr {
     let text = reader.text_or("listen", name, default);
     text.parse().unwrap_or_else(|_| {
         let reason = format!("{} is no address; write IP:PORT, such as \"{default}\"", quoted(&text));
-        reader.refuse("listen", name, reason);
+        reader.reject("listen", name, reason);
         default.parse().expect("defaults are addresses")
     })
 }
 
-fn optional_address(reader: &mut Reader<'_>, name: &'static str, example: &str) -> Option<SocketAddr> {
+fn optional_address(reader: &mut ConfigReader<'_>, name: &'static str, example: &str) -> Option<SocketAddr> {
     let text = reader.optional_text("listen", name)?;
     let address = text.parse().ok();
     if address.is_none() {
         let reason = format!("{} is no address; write IP:PORT, such as \"{example}\"", quoted(&text));
-        reader.refuse("listen", name, reason);
+        reader.reject("listen", name, reason);
     }
     address
 }
 
 /// Where clients of Kafka's protocol are sent to.
-fn advertised(reader: &mut Reader<'_>) -> Option<Address> {
+fn kafka_advertised(reader: &mut ConfigReader<'_>) -> Option<NodeAddress> {
     let text = reader.optional_text("kafka", "advertised")?;
     let address = text.parse().ok();
     if address.is_none() {
@@ -293,33 +293,33 @@ fn advertised(reader: &mut Reader<'_>) -> Option<Address> {
             "{} is no address; write HOST:PORT, such as \"node-1.example.com:9093\"",
             quoted(&text)
         );
-        reader.refuse("kafka", "advertised", reason);
+        reader.reject("kafka", "advertised", reason);
     }
     address
 }
 
 /// Separated by commas.
-fn origins(reader: &mut Reader<'_>) -> Vec<String> {
+fn origins(reader: &mut ConfigReader<'_>) -> Vec<String> {
     let text = reader.optional_text("listen", "ws_origins").unwrap_or_default();
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
     let origins: Vec<String> = items.map(str::to_owned).collect();
     let is_origin = |text: &str| text.contains("://") && !text.ends_with('/');
-    let odd = |origin: &&String| *origin != "*" && !is_origin(origin);
-    if let Some(odd) = origins.iter().find(odd) {
+    let invalid = |origin: &&String| *origin != "*" && !is_origin(origin);
+    if let Some(invalid) = origins.iter().find(invalid) {
         let reason = format!(
             "{} is no origin; write SCHEME://HOST, such as \"https://app.example\", or \"*\"",
-            quoted(odd)
+            quoted(invalid)
         );
-        reader.refuse("listen", "ws_origins", reason);
+        reader.reject("listen", "ws_origins", reason);
     }
     origins
 }
 
 /// Names end up in logs, metrics and file names: short, printable, without spaces.
-fn check_name(reader: &mut Reader<'_>, section: &'static str, name: &'static str, text: &str) {
-    let fine = text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    if !fine {
-        reader.refuse(
+fn check_name(reader: &mut ConfigReader<'_>, section: &'static str, name: &'static str, text: &str) {
+    let is_valid = text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if !is_valid {
+        reader.reject(
             section,
             name,
             format!(

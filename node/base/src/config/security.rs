@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use actors::wire::text::{self, quoted};
-use cluster::config::Secret;
+use cluster::config::ClusterSecret;
 
-use super::reader::{Place, Reader};
+use super::reader::{ConfigReader, ValueSource};
 use super::{schema, Azure, Security};
-use crate::identity::Mode;
+use crate::identity::SecurityMode;
 use crate::keys::Keyring;
-use crate::tls::is_private;
+use crate::tls::check_private;
 
 /// Shortest secret or token, in bytes.
 pub const SECRET_BYTES_MIN: usize = 16;
@@ -20,39 +20,39 @@ pub const SECRET_BYTES_MAX: usize = 4096;
 /// Names of this hub.
 const HUB_HOSTS_MAX: usize = 16;
 
-pub fn read(reader: &mut Reader<'_>, directory: &Path) -> Security {
+pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Security {
     let text = reader.text_or("security", "mode", "development");
     let mode = match text.as_str() {
-        "development" => Mode::Development,
-        "production" => Mode::Production,
+        "development" => SecurityMode::Development,
+        "production" => SecurityMode::Production,
         _ => {
             let reason = format!(
                 "{} is unknown, \"development\" or \"production\" is allowed",
                 quoted(&text)
             );
-            reader.refuse("security", "mode", reason);
-            Mode::Production
+            reader.reject("security", "mode", reason);
+            SecurityMode::Production
         }
     };
     let (inline, by_file) = ("operator_token", "operator_token_file");
     let operator_token = match mode {
-        Mode::Production => optional_secret(reader, "security", inline, by_file, directory),
-        Mode::Development => Some(secret(reader, "security", inline, by_file, directory)),
+        SecurityMode::Production => optional_secret(reader, "security", inline, by_file, directory),
+        SecurityMode::Development => Some(secret(reader, "security", inline, by_file, directory)),
     };
-    if mode == Mode::Production && operator_token.as_ref().is_some_and(is_example) {
-        reader.refuse("security", inline, EXAMPLE_REFUSED);
+    if mode == SecurityMode::Production && operator_token.as_ref().is_some_and(is_example) {
+        reader.reject("security", inline, EXAMPLE_SECRET_ERROR);
     }
     if let Some(token) = &operator_token {
         let token = String::from_utf8_lossy(&token.0);
         // It travels in an HTTP header.
-        if let Some(why) = text::token_fault(&token) {
-            let key = named(reader, inline, by_file);
-            reader.refuse("security", key, why);
+        if let Some(message) = text::token_syntax_error(&token) {
+            let key = configured_key(reader, inline, by_file);
+            reader.reject("security", key, message);
         } else if text::is_in_quotes(&token) {
-            let key = named(reader, inline, by_file);
-            let why =
+            let key = configured_key(reader, inline, by_file);
+            let message =
                 "begins and ends with a quotation mark, and whoever sends it has to send those, too; leave them out";
-            reader.warn("security", key, why);
+            reader.warn("security", key, message);
         }
     }
     let keyring = keyring(reader, mode, directory);
@@ -66,44 +66,44 @@ pub fn read(reader: &mut Reader<'_>, directory: &Path) -> Security {
 }
 
 /// The key of the two that says it.
-fn named(reader: &Reader<'_>, inline: &'static str, by_file: &'static str) -> &'static str {
-    match reader.place("security", by_file) {
-        Place::Nowhere => inline,
+fn configured_key(reader: &ConfigReader<'_>, inline: &'static str, by_file: &'static str) -> &'static str {
+    match reader.source("security", by_file) {
+        ValueSource::Unset => inline,
         _ => by_file,
     }
 }
 
 /// From a file or from the environment; development may be without.
-fn keyring(reader: &mut Reader<'_>, mode: Mode, directory: &Path) -> Option<Arc<Keyring>> {
+fn keyring(reader: &mut ConfigReader<'_>, mode: SecurityMode, directory: &Path) -> Option<Arc<Keyring>> {
     let inline = reader.optional_text("security", "root_key");
     let file = reader.optional_text("security", "root_key_file");
-    let must = match reader.text_or("security", "keys_at_rest", "wrapped").as_str() {
-        "wrapped" => mode == Mode::Production,
+    let required = match reader.text_or("security", "keys_at_rest", "wrapped").as_str() {
+        "wrapped" => mode == SecurityMode::Production,
         "plain" => false,
         other => {
             let reason = format!("{} is unknown, \"wrapped\" or \"plain\" is allowed", quoted(other));
-            reader.refuse("security", "keys_at_rest", reason);
+            reader.reject("security", "keys_at_rest", reason);
             false
         }
     };
-    if matches!(reader.place("security", "root_key"), Place::Line(_)) {
+    if matches!(reader.source("security", "root_key"), ValueSource::Line(_)) {
         let reason = "does not belong into this file: name a file of its own with root_key_file, or give \
                       HOLDFAST_SECURITY_ROOT_KEY in the environment";
-        reader.refuse("security", "root_key", reason);
+        reader.reject("security", "root_key", reason);
         return None;
     }
     let (name, text) = match (inline, file) {
         (Some(_), Some(_)) => {
-            reader.refuse("security", "root_key_file", "contradicts root_key: give one of them");
+            reader.reject("security", "root_key_file", "contradicts root_key: give one of them");
             return None;
         }
         (Some(text), None) => ("root_key", Ok(text)),
         (None, Some(file)) => ("root_key_file", read_private(&schema::resolve(directory, &file))),
-        (None, None) if must => {
+        (None, None) if required => {
             let reason =
                 "is missing: in production devices' keys are kept wrapped by a root key (`openssl rand -base64 \
                           32`); without one say security.keys_at_rest = \"plain\"";
-            reader.refuse("security", "root_key_file", reason);
+            reader.reject("security", "root_key_file", reason);
             return None;
         }
         (None, None) => return None,
@@ -111,58 +111,58 @@ fn keyring(reader: &mut Reader<'_>, mode: Mode, directory: &Path) -> Option<Arc<
     let keyring = text.and_then(|text| Keyring::parse(&text));
     keyring
         .map(Arc::new)
-        .map_err(|reason| reader.refuse("security", name, reason))
+        .map_err(|reason| reader.reject("security", name, reason))
         .ok()
 }
 
 /// A file that others cannot read.
 fn read_private(file: &Path) -> Result<String, String> {
-    is_private(file, 0o037)?;
+    check_private(file, 0o037)?;
     let bytes = read_small(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     text::decode(&bytes).map_err(|error| format!("{}:{}: it {error}", file.display(), error.line()))
 }
 
 /// The documented file's values begin like this: everybody knows them.
 const EXAMPLE: &[u8] = b"change-me";
-pub const EXAMPLE_REFUSED: &str =
+pub const EXAMPLE_SECRET_ERROR: &str =
     "is the value of the example file, which everybody knows; choose one by chance, such as \
                                    by `openssl rand -hex 24`";
 
-pub fn is_example(secret: &Secret) -> bool {
+pub fn is_example(secret: &ClusterSecret) -> bool {
     secret.0.starts_with(EXAMPLE)
 }
 
 /// Names under which a fleet of Azure's clients knows this hub.
-pub fn azure(reader: &mut Reader<'_>) -> Azure {
+pub fn azure(reader: &mut ConfigReader<'_>) -> Azure {
     let hosts = reader.texts("azure", "hub_hosts");
     let bad = |host: &&String| {
-        let lawful = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b':');
-        host.is_empty() || host.len() > 255 || !host.bytes().all(lawful)
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b':');
+        host.is_empty() || host.len() > 255 || !host.bytes().all(is_allowed)
     };
     if let Some(host) = hosts.iter().find(bad) {
         let reason = format!(
             "{} is no host name; write it as devices do, such as \"hub.example.com\"",
             quoted(host)
         );
-        reader.refuse("azure", "hub_hosts", reason);
+        reader.reject("azure", "hub_hosts", reason);
     }
     if hosts.len() > HUB_HOSTS_MAX {
-        reader.refuse("azure", "hub_hosts", format!("names more than {HUB_HOSTS_MAX} hosts"));
+        reader.reject("azure", "hub_hosts", format!("names more than {HUB_HOSTS_MAX} hosts"));
     }
     let id_scope = reader.optional_text("azure", "id_scope");
-    let lawful = |scope: &String| {
+    let is_allowed = |scope: &String| {
         (1..=64).contains(&scope.len()) && scope.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    if let Some(scope) = id_scope.as_ref().filter(|scope| !lawful(scope)) {
+    if let Some(scope) = id_scope.as_ref().filter(|scope| !is_allowed(scope)) {
         let reason = format!(
             "{} is no id scope; it has 1 to 64 letters, digits and '-'",
             quoted(scope)
         );
-        reader.refuse("azure", "id_scope", reason);
+        reader.reject("azure", "id_scope", reason);
     }
     if id_scope.is_some() && hosts.is_empty() {
         let reason = "needs azure.hub_hosts: devices are told the first of them";
-        reader.refuse("azure", "id_scope", reason);
+        reader.reject("azure", "id_scope", reason);
     }
     Azure {
         id_scope,
@@ -172,40 +172,40 @@ pub fn azure(reader: &mut Reader<'_>) -> Azure {
 
 /// As [`secret`]; `None` when neither key is there.
 pub fn optional_secret(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigReader<'_>,
     section: &'static str,
     inline: &'static str,
     by_file: &'static str,
     directory: &Path,
-) -> Option<Secret> {
-    let given = reader.optional_text(section, inline).is_some() || reader.optional_text(section, by_file).is_some();
-    given.then(|| secret(reader, section, inline, by_file, directory))
+) -> Option<ClusterSecret> {
+    let is_set = reader.optional_text(section, inline).is_some() || reader.optional_text(section, by_file).is_some();
+    is_set.then(|| secret(reader, section, inline, by_file, directory))
 }
 
 /// Reads the secret that is named either by `inline` or by the path in `by_file`.
 pub fn secret(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigReader<'_>,
     section: &'static str,
     inline: &'static str,
     by_file: &'static str,
     directory: &Path,
-) -> Secret {
-    let Some((key, bytes)) = given(reader, section, (inline, by_file), directory) else {
-        let is_absent = |name: &&str| reader.place(section, name) == Place::Nowhere;
+) -> ClusterSecret {
+    let Some((key, bytes)) = read_raw(reader, section, (inline, by_file), directory) else {
+        let is_absent = |name: &&str| reader.source(section, name) == ValueSource::Unset;
         if [inline, by_file].iter().all(is_absent) {
-            reader.refuse(
+            reader.reject(
                 section,
                 inline,
                 format!("is missing: give it, or name a file with {by_file}"),
             );
         }
-        return Secret(Vec::new());
+        return ClusterSecret(Vec::new());
     };
     let bytes = match inline {
         "secret" => {
-            if let Some(odd) = odd(&bytes) {
-                let why = format!("{odd}, which is part of it: every node needs the very same bytes");
-                reader.warn(section, key, why);
+            if let Some(invisible_bytes) = anomaly(&bytes) {
+                let message = format!("{invisible_bytes}, which is part of it: every node needs the very same bytes");
+                reader.warn(section, key, message);
             }
             bytes
         }
@@ -217,25 +217,25 @@ pub fn secret(
             fewer => fewer.to_string(),
         };
         let reason = format!("has {found} bytes, {SECRET_BYTES_MIN}..={SECRET_BYTES_MAX} are allowed");
-        reader.refuse(section, key, reason);
+        reader.reject(section, key, reason);
     }
-    Secret(bytes)
+    ClusterSecret(bytes)
 }
 
 /// A token of any length, and the key that gave it; `None` when neither is there, or beside a recorded problem.
-pub fn token_of(
-    reader: &mut Reader<'_>,
+pub fn optional_token(
+    reader: &mut ConfigReader<'_>,
     section: &'static str,
     names: (&'static str, &'static str),
     directory: &Path,
-) -> Option<(&'static str, Secret)> {
-    let (key, bytes) = given(reader, section, names, directory)?;
-    Some((key, Secret(token(bytes))))
+) -> Option<(&'static str, ClusterSecret)> {
+    let (key, bytes) = read_raw(reader, section, names, directory)?;
+    Some((key, ClusterSecret(token(bytes))))
 }
 
 /// What stands in the key, or in the file that the other one names.
-fn given(
-    reader: &mut Reader<'_>,
+fn read_raw(
+    reader: &mut ConfigReader<'_>,
     section: &'static str,
     (inline, by_file): (&'static str, &'static str),
     directory: &Path,
@@ -243,7 +243,7 @@ fn given(
     let text = reader.optional_text(section, inline);
     let path = reader.optional_text(section, by_file);
     if text.is_some() && path.is_some() {
-        reader.refuse(section, by_file, format!("contradicts {inline}: give one of them"));
+        reader.reject(section, by_file, format!("contradicts {inline}: give one of them"));
         return None;
     }
     if let Some(text) = text {
@@ -253,14 +253,14 @@ fn given(
     match read_small(&path) {
         Ok(bytes) => Some((by_file, bytes)),
         Err(error) => {
-            reader.refuse(section, by_file, format!("cannot read {}: {error}", path.display()));
+            reader.reject(section, by_file, format!("cannot read {}: {error}", path.display()));
             None
         }
     }
 }
 
 /// What a person may not know of a secret that nodes compare byte by byte.
-fn odd(secret: &[u8]) -> Option<&'static str> {
+fn anomaly(secret: &[u8]) -> Option<&'static str> {
     match secret {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some("is written as UTF-16"),
         [0xef, 0xbb, 0xbf, ..] => Some("begins with a byte order mark"),

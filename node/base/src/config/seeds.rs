@@ -5,24 +5,24 @@ use std::path::Path;
 use std::str::FromStr;
 
 use actors::wire::text::quoted;
-use cluster::address::NoAddress;
-use cluster::Address;
+use cluster::address::InvalidNodeAddress;
+use cluster::NodeAddress;
 use rustls::pki_types::CertificateDer;
 
-use super::reader::Reader;
+use super::reader::ConfigReader;
 use super::{schema, tls};
 
 /// The HTTP API of a node that may let this one in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seed {
-    pub address: Address,
+pub struct SeedNode {
+    pub address: NodeAddress,
     /// It is asked over HTTPS.
     pub tls: bool,
 }
 
 const HTTPS: &str = "https://";
 
-impl Seed {
+impl SeedNode {
     pub fn url(&self) -> String {
         match self.tls {
             true => self.to_string(),
@@ -31,16 +31,16 @@ impl Seed {
     }
 }
 
-impl From<Address> for Seed {
-    fn from(address: Address) -> Self {
+impl From<NodeAddress> for SeedNode {
+    fn from(address: NodeAddress) -> Self {
         Self { address, tls: false }
     }
 }
 
-impl FromStr for Seed {
-    type Err = NoAddress;
+impl FromStr for SeedNode {
+    type Err = InvalidNodeAddress;
 
-    fn from_str(text: &str) -> Result<Self, NoAddress> {
+    fn from_str(text: &str) -> Result<Self, InvalidNodeAddress> {
         let secure = text.strip_prefix(HTTPS);
         Ok(Self {
             address: secure.unwrap_or(text).parse()?,
@@ -49,7 +49,7 @@ impl FromStr for Seed {
     }
 }
 
-impl fmt::Display for Seed {
+impl fmt::Display for SeedNode {
     /// As it is written in the file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.tls { HTTPS } else { "" };
@@ -57,7 +57,7 @@ impl fmt::Display for Seed {
     }
 }
 
-pub fn read(reader: &mut Reader<'_>) -> Vec<Seed> {
+pub fn read(reader: &mut ConfigReader<'_>) -> Vec<SeedNode> {
     let texts = reader.texts("cluster", "join");
     let mut seeds = Vec::new();
     for text in texts {
@@ -68,7 +68,7 @@ pub fn read(reader: &mut Reader<'_>) -> Vec<Seed> {
                     "{} is no address; write HOST:PORT, such as \"127.0.0.1:8080\", or https://HOST:PORT",
                     quoted(&text)
                 );
-                reader.refuse("cluster", "join", reason);
+                reader.reject("cluster", "join", reason);
             }
         }
     }
@@ -76,10 +76,10 @@ pub fn read(reader: &mut Reader<'_>) -> Vec<Seed> {
 }
 
 /// Who vouches for nodes that are asked over HTTPS; empty: nobody is named.
-pub fn roots(reader: &mut Reader<'_>, directory: &Path) -> Vec<CertificateDer<'static>> {
+pub fn roots(reader: &mut ConfigReader<'_>, directory: &Path) -> Vec<CertificateDer<'static>> {
     let name = "join_ca_file";
     let Some(file) = reader.optional_text("cluster", name) else {
         return Vec::new();
     };
-    tls::trusted(reader, ("cluster", name), &schema::resolve(directory, &file)).unwrap_or_default()
+    tls::load_ca_certificates(reader, ("cluster", name), &schema::resolve(directory, &file)).unwrap_or_default()
 }

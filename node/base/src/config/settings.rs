@@ -7,14 +7,14 @@ use std::sync::Arc;
 use actors::device::RootId;
 use serde_json::{json, Value};
 
-use super::reader::{KnownKey, Place, Problem};
+use super::reader::{ConfigProblem, KnownKey, ValueSource};
 use super::{aliases, destinations, NodeConfig};
 use crate::destinations::Destination;
-use crate::tls::Facts;
-use cluster::config::Secret;
+use crate::tls::CertificateInfo;
+use cluster::config::ClusterSecret;
 
 /// Stands wherever a secret would.
-pub const HIDDEN: &str = "\"[secret]\"";
+pub const REDACTED: &str = "\"[secret]\"";
 
 /// Keys that a running node takes over on SIGHUP, in force at once for everything that comes
 /// after it. All others wait for the next start.
@@ -57,18 +57,18 @@ pub const RELOADABLE: &[&str] = &[
 
 /// One key of a configuration in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setting {
+pub struct ConfigSetting {
     /// `section.name`.
     pub key: String,
     /// TOML text; `None`: not set, and there is no default.
     pub value: Option<String>,
-    pub place: Place,
+    pub origin: ValueSource,
     pub file: PathBuf,
 }
 
 /// What differs between two configurations, for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct ConfigChange {
     pub key: String,
     pub from: String,
     pub to: String,
@@ -78,48 +78,48 @@ pub struct Change {
 
 /// Keys that nobody may read: they hold a secret themselves. Paths of secrets are no secret.
 pub fn is_secret(name: &str) -> bool {
-    let holds = ["secret", "token", "password", "private_key", "root_key"];
-    !name.ends_with("_file") && holds.iter().any(|word| name.contains(word))
+    let secret_words = ["secret", "token", "password", "private_key", "root_key"];
+    !name.ends_with("_file") && secret_words.iter().any(|word| name.contains(word))
 }
 
 pub fn is_reloadable(key: &str) -> bool {
-    RELOADABLE.contains(&key) || is_named(key)
+    RELOADABLE.contains(&key) || is_user_named(key)
 }
 
 /// Whether it is there only where somebody has named it, and goes with a reload.
-pub fn is_named(key: &str) -> bool {
+pub fn is_user_named(key: &str) -> bool {
     key.split('.').next() == Some(destinations::SECTION)
 }
 
-pub fn of(known: &[KnownKey], file: &Path) -> Vec<Setting> {
+pub fn from_known_keys(known: &[KnownKey], file: &Path) -> Vec<ConfigSetting> {
     let setting = |key: &KnownKey| {
-        let (value, place) = match &key.given {
-            Some((text, place)) => (Some(text.clone()), place.clone()),
-            None => (key.default.clone(), Place::Nowhere),
+        let (value, origin) = match &key.configured {
+            Some((text, origin)) => (Some(text.clone()), origin.clone()),
+            None => (key.default.clone(), ValueSource::Unset),
         };
-        Setting {
+        ConfigSetting {
             key: format!("{}.{}", key.section, key.name),
-            value: value.map(|text| if is_secret(key.name) { HIDDEN.to_owned() } else { text }),
-            place,
+            value: value.map(|text| if is_secret(key.name) { REDACTED.to_owned() } else { text }),
+            origin,
             file: file.to_owned(),
         }
     };
     known.iter().map(setting).collect()
 }
 
-impl Setting {
+impl ConfigSetting {
     /// `file:line`, the variable, `default`, or `not set`.
     pub fn source(&self) -> String {
-        match (&self.place, &self.value) {
-            (Place::Line(line), _) => format!("{}:{line}", self.file.display()),
-            (Place::Variable(name), _) => format!("environment variable {name}"),
-            (Place::Nowhere, Some(_)) => "default".to_owned(),
-            (Place::Nowhere, None) => "not set".to_owned(),
+        match (&self.origin, &self.value) {
+            (ValueSource::Line(line), _) => format!("{}:{line}", self.file.display()),
+            (ValueSource::Variable(name), _) => format!("environment variable {name}"),
+            (ValueSource::Unset, Some(_)) => "default".to_owned(),
+            (ValueSource::Unset, None) => "not set".to_owned(),
         }
     }
 
     pub fn json(&self) -> Value {
-        let (line, variable) = place_parts(&self.place);
+        let (line, variable) = source_parts(&self.origin);
         json!({
             "key": self.key, "value": self.value, "source": self.source(),
             "line": line, "variable": variable, "reloadable": is_reloadable(&self.key),
@@ -128,7 +128,7 @@ impl Setting {
 }
 
 /// All settings as JSON. A renamed key is listed under its former name too, for programs that look it up by that name.
-pub fn to_json(settings: &[Setting]) -> Vec<Value> {
+pub fn to_json(settings: &[ConfigSetting]) -> Vec<Value> {
     let mut rows = Vec::new();
     for setting in settings {
         rows.push(setting.json());
@@ -144,29 +144,29 @@ pub fn to_json(settings: &[Setting]) -> Vec<Value> {
 }
 
 /// One problem as JSON; `line` and `variable` are null where they do not apply.
-pub fn problem_json(problem: &Problem) -> Value {
-    let (line, variable) = place_parts(&problem.place);
+pub fn problem_json(problem: &ConfigProblem) -> Value {
+    let (line, variable) = source_parts(&problem.source);
     json!({
         "file": problem.file, "line": line, "variable": variable, "key": problem.key,
         "reason": problem.reason, "message": problem.to_string(),
     })
 }
 
-fn place_parts(place: &Place) -> (Option<usize>, Option<&str>) {
-    match place {
-        Place::Line(line) => (Some(*line), None),
-        Place::Variable(name) => (None, Some(name)),
-        Place::Nowhere => (None, None),
+fn source_parts(origin: &ValueSource) -> (Option<usize>, Option<&str>) {
+    match origin {
+        ValueSource::Line(line) => (Some(*line), None),
+        ValueSource::Variable(name) => (None, Some(name)),
+        ValueSource::Unset => (None, None),
     }
 }
 
 /// What `new` would change, in the order of the keys.
-pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
-    let shown = |setting: Option<&Setting>| {
+pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
+    let shown = |setting: Option<&ConfigSetting>| {
         let value = setting.and_then(|setting| setting.value.clone());
         value.unwrap_or_else(|| "not set".to_owned())
     };
-    let mut changes: Vec<Change> = Vec::new();
+    let mut changes: Vec<ConfigChange> = Vec::new();
     for setting in &new.settings {
         let before = old.settings.iter().find(|before| before.key == setting.key);
         let (from, to) = (shown(before), shown(Some(setting)));
@@ -174,9 +174,9 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
             changes.push(change(&setting.key, from, to));
         }
     }
-    changes.extend(other_destinations(old, new));
+    changes.extend(destination_changes(old, new));
     // A secret is compared by its bytes: it may have changed where its text is hidden, or in its file.
-    let secrets: [(&str, SecretOf); 3] = [
+    let secrets: [(&str, SecretAccessor); 3] = [
         ("cluster.secret", |config| Some(&config.cluster.secret)),
         ("security.operator_token", |config| {
             config.security.operator_token.as_ref()
@@ -190,36 +190,40 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
         if before.map(|secret| &secret.0) != after.map(|secret| &secret.0)
             && !changes.iter().any(|change| change.key.starts_with(key))
         {
-            changes.push(change(key, HIDDEN.to_owned(), "\"[another secret]\"".to_owned()));
+            changes.push(change(key, REDACTED.to_owned(), "\"[another secret]\"".to_owned()));
         }
     }
     for (key, read) in CERTIFICATES {
-        changes.extend(other_certificate(key, read(old), read(new)));
+        changes.extend(certificate_change(key, read(old), read(new)));
     }
     if !changes.iter().any(|change| change.key.starts_with("security.root_key")) {
-        changes.extend(other_root_keys(old, new));
+        changes.extend(root_keys_change(old, new));
     }
     changes
 }
 
-type SecretOf = fn(&NodeConfig) -> Option<&Secret>;
-type CertificateOf = fn(&NodeConfig) -> Option<&Facts>;
+type SecretAccessor = fn(&NodeConfig) -> Option<&ClusterSecret>;
+type CertificateAccessor = fn(&NodeConfig) -> Option<&CertificateInfo>;
 
 /// Certificates that lie in files, by the key that names the file. The second is often in the same
 /// file as the first.
-pub const CERTIFICATES: [(&str, CertificateOf); 2] = [
+pub const CERTIFICATES: [(&str, CertificateAccessor); 2] = [
     ("tls.cert_file", |config| Some(&config.tls.identity.as_ref()?.facts)),
     ("tls.peer_cert_file", |config| Some(&config.tls.peers.as_ref()?.facts)),
 ];
 
-fn other_certificate(key: &str, before: Option<&Facts>, after: Option<&Facts>) -> Option<Change> {
+fn certificate_change(
+    key: &str,
+    before: Option<&CertificateInfo>,
+    after: Option<&CertificateInfo>,
+) -> Option<ConfigChange> {
     let (before, after) = (before?, after?);
-    let shown = |facts: &Facts| format!("\"[certificate {} until {}]\"", facts.sha1, facts.not_after_text());
+    let shown = |facts: &CertificateInfo| format!("\"[certificate {} until {}]\"", facts.sha1, facts.not_after_text());
     (before.sha256 != after.sha256).then(|| change(key, shown(before), shown(after)))
 }
 
 /// The file has the same name and holds others, or the same in another order: the first one wraps.
-fn other_root_keys(old: &NodeConfig, new: &NodeConfig) -> Option<Change> {
+fn root_keys_change(old: &NodeConfig, new: &NodeConfig) -> Option<ConfigChange> {
     let (before, after) = (
         old.security.keyring.as_ref()?.ids(),
         new.security.keyring.as_ref()?.ids(),
@@ -232,15 +236,15 @@ fn other_root_keys(old: &NodeConfig, new: &NodeConfig) -> Option<Change> {
 }
 
 /// Those that went, and those of which a part has changed that is not shown.
-fn other_destinations(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
+fn destination_changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
     let differs = |(name, before): (&String, &Arc<Destination>)| {
         let (key, from) = (
             format!("{}.{name}", destinations::SECTION),
-            format!("{:?}", before.place.to_string()),
+            format!("{:?}", before.target.to_string()),
         );
         match new.destinations.get(name) {
             None => Some(change(&key, from, "not set".to_owned())),
-            Some(after) if after != before && after.place.to_string() == before.place.to_string() => {
+            Some(after) if after != before && after.target.to_string() == before.target.to_string() => {
                 Some(change(&key, from, "\"[the same place, other settings]\"".to_owned()))
             }
             Some(_) => None,
@@ -249,8 +253,8 @@ fn other_destinations(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
     old.destinations.iter().filter_map(differs).collect()
 }
 
-fn change(key: &str, from: String, to: String) -> Change {
-    Change {
+fn change(key: &str, from: String, to: String) -> ConfigChange {
+    ConfigChange {
         key: key.to_owned(),
         from,
         to,

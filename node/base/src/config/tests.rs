@@ -2,7 +2,7 @@
 //! and the code say the same.
 
 use super::*;
-use crate::depot::Place as DepotPlace;
+use crate::backup_location::BackupLocation as DepotPlace;
 
 const DOCUMENTED: &str = include_str!("../../../../deploy/config/node.toml");
 
@@ -38,23 +38,23 @@ fn with(section: &str, line: &str) -> String {
 }
 
 #[track_caller]
-fn refused(text: &str, variables: &[(&str, &str)], expected: &str) {
+fn assert_rejected(text: &str, variables: &[(&str, &str)], expected: &str) {
     let message = read(text, variables).map(|_| ()).expect_err("must be refused");
     assert!(message.contains(expected), "expected {expected:?} in {message:?}");
 }
 
 #[test]
-fn a_small_file_is_enough() {
+fn minimal_config_is_accepted() {
     let config = read(SMALL, &[]).expect("accepted");
     assert_eq!(config.cluster.shards, 64);
     assert_eq!(config.raft.heartbeat, Duration::from_millis(100));
     assert_eq!(config.node.data_dir, Path::new("data"));
-    let who = Who {
+    let bootstrap = NodeBootstrapInfo {
         id: 1,
         shards: 4,
         fresh_uuid: None,
     };
-    let cluster = config.cluster_config(who, None);
+    let cluster = config.cluster_config(bootstrap, None);
     assert_eq!(cluster.members.len(), 1);
     assert!(!cluster.unsafe_skip_log_fsync);
 }
@@ -64,15 +64,15 @@ fn a_small_file_is_enough() {
 #[test]
 fn production_has_no_default_secrets_and_no_plain_peers() {
     let production = with("security", "mode = \"production\"\nkeys_at_rest = \"plain\"");
-    let unkept = with("security", "mode = \"production\"");
-    refused(&unkept, &[], "security.root_key_file: is missing: in production");
+    let no_root_key = with("security", "mode = \"production\"");
+    assert_rejected(&no_root_key, &[], "security.root_key_file: is missing: in production");
     let without = production.replace("operator_token = \"0123456789abcdef\"\n", "");
     assert!(read(&without, &[]).expect("accepted").security.operator_token.is_none());
     let without = without.replace("mode = \"production\"", "mode = \"development\"");
-    refused(&without, &[], "security.operator_token: is missing");
+    assert_rejected(&without, &[], "security.operator_token: is missing");
     for key in ["SECURITY_OPERATOR_TOKEN", "CLUSTER_SECRET"] {
         let variable = (&*format!("HOLDFAST_{key}"), "change-me-to-something-random");
-        refused(&production, &[variable], "is the value of the example file");
+        assert_rejected(&production, &[variable], "is the value of the example file");
         assert!(read(SMALL, &[variable]).is_ok(), "{key}");
     }
     let joins = production
@@ -87,26 +87,26 @@ fn production_has_no_default_secrets_and_no_plain_peers() {
         })
         .collect::<Vec<_>>()
         .join("\n");
-    refused(&joins, &[], "cluster.join_token: is missing");
+    assert_rejected(&joins, &[], "cluster.join_token: is missing");
 
     let remote = |text: &str| text.replace("peer = \"127.0.0.1:7400\"", "peer = \"10.0.0.1:7400\"");
     let open = |text: &str, remote: &str| format!("{text}[listen]\nremote = \"{remote}\"\npeer = \"10.0.0.1:7400\"\n");
     for allowed in ["tls", "all"] {
         let text = open(&remote(&production), allowed);
-        refused(
+        assert_rejected(
             &text,
             &[],
             "listen.peer: 10.0.0.1:7400 can be reached from other machines, and security.mode",
         );
     }
     assert!(read(&open(&remote(SMALL), "all"), &[]).is_ok());
-    refused(
+    assert_rejected(
         &with("tls", "peer_mode = \"require\""),
         &[],
         "tls.peer_mode: needs tls.peer_ca_file",
     );
-    refused(&with("tls", "peer_mode = \"maybe\""), &[], "\"maybe\" is unknown");
-    refused(
+    assert_rejected(&with("tls", "peer_mode = \"maybe\""), &[], "\"maybe\" is unknown");
+    assert_rejected(
         &with("tls", "peer_ca_file = \"ca.pem\""),
         &[],
         "does nothing while tls.peer_mode is \"off\"",
@@ -115,7 +115,7 @@ fn production_has_no_default_secrets_and_no_plain_peers() {
 
 /// The former mode stays in force until a restart, also in what devices meet.
 #[test]
-fn a_reload_opens_no_node_to_devices_without_credentials() {
+fn reload_does_not_change_security_mode() {
     let production = with("security", "mode = \"production\"\nkeys_at_rest = \"plain\"");
     let production = read(&production, &[]).expect("accepted");
     let development = read(&with("devices", "auto_register = true"), &[]).expect("accepted");
@@ -126,11 +126,11 @@ fn a_reload_opens_no_node_to_devices_without_credentials() {
 }
 
 #[test]
-fn a_file_that_others_can_read_holds_no_secret_in_production() {
+fn production_rejects_secrets_in_world_readable_file() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().expect("temp dir");
     let file = dir.path().join("node.toml");
-    let judge = |text: &str, mode: u32, variables: &[(&str, &str)]| {
+    let check = |text: &str, mode: u32, variables: &[(&str, &str)]| {
         std::fs::write(&file, text).expect("written");
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).expect("set");
         let variables = variables
@@ -141,7 +141,7 @@ fn a_file_that_others_can_read_holds_no_secret_in_production() {
             .map_err(|e| e.to_string())
     };
     let production = with("security", "mode = \"production\"\nkeys_at_rest = \"plain\"");
-    let message = judge(&production, 0o644, &[]).expect_err("refused");
+    let message = check(&production, 0o644, &[]).expect_err("refused");
     for (line, key) in [(6, "cluster.secret"), (12, "security.operator_token")] {
         let expected = format!(
             "{}:{line}: {key}: {} is open to others (mode 0644)",
@@ -151,18 +151,18 @@ fn a_file_that_others_can_read_holds_no_secret_in_production() {
         assert!(message.contains(&expected), "expected {expected:?} in {message:?}");
     }
     for mode in [0o600, 0o640] {
-        assert_eq!(judge(&production, mode, &[]), Ok(()), "{mode:o}");
+        assert_eq!(check(&production, mode, &[]), Ok(()), "{mode:o}");
     }
-    assert_eq!(judge(SMALL, 0o644, &[]), Ok(()), "development");
+    assert_eq!(check(SMALL, 0o644, &[]), Ok(()), "development");
     let without = production
         .replace("secret = \"0123456789abcdef\"\n", "")
         .replace("operator_token = \"0123456789abcdef\"\n", "");
     let from_elsewhere = [("HOLDFAST_CLUSTER_SECRET", "0123456789abcdef")];
-    assert_eq!(judge(&without, 0o644, &from_elsewhere), Ok(()), "it holds no secret");
+    assert_eq!(check(&without, 0o644, &from_elsewhere), Ok(()), "it holds no secret");
 }
 
 #[test]
-fn relative_paths_start_at_the_file() {
+fn relative_paths_resolve_against_config_directory() {
     let config = parse(Path::new("/etc/holdfast/node.toml"), SMALL, BTreeMap::new())
         .expect("accepted")
         .0;
@@ -204,76 +204,76 @@ fn documented_value(section: &str, name: &str) -> Option<String> {
 }
 
 #[test]
-fn bad_files_are_refused_with_file_line_and_key() {
-    refused("[node", &[], "node.toml:1: not TOML");
-    refused("[node]\nid = 1\nid = 2\n", &[], "node.toml:3: not TOML");
-    refused(&with("node", "ide = 2"), &[], "node.toml:2: node.ide: unknown key");
-    refused(
+fn errors_name_file_line_and_key() {
+    assert_rejected("[node", &[], "node.toml:1: not TOML");
+    assert_rejected("[node]\nid = 1\nid = 2\n", &[], "node.toml:3: not TOML");
+    assert_rejected(&with("node", "ide = 2"), &[], "node.toml:2: node.ide: unknown key");
+    assert_rejected(
         &with("raft", "hartbeat_ms = 100"),
         &[],
         "node.toml:12: raft.hartbeat_ms: unknown key; did you mean `heartbeat_ms`?",
     );
-    refused(
+    assert_rejected(
         &format!("{SMALL}[rafft]\n"),
         &[],
         "node.toml:11: rafft: unknown section; did you mean `raft`?",
     );
-    refused(
+    assert_rejected(
         &with("raft", "heartbeat_ms = 1"),
         &[],
         "node.toml:12: raft.heartbeat_ms: 1 is out of range, 10..=10000 is allowed",
     );
-    refused(&with("raft", "heartbeat_ms = -1"), &[], "out of range");
-    refused(
+    assert_rejected(&with("raft", "heartbeat_ms = -1"), &[], "out of range");
+    assert_rejected(
         &with("raft", "heartbeat_ms = \"fast\""),
         &[],
         "raft.heartbeat_ms: is string, must be a whole number",
     );
-    refused(
+    assert_rejected(
         &with("retention", "telemetry_age = \"3 weeks\""),
         &[],
         "node.toml:12: retention.telemetry_age: \"3 weeks\" is no duration",
     );
-    refused(&with("retention", "telemetry_age = 3"), &[], "must be a duration");
-    refused(
+    assert_rejected(&with("retention", "telemetry_age = 3"), &[], "must be a duration");
+    assert_rejected(
         &with("retention", "telemetry_age = \"0s\""),
         &[],
         "out of range, 1s..=3650d",
     );
-    refused(&with("devices", "auto_register = 1"), &[], "must be true or false");
-    refused(
+    assert_rejected(&with("devices", "auto_register = 1"), &[], "must be true or false");
+    assert_rejected(
         &with("listen", "mqtt = \"localhost\""),
         &[],
         "listen.mqtt: \"localhost\" is no address",
     );
-    refused(&with("log", "filter = \"info,=,\""), &[], "log.filter");
-    refused(&with("log", "format = \"xml\""), &[], "log.format: \"xml\" is unknown");
-    refused(
+    assert_rejected(&with("log", "filter = \"info,=,\""), &[], "log.filter");
+    assert_rejected(&with("log", "format = \"xml\""), &[], "log.format: \"xml\" is unknown");
+    assert_rejected(
         &with("security", "mode = \"open\""),
         &[],
         "security.mode: \"open\" is unknown",
     );
-    refused(
+    assert_rejected(
         &SMALL.replace("id = 1\n", ""),
         &[],
         "node.toml: node.id: is missing and has no default",
     );
-    refused(
+    assert_rejected(
         &SMALL.replace("\"c\"", "\"a b\""),
         &[],
         "node.toml:5: cluster.id: \"a b\" is no name",
     );
-    refused(
+    assert_rejected(
         &SMALL.replace("\"0123456789abcdef\"\nrep", "\"short\"\nrep"),
         &[],
         "node.toml:6: cluster.secret: has 5 bytes",
     );
-    refused(
+    assert_rejected(
         &SMALL.replace("peer = \"127.0.0.1:7400\", ", ""),
         &[],
         "node.toml:8: cluster.members.peer: is missing",
     );
-    refused(
+    assert_rejected(
         &SMALL.replace("peer =", "pear ="),
         &[],
         "node.toml:8: cluster.members.pear: unknown key; did you mean `peer`?",
@@ -281,49 +281,49 @@ fn bad_files_are_refused_with_file_line_and_key() {
 }
 
 #[test]
-fn contradictions_are_refused() {
-    refused(
+fn conflicting_keys_are_rejected() {
+    assert_rejected(
         &SMALL.replace("id = 1\n", "id = 7\n"),
         &[],
         "node.toml:2: node.id: 7 is not among cluster.members",
     );
-    refused(
+    assert_rejected(
         &SMALL.replace("replication = 1", "replication = 3"),
         &[],
         "node.toml:7: cluster.replication: 3 replicas need",
     );
-    refused(&with("raft", "election_min_ms = 150"), &[], "twice raft.heartbeat_ms");
-    refused(
+    assert_rejected(&with("raft", "election_min_ms = 150"), &[], "twice raft.heartbeat_ms");
+    assert_rejected(
         &with("raft", "election_max_ms = 400"),
         &[],
         "greater than raft.election_min_ms",
     );
-    refused(
+    assert_rejected(
         &with("listen", "mqtt = \"127.0.0.1:8080\""),
         &[],
         "is used by listen.mqtt already",
     );
-    refused(
+    assert_rejected(
         &with("listen", "mqtt = \"127.0.0.1:1884\""),
         &[],
         "contradicts 127.0.0.1:1883",
     );
-    refused(
+    assert_rejected(
         &with("limits", "receive_maximum = 100"),
         &[],
         "limits.packet_ids_max: 32 is less than",
     );
-    refused(
+    assert_rejected(
         &with("security", "operator_token_file = \"x\""),
         &[],
         "contradicts operator_token: give one of them",
     );
-    refused(&with("node", "zone = \"b\""), &[], "contradicts \"zone-1\"");
+    assert_rejected(&with("node", "zone = \"b\""), &[], "contradicts \"zone-1\"");
     let twice = SMALL.replace(
         "members = [",
         "members = [{ id = 1, peer = \"127.0.0.1:1\", mqtt = \"127.0.0.1:2\", http = \"127.0.0.1:3\" }, ",
     );
-    refused(&twice, &[], "id 1 is there twice");
+    assert_rejected(&twice, &[], "id 1 is there twice");
 }
 
 /// Hosts have names where nobody knows their addresses beforehand; what stands behind them is then
@@ -334,23 +334,23 @@ fn members_are_found_by_name_or_address() {
     let config = read(&named, &[]).expect("accepted");
     assert_eq!(config.cluster.members[0].peer.to_string(), "node-0.peers:7400");
     assert_eq!(
-        config.announced(config.listen.mqtt, |me| &me.mqtt).to_string(),
+        config.advertised_address(config.listen.mqtt, |me| &me.mqtt).to_string(),
         "node-0.peers:1883"
     );
-    refused(
+    assert_rejected(
         &named.replace("peers:1883", "peers:1884"),
         &[],
         "contradicts node-0.peers:1884",
     );
     for wrong in ["10.0.0:7400", "node_0", "node-0:0x1", "http://node-0:7400"] {
         let text = SMALL.replace("127.0.0.1:7400", wrong);
-        refused(&text, &[], "cluster.members.peer: must be HOST:PORT in quotes");
+        assert_rejected(&text, &[], "cluster.members.peer: must be HOST:PORT in quotes");
     }
 }
 
 /// One file serves founders and those that join later: who is listed has founded.
 #[test]
-fn a_node_that_is_no_member_joins() {
+fn unlisted_node_joins() {
     let both = with("cluster", "join = [\"seed:8080\", \"127.0.0.1:8081\"]");
     let founder = read(&both, &[]).expect("accepted");
     assert_eq!((founder.cluster.members.len(), founder.cluster.join.len()), (1, 0));
@@ -358,8 +358,8 @@ fn a_node_that_is_no_member_joins() {
     assert_eq!((later.cluster.members.len(), later.cluster.join.len()), (0, 2));
     let open = format!("{both}\n[listen]\nremote = \"all\"\npeer = \"0.0.0.0:7400\"\n");
     let (id, announce) = (("HOLDFAST_NODE_ID", "4"), "HOLDFAST_CLUSTER_ANNOUNCE");
-    refused(&open, &[id], "listen.peer: 0.0.0.0:7400 cannot be announced to others");
-    refused(
+    assert_rejected(&open, &[id], "listen.peer: 0.0.0.0:7400 cannot be announced to others");
+    assert_rejected(
         &open,
         &[id, (announce, "node-3:7400")],
         "cluster.announce: \"node-3:7400\" is no host",
@@ -370,15 +370,18 @@ fn a_node_that_is_no_member_joins() {
         ("fd00::3", "[fd00::3]:7400"),
     ] {
         let later = read(&open, &[id, (announce, host)]).expect("accepted");
-        assert_eq!(later.announced(later.listen.peer, |me| &me.peer).to_string(), found);
+        assert_eq!(
+            later.advertised_address(later.listen.peer, |me| &me.peer).to_string(),
+            found
+        );
     }
 }
 
 #[test]
-fn a_node_that_asks_over_https_knows_whom_to_believe() {
+fn https_seed_requires_ca() {
     let dir = tempfile::tempdir().expect("temp dir");
     certificates(dir.path());
-    let judge = |lines: &str| {
+    let check = |lines: &str| {
         let text = SMALL.lines().map(|line| match line.starts_with("members") {
             true => lines,
             false => line,
@@ -388,8 +391,8 @@ fn a_node_that_asks_over_https_knows_whom_to_believe() {
         read.map(|(config, _)| config.cluster).map_err(|e| e.to_string())
     };
     let cluster =
-        judge("join = [\"https://seed:8443\", \"seed:8080\"]\njoin_ca_file = \"root.pem\"").expect("accepted");
-    let urls: Vec<String> = cluster.join.iter().map(Seed::url).collect();
+        check("join = [\"https://seed:8443\", \"seed:8080\"]\njoin_ca_file = \"root.pem\"").expect("accepted");
+    let urls: Vec<String> = cluster.join.iter().map(SeedNode::url).collect();
     assert_eq!(urls, ["https://seed:8443", "http://seed:8080"]);
     assert_eq!(cluster.join_roots.len(), 1);
     for (lines, expected) in [
@@ -406,17 +409,17 @@ fn a_node_that_asks_over_https_knows_whom_to_believe() {
             "cluster.join: \"ftp://seed:8443\" is no address",
         ),
     ] {
-        let message = judge(lines).map(|_| ()).expect_err("refused");
+        let message = check(lines).map(|_| ()).expect_err("refused");
         assert!(message.contains(expected), "expected {expected:?} in {message:?}");
     }
 }
 
 #[test]
-fn an_address_others_can_reach_is_refused_without_authentication() {
+fn remote_plaintext_listener_is_rejected_by_default() {
     for name in ["mqtt", "http", "peer"] {
         for address in ["0.0.0.0:1999", "192.168.1.5:1999", "[::]:1999"] {
             let text = with("listen", &format!("{name} = \"{address}\""));
-            refused(
+            assert_rejected(
                 &text,
                 &[],
                 &format!("listen.{name}: {address} can be reached from other machines"),
@@ -429,7 +432,7 @@ fn an_address_others_can_reach_is_refused_without_authentication() {
 fn skipping_fsync_needs_permission() {
     for name in ["unsafe_skip_log_fsync", "unsafe_skip_vote_fsync"] {
         let text = with("storage", &format!("{name} = true"));
-        refused(
+        assert_rejected(
             &text,
             &[],
             &format!("node.toml:12: storage.{name}: loses acknowledged data"),
@@ -461,17 +464,17 @@ fn variables_override_the_file_and_are_checked_alike() {
     assert_eq!(config.raft.heartbeat, Duration::from_millis(200));
     assert_eq!(config.cluster.id, "42");
     assert_eq!(config.retention.telemetry_age, Duration::from_secs(2 * 86_400));
-    refused(
+    assert_rejected(
         SMALL,
         &[("HOLDFAST_RAFT_HEARTBEAT_MS", "1")],
         "environment variable HOLDFAST_RAFT_HEARTBEAT_MS: raft.heartbeat_ms: 1 is out of range",
     );
-    refused(
+    assert_rejected(
         SMALL,
         &[("HOLDFAST_RAFT_HARTBEAT_MS", "1")],
         "environment variable HOLDFAST_RAFT_HARTBEAT_MS: unknown key; did you mean `HOLDFAST_RAFT_HEARTBEAT_MS`?",
     );
-    refused(
+    assert_rejected(
         SMALL,
         &[("HOLDFAST_CLUSTER_MEMBERS", "none")],
         "must be a TOML array of tables",
@@ -519,7 +522,7 @@ fn secrets_come_from_files_and_are_never_shown() {
 
 /// No text makes the reader panic, and every refusal says something.
 #[test]
-fn any_text_is_answered() {
+fn arbitrary_input_does_not_panic() {
     use proptest::prelude::*;
     proptest!(ProptestConfig::with_cases(256), |(text in "\\PC{0,200}", cut in 0..SMALL.len())| {
         if let Err(message) = read(&text, &[]) {
@@ -536,7 +539,7 @@ fn settings_of(text: &str, variables: &[(&str, &str)]) -> NodeConfig {
 }
 
 #[test]
-fn every_setting_says_where_it_comes_from() {
+fn settings_report_their_source() {
     let config = settings_of(
         &with("raft", "heartbeat_ms = 50 # quick"),
         &[("HOLDFAST_RETENTION_TELEMETRY_AGE", "2d")],
@@ -567,7 +570,7 @@ fn every_setting_says_where_it_comes_from() {
 }
 
 #[test]
-fn changes_are_named_with_what_becomes_of_them() {
+fn changes_report_reloadability() {
     let before = settings_of(SMALL, &[]);
     assert_eq!(settings::changes(&before, &before), []);
     let text = with("limits", "connections_max = 7\npacket_bytes_max = 4096").replace(
@@ -599,12 +602,12 @@ fn every_reloadable_key_exists() {
 
 /// A certificate and its key, and others that do not fit.
 fn certificates(dir: &Path) {
-    use crate::tls::ca::{Root, Validity, Whom};
+    use crate::tls::ca::{CertificateSubject, RootCa, Validity};
     let validity = |days: u64| Validity {
         start: std::time::SystemTime::now(),
-        life: Duration::from_secs(days * 86_400),
+        lifetime: Duration::from_secs(days * 86_400),
     };
-    let root = Root::new("c", validity(9)).expect("made");
+    let root = RootCa::new("c", validity(9)).expect("made");
     let put = |name: &str, text: &str, mode| {
         use std::os::unix::fs::PermissionsExt as _;
         let file = dir.join(name);
@@ -612,7 +615,9 @@ fn certificates(dir: &Path) {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).expect("set");
     };
     for name in ["good", "other"] {
-        let issued = root.issue(Whom::Device(name), validity(5)).expect("issued");
+        let issued = root
+            .issue(CertificateSubject::Device(name), validity(5))
+            .expect("issued");
         put(&format!("{name}.pem"), &issued.certificate_pem, 0o644);
         put(&format!("{name}.key"), &issued.key_pem, 0o600);
         put(&format!("{name}-open.key"), &issued.key_pem, 0o644);
@@ -623,11 +628,11 @@ fn certificates(dir: &Path) {
 }
 
 #[test]
-fn certificates_are_judged_with_the_file_that_names_them() {
+fn certificate_errors_point_to_their_key() {
     let dir = tempfile::tempdir().expect("temp dir");
     certificates(dir.path());
     let file = dir.path().join("node.toml");
-    let judge = |section: &str| {
+    let check = |section: &str| {
         let text = with("listen", "mqtts = \"127.0.0.1:8883\"") + section;
         let read = parse(&file, &text, BTreeMap::new());
         read.map(|(config, _)| config.tls.identity.is_some())
@@ -635,7 +640,7 @@ fn certificates_are_judged_with_the_file_that_names_them() {
     };
     let pair = |certificate: &str, key: &str| format!("[tls]\ncert_file = \"{certificate}\"\nkey_file = \"{key}\"\n");
     for key in ["good.key", "good-group.key"] {
-        assert_eq!(judge(&pair("good.pem", key)), Ok(true), "{key}");
+        assert_eq!(check(&pair("good.pem", key)), Ok(true), "{key}");
     }
     let start = file.display().to_string();
     for (section, line, expected) in [
@@ -662,7 +667,7 @@ fn certificates_are_judged_with_the_file_that_names_them() {
             "tls.cert_fil: unknown key; did you mean `cert_file`?",
         ),
     ] {
-        let message = judge(&section).expect_err(expected);
+        let message = check(&section).expect_err(expected);
         let named = format!("{start}:{line}: ");
         assert!(
             message
@@ -674,10 +679,10 @@ fn certificates_are_judged_with_the_file_that_names_them() {
 }
 
 #[test]
-fn other_machines_reach_what_the_file_says() {
+fn listen_remote_controls_remote_listeners() {
     let dir = tempfile::tempdir().expect("temp dir");
     certificates(dir.path());
-    let judge = |listen: &str| {
+    let check = |listen: &str| {
         let text = with("listen", listen) + "[tls]\ncert_file = \"good.pem\"\nkey_file = \"good.key\"\n";
         let read = parse(&dir.path().join("node.toml"), &text, BTreeMap::new());
         read.map(|_| ()).map_err(|e| e.to_string())
@@ -703,7 +708,7 @@ fn other_machines_reach_what_the_file_says() {
             Some("is used by listen.mqtt already"),
         ),
     ] {
-        match (judge(&listen), expected) {
+        match (check(&listen), expected) {
             (Ok(()), None) => {}
             (Err(message), Some(expected)) => assert!(message.contains(expected), "{message}"),
             (judged, _) => panic!("{listen}: {judged:?}"),
@@ -713,7 +718,7 @@ fn other_machines_reach_what_the_file_says() {
 
 /// Another first line wraps, and nobody would know when it does.
 #[test]
-fn other_root_keys_in_the_same_file_need_a_restart() {
+fn reordered_root_keys_require_restart() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().expect("temp dir");
     let roots = dir.path().join("root.key");
@@ -738,7 +743,7 @@ fn other_root_keys_in_the_same_file_need_a_restart() {
 
 /// The path stays, the certificate does not: that is a change, and one that needs no restart.
 #[test]
-fn another_certificate_in_the_same_file_is_a_change() {
+fn replaced_certificate_is_reloadable_change() {
     let dir = tempfile::tempdir().expect("temp dir");
     certificates(dir.path());
     let text = SMALL.to_owned() + "[tls]\ncert_file = \"good.pem\"\nkey_file = \"good.key\"\n";
@@ -767,7 +772,7 @@ fn load_bytes(dir: &Path, bytes: &[u8]) -> Result<NodeConfig, String> {
 }
 
 #[test]
-fn a_file_means_the_same_however_it_was_saved() {
+fn file_encoding_does_not_affect_parsing() {
     let dir = tempfile::tempdir().expect("temp dir");
     let windows = SMALL.replace('\n', "\r\n");
     let utf16: Vec<u8> = format!("\u{feff}{windows}")
@@ -803,21 +808,25 @@ fn a_file_means_the_same_however_it_was_saved() {
 
 /// A file that is something else altogether is answered with a few lines.
 #[test]
-fn as_many_problems_are_told_as_a_person_reads() {
+fn problem_list_is_truncated() {
     let count = 60_000;
     let lines: String = (0..count).map(|n| format!("a{n} = 1\n")).collect();
     let text = SMALL.replace("[node]\n", &format!("[node]\n{lines}"));
     let message = read(&text, &[]).map(|_| ()).expect_err("refused");
-    let told: Vec<&str> = message.lines().collect();
-    assert_eq!(told.len(), 51);
-    assert!(told[0].starts_with("node.toml:2: node.a0: unknown key"), "{}", told[0]);
-    assert_eq!(told[50], format!("and {} more", count - 50));
+    let reported: Vec<&str> = message.lines().collect();
+    assert_eq!(reported.len(), 51);
+    assert!(
+        reported[0].starts_with("node.toml:2: node.a0: unknown key"),
+        "{}",
+        reported[0]
+    );
+    assert_eq!(reported[50], format!("and {} more", count - 50));
     let long = format!("zone = \"{}\"", "x".repeat(100_000));
     let message = read(&with("node", &long), &[]).map(|_| ()).expect_err("refused");
     assert!(message.len() < 500 && message.contains("is no name"), "{message}");
     let member = "{ id = 1, peer = \"a:1\", mqtt = \"a:2\", http = \"a:3\" }";
     let members = format!("[{}]", [member; 300].join(","));
-    refused(
+    assert_rejected(
         SMALL,
         &[("HOLDFAST_CLUSTER_MEMBERS", &members)],
         "has 300 members, at most 256 are allowed",
@@ -825,7 +834,7 @@ fn as_many_problems_are_told_as_a_person_reads() {
 }
 
 #[test]
-fn variables_that_are_no_keys_are_told_of() {
+fn unknown_variables_produce_warnings() {
     let config = settings_of(
         SMALL,
         &[
@@ -836,22 +845,22 @@ fn variables_that_are_no_keys_are_told_of() {
         ],
     );
     assert_eq!(config.limits.message_ids_max, 20);
-    let told: Vec<String> = config.warnings.iter().map(Problem::to_string).collect();
-    assert_eq!(told.len(), 1, "{told:?}");
+    let reported: Vec<String> = config.warnings.iter().map(ConfigProblem::to_string).collect();
+    assert_eq!(reported.len(), 1, "{reported:?}");
     let expected = "environment variable HOLDFAST_LIMIT_CONNECTIONS_MAX: names no section of the configuration and is \
                     ignored; did you mean `HOLDFAST_LIMITS_CONNECTIONS_MAX`?";
-    assert_eq!(told[0], expected);
+    assert_eq!(reported[0], expected);
 }
 
 /// As secrets managers, PowerShell and editors leave them in their files.
 #[test]
-fn a_token_is_the_same_whatever_was_saved_around_it() {
+fn token_files_are_normalized() {
     let dir = tempfile::tempdir().expect("temp dir");
     let text = SMALL.replace(
         "operator_token = \"0123456789abcdef\"",
         "operator_token_file = \"token\"",
     );
-    let judge = |bytes: &[u8]| {
+    let check = |bytes: &[u8]| {
         std::fs::write(dir.path().join("token"), bytes).expect("written");
         let read = parse(&dir.path().join("node.toml"), &text, BTreeMap::new());
         read.map(|(config, _)| config).map_err(|error| error.to_string())
@@ -868,32 +877,32 @@ fn a_token_is_the_same_whatever_was_saved_around_it() {
         &utf16,
         b" a-token-of-some-length \n\n",
     ] {
-        let config = judge(bytes).expect("accepted");
+        let config = check(bytes).expect("accepted");
         assert_eq!(config.security.operator_token.expect("given").0, token.as_bytes());
         assert!(config.warnings.is_empty());
     }
-    let quoted = judge(b"\"a-token-of-some-length\"").expect("accepted: they may belong to it");
+    let quoted = check(b"\"a-token-of-some-length\"").expect("accepted: they may belong to it");
     assert!(quoted.warnings[0].reason.contains("quotation mark"));
-    let broken = judge(b"a-token-of\nsome-length").map(|_| ()).expect_err("refused");
+    let broken = check(b"a-token-of\nsome-length").map(|_| ()).expect_err("refused");
     assert!(
         broken.contains(":10: security.operator_token_file: holds a line break at character 11")
             && !broken.contains("a-token"),
         "{broken}"
     );
-    let long = judge(&[b'x'; 100_000]).map(|_| ()).expect_err("refused");
+    let long = check(&[b'x'; 100_000]).map(|_| ()).expect_err("refused");
     assert!(long.contains("has more than 4096 bytes"), "{long}");
 }
 
 #[test]
-fn a_depot_is_a_directory_or_a_bucket_with_its_keys() {
+fn backup_location_is_directory_or_bucket() {
     let backup = |lines: &str| read(&with("backup", lines), &[]).map(|config| config.backup);
-    assert!(backup("interval = \"5s\"").expect("accepted").depot.is_none());
+    assert!(backup("interval = \"5s\"").expect("accepted").url.is_none());
     let directory = backup("depot = \"/srv/backup\"").expect("accepted");
-    assert_eq!(directory.depot, Some(DepotPlace::Directory("/srv/backup".into())));
+    assert_eq!(directory.url, Some(DepotPlace::Directory("/srv/backup".into())));
     let keys = "access_key_id = \"holdfast\"\nsecret_access_key = \"by-chance\"\n";
     let bucket = |more: &str| format!("depot = \"s3://fleet/site-1\"\n{more}");
     let given = backup(&bucket(&format!("{keys}endpoint = \"http://127.0.0.1:9000\""))).expect("accepted");
-    assert_eq!(given.depot.expect("given").to_string(), "s3://fleet/site-1");
+    assert_eq!(given.url.expect("given").to_string(), "s3://fleet/site-1");
     assert_eq!(given.store.secret_access_key.expect("given").0, b"by-chance");
     assert_eq!(given.store.endpoint.expect("given").port(), Some(9000));
     assert!(
@@ -926,12 +935,12 @@ fn a_depot_is_a_directory_or_a_bucket_with_its_keys() {
         ("drill = \"yearly\"".to_owned(), "backup.drill: \"yearly\" is unknown"),
         ("interval = \"1h\"".to_owned(), "1s..=10m is allowed"),
     ] {
-        refused(&with("backup", &lines), &[], expected);
+        assert_rejected(&with("backup", &lines), &[], expected);
     }
 }
 
 #[test]
-fn what_goes_to_a_store_is_nobody_elses_in_production() {
+fn production_requires_tls_to_remote_object_store() {
     let production = with("security", "mode = \"production\"\nkeys_at_rest = \"plain\"");
     let text = |endpoint: &str| {
         format!(
@@ -939,7 +948,7 @@ fn what_goes_to_a_store_is_nobody_elses_in_production() {
              endpoint = \"{endpoint}\"\n"
         )
     };
-    refused(
+    assert_rejected(
         &text("http://store.example:9000"),
         &[],
         "backup.endpoint: everybody on the way",
@@ -955,7 +964,7 @@ fn what_goes_to_a_store_is_nobody_elses_in_production() {
 }
 
 #[test]
-fn destinations_are_named_by_people_and_checked() {
+fn destinations_are_validated() {
     let dir = tempfile::tempdir().expect("temp dir");
     std::fs::write(dir.path().join("secret"), "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\n").expect("written");
     std::fs::write(dir.path().join("bad"), "whsec_?\n").expect("written");
@@ -971,7 +980,9 @@ fn destinations_are_named_by_people_and_checked() {
     };
     let hook = "url = \"https://hooks.example.com/T0/hidden\"\nsecret_file = \"secret\"";
     let config = read(hook, "development").expect("accepted");
-    assert!(config.destinations["pager"].is_for("default") && !config.destinations["pager"].is_for("acme"));
+    assert!(
+        config.destinations["pager"].allows_tenant("default") && !config.destinations["pager"].allows_tenant("acme")
+    );
     let shown = format!("{config:?}");
     assert!(shown.contains("https://hooks.example.com/…") && !shown.contains("hidden") && !shown.contains("MfKQ"));
 
@@ -1109,5 +1120,5 @@ fn destinations_are_named_by_people_and_checked() {
         .mail
         .clone();
     assert_eq!(mail.map(|mail| mail.to.len()), Some(2));
-    refused(&format!("destinations = 5\n{SMALL}"), &[], "must be a section");
+    assert_rejected(&format!("destinations = 5\n{SMALL}"), &[], "must be a section");
 }

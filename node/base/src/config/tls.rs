@@ -7,37 +7,37 @@ use actors::wire::text::quoted;
 use cluster::transport::tls::{PeerIdentity, PeerMode};
 use rustls::pki_types::CertificateDer;
 
-use super::reader::{Place, Reader};
-use super::{schema, ListenRemote, PeerSection, Tls};
-use crate::tls::{self, FileProblem, Identity, Which};
+use super::reader::{ConfigReader, ValueSource};
+use super::{schema, ListenRemote, PeerSection, TlsSection};
+use crate::tls::{self, TlsFileError, TlsFileKind, TlsIdentity};
 
 /// Reads the certificates as well: a file that cannot be used is a mistake of the configuration.
-pub fn read(reader: &mut Reader<'_>, directory: &Path) -> Tls {
-    let own = pair(reader, "cert_file", "key_file");
-    let is_given = own.is_given();
-    let identity = own.load(reader, directory);
-    let peers = peers(reader, directory, &own);
-    Tls {
-        wants_peers: reader.text_or("tls", "peer_mode", "off") != "off",
+pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> TlsSection {
+    let listener = cert_key_paths(reader, "cert_file", "key_file");
+    let is_configured = listener.is_configured();
+    let identity = listener.load(reader, directory);
+    let peers = peers(reader, directory, &listener);
+    TlsSection {
+        peer_tls_requested: reader.text_or("tls", "peer_mode", "off") != "off",
         identity,
         peers,
-        is_given,
+        is_configured,
         device_roots: device_roots(reader, directory),
     }
 }
 
 /// Nodes prove themselves with the listeners' certificate unless they have one for that.
-fn peers(reader: &mut Reader<'_>, directory: &Path, own: &Pair) -> Option<PeerSection> {
+fn peers(reader: &mut ConfigReader<'_>, directory: &Path, listener: &CertKeyPaths) -> Option<PeerSection> {
     let roots = reader.optional_text("tls", "peer_ca_file");
-    let other = pair(reader, "peer_cert_file", "peer_key_file");
+    let peer = cert_key_paths(reader, "peer_cert_file", "peer_key_file");
     let mode = match reader.text_or("tls", "peer_mode", "off").as_str() {
         "require" => PeerMode::Require,
         "accept" => PeerMode::Accept,
         "off" => {
-            if roots.is_some() && reader.place("tls", "peer_mode") == Place::Nowhere {
+            if roots.is_some() && reader.source("tls", "peer_mode") == ValueSource::Unset {
                 let reason =
                     "does nothing while tls.peer_mode is \"off\"; say \"require\" (or \"off\", if that is meant)";
-                reader.refuse("tls", "peer_ca_file", reason);
+                reader.reject("tls", "peer_ca_file", reason);
             }
             return None;
         }
@@ -46,29 +46,29 @@ fn peers(reader: &mut Reader<'_>, directory: &Path, own: &Pair) -> Option<PeerSe
                 "{} is unknown, \"require\", \"accept\" or \"off\" is allowed",
                 quoted(unknown)
             );
-            reader.refuse("tls", "peer_mode", reason);
+            reader.reject("tls", "peer_mode", reason);
             return None;
         }
     };
     let Some(roots) = roots else {
-        reader.refuse(
+        reader.reject(
             "tls",
             "peer_mode",
             "needs tls.peer_ca_file: whom would this node believe?",
         );
         return None;
     };
-    let roots = trusted(reader, ("tls", "peer_ca_file"), &schema::resolve(directory, &roots));
-    let shown = if other.is_given() { &other } else { own };
-    if !shown.is_given() {
-        reader.refuse(
+    let roots = load_ca_certificates(reader, ("tls", "peer_ca_file"), &schema::resolve(directory, &roots));
+    let selected = if peer.is_configured() { &peer } else { listener };
+    if !selected.is_configured() {
+        reader.reject(
             "tls",
             "peer_ca_file",
             "needs a certificate to show: peer_cert_file and peer_key_file, or cert_file and key_file",
         );
         return None;
     }
-    let identity = shown.load(reader, directory)?;
+    let identity = selected.load(reader, directory)?;
     Some(PeerSection {
         identity: PeerIdentity {
             key: identity.key,
@@ -80,8 +80,8 @@ fn peers(reader: &mut Reader<'_>, directory: &Path, own: &Pair) -> Option<PeerSe
 }
 
 /// The roots in the file that a key names.
-pub fn trusted(
-    reader: &mut Reader<'_>,
+pub fn load_ca_certificates(
+    reader: &mut ConfigReader<'_>,
     (section, name): (&'static str, &'static str),
     file: &Path,
 ) -> Option<Vec<CertificateDer<'static>>> {
@@ -89,39 +89,39 @@ pub fn trusted(
         tls::check_roots(&roots).map_err(|reason| format!("{} {reason}", file.display()))?;
         Ok(roots)
     });
-    roots.map_err(|reason| reader.refuse(section, name, reason)).ok()
+    roots.map_err(|reason| reader.reject(section, name, reason)).ok()
 }
 
 /// A certificate and its key, as far as they were named.
-struct Pair {
+struct CertKeyPaths {
     names: (&'static str, &'static str),
     certificate: Option<String>,
     key: Option<String>,
 }
 
-fn pair(reader: &mut Reader<'_>, certificate: &'static str, key: &'static str) -> Pair {
-    Pair {
+fn cert_key_paths(reader: &mut ConfigReader<'_>, certificate: &'static str, key: &'static str) -> CertKeyPaths {
+    CertKeyPaths {
         names: (certificate, key),
         certificate: reader.optional_text("tls", certificate),
         key: reader.optional_text("tls", key),
     }
 }
 
-impl Pair {
-    fn is_given(&self) -> bool {
+impl CertKeyPaths {
+    fn is_configured(&self) -> bool {
         self.certificate.is_some() || self.key.is_some()
     }
 
-    fn load(&self, reader: &mut Reader<'_>, directory: &Path) -> Option<Identity> {
+    fn load(&self, reader: &mut ConfigReader<'_>, directory: &Path) -> Option<TlsIdentity> {
         let (certificate_name, key_name) = self.names;
         let (certificate, key) = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => (certificate, key),
             (Some(_), None) => {
-                reader.refuse("tls", certificate_name, format!("needs {key_name} beside it"));
+                reader.reject("tls", certificate_name, format!("needs {key_name} beside it"));
                 return None;
             }
             (None, Some(_)) => {
-                reader.refuse("tls", key_name, format!("needs {certificate_name} beside it"));
+                reader.reject("tls", key_name, format!("needs {certificate_name} beside it"));
                 return None;
             }
             (None, None) => return None,
@@ -129,21 +129,21 @@ impl Pair {
         let (certificate, key) = (schema::resolve(directory, certificate), schema::resolve(directory, key));
         match tls::load(&certificate, &key) {
             Ok(identity) => {
-                if let Some(odd) = &identity.odd {
-                    reader.warn("tls", certificate_name, odd.as_str());
+                if let Some(warning) = &identity.warning {
+                    reader.warn("tls", certificate_name, warning.as_str());
                 }
                 if identity.facts.is_expired(SystemTime::now()) {
-                    let why = format!("the certificate expired at {}", identity.facts.not_after_text());
-                    reader.warn("tls", certificate_name, why);
+                    let message = format!("the certificate expired at {}", identity.facts.not_after_text());
+                    reader.warn("tls", certificate_name, message);
                 }
                 Some(identity)
             }
-            Err(FileProblem { which, reason }) => {
-                let name = match which {
-                    Which::Certificate => certificate_name,
-                    Which::Key => key_name,
+            Err(TlsFileError { file_kind, reason }) => {
+                let name = match file_kind {
+                    TlsFileKind::Certificate => certificate_name,
+                    TlsFileKind::Key => key_name,
                 };
-                reader.refuse("tls", name, reason);
+                reader.reject("tls", name, reason);
                 None
             }
         }
@@ -151,21 +151,21 @@ impl Pair {
 }
 
 /// Roots of those who issue devices' certificates; empty: nobody does.
-fn device_roots(reader: &mut Reader<'_>, directory: &Path) -> Vec<CertificateDer<'static>> {
+fn device_roots(reader: &mut ConfigReader<'_>, directory: &Path) -> Vec<CertificateDer<'static>> {
     let Some(file) = reader.optional_text("tls", "device_roots_file") else {
         return Vec::new();
     };
-    trusted(reader, ("tls", "device_roots_file"), &schema::resolve(directory, &file)).unwrap_or_default()
+    load_ca_certificates(reader, ("tls", "device_roots_file"), &schema::resolve(directory, &file)).unwrap_or_default()
 }
 
-pub fn remote(reader: &mut Reader<'_>) -> ListenRemote {
+pub fn remote(reader: &mut ConfigReader<'_>) -> ListenRemote {
     match reader.text_or("listen", "remote", "none").as_str() {
         "none" => ListenRemote::None,
-        "tls" => ListenRemote::Tls,
+        "tls" => ListenRemote::TlsSection,
         "all" => ListenRemote::All,
         other => {
             let reason = format!("{} is unknown, \"none\", \"tls\" or \"all\" is allowed", quoted(other));
-            reader.refuse("listen", "remote", reason);
+            reader.reject("listen", "remote", reason);
             ListenRemote::None
         }
     }

@@ -73,21 +73,21 @@ pub fn value(text: &str) -> Value {
 
 /// What becomes of a variable.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Judged {
+pub enum EnvVarStatus {
     /// It overrides a key, or is somebody else's.
-    Fine,
+    Accepted,
     /// It names a section of ours, and no key in it.
-    Refused(String),
+    Rejected(String),
     /// It may be anybody's, and looks as if it were meant for us.
     Ignored(String),
 }
 
-pub struct Known {
+pub struct KnownEnvVars {
     sections: HashSet<String>,
     names: HashSet<String>,
 }
 
-impl Known {
+impl KnownEnvVars {
     pub fn new<'k>(keys: impl Iterator<Item = (&'k str, &'k str)>) -> Self {
         let (mut sections, mut names) = (HashSet::new(), HashSet::new());
         for (section, key) in keys {
@@ -97,9 +97,9 @@ impl Known {
         Self { sections, names }
     }
 
-    pub fn judge(&self, name: &str, value: &str) -> Judged {
+    pub fn classify(&self, name: &str, value: &str) -> EnvVarStatus {
         if self.names.contains(name) || OTHERS.contains(&name) || is_service_link(name, value) {
-            return Judged::Fine;
+            return EnvVarStatus::Accepted;
         }
         let upper = name.to_ascii_uppercase().replace(['-', '.'], "_").replace("__", "_");
         let bare = |name: &str| name.get(ENV_PREFIX.len()..).unwrap_or_default().to_owned();
@@ -110,21 +110,23 @@ impl Known {
             found.map(|found| format!("; did you mean `{ENV_PREFIX}{found}`?"))
         };
         if self.sections.iter().any(|section| name.starts_with(section.as_str())) {
-            return Judged::Refused(format!("unknown key{}", near(&upper).unwrap_or_default()));
+            return EnvVarStatus::Rejected(format!("unknown key{}", near(&upper).unwrap_or_default()));
         }
         // The key alone, without its section.
         let end = format!("_{}", bare(&upper));
-        let whole = || {
-            let mut whole: Vec<&String> = self.names.iter().filter(|name| name.ends_with(&end)).collect();
-            whole.sort();
-            whole.first().map(|name| format!("; did you mean `{name}`?"))
+        let suggest_full_name = || {
+            let mut suggest_full_name: Vec<&String> = self.names.iter().filter(|name| name.ends_with(&end)).collect();
+            suggest_full_name.sort();
+            suggest_full_name
+                .first()
+                .map(|name| format!("; did you mean `{name}`?"))
         };
-        let hint = near(&upper).or_else(whole);
+        let hint = near(&upper).or_else(suggest_full_name);
         // Words alone are no section with a key, and everybody may have some.
         if hint.is_none() && !bare(name).contains('_') {
-            return Judged::Fine;
+            return EnvVarStatus::Accepted;
         }
-        Judged::Ignored(format!(
+        EnvVarStatus::Ignored(format!(
             "names no section of the configuration and is ignored{}",
             hint.unwrap_or_default()
         ))
@@ -136,7 +138,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"]
         .iter()
         .any(|scheme| value.starts_with(scheme));
-    let of_port = [
+    let port_suffixes = [
         "_TCP_PROTO",
         "_TCP_PORT",
         "_TCP_ADDR",
@@ -147,7 +149,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
     name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
         || is_address
-        || (name.contains("_PORT_") && of_port.iter().any(|end| name.ends_with(end)))
+        || (name.contains("_PORT_") && port_suffixes.iter().any(|end| name.ends_with(end)))
 }
 
 #[cfg(test)]
@@ -155,14 +157,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variable_is_a_key_somebody_elses_or_a_mistake() {
+    fn variables_are_classified() {
         let keys = [
             ("limits", "connections_max"),
             ("node", "id"),
             ("raft", "heartbeat_ms"),
             ("listen", "http"),
         ];
-        let known = Known::new(keys.into_iter());
+        let known = KnownEnvVars::new(keys.into_iter());
         for (name, value) in [
             ("HOLDFAST_NODE_ID", "1"),
             ("HOLDFAST_TOKEN", "x"),
@@ -173,11 +175,11 @@ mod tests {
             ("HOLDFAST_PORT_1883_TCP_ADDR", "10.0.0.1"),
             ("HOLDFAST_NODE_PORT", "tcp://10.0.0.1:1883"),
         ] {
-            assert_eq!(known.judge(name, value), Judged::Fine, "{name}");
+            assert_eq!(known.classify(name, value), EnvVarStatus::Accepted, "{name}");
         }
-        let refused = known.judge("HOLDFAST_NODE_ZONNE", "1");
-        assert_eq!(refused, Judged::Refused("unknown key".to_owned()));
-        for (name, meant) in [
+        let rejected = known.classify("HOLDFAST_NODE_ZONNE", "1");
+        assert_eq!(rejected, EnvVarStatus::Rejected("unknown key".to_owned()));
+        for (name, expected) in [
             ("HOLDFAST_LIMIT_CONNECTIONS_MAX", "`HOLDFAST_LIMITS_CONNECTIONS_MAX`"),
             ("HOLDFAST_CONNECTIONS_MAX", "`HOLDFAST_LIMITS_CONNECTIONS_MAX`"),
             ("HOLDFAST__RAFT__HEARTBEAT_MS", "`HOLDFAST_RAFT_HEARTBEAT_MS`"),
@@ -185,23 +187,23 @@ mod tests {
             ("HOLDFAST_HTTP", "`HOLDFAST_LISTEN_HTTP`"),
             ("HOLDFAST_SERVER_THREADS", "ignored"),
         ] {
-            let Judged::Ignored(reason) = known.judge(name, "1") else {
+            let EnvVarStatus::Ignored(reason) = known.classify(name, "1") else {
                 panic!("{name} is not told of");
             };
-            assert!(reason.contains(meant), "{name}: {reason}");
+            assert!(reason.contains(expected), "{name}: {reason}");
         }
     }
 
     #[test]
-    fn values_mean_the_same_in_quotes_and_with_line_ends() {
-        for given in ["200", "\"200\"", "'200'", "2_00"] {
-            assert_eq!(value(given).as_integer(), Some(200), "{given}");
+    fn quoted_and_unquoted_values_are_equal() {
+        for input in ["200", "\"200\"", "'200'", "2_00"] {
+            assert_eq!(value(input).as_integer(), Some(200), "{input}");
         }
-        for given in ["true", "True", "TRUE", "\"true\""] {
-            assert_eq!(value(given).as_bool(), Some(true), "{given}");
+        for input in ["true", "True", "TRUE", "\"true\""] {
+            assert_eq!(value(input).as_bool(), Some(true), "{input}");
         }
-        for given in ["a b", "\"a b\"", "'a b'"] {
-            assert_eq!(text(given).as_str(), Some("a b"), "{given}");
+        for input in ["a b", "\"a b\"", "'a b'"] {
+            assert_eq!(text(input).as_str(), Some("a b"), "{input}");
         }
         assert!(text("[\"a\", \"b\"]").is_array());
         assert_eq!(text("42").as_str(), Some("42"));

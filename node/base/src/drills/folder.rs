@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::{DrillTarget, DrillWish};
+use super::{DrillRequest, DrillTarget};
 
-const BEGUN: &str = "run.json";
+const METADATA_FILE: &str = "run.json";
 const RUNNING: &str = "running";
 const STOPPED: &str = "stopped";
-const SAID: &str = "drill.log";
+const LOG_FILE: &str = "drill.log";
 /// The end of what a drill has said.
-const SAID_BYTES_MAX: u64 = 32 * 1024;
+const LOG_TAIL_BYTES_MAX: u64 = 32 * 1024;
 /// A larger result counts as none.
 const RESULT_BYTES_MAX: u64 = 4 << 20;
 
@@ -34,7 +34,8 @@ pub enum RunState {
 
 /// One run of a drill.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub struct Run {
+#[schema(as = Run)]
+pub struct DrillRun {
     pub id: u64,
     pub drill: String,
     pub on: DrillTarget,
@@ -50,7 +51,7 @@ pub struct Run {
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct RunDetail {
     #[serde(flatten)]
-    pub run: Run,
+    pub run: DrillRun,
     /// The last lines that the drill has printed.
     pub lines: Vec<String>,
     /// `result.json`; null without a verdict.
@@ -60,70 +61,70 @@ pub struct RunDetail {
 
 /// Written once, when the process is there.
 #[derive(Serialize, Deserialize)]
-pub struct Begun {
-    pub wish: DrillWish,
+pub struct RunMetadata {
+    pub wish: DrillRequest,
     pub by: String,
     pub at: String,
     pub pid: u32,
 }
 
 #[derive(Clone, Debug)]
-pub struct Folder {
+pub struct RunDirectory {
     pub id: u64,
     pub path: PathBuf,
 }
 
-impl Folder {
+impl RunDirectory {
     pub fn at(dir: &Path, id: u64) -> Self {
         let path = dir.join(id.to_string());
         Self { id, path }
     }
 
     /// Makes the folder. Returns what the process has to hold while it runs, and where it prints.
-    pub fn make(&self) -> io::Result<(File, File)> {
+    pub fn create(&self) -> io::Result<(File, File)> {
         fs::create_dir(&self.path)?;
         let running = File::create(self.path.join(RUNNING))?;
         running.lock()?;
-        Ok((running, File::create(self.path.join(SAID))?))
+        Ok((running, File::create(self.path.join(LOG_FILE))?))
     }
 
     pub fn remove(&self) -> io::Result<()> {
         fs::remove_dir_all(&self.path)
     }
 
-    pub fn note_begun(&self, begun: &Begun) -> io::Result<()> {
-        fs::write(self.path.join(BEGUN), serde_json::to_vec(begun)?)
+    pub fn write_metadata(&self, run_metadata: &RunMetadata) -> io::Result<()> {
+        fs::write(self.path.join(METADATA_FILE), serde_json::to_vec(run_metadata)?)
     }
 
-    pub fn begun(&self) -> Option<Begun> {
-        serde_json::from_slice(&fs::read(self.path.join(BEGUN)).ok()?).ok()
+    pub fn run_metadata(&self) -> Option<RunMetadata> {
+        serde_json::from_slice(&fs::read(self.path.join(METADATA_FILE)).ok()?).ok()
     }
 
-    pub fn note_stopped(&self) -> io::Result<()> {
+    pub fn mark_stopped(&self) -> io::Result<()> {
         File::create(self.path.join(STOPPED)).map(drop)
     }
 
     pub fn is_running(&self) -> bool {
-        let is_held = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-        File::open(self.path.join(RUNNING)).is_ok_and(is_held)
+        let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        File::open(self.path.join(RUNNING)).is_ok_and(is_locked)
     }
 
-    pub fn run(&self) -> Option<Run> {
+    pub fn run(&self) -> Option<DrillRun> {
         self.read().map(|(run, _)| run)
     }
 
     pub fn detail(&self) -> Option<RunDetail> {
         let (run, result) = self.read()?;
-        let lines = self.said().unwrap_or_default();
+        let lines = self.log_tail().unwrap_or_default();
         Some(RunDetail { run, lines, result })
     }
 
-    fn read(&self) -> Option<(Run, Option<Value>)> {
-        let Begun { wish, by, at, .. } = self.begun()?;
+    fn read(&self) -> Option<(DrillRun, Option<Value>)> {
+        let RunMetadata { wish, by, at, .. } = self.run_metadata()?;
         let is_running = self.is_running();
         let result = if is_running { None } else { self.result() };
         let verdict = result.as_ref().and_then(|result| result["verdict"].as_str());
-        let run = Run {
+        let run = DrillRun {
             id: self.id,
             drill: wish.drill,
             on: wish.on,
@@ -146,12 +147,12 @@ impl Folder {
         serde_json::from_reader(io::BufReader::new(file.take(RESULT_BYTES_MAX))).ok()
     }
 
-    fn said(&self) -> io::Result<Vec<String>> {
-        let mut file = File::open(self.path.join(SAID))?;
-        let from = file.metadata()?.len().saturating_sub(SAID_BYTES_MAX);
+    fn log_tail(&self) -> io::Result<Vec<String>> {
+        let mut file = File::open(self.path.join(LOG_FILE))?;
+        let from = file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES_MAX);
         file.seek(SeekFrom::Start(from))?;
         let mut bytes = Vec::new();
-        file.take(SAID_BYTES_MAX).read_to_end(&mut bytes)?;
+        file.take(LOG_TAIL_BYTES_MAX).read_to_end(&mut bytes)?;
         let text = String::from_utf8_lossy(&bytes);
         // The first line may have lost its beginning.
         Ok(text.lines().skip(usize::from(from > 0)).map(str::to_owned).collect())

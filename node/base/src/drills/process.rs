@@ -12,65 +12,65 @@ use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 use serde::Deserialize;
 
-use super::folder::{Begun, Folder, Run};
-use super::{DrillWish, ShippedDrill};
+use super::folder::{DrillRun, RunDirectory, RunMetadata};
+use super::{DrillRequest, ShippedDrill};
 use crate::clock::now;
-use crate::{program, stamp};
+use crate::{program, rfc3339};
 
 /// A drill ends by its plan within minutes. One that has not ended after this is stopped.
-const RUN_MAX: Duration = Duration::from_secs(15 * 60);
+const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How long it may take to heal then; afterwards it is killed, and its warden heals.
-const STOP_MAX: Duration = Duration::from_secs(5 * 60);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// All that a cluster of the drill's own learns of the node's variables: others name the node's data and depot.
-const PASSED_ON: [&str; 5] = ["PATH", "HOME", "TMPDIR", "XDG_STATE_HOME", "HOLDFAST_WARDEN_STATE"];
+const INHERITED_ENV_VARS: [&str; 5] = ["PATH", "HOME", "TMPDIR", "XDG_STATE_HOME", "HOLDFAST_WARDEN_STATE"];
 
 /// The drills that ship, in the order in which one would try them.
 ///
 /// # Errors
 /// The program cannot be started again.
-pub fn shipped() -> io::Result<&'static [ShippedDrill]> {
+pub fn builtin_drills() -> io::Result<&'static [ShippedDrill]> {
     #[derive(Deserialize)]
-    struct Listed {
+    struct DrillListOutput {
         drills: Vec<ShippedDrill>,
     }
     static KNOWN: OnceLock<Vec<ShippedDrill>> = OnceLock::new();
     if let Some(known) = KNOWN.get() {
         return Ok(known.as_slice());
     }
-    let mut command = Command::new(program::this());
-    let told = command.args(["chaos", "list", "drills", "--output", "json"]).output()?;
-    let listed: Listed = serde_json::from_slice(&told.stdout)?;
+    let mut command = Command::new(program::current_binary());
+    let stdout_capture = command.args(["chaos", "list", "drills", "--output", "json"]).output()?;
+    let listed: DrillListOutput = serde_json::from_slice(&stdout_capture.stdout)?;
     Ok(KNOWN.get_or_init(|| listed.drills).as_slice())
 }
 
 /// `cluster`: the directory of the cluster to break; `None`: the drill starts one.
-pub fn start(folder: &Folder, wish: DrillWish, by: String, cluster: Option<&Path>) -> io::Result<Run> {
-    let (running, said) = folder.make()?;
-    let mut command = Command::new(program::this());
-    command.args(["chaos", "run", wish.drill.as_str(), "--out"]);
+pub fn start(folder: &RunDirectory, request: DrillRequest, by: String, cluster: Option<&Path>) -> io::Result<DrillRun> {
+    let (running, log_file) = folder.create()?;
+    let mut command = Command::new(program::current_binary());
+    command.args(["chaos", "run", request.drill.as_str(), "--out"]);
     command.arg(std::path::absolute(&folder.path)?);
-    if wish.brief {
+    if request.brief {
         command.arg("--brief");
     }
     if let Some(dir) = cluster {
         command.arg("--dir").arg(dir);
     } else {
-        let passed = PASSED_ON
+        let passed = INHERITED_ENV_VARS
             .iter()
             .filter_map(|name| Some((name, std::env::var_os(name)?)));
         command.env_clear().envs(passed);
     }
     // In its own folder no file has the drill's name, which would be taken instead of the one that ships.
     command.current_dir(&folder.path).process_group(0);
-    let mut child = command.stdin(running).stdout(Stdio::null()).stderr(said).spawn()?;
-    let begun = Begun {
-        wish,
+    let mut child = command.stdin(running).stdout(Stdio::null()).stderr(log_file).spawn()?;
+    let metadata = RunMetadata {
+        wish: request,
         by,
-        at: stamp::text(now()),
+        at: rfc3339::text(now()),
         pid: child.id(),
     };
-    if let Err(error) = folder.note_begun(&begun) {
+    if let Err(error) = folder.write_metadata(&metadata) {
         // Nobody could find it to stop it.
         let _ = child.kill();
         let _ = child.wait();
@@ -83,36 +83,36 @@ pub fn start(folder: &Folder, wish: DrillWish, by: String, cluster: Option<&Path
 }
 
 /// Does nothing to a run that has ended.
-pub fn stop(folder: &Folder) -> io::Result<()> {
+pub fn stop(folder: &RunDirectory) -> io::Result<()> {
     // While the lock is held, the pid is still the drill's.
-    let Some(begun) = folder.begun().filter(|_| folder.is_running()) else {
+    let Some(metadata) = folder.run_metadata().filter(|_| folder.is_running()) else {
         return Ok(());
     };
-    let pid = i32::try_from(begun.pid).map_err(io::Error::other)?;
+    let pid = i32::try_from(metadata.pid).map_err(io::Error::other)?;
     match kill(Pid::from_raw(pid), Signal::SIGTERM) {
-        Ok(()) | Err(Errno::ESRCH) => folder.note_stopped(),
+        Ok(()) | Err(Errno::ESRCH) => folder.mark_stopped(),
         Err(error) => Err(error.into()),
     }
 }
 
-fn watch(mut child: Child, folder: &Folder) {
-    if has_ended(&mut child, RUN_MAX) {
+fn watch(mut child: Child, folder: &RunDirectory) {
+    if wait_for_exit(&mut child, RUN_TIMEOUT) {
         return;
     }
     tracing::warn!(run = folder.id, "a drill takes too long and is stopped");
-    if stop(folder).is_err() || !has_ended(&mut child, STOP_MAX) {
+    if stop(folder).is_err() || !wait_for_exit(&mut child, STOP_TIMEOUT) {
         let _ = child.kill();
         let _ = child.wait();
     }
 }
 
-fn has_ended(child: &mut Child, within: Duration) -> bool {
-    let end = Instant::now() + within;
+fn wait_for_exit(child: &mut Child, timeout: Duration) -> bool {
+    let end = Instant::now() + timeout;
     while matches!(child.try_wait(), Ok(None)) {
         if Instant::now() >= end {
             return false;
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     true
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use actors::device::{Key, Proof, KEY_BYTES_MAX};
+use actors::device::{AuthProof, SecretKey, KEY_BYTES_MAX};
 use actors::id::{DeviceId, TenantId};
 use actors::time::Timestamp;
 use base64::Engine as _;
@@ -12,13 +12,13 @@ use rustls::pki_types::CertificateDer;
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 
-use super::tenant::{self, ClaimedTenant, Dialled};
-use super::{azure, sas, Dialect, Hub, Why};
-use crate::tls::{Authority, Facts, IssuedFor};
+use super::tenant::{self, ClaimedTenant, RequestedHosts};
+use super::{azure, sas, AuthFailure, Dialect, HubHosts};
+use crate::tls::{CertificateIdentity, CertificateInfo, DeviceTrustStore};
 
 /// How much is asked of devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum SecurityMode {
     /// Loopback; a device without credentials proves nothing.
     Development,
     /// Every device proves who it is.
@@ -28,11 +28,11 @@ pub enum Mode {
 /// Which identities a node accepts.
 #[derive(Clone, Debug)]
 pub struct Authenticator {
-    pub mode: Mode,
+    pub mode: SecurityMode,
     /// Under which names Azure's clients dial.
-    pub hub: Hub,
+    pub hub: HubHosts,
     /// Who issues certificates for devices.
-    pub authority: Authority,
+    pub authority: DeviceTrustStore,
 }
 
 /// The client certificate of a TLS connection, whose key the client has proved to hold.
@@ -41,18 +41,19 @@ pub struct Certificate {
     pub sha1: [u8; 20],
     pub sha256: [u8; 32],
     /// The device for which an authority of the cluster issued it, if one did and it is valid now.
-    pub issued_for: Option<IssuedFor>,
+    pub issued_for: Option<CertificateIdentity>,
     /// The validity period. Empty if it cannot be read.
     pub validity: Range<Timestamp>,
 }
 
 impl Certificate {
     /// The first of a chain; `None` without one.
-    pub fn of(chain: &[CertificateDer<'static>], authority: &Authority) -> Option<Self> {
+    pub fn from_chain(chain: &[CertificateDer<'static>], authority: &DeviceTrustStore) -> Option<Self> {
         let der = chain.first()?;
         let at = |secs: i64| Timestamp(u64::try_from(secs).unwrap_or(0).saturating_mul(1000));
         // notAfter includes its last second (RFC 5280, 4.1.2.5).
-        let validity = Facts::read(der).map(|facts| at(facts.not_before)..at(facts.not_after.saturating_add(1)));
+        let validity =
+            CertificateInfo::read(der).map(|facts| at(facts.not_before)..at(facts.not_after.saturating_add(1)));
         Some(Self {
             validity: validity.unwrap_or_default(),
             sha1: Sha1::digest(der).into(),
@@ -65,11 +66,11 @@ impl Certificate {
     ///
     /// # Errors
     /// The certificate has expired or is not valid yet.
-    pub fn check_validity(&self, now: Timestamp) -> Result<(), Why> {
+    pub fn check_validity(&self, now: Timestamp) -> Result<(), AuthFailure> {
         if now >= self.validity.end {
-            Err(Why::CertificateExpired)
+            Err(AuthFailure::CertificateExpired)
         } else if now < self.validity.start {
-            Err(Why::CertificateNotYetValid)
+            Err(AuthFailure::CertificateNotYetValid)
         } else {
             Ok(())
         }
@@ -78,24 +79,24 @@ impl Certificate {
 
 /// What a CONNECT says about the client.
 #[derive(Clone, Copy, Debug)]
-pub struct Claim<'a> {
+pub struct ConnectClaim<'a> {
     pub peer: SocketAddr,
     pub client_id: &'a str,
     pub username: Option<&'a str>,
     pub password: Option<&'a [u8]>,
     pub certificate: Option<&'a Certificate>,
-    pub dialled: Dialled<'a>,
+    pub dialled: RequestedHosts<'a>,
     /// Nobody on the way can read what is sent.
-    pub is_private: bool,
+    pub is_encrypted: bool,
 }
 
 /// Who it says it is, and what is to prove it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct ClaimedIdentity {
     pub tenant: TenantId,
     pub device: DeviceId,
     pub dialect: Dialect,
-    pub proof: Proof,
+    pub proof: AuthProof,
     /// When the proof ends, if it does: so does the connection.
     pub expires_at: Option<Timestamp>,
     /// The shared access policy whose key is to have made the proof; `None`: the device's own.
@@ -106,46 +107,48 @@ pub struct Identity {
 
 /// Why a CONNECT is rejected before any device is asked. Each reason is certain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rejection {
+pub enum IdentityRejection {
     /// It is no id of a device, or contradicts the user name.
     ClientId,
     /// For a reason that only operators are told.
-    NotAuthorised(Why),
+    NotAuthorised(AuthFailure),
 }
 
 impl Authenticator {
     /// # Errors
     /// There is nobody who could be meant, or nothing that could prove it.
-    pub fn identify(&self, claim: &Claim<'_>, tenants: &Tenants) -> Result<Identity, Rejection> {
+    pub fn identify(&self, claim: &ConnectClaim<'_>, tenants: &Tenants) -> Result<ClaimedIdentity, IdentityRejection> {
         let loopback = claim.peer.ip().to_canonical().is_loopback();
-        if self.mode == Mode::Development && !loopback {
-            return Err(Rejection::NotAuthorised(Why::Elsewhere));
+        if self.mode == SecurityMode::Development && !loopback {
+            return Err(IdentityRejection::NotAuthorised(AuthFailure::RemoteClient));
         }
         let name = claim.username.and_then(|name| azure::parse(name, claim.client_id));
-        let (dialect, host, told) = match &name {
+        let (dialect, host, claimed_tenant) = match &name {
             Some(name) => {
                 // Parts of a device have no identity of their own yet.
                 if name.module.is_some() || name.device != claim.client_id {
-                    return Err(Rejection::ClientId);
+                    return Err(IdentityRejection::ClientId);
                 }
-                let tenant = self.hub.whose(&name.host, tenants);
-                let tenant = tenant.ok_or(Rejection::NotAuthorised(Why::Host))?;
+                let tenant = self.hub.tenant_for_host(&name.host, tenants);
+                let tenant = tenant.ok_or(IdentityRejection::NotAuthorised(AuthFailure::UnknownHost))?;
                 (Dialect::Azure, Some(name.host.as_str()), ClaimedTenant::Tenant(tenant))
             }
             None => {
-                let told = tenant::claimed(claim.username, claim.client_id, tenants)?;
-                (Dialect::Native, None, told)
+                let claimed_tenant = tenant::claimed(claim.username, claim.client_id, tenants)?;
+                (Dialect::Native, None, claimed_tenant)
             }
         };
-        let device = DeviceId::parse(claim.client_id).map_err(|_| Rejection::ClientId)?;
-        let tenant = tenant::meant(told, claim.dialled, tenants)?;
-        let issued = |issued: &IssuedFor| issued.device == device.as_str() && is_of(issued, tenant, tenants);
-        let Brought {
+        let device = DeviceId::parse(claim.client_id).map_err(|_| IdentityRejection::ClientId)?;
+        let tenant = tenant::resolve(claimed_tenant, claim.dialled, tenants)?;
+        let issued = |issued: &CertificateIdentity| {
+            issued.device == device.as_str() && belongs_to_tenant(issued, tenant, tenants)
+        };
+        let PresentedCredentials {
             proof,
             expires_at,
             policy,
-        } = brought(claim, &device, host, loopback, &issued)?;
-        Ok(Identity {
+        } = presented_credentials(claim, &device, host, loopback, &issued)?;
+        Ok(ClaimedIdentity {
             tenant,
             device,
             dialect,
@@ -158,23 +161,23 @@ impl Authenticator {
 }
 
 /// A certificate that names no tenant is of the default one.
-fn is_of(issued: &IssuedFor, tenant: TenantId, tenants: &Tenants) -> bool {
+fn belongs_to_tenant(issued: &CertificateIdentity, tenant: TenantId, tenants: &Tenants) -> bool {
     let named = issued
         .tenant
         .as_deref()
-        .map(|name| tenants.named(name).map(|known| known.id));
+        .map(|name| tenants.by_name(name).map(|known| known.id));
     named.unwrap_or(Some(TenantId::DEFAULT)) == Some(tenant)
 }
 
 /// What is to prove who somebody is.
-struct Brought {
-    proof: Proof,
+struct PresentedCredentials {
+    proof: AuthProof,
     expires_at: Option<Timestamp>,
     policy: Option<String>,
 }
 
-impl From<Proof> for Brought {
-    fn from(proof: Proof) -> Self {
+impl From<AuthProof> for PresentedCredentials {
+    fn from(proof: AuthProof) -> Self {
         Self {
             proof,
             expires_at: None,
@@ -184,53 +187,56 @@ impl From<Proof> for Brought {
 }
 
 /// A password counts before a certificate: a client that sends one means it.
-fn brought(
-    claim: &Claim<'_>,
+fn presented_credentials(
+    claim: &ConnectClaim<'_>,
     device: &DeviceId,
     host: Option<&str>,
     loopback: bool,
-    issued: &dyn Fn(&IssuedFor) -> bool,
-) -> Result<Brought, Rejection> {
+    issued: &dyn Fn(&CertificateIdentity) -> bool,
+) -> Result<PresentedCredentials, IdentityRejection> {
     let Some(password) = claim.password.filter(|password| !password.is_empty()) else {
         let proof = claim
             .certificate
-            .map_or(Proof::Nothing, |certificate| Proof::Certificate {
+            .map_or(AuthProof::Nothing, |certificate| AuthProof::Certificate {
                 sha1: certificate.sha1,
                 sha256: certificate.sha256,
                 authorised: certificate.issued_for.as_ref().is_some_and(issued),
             });
         return Ok(proof.into());
     };
-    let text = std::str::from_utf8(password).map_err(|_| Rejection::NotAuthorised(Why::NotProven))?;
+    let text =
+        std::str::from_utf8(password).map_err(|_| IdentityRejection::NotAuthorised(AuthFailure::InvalidCredentials))?;
     if sas::is_token(text) {
-        let token = sas::parse(text).ok_or(Rejection::NotAuthorised(Why::NoToken))?;
-        if !is_for(&token, device, host) {
-            return Err(Rejection::NotAuthorised(Why::OtherToken));
+        let token = sas::parse(text).ok_or(IdentityRejection::NotAuthorised(AuthFailure::MalformedToken))?;
+        if !token_covers_device(&token, device, host) {
+            return Err(IdentityRejection::NotAuthorised(AuthFailure::WrongTokenScope));
         }
         let expires_at = token.expires_at;
-        let proof = Proof::Signature {
+        let proof = AuthProof::Signature {
             signed: token.signed,
             signature: token.signature,
             expires_at,
         };
-        return Ok(Brought {
+        return Ok(PresentedCredentials {
             proof,
             expires_at: Some(expires_at),
             policy: token.policy,
         });
     }
     // The key itself goes over no wire that others can read.
-    if !(claim.is_private || loopback) {
-        return Err(Rejection::NotAuthorised(Why::OpenWire));
+    if !(claim.is_encrypted || loopback) {
+        return Err(IdentityRejection::NotAuthorised(AuthFailure::PlaintextKey));
     }
     let key = base64::engine::general_purpose::STANDARD.decode(text);
     let key = key.ok().filter(|key| key.len() <= KEY_BYTES_MAX);
     // What is no key proves nothing, and the device says what that is worth.
-    Ok(key.map_or(Proof::Nothing, |key| Proof::Password(Key(key))).into())
+    Ok(key
+        .map_or(AuthProof::Nothing, |key| AuthProof::Password(SecretKey(key)))
+        .into())
 }
 
 /// A native client may leave the host out.
-fn is_for(token: &sas::Token, device: &DeviceId, host: Option<&str>) -> bool {
+fn token_covers_device(token: &sas::SasToken, device: &DeviceId, host: Option<&str>) -> bool {
     match host {
         Some(host) => token.covers(&format!("{host}/devices/{device}")),
         None => token.device().is_some_and(|(host, _)| {
@@ -249,39 +255,42 @@ mod tests {
 
     const SIGNED: &str = "SharedAccessSignature sr=hub.test%2Fdevices%2Flamp&sig=aGk%3D&se=4102444800";
 
-    fn authenticator(mode: Mode, hosts: &[&str]) -> Authenticator {
+    fn authenticator(mode: SecurityMode, hosts: &[&str]) -> Authenticator {
         Authenticator {
             mode,
-            hub: Hub {
+            hub: HubHosts {
                 hosts: hosts.iter().map(ToString::to_string).collect(),
-                is_open: mode == Mode::Development,
+                is_open: mode == SecurityMode::Development,
             },
-            authority: Authority::default(),
+            authority: DeviceTrustStore::default(),
         }
     }
 
-    fn claim<'a>(username: Option<&'a str>, password: Option<&'a str>) -> Claim<'a> {
-        Claim {
+    fn claim<'a>(username: Option<&'a str>, password: Option<&'a str>) -> ConnectClaim<'a> {
+        ConnectClaim {
             peer: ([127, 0, 0, 1], 1).into(),
             client_id: "lamp",
             username,
             password: password.map(str::as_bytes),
             certificate: None,
-            dialled: Dialled::default(),
-            is_private: false,
+            dialled: RequestedHosts::default(),
+            is_encrypted: false,
         }
     }
 
-    fn told(authenticator: &Authenticator, claim: &Claim<'_>) -> Result<(Dialect, &'static str), Rejection> {
+    fn resolve(
+        authenticator: &Authenticator,
+        claim: &ConnectClaim<'_>,
+    ) -> Result<(Dialect, &'static str), IdentityRejection> {
         authenticator.identify(claim, &Tenants::default()).map(|identity| {
             let proof = match identity.proof {
-                Proof::Nothing => "nothing",
-                Proof::Signature { .. } if identity.policy.is_some() => "signature of a policy",
-                Proof::Signature { .. } => "signature",
-                Proof::Policy(_) => "nobody says so here",
-                Proof::Password(_) => "password",
-                Proof::Certificate { authorised: true, .. } => "authority",
-                Proof::Certificate { .. } => "certificate",
+                AuthProof::Nothing => "nothing",
+                AuthProof::Signature { .. } if identity.policy.is_some() => "signature of a policy",
+                AuthProof::Signature { .. } => "signature",
+                AuthProof::Policy(_) => "nobody says so here",
+                AuthProof::Password(_) => "password",
+                AuthProof::Certificate { authorised: true, .. } => "authority",
+                AuthProof::Certificate { .. } => "certificate",
             };
             assert_eq!(identity.expires_at.is_some(), proof.starts_with("signature"));
             (identity.dialect, proof)
@@ -289,63 +298,66 @@ mod tests {
     }
 
     #[test]
-    fn the_user_name_tells_the_dialect() {
-        let open = authenticator(Mode::Development, &[]);
+    fn user_name_selects_dialect() {
+        let open = authenticator(SecurityMode::Development, &[]);
         let azure = Some("any.host/lamp/?api-version=2021-04-12");
-        assert_eq!(told(&open, &claim(None, None)), Ok((Dialect::Native, "nothing")));
+        assert_eq!(resolve(&open, &claim(None, None)), Ok((Dialect::Native, "nothing")));
         assert_eq!(
-            told(&open, &claim(Some("bob"), Some("secret"))),
+            resolve(&open, &claim(Some("bob"), Some("secret"))),
             Ok((Dialect::Native, "nothing"))
         );
-        assert_eq!(told(&open, &claim(azure, None)), Ok((Dialect::Azure, "nothing")));
+        assert_eq!(resolve(&open, &claim(azure, None)), Ok((Dialect::Azure, "nothing")));
         assert_eq!(
-            told(&open, &claim(Some("h/desk/?api-version=1"), None)),
-            Err(Rejection::ClientId)
+            resolve(&open, &claim(Some("h/desk/?api-version=1"), None)),
+            Err(IdentityRejection::ClientId)
         );
         assert_eq!(
-            told(&open, &claim(Some("h/lamp/part/?api-version=1"), None)),
-            Err(Rejection::ClientId)
+            resolve(&open, &claim(Some("h/lamp/part/?api-version=1"), None)),
+            Err(IdentityRejection::ClientId)
         );
     }
 
     #[test]
-    fn a_hub_answers_to_its_own_names_only() {
-        let named = authenticator(Mode::Production, &["hub.test"]);
-        let nameless = authenticator(Mode::Production, &[]);
+    fn only_configured_hub_hosts_are_accepted() {
+        let named = authenticator(SecurityMode::Production, &["hub.test"]);
+        let nameless = authenticator(SecurityMode::Production, &[]);
         let azure = |host: &str| format!("{host}/lamp/?api-version=1");
         let (own, other) = (azure("Hub.Test"), azure("other.test"));
         assert_eq!(
-            told(&named, &claim(Some(&own), Some(SIGNED))),
+            resolve(&named, &claim(Some(&own), Some(SIGNED))),
             Ok((Dialect::Azure, "signature"))
         );
         for authenticator in [&named, &nameless] {
             assert_eq!(
-                told(authenticator, &claim(Some(&other), Some(SIGNED))),
-                Err(Rejection::NotAuthorised(Why::Host))
+                resolve(authenticator, &claim(Some(&other), Some(SIGNED))),
+                Err(IdentityRejection::NotAuthorised(AuthFailure::UnknownHost))
             );
         }
         let by_policy = format!("{SIGNED}&skn=device");
         assert_eq!(
-            told(&named, &claim(Some(&own), Some(&by_policy))),
+            resolve(&named, &claim(Some(&own), Some(&by_policy))),
             Ok((Dialect::Azure, "signature of a policy"))
         );
         // A token for another hub or for another device, also by a policy.
-        for (token, why) in [
+        for (token, reason) in [
             (
                 "sr=other.test%2Fdevices%2Flamp&sig=aGk%3D&se=4102444800",
-                Why::OtherToken,
+                AuthFailure::WrongTokenScope,
             ),
-            ("sr=hub.test%2Fdevices%2Fdesk&sig=aGk%3D&se=4102444800", Why::OtherToken),
+            (
+                "sr=hub.test%2Fdevices%2Fdesk&sig=aGk%3D&se=4102444800",
+                AuthFailure::WrongTokenScope,
+            ),
             (
                 "sr=hub.test%2Fdevices%2Fdesk&sig=aGk%3D&se=4102444800&skn=device",
-                Why::OtherToken,
+                AuthFailure::WrongTokenScope,
             ),
-            ("sr=hub.test", Why::NoToken),
+            ("sr=hub.test", AuthFailure::MalformedToken),
         ] {
             let token = format!("SharedAccessSignature {token}");
             assert_eq!(
-                told(&named, &claim(Some(&own), Some(&token))),
-                Err(Rejection::NotAuthorised(why)),
+                resolve(&named, &claim(Some(&own), Some(&token))),
+                Err(IdentityRejection::NotAuthorised(reason)),
                 "{token}"
             );
         }
@@ -353,45 +365,48 @@ mod tests {
 
     #[test]
     fn a_native_token_may_leave_the_host_out() {
-        let production = authenticator(Mode::Production, &[]);
+        let production = authenticator(SecurityMode::Production, &[]);
         let bare = "SharedAccessSignature sr=devices%2Flamp&sig=aGk%3D&se=4102444800";
         for token in [bare, SIGNED] {
             assert_eq!(
-                told(&production, &claim(None, Some(token))),
+                resolve(&production, &claim(None, Some(token))),
                 Ok((Dialect::Native, "signature"))
             );
         }
         let wide = "SharedAccessSignature sr=devices&sig=aGk%3D&se=4102444800";
         assert_eq!(
-            told(&production, &claim(None, Some(wide))),
-            Err(Rejection::NotAuthorised(Why::OtherToken))
+            resolve(&production, &claim(None, Some(wide))),
+            Err(IdentityRejection::NotAuthorised(AuthFailure::WrongTokenScope))
         );
     }
 
     #[test]
-    fn a_key_goes_over_no_open_wire() {
-        let production = authenticator(Mode::Production, &[]);
+    fn raw_key_requires_tls_or_loopback() {
+        let production = authenticator(SecurityMode::Production, &[]);
         let key = base64::engine::general_purpose::STANDARD.encode([7; 32]);
         let mut claim = claim(None, Some(&key));
-        assert_eq!(told(&production, &claim), Ok((Dialect::Native, "password")));
+        assert_eq!(resolve(&production, &claim), Ok((Dialect::Native, "password")));
         claim.peer = ([192, 0, 2, 1], 1).into();
-        assert_eq!(told(&production, &claim), Err(Rejection::NotAuthorised(Why::OpenWire)));
-        claim.is_private = true;
-        assert_eq!(told(&production, &claim), Ok((Dialect::Native, "password")));
         assert_eq!(
-            told(&authenticator(Mode::Development, &[]), &claim),
-            Err(Rejection::NotAuthorised(Why::Elsewhere))
+            resolve(&production, &claim),
+            Err(IdentityRejection::NotAuthorised(AuthFailure::PlaintextKey))
+        );
+        claim.is_encrypted = true;
+        assert_eq!(resolve(&production, &claim), Ok((Dialect::Native, "password")));
+        assert_eq!(
+            resolve(&authenticator(SecurityMode::Development, &[]), &claim),
+            Err(IdentityRejection::NotAuthorised(AuthFailure::RemoteClient))
         );
     }
 
     #[test]
-    fn a_certificate_counts_for_the_device_it_was_issued_for() {
-        let production = authenticator(Mode::Production, &[]);
+    fn certificate_is_valid_only_for_its_device() {
+        let production = authenticator(SecurityMode::Production, &[]);
         let certificate = |issued_for: Option<&str>| Certificate {
             sha1: [1; 20],
             sha256: [2; 32],
             validity: Timestamp(0)..Timestamp(1),
-            issued_for: issued_for.map(|device| IssuedFor {
+            issued_for: issued_for.map(|device| CertificateIdentity {
                 tenant: None,
                 device: device.to_owned(),
             }),
@@ -405,7 +420,7 @@ mod tests {
             let mut claim = claim(None, None);
             claim.certificate = Some(&certificate);
             assert_eq!(
-                told(&production, &claim),
+                resolve(&production, &claim),
                 Ok((Dialect::Native, proof)),
                 "{issued_for:?}"
             );
@@ -426,24 +441,24 @@ mod tests {
                 settings,
                 at: Timestamp(1),
             };
-            tenants = tenants.changed(&create).unwrap();
+            tenants = tenants.with_change(&create).unwrap();
         }
         tenants
     }
 
     /// `user name, SNI, Host -> tenant`, of a client `lamp`; `no`: turned away.
     fn check_tenant(row: [&str; 3], expected: &str) {
-        let (named, tenants) = (authenticator(Mode::Production, &["hub.test"]), tenants());
+        let (named, tenants) = (authenticator(SecurityMode::Production, &["hub.test"]), tenants());
         let [user, server_name, web_host] = row.map(|text| Some(text).filter(|text| !text.is_empty()));
         let mut claim = claim(user, None);
-        claim.dialled = Dialled { server_name, web_host };
+        claim.dialled = RequestedHosts { server_name, web_host };
         let got = named.identify(&claim, &tenants).map(|identity| identity.tenant);
         let got = got.map(|tenant| tenants.get(tenant).unwrap().name.clone());
         assert_eq!(got.as_deref().unwrap_or("no"), expected, "{row:?}");
     }
 
     #[test]
-    fn a_tenant_is_named_by_what_was_dialled_or_by_the_user_name() {
+    fn tenant_is_resolved_from_host_or_user_name() {
         check_tenant(["", "", ""], "default");
         check_tenant(["bob", "node1.test", "10.0.0.7"], "default");
         check_tenant(["", "acme.test", ""], "acme");
@@ -462,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_contradict_each_other_mean_nobody() {
+    fn conflicting_tenant_names_are_rejected() {
         check_tenant(["lamp@zeta", "acme.test", ""], "no");
         check_tenant(["lamp@default", "acme.test", ""], "no");
         check_tenant(["zeta.test/lamp/?api-version=1", "acme.test", ""], "no");
@@ -483,8 +498,8 @@ mod tests {
 
     /// A device of the same name in another tenant is another device.
     #[test]
-    fn a_certificate_counts_in_the_tenant_it_names() {
-        let (production, tenants) = (authenticator(Mode::Production, &[]), tenants());
+    fn certificate_is_valid_only_in_its_tenant() {
+        let (production, tenants) = (authenticator(SecurityMode::Production, &[]), tenants());
         for (issued, named, authorised) in [
             (None, "lamp@default", true),
             (None, "lamp@acme", false),
@@ -497,7 +512,7 @@ mod tests {
                 sha1: [1; 20],
                 sha256: [2; 32],
                 validity: Timestamp(0)..Timestamp(1),
-                issued_for: Some(IssuedFor {
+                issued_for: Some(CertificateIdentity {
                     tenant: issued.map(str::to_owned),
                     device: "lamp".into(),
                 }),
@@ -505,7 +520,7 @@ mod tests {
             let mut claim = claim(Some(named), None);
             claim.certificate = Some(&certificate);
             let proof = production.identify(&claim, &tenants).unwrap().proof;
-            let counts = matches!(proof, Proof::Certificate { authorised: true, .. });
+            let counts = matches!(proof, AuthProof::Certificate { authorised: true, .. });
             assert_eq!(counts, authorised, "{issued:?} {named}");
         }
     }

@@ -19,7 +19,7 @@ pub struct UserName {
 
 /// `None`: it is of another dialect. `client_id` tells a name without a query from any other name.
 pub fn parse(text: &str, client_id: &str) -> Option<UserName> {
-    let (name, query) = cut(text);
+    let (name, query) = split_query(text);
     if query.is_none() && !client_id.split('/').eq(name.split('/').skip(1)) {
         return None;
     }
@@ -28,8 +28,8 @@ pub fn parse(text: &str, client_id: &str) -> Option<UserName> {
         Some((device, module)) => (device, Some(module)),
         None => (identity, None),
     };
-    let whole = !host.is_empty() && !device.is_empty() && module.is_none_or(|m| !m.is_empty() && !m.contains('/'));
-    whole.then(|| UserName {
+    let is_valid = !host.is_empty() && !device.is_empty() && module.is_none_or(|m| !m.is_empty() && !m.contains('/'));
+    is_valid.then(|| UserName {
         host: host.to_ascii_lowercase(),
         device: device.to_owned(),
         module: module.map(str::to_owned),
@@ -38,7 +38,7 @@ pub fn parse(text: &str, client_id: &str) -> Option<UserName> {
 }
 
 /// The name and what is asked behind it, if anything is.
-fn cut(text: &str) -> (&str, Option<&str>) {
+fn split_query(text: &str) -> (&str, Option<&str>) {
     if let Some((name, query)) = text.rsplit_once("/?") {
         return (name, Some(query));
     }
@@ -50,8 +50,8 @@ fn cut(text: &str) -> (&str, Option<&str>) {
 
 /// One that is no text or longer than any is passed over: it keeps no device out.
 fn model(query: &str) -> Option<String> {
-    let given = query.split('&').find_map(|part| part.strip_prefix("model-id="))?;
-    let model = percent_decode_str(given).decode_utf8().ok()?;
+    let encoded = query.split('&').find_map(|part| part.strip_prefix("model-id="))?;
+    let model = percent_decode_str(encoded).decode_utf8().ok()?;
     let fits = !model.is_empty() && model.len() <= MODEL_LEN_MAX && !model.chars().any(char::is_control);
     fits.then(|| model.into_owned())
 }
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_model_is_named_wherever_it_stands() {
+    fn model_id_is_parsed_in_any_position() {
         let model = |text: &str| parse(text, "dev1").and_then(|name| name.model);
         let dtmi = "dtmi:com:example:Lamp;2";
         let encoded = "dtmi%3Acom%3Aexample%3ALamp%3B2";
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_of_another_dialect() {
+    fn non_azure_names_are_not_parsed() {
         for text in [
             "",
             "dev1",

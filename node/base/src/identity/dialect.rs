@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::Dialect;
-use actors::device::{Message, Refusal, Section, TwinView};
+use actors::device::{CloudToDeviceMessage, Refusal, TwinSection, TwinView};
 use actors::id::DeviceId;
 use actors::wire::azure;
 use actors::wire::topic::{self, PublishTopic, TopicError};
@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 
 /// Where the answer to a twin request goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum To {
+pub enum ResponseTarget {
     Topic(String),
     /// To the request with this id; the topic depends on the answer.
     Request(String),
@@ -49,15 +49,15 @@ impl Dialect {
     }
 
     /// Whether a device may act for others by naming them in topics.
-    pub fn names_children(self) -> bool {
+    pub fn supports_child_topics(self) -> bool {
         self == Dialect::Native
     }
 
     /// Where the answer to the request `rid` goes.
-    pub fn answer_to(self, device: &DeviceId, rid: String) -> To {
+    pub fn response_target(self, device: &DeviceId, rid: String) -> ResponseTarget {
         match self {
-            Dialect::Native => To::Topic(topic::twin_response(device, &rid)),
-            Dialect::Azure => To::Request(rid),
+            Dialect::Native => ResponseTarget::Topic(topic::twin_response(device, &rid)),
+            Dialect::Azure => ResponseTarget::Request(rid),
         }
     }
 
@@ -65,7 +65,7 @@ impl Dialect {
     pub fn desired(self, device: &DeviceId, version: u64) -> String {
         match self {
             Dialect::Native => topic::twin_desired(device),
-            Dialect::Azure => azure::twin_desired(azure::told_version(version)),
+            Dialect::Azure => azure::twin_desired(azure::to_azure_version(version)),
         }
     }
 
@@ -78,20 +78,24 @@ impl Dialect {
         let Ok(mut patch) = serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(&json) else {
             return json;
         };
-        let told = RawValue::from_string(azure::told_version(version).to_string());
-        patch.extend(told.ok().map(|told| ("$version".to_owned(), told)));
+        let client_version = RawValue::from_string(azure::to_azure_version(version).to_string());
+        patch.extend(
+            client_version
+                .ok()
+                .map(|client_version| ("$version".to_owned(), client_version)),
+        );
         serde_json::to_string(&patch).unwrap_or(json)
     }
 
     /// Why a twin request is refused, with versions as the client knows them.
-    pub fn refusal(self, refusal: &Refusal) -> String {
-        match (self, refusal) {
+    pub fn rejection(self, rejection: &Refusal) -> String {
+        match (self, rejection) {
             (Dialect::Azure, Refusal::StaleVersion { expected, current }) => Refusal::StaleVersion {
-                expected: azure::told_version(*expected),
-                current: azure::told_version(*current),
+                expected: azure::to_azure_version(*expected),
+                current: azure::to_azure_version(*current),
             }
             .to_string(),
-            _ => refusal.to_string(),
+            _ => rejection.to_string(),
         }
     }
 
@@ -102,7 +106,7 @@ impl Dialect {
         }
     }
 
-    pub fn message(self, device: &DeviceId, message: &Message) -> String {
+    pub fn message(self, device: &DeviceId, message: &CloudToDeviceMessage) -> String {
         if self == Dialect::Native {
             return topic::message(device, &message.id);
         }
@@ -116,56 +120,60 @@ impl Dialect {
     }
 
     /// Topic and payload of the answer to a twin request.
-    pub fn twin_answer(self, to: To, told: &TwinOutcome<'_>) -> (String, String) {
+    pub fn twin_response(self, to: ResponseTarget, outcome: &TwinOutcome<'_>) -> (String, String) {
         match to {
-            To::Topic(topic) => (topic, native_body(told)),
-            To::Request(rid) => {
-                let (status, version, body) = azure_answer(told);
+            ResponseTarget::Topic(topic) => (topic, native_body(outcome)),
+            ResponseTarget::Request(rid) => {
+                let (status, version, body) = azure_response(outcome);
                 (azure::twin_response(status, &rid, version), body)
             }
         }
     }
 }
 
-fn section(view: &TwinView, wanted: Section) -> (&str, u64) {
-    let found = view.sections.iter().find(|section| section.section == wanted);
+fn section(view: &TwinView, requested: TwinSection) -> (&str, u64) {
+    let found = view.sections.iter().find(|section| section.section == requested);
     found.map_or(("{}", 0), |section| (section.json.as_str(), section.version))
 }
 
-fn native_body(told: &TwinOutcome<'_>) -> String {
-    match told {
+fn native_body(outcome: &TwinOutcome<'_>) -> String {
+    match outcome {
         TwinOutcome::Twin(view) => {
-            let (desired, desired_version) = section(view, Section::Desired);
-            let (reported, reported_version) = section(view, Section::Reported);
+            let (desired, desired_version) = section(view, TwinSection::Desired);
+            let (reported, reported_version) = section(view, TwinSection::Reported);
             format!(
                 r#"{{"status":200,"desired":{desired},"reported":{reported},"versions":{{"desired":{desired_version},"reported":{reported_version}}}}}"#,
             )
         }
         TwinOutcome::Reported(Some(version)) => format!(r#"{{"status":204,"version":{version}}}"#),
         TwinOutcome::Reported(None) => r#"{"status":204}"#.to_owned(),
-        TwinOutcome::Refused(status, why) => json!({ "status": status, "error": why }).to_string(),
+        TwinOutcome::Refused(status, reason) => json!({ "status": status, "error": reason }).to_string(),
     }
 }
 
 /// Status and version stand in the topic. A refusal has a body, because some clients look nowhere
 /// else.
-fn azure_answer(told: &TwinOutcome<'_>) -> (u16, Option<u64>, String) {
-    match told {
+fn azure_response(outcome: &TwinOutcome<'_>) -> (u16, Option<u64>, String) {
+    match outcome {
         TwinOutcome::Twin(view) => {
-            let versioned = |wanted| {
-                let (json, version) = section(view, wanted);
-                let version = azure::told_version(version);
+            let versioned = |requested| {
+                let (json, version) = section(view, requested);
+                let version = azure::to_azure_version(version);
                 let rest = json.trim_start().strip_prefix('{').unwrap_or("}").trim_start();
                 let comma = if rest.starts_with('}') { "" } else { "," };
                 format!(r#"{{"$version":{version}{comma}{rest}"#)
             };
-            let (desired, reported) = (versioned(Section::Desired), versioned(Section::Reported));
+            let (desired, reported) = (versioned(TwinSection::Desired), versioned(TwinSection::Reported));
             (200, None, format!(r#"{{"desired":{desired},"reported":{reported}}}"#))
         }
-        TwinOutcome::Reported(version) => (204, version.map(azure::told_version), String::new()),
-        TwinOutcome::Refused(status, why) => {
+        TwinOutcome::Reported(version) => (204, version.map(azure::to_azure_version), String::new()),
+        TwinOutcome::Refused(status, reason) => {
             let code = u32::from(*status) * 1000;
-            (*status, None, json!({ "errorCode": code, "message": why }).to_string())
+            (
+                *status,
+                None,
+                json!({ "errorCode": code, "message": reason }).to_string(),
+            )
         }
     }
 }
@@ -193,20 +201,20 @@ mod tests {
             version: 9,
             twin_version: 3,
             sections: [
-                section(Section::Tags, 1, r#"{"secret":true}"#),
-                section(Section::Desired, 2, desired),
-                section(Section::Reported, 0, "{}"),
+                section(TwinSection::Tags, 1, r#"{"secret":true}"#),
+                section(TwinSection::Desired, 2, desired),
+                section(TwinSection::Reported, 0, "{}"),
             ],
             model: None,
         }
     }
 
-    fn answer(dialect: Dialect, told: &TwinOutcome<'_>) -> (String, String) {
-        dialect.twin_answer(dialect.answer_to(&lamp(), "7".into()), told)
+    fn answer(dialect: Dialect, outcome: &TwinOutcome<'_>) -> (String, String) {
+        dialect.twin_response(dialect.response_target(&lamp(), "7".into()), outcome)
     }
 
     #[test]
-    fn a_twin_is_told_without_its_tags() {
+    fn twin_response_omits_tags() {
         let view = twin(r#"{"a":1}"#);
         let (topic, body) = answer(Dialect::Native, &TwinOutcome::Twin(&view));
         assert_eq!(topic, "devices/lamp/twin/res/7");
@@ -238,26 +246,26 @@ mod tests {
 
     /// What a client was told is what it means in its next request, and what a refusal speaks of.
     #[test]
-    fn azure_clients_may_name_the_version_that_they_were_told() {
+    fn azure_versions_round_trip() {
         let report = |version| format!("$iothub/twin/PATCH/properties/reported/?$rid=7&$version={version}");
-        for (told, meant) in [(1, 0), (5, 4), (0, u64::MAX)] {
-            let topic = Dialect::Azure.parse_publish(&lamp(), &report(told));
+        for (client_version, expected) in [(1, 0), (5, 4), (0, u64::MAX)] {
+            let topic = Dialect::Azure.parse_publish(&lamp(), &report(client_version));
             let Ok(PublishTopic::TwinReported { if_version, .. }) = topic else {
                 panic!("{topic:?}");
             };
-            assert_eq!(if_version, Some(meant));
+            assert_eq!(if_version, Some(expected));
         }
         let stale = Refusal::StaleVersion {
             expected: 4,
             current: 0,
         };
-        let text = Dialect::Azure.refusal(&stale);
+        let text = Dialect::Azure.rejection(&stale);
         assert!(text.contains("version 5") && text.contains("is 1"), "{text}");
     }
 
     #[test]
-    fn a_message_is_described_by_its_topic() {
-        let message = Message {
+    fn message_topic_carries_properties() {
+        let message = CloudToDeviceMessage {
             id: "m-1".into(),
             content_type: Some("text/plain".into()),
             properties: vec![("k".into(), "a b".into())],

@@ -4,26 +4,26 @@ use actors::id::TenantId;
 use cluster::catalog::Tenants;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Hub {
+pub struct HubHosts {
     /// Those of the default tenant, lower case; other tenants have their own.
     pub hosts: Vec<String>,
     /// Without any, every name is the default tenant's. Development only.
     pub is_open: bool,
 }
 
-impl Hub {
+impl HubHosts {
     /// Whose hub has this name, with or without a port. `None`: nobody's.
-    pub fn whose(&self, host: &str, tenants: &Tenants) -> Option<TenantId> {
+    pub fn tenant_for_host(&self, host: &str, tenants: &Tenants) -> Option<TenantId> {
         let is_any = self.is_open && self.hosts.is_empty();
         let any = || is_any.then_some(TenantId::DEFAULT);
-        self.named(host, tenants).or_else(any)
+        self.tenant_for_configured_host(host, tenants).or_else(any)
     }
 
-    /// As [`Self::whose`], where somebody gave a hub this very name.
-    pub fn named(&self, host: &str, tenants: &Tenants) -> Option<TenantId> {
+    /// As [`Self::tenant_for_host`], where somebody gave a hub this very name.
+    pub fn tenant_for_configured_host(&self, host: &str, tenants: &Tenants) -> Option<TenantId> {
         let host = host.to_ascii_lowercase();
         let name = without_port(&host);
-        if let Some(tenant) = tenants.at_host(name) {
+        if let Some(tenant) = tenants.by_host(name) {
             return Some(tenant.id);
         }
         let is_own = |own: &String| *own == host || own == name;
@@ -31,7 +31,7 @@ impl Hub {
     }
 
     /// What the clients of this tenant have as host name; `None`: it has none.
-    pub fn name_of(&self, tenant: TenantId, tenants: &Tenants) -> Option<String> {
+    pub fn host_for_tenant(&self, tenant: TenantId, tenants: &Tenants) -> Option<String> {
         let own = tenants.get(tenant).and_then(|tenant| tenant.hosts.first());
         let first = || self.hosts.first().filter(|_| tenant == TenantId::DEFAULT);
         own.or_else(first).cloned()
@@ -50,9 +50,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hub_is_known_by_its_names_with_and_without_a_port() {
+    fn host_matches_with_and_without_port() {
         let tenants = Tenants::default();
-        let named = Hub {
+        let hub = HubHosts {
             hosts: vec!["hub.test".into(), "gate.test:8443".into()],
             is_open: true,
         };
@@ -65,14 +65,14 @@ mod tests {
             ("hub.test:", false),
             ("", false),
         ] {
-            assert_eq!(named.whose(host, &tenants).is_some(), known, "{host}");
+            assert_eq!(hub.tenant_for_host(host, &tenants).is_some(), known, "{host}");
         }
-        let nameless = |is_open| Hub {
+        let nameless = |is_open| HubHosts {
             hosts: Vec::new(),
             is_open,
         };
-        assert!(nameless(true).whose("any", &tenants).is_some());
-        assert!(nameless(true).named("any", &tenants).is_none());
-        assert!(nameless(false).whose("any", &tenants).is_none());
+        assert!(nameless(true).tenant_for_host("any", &tenants).is_some());
+        assert!(nameless(true).tenant_for_configured_host("any", &tenants).is_none());
+        assert!(nameless(false).tenant_for_host("any", &tenants).is_none());
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Pure: texts in, names and proofs out. The tenant comes from here and from nowhere else.
 
+mod auth_failure;
 mod authenticator;
 pub mod azure;
 pub mod dialect;
@@ -9,12 +10,11 @@ mod hub;
 pub mod policy;
 pub mod sas;
 pub mod tenant;
-mod why;
 
-pub use authenticator::{Authenticator, Certificate, Claim, Identity, Mode, Rejection};
-pub use hub::Hub;
-pub use tenant::Dialled;
-pub use why::{has_ended, Why};
+pub use auth_failure::{has_expired, AuthFailure};
+pub use authenticator::{Authenticator, Certificate, ClaimedIdentity, ConnectClaim, IdentityRejection, SecurityMode};
+pub use hub::HubHosts;
+pub use tenant::RequestedHosts;
 
 /// The dialect a connection speaks; fixed by its CONNECT.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,25 +1,25 @@
 //! Whether a shared access policy signed a token, and which of its keys did.
 
-use actors::device::{Credentials, Key, KeyCare, Proof, Proven, Refusal};
+use actors::device::{AuthProof, DeviceCredentials, KeyProtection, Refusal, SecretKey, VerifiedCredential};
 use actors::id::TenantId;
 use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
-use cluster::catalog::{Access, AccessPolicy};
+use cluster::catalog::{AccessControl, AccessPolicy};
 
 /// The right by which whoever has the policy's key speaks for devices.
 pub const DEVICE_CONNECT: &str = "DeviceConnect";
 
 /// A key of a policy that vouches for somebody, for as long as it is the policy's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Vouched {
+pub struct VerifiedPolicyKey {
     pub policy: String,
     /// SHA-256 of the key.
     pub key: [u8; 32],
 }
 
-impl Vouched {
-    pub fn lasts(&self, access: &Access, tenant: TenantId) -> bool {
+impl VerifiedPolicyKey {
+    pub fn is_valid(&self, access: &AccessControl, tenant: TenantId) -> bool {
         let policy = access.policy(tenant, &self.policy);
         policy.is_some_and(|policy| policy.has_key(&self.key))
     }
@@ -29,46 +29,46 @@ impl Vouched {
 ///
 /// # Errors
 /// `NotProven`: there is no such policy, or it did not sign this; `KeyOutOfReach`: nobody here can tell.
-pub fn judge<'a>(
-    access: &'a Access,
+pub fn verify<'a>(
+    access: &'a AccessControl,
     (tenant, name): (TenantId, &str),
-    proof: &Proof,
-    care: KeyCare,
+    proof: &AuthProof,
+    protection: KeyProtection,
     (now, tolerance_secs): (Timestamp, u32),
-) -> Result<(Vouched, &'a AccessPolicy), Refusal> {
+) -> Result<(VerifiedPolicyKey, &'a AccessPolicy), Refusal> {
     let policy = access.policy(tenant, name).ok_or(Refusal::NotProven)?;
-    let AccessPolicy { primary, secondary, .. } = policy.plain((tenant, name), care)?;
+    let AccessPolicy { primary, secondary, .. } = policy.with_plaintext_keys((tenant, name), protection)?;
     let keys = [primary, secondary];
-    let proven = prove(keys.clone(), proof, (now, tolerance_secs)).or_else(|refusal| {
+    let proven = verify_with_keys(keys.clone(), proof, (now, tolerance_secs)).or_else(|refusal| {
         // SDKs of event hubs sign with the key's text as it stands in a connection string, those of IoT hubs with what it
         // encodes.
-        let texts = keys.clone().map(|key| Key(STANDARD.encode(&key.0).into_bytes()));
-        let proven = prove(texts.clone(), proof, (now, tolerance_secs)).map_err(|_| refusal)?;
+        let texts = keys.clone().map(|key| SecretKey(STANDARD.encode(&key.0).into_bytes()));
+        let proven = verify_with_keys(texts.clone(), proof, (now, tolerance_secs)).map_err(|_| refusal)?;
         let signed = texts
             .iter()
             .zip(&keys)
-            .find(|(text, _)| proven == Proven::Key(text.digest()));
-        Ok(signed.map_or(proven, |(_, key)| Proven::Key(key.digest())))
+            .find(|(text, _)| proven == VerifiedCredential::Key(text.digest()));
+        Ok(signed.map_or(proven, |(_, key)| VerifiedCredential::Key(key.digest())))
     })?;
     match proven {
-        Proven::Key(key) => {
+        VerifiedCredential::Key(key) => {
             let policy_name = name.to_owned();
-            let vouched = Vouched {
+            let verified = VerifiedPolicyKey {
                 policy: policy_name,
                 key,
             };
-            Ok((vouched, policy))
+            Ok((verified, policy))
         }
         _ => Err(Refusal::NotProven),
     }
 }
 
-fn prove(
-    [primary, secondary]: [Key; 2],
-    proof: &Proof,
+fn verify_with_keys(
+    [primary, secondary]: [SecretKey; 2],
+    proof: &AuthProof,
     (now, tolerance_secs): (Timestamp, u32),
-) -> Result<Proven, Refusal> {
-    (Credentials::Keys { primary, secondary }).prove(proof, now, tolerance_secs)
+) -> Result<VerifiedCredential, Refusal> {
+    (DeviceCredentials::Keys { primary, secondary }).verify(proof, now, tolerance_secs)
 }
 
 #[cfg(test)]
@@ -78,8 +78,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_vouches_with_each_of_its_keys_and_for_its_tenant_only() {
-        let key = |byte| Key(vec![byte; 32]);
+    fn both_policy_keys_verify_only_within_tenant() {
+        let key = |byte| SecretKey(vec![byte; 32]);
         let policy = AccessPolicy {
             primary: key(1),
             secondary: key(2),
@@ -88,29 +88,31 @@ mod tests {
             updated: Timestamp(0),
             created_by: "config".into(),
         };
-        let mut access = Access {
+        let mut access = AccessControl {
             policies: BTreeMap::from([((TenantId(2), "device".to_owned()), policy)]),
-            ..Access::default()
+            ..AccessControl::default()
         };
-        let signed = |byte| Proof::Signature {
+        let signed = |byte| AuthProof::Signature {
             signed: "hub.test\n5".into(),
             signature: key(byte).sign(b"hub.test\n5").to_vec(),
             expires_at: Timestamp(5_000),
         };
-        let by = |access: &Access, tenant, name, byte, now| {
+        let by = |access: &AccessControl, tenant, name, byte, now| {
             let of = (TenantId(tenant), name);
-            judge(access, of, &signed(byte), KeyCare::default(), (Timestamp(now), 0)).map(|(vouched, _)| vouched)
+            verify(access, of, &signed(byte), KeyProtection::default(), (Timestamp(now), 0))
+                .map(|(verified, _)| verified)
         };
-        let vouched = by(&access, 2, "device", 2, 0).expect("it signed this");
-        let text = Key(STANDARD.encode([2; 32]).into_bytes());
-        let by_text = Proof::Signature {
+        let verified = by(&access, 2, "device", 2, 0).expect("it signed this");
+        let text = SecretKey(STANDARD.encode([2; 32]).into_bytes());
+        let by_text = AuthProof::Signature {
             signed: "sb%3a%2f%2fhub.test\n5".into(),
             signature: text.sign(b"sb%3a%2f%2fhub.test\n5").to_vec(),
             expires_at: Timestamp(5_000),
         };
         let of = (TenantId(2), "device");
-        let told = judge(&access, of, &by_text, KeyCare::default(), (Timestamp(0), 0)).map(|(vouched, _)| vouched);
-        assert_eq!(told.as_ref(), Ok(&vouched), "the same key, whichever way it signs");
+        let result =
+            verify(&access, of, &by_text, KeyProtection::default(), (Timestamp(0), 0)).map(|(verified, _)| verified);
+        assert_eq!(result.as_ref(), Ok(&verified), "the same key, whichever way it signs");
         assert!(by(&access, 2, "device", 1, 0).is_ok());
         for (tenant, name, byte, now) in [
             (1, "device", 1, 0),
@@ -124,8 +126,8 @@ mod tests {
                 "{tenant} {name} {byte}"
             );
         }
-        assert!(vouched.lasts(&access, TenantId(2)) && !vouched.lasts(&access, TenantId(1)));
+        assert!(verified.is_valid(&access, TenantId(2)) && !verified.is_valid(&access, TenantId(1)));
         access.policies.clear();
-        assert!(!vouched.lasts(&access, TenantId(2)));
+        assert!(!verified.is_valid(&access, TenantId(2)));
     }
 }

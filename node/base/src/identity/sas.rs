@@ -15,7 +15,7 @@ pub const TOKEN_BYTES_MAX: usize = 4096;
 const PREFIX: &str = "SharedAccessSignature ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Token {
+pub struct SasToken {
     /// Decoded: what it gives access to.
     pub resource: String,
     /// What was signed.
@@ -32,7 +32,7 @@ pub fn is_token(text: &str) -> bool {
 }
 
 /// `None`: it is none.
-pub fn parse(text: &str) -> Option<Token> {
+pub fn parse(text: &str) -> Option<SasToken> {
     if text.len() > TOKEN_BYTES_MAX {
         return None;
     }
@@ -53,46 +53,50 @@ pub fn parse(text: &str) -> Option<Token> {
     let (raw, end) = (resource?, end?);
     let signed = format!("{raw}\n{end}");
     let policy = decoded(policy.unwrap_or_default())?;
-    Some(Token {
+    Some(SasToken {
         resource: decoded(raw)?,
         // Some programs encode the line break that their base64 ends with.
         signature: base64::engine::general_purpose::STANDARD
             .decode(decoded(signature?)?.trim())
             .ok()?,
-        expires_at: ends(end)?,
+        expires_at: parse_expiry(end)?,
         policy: Some(policy).filter(|name| !name.is_empty()),
         signed: Some(signed).filter(|signed| signed.len() <= SIGNED_BYTES_MAX)?,
     })
 }
 
 /// Seconds since 1970; some programs write them with a fraction.
-fn ends(text: &str) -> Option<Timestamp> {
+fn parse_expiry(text: &str) -> Option<Timestamp> {
     let (secs, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let secs: u64 = secs.parse().ok().filter(|_| is_number(secs) && is_number(fraction))?;
     secs.checked_mul(1000).map(Timestamp)
 }
 
-impl Token {
+impl SasToken {
     /// Whether it gives access to `target`, segment by segment: to itself and to what lies below
     /// it. The first segment is a host name, which has no case.
     ///
     /// Azure's SDK for .NET encodes a device's id twice. In a token by the device's own key its id has no
     /// case, either, because Azure's documents ask for a resource in lower case: the key says which device it is.
     pub fn covers(&self, target: &str) -> bool {
-        let mut wanted = target.split('/');
-        let mut given = self.path().split('/');
-        let hosts = (given.next(), wanted.next());
+        let mut requested = target.split('/');
+        let mut granted = self.path().split('/');
+        let hosts = (granted.next(), requested.next());
         let (Some(host), Some(own)) = hosts else { return false };
-        let is_same = |given: &str, wanted: &str| match self.policy {
-            None => given.eq_ignore_ascii_case(wanted),
-            Some(_) => given == wanted,
+        let is_same = |granted: &str, requested: &str| match self.policy {
+            None => granted.eq_ignore_ascii_case(requested),
+            Some(_) => granted == requested,
         };
-        let is_meant = |given: &str, wanted: &str| {
-            is_same(given, wanted) || decoded(given).is_some_and(|given| is_same(&given, wanted))
+        let segment_matches = |granted: &str, requested: &str| {
+            is_same(granted, requested) || decoded(granted).is_some_and(|granted| is_same(&granted, requested))
         };
-        let covered = |segment| wanted.next().is_some_and(|wanted| is_meant(segment, wanted));
-        host.eq_ignore_ascii_case(own) && given.all(covered)
+        let covered = |segment| {
+            requested
+                .next()
+                .is_some_and(|requested| segment_matches(segment, requested))
+        };
+        host.eq_ignore_ascii_case(own) && granted.all(covered)
     }
 
     /// The host, if it names one, and the device that it gives access to; `None`: it is for anything else.
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_surrounds_a_token_is_passed_over() {
+    fn whitespace_and_unknown_fields_are_ignored() {
         let plain = parse("SharedAccessSignature sr=a&sig=aGk%3D&se=1").unwrap();
         for text in [
             "SharedAccessSignature sr=a&sig=aGk%3D&se=1\n",
@@ -163,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_no_token() {
+    fn malformed_tokens_are_rejected() {
         let long = format!(
             "SharedAccessSignature sr={}&sig=aGk=&se=1",
             "x".repeat(SIGNED_BYTES_MAX)
@@ -194,8 +198,8 @@ mod tests {
         }
     }
 
-    fn of(resource: &str) -> Token {
-        Token {
+    fn of(resource: &str) -> SasToken {
+        SasToken {
             resource: resource.to_owned(),
             signed: String::new(),
             signature: Vec::new(),
@@ -205,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_a_devices_if_it_is_for_nothing_else() {
+    fn device_is_parsed_only_from_device_resource() {
         for (resource, host) in [("devices/lamp", None), ("hub.test/devices/lamp", Some("hub.test"))] {
             let lamp = DeviceId::parse("lamp").unwrap();
             assert_eq!(of(resource).device(), Some((host, lamp)), "{resource}");
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_covers_what_lies_below_its_resource() {
+    fn token_covers_subresources() {
         for (resource, target, covers) in [
             ("hub/devices/lamp", "hub/devices/lamp", true),
             ("HUB/devices/lamp", "hub/devices/lamp", true),
@@ -249,7 +253,7 @@ mod tests {
             ("", "hub/devices/lamp", false),
         ] {
             for policy in [None, Some("device".to_owned())] {
-                let token = Token { policy, ..of(resource) };
+                let token = SasToken { policy, ..of(resource) };
                 assert_eq!(token.covers(target), covers, "{resource} {target} {:?}", token.policy);
             }
         }
@@ -257,9 +261,9 @@ mod tests {
 
     /// The key of a policy does not say which device it speaks for: only the resource does.
     #[test]
-    fn an_id_has_no_case_where_the_devices_own_key_signs() {
+    fn id_is_case_insensitive_only_with_device_key() {
         for (policy, covers) in [(None, true), (Some("device".to_owned()), false)] {
-            let token = Token {
+            let token = SasToken {
                 policy,
                 ..of("hub/devices/lamp")
             };

@@ -6,15 +6,15 @@
 use actors::id::TenantId;
 use cluster::catalog::Tenants;
 
-use super::authenticator::Rejection;
-use super::why::Why;
+use super::auth_failure::AuthFailure;
+use super::authenticator::IdentityRejection;
 
 /// The host names that a client used on its way here.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Dialled<'a> {
+pub struct RequestedHosts<'a> {
     /// Asked for in the TLS handshake (SNI).
     pub server_name: Option<&'a str>,
-    /// In the `Host` header of a WebSocket's request, without port.
+    /// In the `UnknownHost` header of a WebSocket's request, without port.
     pub web_host: Option<&'a str>,
 }
 
@@ -22,7 +22,7 @@ pub struct Dialled<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimedTenant {
     /// Nothing.
-    Nothing,
+    Unspecified,
     /// It names this one.
     Tenant(TenantId),
 }
@@ -31,13 +31,13 @@ pub enum ClaimedTenant {
 ///
 /// # Errors
 /// There is no such tenant.
-pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Result<ClaimedTenant, Rejection> {
+pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Result<ClaimedTenant, IdentityRejection> {
     let named = username.and_then(|name| name.strip_prefix(client_id)?.strip_prefix('@'));
     let Some(named) = named else {
-        return Ok(ClaimedTenant::Nothing);
+        return Ok(ClaimedTenant::Unspecified);
     };
-    let tenant = tenants.named(named).or_else(|| tenants.at_host(named));
-    let tenant = tenant.ok_or(Rejection::NotAuthorised(Why::Tenant))?;
+    let tenant = tenants.by_name(named).or_else(|| tenants.by_host(named));
+    let tenant = tenant.ok_or(IdentityRejection::NotAuthorised(AuthFailure::UnknownTenant))?;
     Ok(ClaimedTenant::Tenant(tenant.id))
 }
 
@@ -45,17 +45,21 @@ pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Re
 ///
 /// # Errors
 /// They contradict each other, or the tenant is disabled.
-pub fn meant(told: ClaimedTenant, dialled: Dialled<'_>, tenants: &Tenants) -> Result<TenantId, Rejection> {
-    let told = match told {
+pub fn resolve(
+    claim: ClaimedTenant,
+    requested: RequestedHosts<'_>,
+    tenants: &Tenants,
+) -> Result<TenantId, IdentityRejection> {
+    let claim = match claim {
         ClaimedTenant::Tenant(id) => Some(id),
-        ClaimedTenant::Nothing => None,
+        ClaimedTenant::Unspecified => None,
     };
-    let hosts = [dialled.server_name, dialled.web_host].into_iter().flatten();
-    let by_host = hosts.filter_map(|host| tenants.at_host(host)).map(|tenant| tenant.id);
-    let mut named = told.into_iter().chain(by_host);
+    let hosts = [requested.server_name, requested.web_host].into_iter().flatten();
+    let by_host = hosts.filter_map(|host| tenants.by_host(host)).map(|tenant| tenant.id);
+    let mut named = claim.into_iter().chain(by_host);
     let tenant = named.next().unwrap_or(TenantId::DEFAULT);
     let agreed = named.all(|other| other == tenant);
     (agreed && tenants.is_enabled(tenant))
         .then_some(tenant)
-        .ok_or(Rejection::NotAuthorised(Why::Tenant))
+        .ok_or(IdentityRejection::NotAuthorised(AuthFailure::UnknownTenant))
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use actors::time::Timestamp;
 use actors::wire::duration;
-use cluster::catalog::plan::{Rate, WHOLE};
+use cluster::catalog::plan::{Rate, PPM_SCALE};
 use serde_json::Value;
 
-use crate::stamp;
+use crate::rfc3339;
 
 /// `1%`, `0.5 %`, or a part of one, as 0.01; in millionths.
 ///
 /// # Errors
 /// Says what a share looks like; 1 is not guessed to be one or the other.
-pub fn share(given: &Value) -> Result<u32, String> {
-    let parts = match given {
+pub fn fraction_ppm(input: &Value) -> Result<u32, String> {
+    let parts = match input {
         Value::String(text) => text.trim().strip_suffix('%').and_then(|number| {
             let number = number.trim().parse::<f64>().ok()?;
             (0.0..=100.0).contains(&number).then_some(number / 100.0)
@@ -22,10 +22,10 @@ pub fn share(given: &Value) -> Result<u32, String> {
         Value::Number(number) => number.as_f64().filter(|part| (0.0..1.0).contains(part)),
         _ => None,
     };
-    let parts = parts.map(|parts| (parts * f64::from(WHOLE)).round() as u32);
+    let parts = parts.map(|parts| (parts * f64::from(PPM_SCALE)).round() as u32);
     parts
         .filter(|parts| *parts > 0)
-        .ok_or_else(|| format!("{given} is no share of the devices; write \"10%\""))
+        .ok_or_else(|| format!("{input} is no share of the devices; write \"10%\""))
 }
 
 /// `500/min`, `10/s`, `10/h`.
@@ -73,7 +73,7 @@ pub fn until(text: &str, now: Timestamp) -> Result<Timestamp, String> {
     const ALLOWED_MS: std::ops::RangeInclusive<u64> = 60_000..=90 * 86_400_000;
     let at = match duration::parse(text.trim()) {
         Ok(duration) => Some(now.plus_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))),
-        Err(_) => stamp::parse(text),
+        Err(_) => rfc3339::parse(text),
     };
     let at = at.ok_or_else(|| {
         format!("until: {text:?} is no time; write how long, as \"14d\", or when, as \"2027-01-31T18:00:00Z\"")
@@ -82,7 +82,7 @@ pub fn until(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         true => Ok(at),
         false => Err(format!(
             "until is {}, and has to lie 1m to 90d from now",
-            stamp::text(at)
+            rfc3339::text(at)
         )),
     }
 }
@@ -94,11 +94,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_percent_or_less_than_one() {
-        for (given, parts) in [
+    fn parses_percentages_and_fractions() {
+        for (input, parts) in [
             (json!("1%"), Some(10_000)),
             (json!(" 0.5 % "), Some(5_000)),
-            (json!("100%"), Some(WHOLE)),
+            (json!("100%"), Some(PPM_SCALE)),
             (json!(0.1), Some(100_000)),
             (json!(1), None),
             (json!(10), None),
@@ -107,19 +107,19 @@ mod tests {
             (json!("101%"), None),
             (json!("NaN%"), None),
         ] {
-            assert_eq!(share(&given).ok(), parts, "{given}");
+            assert_eq!(fraction_ppm(&input).ok(), parts, "{input}");
         }
     }
 
     #[test]
     fn rates_and_times_have_units() {
-        for (given, shown) in [
+        for (input, shown) in [
             ("500/min", "500/min"),
             ("10 / s", "600/min"),
             ("90/h", "90/h"),
             ("120/h", "2/min"),
         ] {
-            assert_eq!(rate(given).map(|rate| rate.to_string()), Ok(shown.to_owned()));
+            assert_eq!(rate(input).map(|rate| rate.to_string()), Ok(shown.to_owned()));
         }
         // Level 1 stored the count per minute.
         let stored = actors::wire::codec::decode::<Rate>(&actors::wire::codec::encode(&500u32));

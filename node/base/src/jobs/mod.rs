@@ -1,22 +1,22 @@
 //! Jobs as people and rules write them, checked and turned into plans. Knows nothing of who asks.
 
 pub mod amounts;
-mod given;
-mod of_rule;
+mod rule_job;
+mod spec;
 
-use actors::expr::BadExpr;
+use actors::expr::ExprParseError;
 use actors::id::ImageId;
 use actors::time::Timestamp;
-pub use given::{condition, needs, waves, JobGiven, WaveGiven};
-pub use of_rule::of_rule;
+pub use rule_job::job_for_rule;
+pub use spec::{condition, required_permission, waves, JobSpec, WaveSpec};
 
 /// Why something is no job.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Mistake {
+pub enum InvalidJob {
     #[error("{0}")]
     Invalid(String),
     #[error("{0}")]
-    Condition(BadExpr),
+    Condition(ExprParseError),
     #[error("{0}")]
     DeviceId(String),
     #[error("{0}")]
@@ -28,10 +28,10 @@ pub enum Mistake {
 
 /// Where devices fetch an image, and its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Linked {
+pub struct ImageLinkInfo {
     pub url: String,
     pub size: u64,
 }
 
 /// Makes a link that is good until that moment.
-pub type Link<'a> = dyn Fn(ImageId, Timestamp) -> Result<Linked, Mistake> + 'a;
+pub type ImageLinkFn<'a> = dyn Fn(ImageId, Timestamp) -> Result<ImageLinkInfo, InvalidJob> + 'a;

@@ -5,12 +5,12 @@
 
 use std::fmt;
 
-use actors::device::{Key, NoChance, Owner, RootId, Wrapped, Wrapper, NONCE_BYTES};
+use actors::device::{KeyOwner, KeyWrapper, RandomUnavailableError, RootId, SecretKey, WrappedKey, NONCE_BYTES};
 use base64::Engine as _;
 use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, AES_256_GCM};
 use ring::hmac;
 
-use crate::chance;
+use crate::random;
 
 /// Bytes of a root key.
 const ROOT_BYTES: usize = 32;
@@ -18,9 +18,9 @@ const ROOT_BYTES: usize = 32;
 const ROOTS_MAX: usize = 8;
 
 /// At least one root.
-pub struct Keyring(Vec<Root>);
+pub struct Keyring(Vec<RootKey>);
 
-struct Root {
+struct RootKey {
     id: RootId,
     key: LessSafeKey,
 }
@@ -45,14 +45,14 @@ impl Keyring {
         if words.is_empty() || words.len() > ROOTS_MAX {
             return Err(format!("holds {} root keys, 1 to {ROOTS_MAX} are allowed", words.len()));
         }
-        let mut roots: Vec<Root> = Vec::new();
+        let mut roots: Vec<RootKey> = Vec::new();
         for (number, word) in (1..).zip(words) {
             let bytes = base64::engine::general_purpose::STANDARD
                 .decode(word)
                 .unwrap_or_default();
             let root = <[u8; ROOT_BYTES]>::try_from(bytes)
                 .ok()
-                .and_then(|bytes| Root::new(&bytes))
+                .and_then(|bytes| RootKey::new(&bytes))
                 .ok_or_else(|| {
                     format!(
                         "root key {number} is not base64 of {ROOT_BYTES} bytes, or all its bytes are alike; make one \
@@ -75,12 +75,12 @@ impl Keyring {
         self.0.iter().any(|root| root.id == id)
     }
 
-    fn first(&self) -> &Root {
+    fn first(&self) -> &RootKey {
         &self.0[0]
     }
 }
 
-impl Root {
+impl RootKey {
     fn new(bytes: &[u8; ROOT_BYTES]) -> Option<Self> {
         // Zeros are what a file holds that was never written.
         if bytes.iter().all(|byte| *byte == bytes[0]) {
@@ -95,12 +95,12 @@ impl Root {
     }
 }
 
-impl Wrapper for Keyring {
-    fn wrap(&self, key: &Key, owner: &Owner<'_>) -> Result<Key, NoChance> {
+impl KeyWrapper for Keyring {
+    fn wrap(&self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, RandomUnavailableError> {
         let root = self.first();
         let mut nonce = [0; NONCE_BYTES];
-        chance::fill(&mut nonce)?;
-        let mut wrapped = Wrapped {
+        random::fill(&mut nonce)?;
+        let mut wrapped = WrappedKey {
             root: root.id,
             digest: key.digest(),
             nonce,
@@ -111,19 +111,19 @@ impl Wrapper for Keyring {
         let nonce = Nonce::assume_unique_for_key(nonce);
         root.key
             .seal_in_place_append_tag(nonce, Aad::from(context), &mut sealed)
-            .map_err(|_| NoChance)?;
+            .map_err(|_| RandomUnavailableError)?;
         wrapped.sealed = &sealed;
         Ok(wrapped.key())
     }
 
-    fn unwrap(&self, wrapped: &Wrapped<'_>, owner: &Owner<'_>) -> Option<Key> {
+    fn unwrap(&self, wrapped: &WrappedKey<'_>, owner: &KeyOwner<'_>) -> Option<SecretKey> {
         let root = self.0.iter().find(|root| root.id == wrapped.root)?;
         let mut bytes = wrapped.sealed.to_vec();
         let nonce = Nonce::assume_unique_for_key(wrapped.nonce);
         let context = Aad::from(wrapped.context(owner));
         let length = root.key.open_in_place(nonce, context, &mut bytes).ok()?.len();
         bytes.truncate(length);
-        Some(Key(bytes))
+        Some(SecretKey(bytes))
     }
 
     fn root(&self) -> RootId {
@@ -133,7 +133,7 @@ impl Wrapper for Keyring {
 
 #[cfg(test)]
 mod tests {
-    use actors::device::KeyCare;
+    use actors::device::KeyProtection;
     use actors::id::TenantId;
 
     use super::*;
@@ -143,18 +143,18 @@ mod tests {
         base64::engine::general_purpose::STANDARD.encode(bytes)
     }
 
-    fn care(text: &str) -> KeyCare {
-        KeyCare::by(Box::leak(Box::new(Keyring::parse(text).expect("a keyring"))))
+    fn protection(text: &str) -> KeyProtection {
+        KeyProtection::with_wrapper(Box::leak(Box::new(Keyring::parse(text).expect("a keyring"))))
     }
 
-    const GROUP: Owner<'_> = Owner::EnrollmentGroup {
+    const GROUP: KeyOwner<'_> = KeyOwner::EnrollmentGroup {
         tenant: TenantId::DEFAULT,
         id: "meters",
     };
 
     #[test]
-    fn what_is_no_keyring_is_refused_without_telling_it() {
-        for (bad, why) in [
+    fn invalid_keyring_is_rejected_without_leaking_keys() {
+        for (bad, expected) in [
             (String::new(), "holds 0"),
             ("# none\n".into(), "holds 0"),
             ("c2hvcnQ=".into(), "root key 1 is not base64"),
@@ -164,7 +164,7 @@ mod tests {
             ((1..=9).map(text).collect::<Vec<_>>().join("\n"), "holds 9"),
         ] {
             let reason = Keyring::parse(&bad).expect_err("is refused");
-            assert!(reason.contains(why) && !reason.contains("at-all"), "{reason}");
+            assert!(reason.contains(expected) && !reason.contains("at-all"), "{reason}");
         }
         let two = Keyring::parse(&format!("# in use\n{}\n\n# former\n{}\n", text(1), text(2))).expect("two");
         let one = Keyring::parse(&text(1)).expect("one");
@@ -178,17 +178,21 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_wrapped_anew_each_time_and_a_changed_byte_is_noticed() {
-        let care = care(&text(1));
-        let key = Key(vec![7; 32]);
-        let kept = care.kept(&key, &GROUP).expect("wrapped");
-        assert_ne!(kept, care.kept(&key, &GROUP).expect("wrapped"), "another nonce");
-        assert_eq!(care.plain(&kept, &GROUP).expect("unwrapped"), key);
-        assert!(!kept.0.windows(8).any(|bytes| bytes == [7; 8]));
-        for at in 0..kept.0.len() {
-            let mut changed = kept.clone();
+    fn wrapping_uses_fresh_nonce_and_detects_tampering() {
+        let care = protection(&text(1));
+        let key = SecretKey(vec![7; 32]);
+        let stored = care.for_storage(&key, &GROUP).expect("wrapped");
+        assert_ne!(
+            stored,
+            care.for_storage(&key, &GROUP).expect("wrapped"),
+            "another nonce"
+        );
+        assert_eq!(care.to_plaintext(&stored, &GROUP).expect("unwrapped"), key);
+        assert!(!stored.0.windows(8).any(|bytes| bytes == [7; 8]));
+        for at in 0..stored.0.len() {
+            let mut changed = stored.clone();
             changed.0[at] ^= 1;
-            let opened = care.plain(&changed, &GROUP);
+            let opened = care.to_plaintext(&changed, &GROUP);
             // One whose mark is damaged is no wrapped key; nobody's plain key is as long.
             assert!(opened.is_err() || (at < 4 && opened == Ok(changed)), "byte {at}");
         }
@@ -196,14 +200,14 @@ mod tests {
 
     #[test]
     fn the_first_root_wraps_and_every_root_unwraps() {
-        let old = care(&text(1));
-        let both = care(&format!("{}\n{}", text(2), text(1)));
-        let key = Key(vec![7; 16]);
-        let kept = old.kept(&key, &GROUP).expect("wrapped");
-        assert_eq!(both.plain(&kept, &GROUP).expect("unwrapped"), key);
-        let anew = both.kept(&kept, &GROUP).expect("wrapped anew");
-        assert!(old.plain(&anew, &GROUP).is_err());
-        assert_eq!(both.plain(&anew, &GROUP).expect("unwrapped"), key);
-        assert!(care(&text(3)).plain(&kept, &GROUP).is_err());
+        let old = protection(&text(1));
+        let both = protection(&format!("{}\n{}", text(2), text(1)));
+        let key = SecretKey(vec![7; 16]);
+        let stored = old.for_storage(&key, &GROUP).expect("wrapped");
+        assert_eq!(both.to_plaintext(&stored, &GROUP).expect("unwrapped"), key);
+        let rewrapped = both.for_storage(&stored, &GROUP).expect("wrapped anew");
+        assert!(old.to_plaintext(&rewrapped, &GROUP).is_err());
+        assert_eq!(both.to_plaintext(&rewrapped, &GROUP).expect("unwrapped"), key);
+        assert!(protection(&text(3)).to_plaintext(&stored, &GROUP).is_err());
     }
 }

@@ -4,20 +4,20 @@
 mod derived;
 mod keyring;
 
-use actors::device::{Answer, Command, KeyCare, Owner, Refusal};
+use actors::device::{Command, CommandResponse, KeyOwner, KeyProtection, Refusal};
 use actors::id::{DeviceKey, TenantId};
-use cluster::admin::{AdminAsk, AdminDone, Denied, DeniedKind, PutEnrollment};
+use cluster::admin::{AnyAdminResponse, AdminRejection, AdminRejectionKind, AnyAdminRequest, PutEnrollment};
 
-pub use derived::derived;
+pub use derived::derive_key;
 pub use keyring::Keyring;
 
 /// The command as the device's shard is to have it.
 ///
 /// # Errors
 /// A key is none.
-pub fn kept(care: KeyCare, device: &DeviceKey, command: Command) -> Result<Command, Refusal> {
+pub fn wrap_command(protection: KeyProtection, device: &DeviceKey, command: Command) -> Result<Command, Refusal> {
     if let Command::Audited { by, command } = command {
-        let command = Box::new(kept(care, device, *command)?);
+        let command = Box::new(wrap_command(protection, device, *command)?);
         return Ok(Command::Audited { by, command });
     }
     let mut command = command;
@@ -34,8 +34,8 @@ pub fn kept(care: KeyCare, device: &DeviceKey, command: Command) -> Result<Comma
         ..
     } = &mut command
     {
-        let owner = Owner::Device(device);
-        **credentials = credentials.each_key(|key| care.taken(key, &owner))?;
+        let owner = KeyOwner::Device(device);
+        **credentials = credentials.map_keys(|key| protection.import(key, &owner))?;
     }
     Ok(command)
 }
@@ -44,8 +44,12 @@ pub fn kept(care: KeyCare, device: &DeviceKey, command: Command) -> Result<Comma
 ///
 /// # Errors
 /// A key in it is wrapped by a root key that is not here.
-pub fn plain(care: KeyCare, device: &DeviceKey, answer: Answer) -> Result<Answer, Refusal> {
-    let Answer::Credentials {
+pub fn unwrap_response(
+    protection: KeyProtection,
+    device: &DeviceKey,
+    answer: CommandResponse,
+) -> Result<CommandResponse, Refusal> {
+    let CommandResponse::Credentials {
         credentials: Some(credentials),
         etag,
         status,
@@ -53,9 +57,9 @@ pub fn plain(care: KeyCare, device: &DeviceKey, answer: Answer) -> Result<Answer
     else {
         return Ok(answer);
     };
-    let owner = Owner::Device(device);
-    let credentials = credentials.each_key(|key| care.plain(key, &owner))?;
-    Ok(Answer::Credentials {
+    let owner = KeyOwner::Device(device);
+    let credentials = credentials.map_keys(|key| protection.to_plaintext(key, &owner))?;
+    Ok(CommandResponse::Credentials {
         credentials: Some(Box::new(credentials)),
         etag,
         status,
@@ -66,26 +70,26 @@ pub fn plain(care: KeyCare, device: &DeviceKey, answer: Answer) -> Result<Answer
 ///
 /// # Errors
 /// A key is none.
-pub fn kept_ask(care: KeyCare, ask: AdminAsk) -> Result<AdminAsk, Refusal> {
-    Ok(match ask {
-        AdminAsk::PutEnrollment(put) => {
-            let group = put.group.kept((put.tenant, &put.id), care)?;
+pub fn wrap_admin_request(protection: KeyProtection, request: AnyAdminRequest) -> Result<AnyAdminRequest, Refusal> {
+    Ok(match request {
+        AnyAdminRequest::PutEnrollment(put) => {
+            let group = put.group.with_wrapped_keys((put.tenant, &put.id), protection)?;
             let group = Box::new(group);
-            AdminAsk::PutEnrollment(PutEnrollment { group, ..put })
+            AnyAdminRequest::PutEnrollment(PutEnrollment { group, ..put })
         }
-        AdminAsk::ChangePolicy(change) => AdminAsk::ChangePolicy(change.kept(care)?),
-        ask => ask,
+        AnyAdminRequest::ChangePolicy(change) => AnyAdminRequest::ChangePolicy(change.with_wrapped_keys(protection)?),
+        request => request,
     })
 }
 
 /// Whose keys the answer will hold: the tenant, and the policy if it is one.
-pub fn whose(ask: &AdminAsk) -> (TenantId, String) {
-    match ask {
-        AdminAsk::PutEnrollment(put) => (put.tenant, String::new()),
-        AdminAsk::ReadEnrollments(read) => (read.tenant, String::new()),
-        AdminAsk::ReadPolicy(read) => (read.tenant, read.name.clone()),
-        AdminAsk::ChangePolicy(change) => {
-            let (tenant, name) = change.about();
+pub fn key_owner(request: &AnyAdminRequest) -> (TenantId, String) {
+    match request {
+        AnyAdminRequest::PutEnrollment(put) => (put.tenant, String::new()),
+        AnyAdminRequest::ReadEnrollments(read) => (read.tenant, String::new()),
+        AnyAdminRequest::ReadPolicy(read) => (read.tenant, read.name.clone()),
+        AnyAdminRequest::ChangePolicy(change) => {
+            let (tenant, name) = change.target();
             (tenant, name.to_owned())
         }
         _ => (TenantId::DEFAULT, String::new()),
@@ -96,24 +100,28 @@ pub fn whose(ask: &AdminAsk) -> (TenantId, String) {
 ///
 /// # Errors
 /// A key of one is wrapped by a root key that is not here.
-pub fn plain_done(care: KeyCare, (tenant, name): (TenantId, &str), done: AdminDone) -> Result<AdminDone, Denied> {
-    let plain = match done {
-        AdminDone::Enrollments(groups) => {
-            let plain = groups.into_iter().map(|(id, group)| {
-                let group = group.plain((tenant, &id), care)?;
+pub fn unwrap_admin_response(
+    protection: KeyProtection,
+    (tenant, name): (TenantId, &str),
+    response: AnyAdminResponse,
+) -> Result<AnyAdminResponse, AdminRejection> {
+    let unwrapped = match response {
+        AnyAdminResponse::Enrollments(groups) => {
+            let unwrapped = groups.into_iter().map(|(id, group)| {
+                let group = group.with_plaintext_keys((tenant, &id), protection)?;
                 Ok((id, group))
             });
-            let plain: Result<_, Refusal> = plain.collect();
-            plain.map(AdminDone::Enrollments)
+            let unwrapped: Result<_, Refusal> = unwrapped.collect();
+            unwrapped.map(AnyAdminResponse::Enrollments)
         }
-        AdminDone::Policy(Some(policy)) => {
-            let plain = policy.plain((tenant, name), care);
-            plain.map(|policy| AdminDone::Policy(Some(Box::new(policy))))
+        AnyAdminResponse::Policy(Some(policy)) => {
+            let unwrapped = policy.with_plaintext_keys((tenant, name), protection);
+            unwrapped.map(|policy| AnyAdminResponse::Policy(Some(Box::new(policy))))
         }
-        done => Ok(done),
+        response => Ok(response),
     };
-    plain.map_err(|refusal| Denied {
-        kind: DeniedKind::Conflict,
+    unwrapped.map_err(|refusal| AdminRejection {
+        kind: AdminRejectionKind::Conflict,
         reason: refusal.to_string(),
     })
 }

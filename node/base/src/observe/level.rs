@@ -13,24 +13,24 @@ use super::logs::{self, LogError, LogHandle};
 /// Longest filter, in bytes.
 pub const FILTER_BYTES_MAX: usize = 1024;
 /// Longest time another filter may be in force.
-pub const BORROW_MAX: Duration = Duration::from_secs(24 * 3600);
+pub const OVERRIDE_DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Clones share one filter.
 #[derive(Clone)]
 pub struct LogLevel {
     handle: LogHandle,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<LogFilterState>>,
 }
 
-struct State {
+struct LogFilterState {
     configured: String,
-    other: Option<Other>,
+    temporary: Option<FilterOverride>,
     /// Counts changes, so that a timer knows whether it still speaks of the present one.
     change: u64,
 }
 
 #[derive(Clone)]
-struct Other {
+struct FilterOverride {
     filter: String,
     until: Option<SystemTime>,
 }
@@ -48,9 +48,9 @@ pub struct LogView {
 
 impl LogLevel {
     pub fn new(handle: LogHandle, configured: &str) -> Self {
-        let state = State {
+        let state = LogFilterState {
             configured: configured.to_owned(),
-            other: None,
+            temporary: None,
             change: 0,
         };
         Self {
@@ -65,13 +65,13 @@ impl LogLevel {
 
     pub fn view(&self) -> LogView {
         let state = self.state();
-        let other = state.other.clone();
+        let temporary = state.temporary.clone();
         LogView {
-            filter: other
+            filter: temporary
                 .as_ref()
-                .map_or_else(|| state.configured.clone(), |other| other.filter.clone()),
+                .map_or_else(|| state.configured.clone(), |temporary| temporary.filter.clone()),
             configured: state.configured.clone(),
-            until: other.and_then(|other| other.until),
+            until: temporary.and_then(|temporary| temporary.until),
         }
     }
 
@@ -80,7 +80,7 @@ impl LogLevel {
     ///
     /// # Errors
     /// `Filter` when it cannot be read; what was in force stays.
-    pub fn set(&self, filter: &str, lasts: Option<Duration>) -> Result<LogView, LogError> {
+    pub fn set(&self, filter: &str, duration: Option<Duration>) -> Result<LogView, LogError> {
         if filter.trim().is_empty() || filter.len() > FILTER_BYTES_MAX {
             return Err(LogError::Filter {
                 filter: filter.chars().take(60).collect(),
@@ -89,22 +89,22 @@ impl LogLevel {
         }
         logs::parse(filter)?;
         // Before it does: a quieter filter would hide this line.
-        info!(filter, ?lasts, "log filter changes");
+        info!(filter, lasts = ?duration, "log filter changes");
         let change = {
             let mut state = self.state();
             self.handle.set_filter(filter)?;
-            state.other = Some(Other {
+            state.temporary = Some(FilterOverride {
                 filter: filter.to_owned(),
-                until: lasts.map(|lasts| SystemTime::now() + lasts),
+                until: duration.map(|duration| SystemTime::now() + duration),
             });
             state.change += 1;
             state.change
         };
-        if let Some(lasts) = lasts {
+        if let Some(duration) = duration {
             let level = self.clone();
             tokio::spawn(async move {
-                tokio::time::sleep(lasts).await;
-                level.fall_back(Some(change));
+                tokio::time::sleep(duration).await;
+                level.clear_override(Some(change));
             });
         }
         Ok(self.view())
@@ -112,7 +112,7 @@ impl LogLevel {
 
     /// Puts the configured filter in force.
     pub fn reset(&self) -> LogView {
-        self.fall_back(None);
+        self.clear_override(None);
         self.view()
     }
 
@@ -122,7 +122,7 @@ impl LogLevel {
     /// `Filter` when it cannot be read; the former one stays.
     pub fn configure(&self, filter: &str) -> Result<(), LogError> {
         let mut state = self.state();
-        match state.other {
+        match state.temporary {
             Some(_) => drop(logs::parse(filter)?),
             None => self.handle.set_filter(filter)?,
         }
@@ -131,12 +131,12 @@ impl LogLevel {
     }
 
     /// `change`: only if nothing has changed since that one.
-    fn fall_back(&self, change: Option<u64>) {
+    fn clear_override(&self, change: Option<u64>) {
         let mut state = self.state();
-        if change.is_some_and(|change| change != state.change) || state.other.is_none() {
+        if change.is_some_and(|change| change != state.change) || state.temporary.is_none() {
             return;
         }
-        state.other = None;
+        state.temporary = None;
         state.change += 1;
         let filter = state.configured.clone();
         // It was accepted before, so it is now.
@@ -145,7 +145,7 @@ impl LogLevel {
         info!(filter, "the configured log filter is in force again");
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LogFilterState> {
         self.state.lock().expect("no holder of this lock panics")
     }
 }

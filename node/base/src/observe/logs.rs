@@ -65,7 +65,7 @@ pub enum LogError {
     File { path: PathBuf, source: io::Error },
     /// Only one part of a process may set logging up.
     #[error("logging is set up already")]
-    Twice,
+    AlreadyInitialized,
 }
 
 /// Changes the filter of a running program, and shows what it logged last.
@@ -113,7 +113,7 @@ pub fn init(config: &LogConfig) -> Result<LogHandle, LogError> {
         LogFormat::Json => fmt::layer().json().flatten_event(true).with_writer(writer).boxed(),
     };
     let subscriber = tracing_subscriber::registry().with(filter).with(lines);
-    subscriber.try_init().map_err(|_| LogError::Twice)?;
+    subscriber.try_init().map_err(|_| LogError::AlreadyInitialized)?;
     Ok(LogHandle { filter: handle, recent })
 }
 
@@ -124,11 +124,13 @@ pub fn parse(filter: &str) -> Result<EnvFilter, LogError> {
         filter: filter.to_owned(),
         reason,
     };
-    let named = FORMER
+    let named = LEGACY_TARGETS
         .iter()
-        .fold(filter.to_owned(), |text, (former, now)| text.replace(former, now));
+        .fold(filter.to_owned(), |text, (legacy, current)| {
+            text.replace(legacy, current)
+        });
     let mut parsed = EnvFilter::try_new(named).map_err(|e| bad(e.to_string()))?;
-    for (library, directive) in QUIET {
+    for (library, directive) in MUTED_LIBRARIES {
         if !filter.contains(library) {
             let directive = directive.parse().map_err(|e| bad(format!("{e}")))?;
             parsed = parsed.add_directive(directive);
@@ -138,7 +140,7 @@ pub fn parse(filter: &str) -> Result<EnvFilter, LogError> {
 }
 
 /// Under which names parts of the program wrote their lines in 0.1: filters that name them go on working.
-const FORMER: [(&str, &str); 12] = [
+const LEGACY_TARGETS: [(&str, &str); 12] = [
     ("node::gateway", "node_mqtt"),
     ("node::http", "node_http"),
     ("node::live", "node_live"),
@@ -155,7 +157,7 @@ const FORMER: [(&str, &str); 12] = [
 
 /// Libraries that write an error or a warning for each bad byte of a stranger, who could fill the
 /// log with them. What is refused is counted; a filter that names the library hears it all.
-const QUIET: [(&str, &str); 2] = [
+const MUTED_LIBRARIES: [(&str, &str); 2] = [
     ("actix_http", "actix_http::h1::dispatcher=off"),
     ("rustls", "rustls::msgs=off"),
 ];
@@ -173,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_settings_are_refused_before_anything_is_set_up() {
+    fn invalid_settings_fail_before_initialization() {
         let filter = LogConfig {
             filter: "info,=debug=x".into(),
             ..LogConfig::default()
@@ -188,13 +190,13 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_by_a_former_name_means_the_same_part() {
-        for (former, now) in [
+    fn legacy_targets_are_translated() {
+        for (legacy, current) in [
             ("info,node::gateway=debug", "info,node_mqtt=debug"),
             ("node::gateway::connection=trace", "node_mqtt::connection=trace"),
             ("node=debug", "node=debug"),
         ] {
-            assert_eq!(parse(former).unwrap().to_string(), parse(now).unwrap().to_string());
+            assert_eq!(parse(legacy).unwrap().to_string(), parse(current).unwrap().to_string());
         }
         assert!(parse("node::http=debug")
             .unwrap()
@@ -227,6 +229,6 @@ mod tests {
         assert_eq!((&lines[0]["message"], &lines[0]["shard"]), (&"seen".into(), &3.into()));
         assert_eq!(lines[0]["span"]["trace_id"], "abc");
         assert_eq!(handle.recent(usize::MAX), text);
-        assert!(matches!(init(&config), Err(LogError::Twice)));
+        assert!(matches!(init(&config), Err(LogError::AlreadyInitialized)));
     }
 }

@@ -15,18 +15,18 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 use super::{mqtt, process};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     Counter,
     Gauge,
     Histogram,
 }
 
-impl Kind {
+impl MetricKind {
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
+            MetricKind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+            MetricKind::Histogram => "histogram",
         }
     }
 }
@@ -35,11 +35,11 @@ impl Kind {
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: MetricKind,
     pub labels: &'static [&'static str],
     /// `1` for plain numbers.
     pub unit: &'static str,
-    pub meaning: &'static str,
+    pub description: &'static str,
 }
 
 macro_rules! metrics_table {
@@ -50,7 +50,7 @@ macro_rules! metrics_table {
         }
         /// Every figure there is.
         pub const ALL: &[Metric] = &[ $( Metric {
-            name: $name, kind: Kind::$kind, labels: &[$($label),*], unit: $unit, meaning: $meaning,
+            name: $name, kind: MetricKind::$kind, labels: &[$($label),*], unit: $unit, description: $meaning,
         }, )* ];
     };
 }
@@ -272,40 +272,40 @@ pub const ITEMS_BUCKETS: &[f64] = &[
 
 /// Reads all figures of the process.
 #[derive(Clone)]
-pub struct Metrics {
+pub struct MetricsExporter {
     handle: PrometheusHandle,
-    /// The rendered series of gauges that are set with [`Metrics::replace`], by name.
+    /// The rendered series of gauges that are set with [`MetricsExporter::replace`], by name.
     replaced: Arc<Mutex<BTreeMap<&'static str, String>>>,
 }
 
 /// One series of a gauge.
 #[derive(Clone, Debug)]
-pub struct Sample {
+pub struct GaugeSample {
     /// Values, in the order of [`Metric::labels`].
     pub labels: Vec<String>,
     pub value: f64,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum InstallError {
+pub enum MetricsInstallError {
     #[error("metrics buckets: {0}")]
     Buckets(#[from] BuildError),
     /// Only one part of a process may set metrics up.
     #[error("metrics are set up already")]
-    Twice,
+    AlreadyInstalled,
 }
 
-impl Metrics {
+impl MetricsExporter {
     /// Sets metrics up for the whole process.
     ///
     /// # Errors
-    /// `Twice` for the second call in a process.
-    pub fn install() -> Result<Self, InstallError> {
+    /// `AlreadyInstalled` for the second call in a process.
+    pub fn install() -> Result<Self, MetricsInstallError> {
         let (metrics, recorder) = Self::detached()?;
-        metrics::set_global_recorder(recorder).map_err(|_| InstallError::Twice)?;
+        metrics::set_global_recorder(recorder).map_err(|_| MetricsInstallError::AlreadyInstalled)?;
         describe();
-        begin_at_zero();
-        metrics::gauge!(names::PROCESS_START).set(seconds_since_1970());
+        init_counters();
+        metrics::gauge!(names::PROCESS_START).set(unix_seconds());
         metrics::gauge!(names::BUILD_INFO, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
         Ok(metrics)
     }
@@ -314,7 +314,7 @@ impl Metrics {
     ///
     /// # Errors
     /// Never in practice: the buckets are constant.
-    pub fn detached() -> Result<(Self, PrometheusRecorder), InstallError> {
+    pub fn detached() -> Result<(Self, PrometheusRecorder), MetricsInstallError> {
         let builder = PrometheusBuilder::new()
             .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), SECONDS_BUCKETS)?
             .set_buckets_for_metric(Matcher::Suffix("_items".into()), ITEMS_BUCKETS)?;
@@ -325,12 +325,12 @@ impl Metrics {
     }
 
     /// Replaces all series of a gauge. For gauges whose series disappear: the recorder never removes a series.
-    pub fn replace(&self, name: &'static str, samples: &[Sample]) {
+    pub fn replace(&self, name: &'static str, samples: &[GaugeSample]) {
         let metric = find(name).expect("names come from the table");
         let mut text = String::new();
         if !samples.is_empty() {
-            text = format!("# HELP {name} {}\n# TYPE {name} gauge\n", metric.meaning);
-            for Sample { labels, value } in samples {
+            text = format!("# HELP {name} {}\n# TYPE {name} gauge\n", metric.description);
+            for GaugeSample { labels, value } in samples {
                 let pairs = metric.labels.iter().zip(labels);
                 let pairs: Vec<String> = pairs
                     .map(|(label, value)| format!("{label}=\"{}\"", escape_label(value)))
@@ -349,20 +349,20 @@ impl Metrics {
         for series in self.replaced.lock().unwrap_or_else(PoisonError::into_inner).values() {
             text.push_str(series);
         }
-        let figures = process::read();
+        let stats = process::read();
         for (name, value) in [
-            (names::PROCESS_RESIDENT_MEMORY, figures.resident_bytes as f64),
-            (names::PROCESS_CPU, figures.cpu_seconds),
-            (names::PROCESS_OPEN_FDS, figures.open_fds as f64),
-            (names::PROCESS_MAX_FDS, figures.max_fds as f64),
-            (names::PROCESS_THREADS, figures.threads as f64),
+            (names::PROCESS_RESIDENT_MEMORY, stats.resident_bytes as f64),
+            (names::PROCESS_CPU, stats.cpu_seconds),
+            (names::PROCESS_OPEN_FDS, stats.open_fds as f64),
+            (names::PROCESS_MAX_FDS, stats.max_fds as f64),
+            (names::PROCESS_THREADS, stats.threads as f64),
         ] {
             let metric = find(name).expect("names come from the table");
             let kind = metric.kind.name();
             writeln!(
                 text,
                 "# HELP {name} {}\n# TYPE {name} {kind}\n{name} {value}\n",
-                metric.meaning
+                metric.description
             )
             .expect("writing to memory cannot fail");
         }
@@ -397,18 +397,18 @@ fn describe() {
     for metric in ALL {
         // The names carry their units already, as Prometheus wants it.
         match metric.kind {
-            Kind::Counter => metrics::describe_counter!(metric.name, Unit::Count, metric.meaning),
-            Kind::Gauge => metrics::describe_gauge!(metric.name, Unit::Count, metric.meaning),
-            Kind::Histogram => metrics::describe_histogram!(metric.name, Unit::Count, metric.meaning),
+            MetricKind::Counter => metrics::describe_counter!(metric.name, Unit::Count, metric.description),
+            MetricKind::Gauge => metrics::describe_gauge!(metric.name, Unit::Count, metric.description),
+            MetricKind::Histogram => metrics::describe_histogram!(metric.name, Unit::Count, metric.description),
         }
     }
 }
 
 /// A counter that appears with its first event shows no increase then, and no alert sees it.
-fn begin_at_zero() {
+fn init_counters() {
     let own = ALL
         .iter()
-        .filter(|metric| metric.kind == Kind::Counter && metric.labels.is_empty());
+        .filter(|metric| metric.kind == MetricKind::Counter && metric.labels.is_empty());
     let gateway = mqtt::METRICS.iter();
     let gateway = gateway.filter(|(_, kind, labels, _)| *kind == "counter" && labels.is_empty());
     for name in own.map(|metric| metric.name).chain(gateway.map(|(name, ..)| *name)) {
@@ -418,7 +418,7 @@ fn begin_at_zero() {
     }
 }
 
-fn seconds_since_1970() -> f64 {
+fn unix_seconds() -> f64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.unwrap_or_default().as_secs_f64()
 }
@@ -434,11 +434,15 @@ pub fn markdown() -> String {
             .collect::<Vec<_>>()
             .join(", ");
         let (name, kind, unit) = (metric.name, metric.kind.name(), metric.unit);
-        writeln!(text, "| `{name}` | {kind} | {labels} | {unit} | {} |", metric.meaning)
-            .expect("writing to memory cannot fail");
+        writeln!(
+            text,
+            "| `{name}` | {kind} | {labels} | {unit} | {} |",
+            metric.description
+        )
+        .expect("writing to memory cannot fail");
     }
     // The gateway keeps the list of its own.
-    for (name, kind, labels, meaning) in mqtt::METRICS {
+    for (name, kind, labels, description) in mqtt::METRICS {
         if find(name).is_some() {
             continue;
         }
@@ -450,7 +454,7 @@ pub fn markdown() -> String {
         let unit = if name.ends_with("_seconds") { "seconds" } else { "1" };
         writeln!(
             text,
-            "| `{name}` | {kind} | {} | {unit} | {meaning}. |",
+            "| `{name}` | {kind} | {} | {unit} | {description}. |",
             labels.join(", ")
         )
         .expect("writing to memory cannot fail");
@@ -464,8 +468,8 @@ mod tests {
 
     #[test]
     fn replaced_series_are_escaped_and_disappear() {
-        let (metrics, _) = Metrics::detached().unwrap();
-        let sample = Sample {
+        let (metrics, _) = MetricsExporter::detached().unwrap();
+        let sample = GaugeSample {
             labels: ["default", "a\"\\\n", "telemetry"].map(str::to_owned).into(),
             value: 7.0,
         };
@@ -483,14 +487,14 @@ mod tests {
             assert!(seen.insert(metric.name), "{} appears twice", metric.name);
             assert_eq!(
                 metric.name.ends_with("_total"),
-                metric.kind == Kind::Counter,
+                metric.kind == MetricKind::Counter,
                 "{}",
                 metric.name
             );
             assert_eq!(
                 metric.name.ends_with("_seconds") || metric.name.ends_with("_items"),
                 // The first name is Prometheus' own, and so is the form of the others.
-                metric.kind == Kind::Histogram
+                metric.kind == MetricKind::Histogram
                     || [
                         names::PROCESS_START,
                         names::CLOCK_OFFSET,
@@ -503,16 +507,16 @@ mod tests {
                 "{}",
                 metric.name
             );
-            assert!(metric.meaning.ends_with('.'), "{}", metric.name);
+            assert!(metric.description.ends_with('.'), "{}", metric.name);
         }
     }
 
     #[test]
-    fn what_is_emitted_is_rendered_with_its_buckets_and_the_process() {
-        let (metrics, recorder) = Metrics::detached().unwrap();
+    fn renders_counters_buckets_and_process_metrics() {
+        let (metrics, recorder) = MetricsExporter::detached().unwrap();
         metrics::with_local_recorder(&recorder, || {
             describe();
-            begin_at_zero();
+            init_counters();
             metrics::counter!(names::INGEST_MESSAGES, "outcome" => "acknowledged").increment(2);
             metrics::histogram!(names::STAGE_SECONDS, "stage" => "fsync").record(0.003);
         });

@@ -3,7 +3,7 @@
 use nix::sys::resource::{getrlimit, getrusage, Resource, UsageWho};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct ProcessFigures {
+pub struct ProcessStats {
     pub resident_bytes: u64,
     pub cpu_seconds: f64,
     pub open_fds: u64,
@@ -12,7 +12,7 @@ pub struct ProcessFigures {
     pub threads: u64,
 }
 
-/// As [`ProcessFigures::resident_bytes`], cheaper than all of them.
+/// As [`ProcessStats::resident_bytes`], cheaper than all of them.
 pub fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let resident: u64 = pages
@@ -25,9 +25,9 @@ pub fn resident_bytes() -> u64 {
 }
 
 /// What cannot be read is 0.
-pub fn read() -> ProcessFigures {
+pub fn read() -> ProcessStats {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ProcessFigures {
+    ProcessStats {
         resident_bytes: status_field(&status, "VmRSS:").unwrap_or(0) * 1024,
         cpu_seconds: cpu_seconds().unwrap_or(0.0),
         open_fds: open_fds().unwrap_or(0),
@@ -36,7 +36,7 @@ pub fn read() -> ProcessFigures {
     }
 }
 
-/// As [`ProcessFigures::open_fds`], cheaper where the system counts them.
+/// As [`ProcessStats::open_fds`], cheaper where the system counts them.
 pub fn open_files() -> u64 {
     let counted = std::fs::metadata("/proc/self/fd").map_or(0, |listing| listing.len());
     match counted {
@@ -68,12 +68,12 @@ mod tests {
 
     #[test]
     fn a_running_process_has_memory_threads_and_descriptors() {
-        let figures = read();
-        assert!(figures.resident_bytes > 64 * 1024);
+        let stats = read();
+        assert!(stats.resident_bytes > 64 * 1024);
         assert!(resident_bytes() > 64 * 1024);
-        assert!(figures.threads >= 1);
-        assert!(figures.open_fds >= 1 && figures.max_fds >= figures.open_fds);
-        assert!(figures.cpu_seconds >= 0.0);
+        assert!(stats.threads >= 1);
+        assert!(stats.open_fds >= 1 && stats.max_fds >= stats.open_fds);
+        assert!(stats.cpu_seconds >= 0.0);
     }
 
     #[test]

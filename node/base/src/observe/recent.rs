@@ -12,10 +12,10 @@ pub const RECENT_BYTES_MAX: usize = 1 << 20;
 
 /// Clones share the lines.
 #[derive(Clone, Default)]
-pub struct RecentLines(Arc<Mutex<Lines>>);
+pub struct RecentLines(Arc<Mutex<LogLineBuffer>>);
 
 #[derive(Default)]
-struct Lines {
+struct LogLineBuffer {
     lines: VecDeque<Box<[u8]>>,
     bytes: usize,
 }
@@ -23,33 +23,35 @@ struct Lines {
 impl RecentLines {
     fn push(&self, line: &[u8]) {
         // A log that panics because a logger panicked helps nobody.
-        let Ok(mut kept) = self.0.lock() else { return };
+        let Ok(mut buffer) = self.0.lock() else { return };
         let line = &line[..line.len().min(RECENT_BYTES_MAX)];
-        kept.bytes += line.len();
-        kept.lines.push_back(line.into());
-        while kept.bytes > RECENT_BYTES_MAX {
-            let Some(oldest) = kept.lines.pop_front() else { break };
-            kept.bytes -= oldest.len();
+        buffer.bytes += line.len();
+        buffer.lines.push_back(line.into());
+        while buffer.bytes > RECENT_BYTES_MAX {
+            let Some(oldest) = buffer.lines.pop_front() else { break };
+            buffer.bytes -= oldest.len();
         }
     }
 
     /// The last whole lines that fit into `bytes_max`, oldest first.
     pub fn text(&self, bytes_max: usize) -> String {
-        let Ok(kept) = self.0.lock() else { return String::new() };
+        let Ok(buffer) = self.0.lock() else {
+            return String::new();
+        };
         let mut left = bytes_max;
         let fits = |line: &&[u8]| {
             let fits = line.len() <= left;
             left = left.saturating_sub(line.len());
             fits
         };
-        let chosen: Vec<&[u8]> = kept.lines.iter().rev().map(AsRef::as_ref).take_while(fits).collect();
+        let chosen: Vec<&[u8]> = buffer.lines.iter().rev().map(AsRef::as_ref).take_while(fits).collect();
         let bytes: Vec<u8> = chosen.into_iter().rev().flat_map(|line| line.iter().copied()).collect();
-        without_colours(&String::from_utf8_lossy(&bytes))
+        strip_ansi(&String::from_utf8_lossy(&bytes))
     }
 }
 
 /// Text without the escape sequences that a terminal's lines carry.
-fn without_colours(text: &str) -> String {
+fn strip_ansi(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("\x1b[") {
@@ -61,17 +63,17 @@ fn without_colours(text: &str) -> String {
 }
 
 impl<'a> MakeWriter<'a> for RecentLines {
-    type Writer = Keep<'a>;
+    type Writer = RecentLinesWriter<'a>;
 
     fn make_writer(&'a self) -> Self::Writer {
-        Keep(self)
+        RecentLinesWriter(self)
     }
 }
 
 /// Takes one line; the formatter writes a line in one go.
-pub struct Keep<'a>(&'a RecentLines);
+pub struct RecentLinesWriter<'a>(&'a RecentLines);
 
-impl Write for Keep<'_> {
+impl Write for RecentLinesWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.0.push(line);
         Ok(line.len())
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_are_kept_and_no_more() {
+    fn buffer_retains_only_the_latest_lines() {
         let recent = RecentLines::default();
         let line = format!("{}\n", "x".repeat(1023));
         for number in 0..2000 {
@@ -103,11 +105,11 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_left_out() {
+    fn ansi_colors_are_stripped() {
         assert_eq!(
-            without_colours("\x1b[2mtime\x1b[0m \x1b[32m INFO\x1b[0m x\n"),
+            strip_ansi("\x1b[2mtime\x1b[0m \x1b[32m INFO\x1b[0m x\n"),
             "time  INFO x\n"
         );
-        assert_eq!(without_colours("a\x1b[3"), "a");
+        assert_eq!(strip_ansi("a\x1b[3"), "a");
     }
 }

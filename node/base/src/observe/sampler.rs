@@ -1,47 +1,49 @@
 //! Reads from the metrics, every ten seconds, what people look back at.
 
 use actors::time::Timestamp;
-use cluster::figures::Figures;
+use cluster::metrics_history::MetricsSample;
 
 use super::metrics::names;
 
 /// Counts grow for as long as the process runs: what happened is the difference to the time before.
 #[derive(Debug, Default)]
-pub struct Sampler {
-    before: Option<(Timestamp, Counts)>,
+pub struct MetricsSampler {
+    before: Option<(Timestamp, CounterSnapshot)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Counts {
+struct CounterSnapshot {
     messages: f64,
     refused: f64,
     cpu_secs: f64,
     /// Writes that took no longer than so many seconds.
-    stored_within: Vec<(f64, f64)>,
+    latency_buckets: Vec<(f64, f64)>,
 }
 
 /// Refused, and told to come back.
 const REFUSED: [&str; 2] = ["outcome=\"refused\"", "outcome=\"overloaded\""];
 const ACKNOWLEDGED: &str = "outcome=\"acknowledged\"";
 /// From the proposal to the majority's disks.
-const STORED: &str = "stage=\"replicate\"";
-const SLOWEST: f64 = 0.99;
+const REPLICATE_STAGE: &str = "stage=\"replicate\"";
+const P99_QUANTILE: f64 = 0.99;
 
-impl Sampler {
+impl MetricsSampler {
     /// `text`: as Prometheus is told. `None`: nothing is known yet to compare with.
-    pub fn look(&mut self, text: &str, now: Timestamp) -> Option<Figures> {
-        let (mut counts, mut figures) = (Counts::default(), Figures::default());
-        for (name, labels, value) in text.lines().filter_map(sample) {
+    pub fn take_sample(&mut self, text: &str, now: Timestamp) -> Option<MetricsSample> {
+        let (mut counts, mut point) = (CounterSnapshot::default(), MetricsSample::default());
+        for (name, labels, value) in text.lines().filter_map(parse_line) {
             match name {
-                names::MQTT_CONNECTIONS => figures.connections = value as u32,
-                names::PROCESS_RESIDENT_MEMORY => figures.memory_bytes = value as u64,
+                names::MQTT_CONNECTIONS => point.connections = value as u32,
+                names::PROCESS_RESIDENT_MEMORY => point.memory_bytes = value as u64,
                 names::PROCESS_CPU => counts.cpu_secs = value,
                 names::INGEST_MESSAGES if labels.contains(ACKNOWLEDGED) => counts.messages += value,
                 names::INGEST_MESSAGES if REFUSED.iter().any(|outcome| labels.contains(outcome)) => {
                     counts.refused += value;
                 }
-                _ if name.strip_suffix("_bucket") == Some(names::STAGE_SECONDS) && labels.contains(STORED) => {
-                    counts.stored_within.extend(bound(labels).map(|bound| (bound, value)));
+                _ if name.strip_suffix("_bucket") == Some(names::STAGE_SECONDS) && labels.contains(REPLICATE_STAGE) => {
+                    counts
+                        .latency_buckets
+                        .extend(bucket_bound(labels).map(|upper_bound| (upper_bound, value)));
                 }
                 _ => {}
             }
@@ -49,48 +51,48 @@ impl Sampler {
         let (since, before) = self.before.replace((now, counts.clone()))?;
         let secs = now.0.saturating_sub(since.0).max(1) as f64 / 1_000.0;
         let rate = |now: f64, before: f64| ((now - before) / secs).max(0.0);
-        Some(Figures {
+        Some(MetricsSample {
             at: now,
             messages: rate(counts.messages, before.messages),
             refused: rate(counts.refused, before.refused),
             cpu: rate(counts.cpu_secs, before.cpu_secs),
-            slowest_secs: slowest(&counts.stored_within, &before.stored_within),
-            ..figures
+            slowest_secs: p99(&counts.latency_buckets, &before.latency_buckets),
+            ..point
         })
     }
 }
 
 /// `name{labels} value`.
-fn sample(line: &str) -> Option<(&str, &str, f64)> {
-    let (what, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
-    let (name, labels) = what.split_once('{').unwrap_or((what, ""));
+fn parse_line(line: &str) -> Option<(&str, &str, f64)> {
+    let (series, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
+    let (name, labels) = series.split_once('{').unwrap_or((series, ""));
     Some((name, labels, value.parse().ok()?))
 }
 
-fn bound(labels: &str) -> Option<f64> {
+fn bucket_bound(labels: &str) -> Option<f64> {
     let (_, rest) = labels.split_once("le=\"")?;
     rest.split_once('"')?.0.parse().ok()
 }
 
 /// The time within which 99 of 100 new ones lie, as if they lay evenly between two bounds.
-fn slowest(now: &[(f64, f64)], before: &[(f64, f64)]) -> Option<f64> {
-    let known = |bound: f64| {
+fn p99(now: &[(f64, f64)], before: &[(f64, f64)]) -> Option<f64> {
+    let known = |bucket_bound: f64| {
         before
             .iter()
-            .find(|(at, _)| *at == bound)
+            .find(|(at, _)| *at == bucket_bound)
             .map_or(0.0, |(_, count)| *count)
     };
     let new: Vec<(f64, f64)> = now
         .iter()
-        .map(|(bound, count)| (*bound, count - known(*bound)))
+        .map(|(bucket_bound, count)| (*bucket_bound, count - known(*bucket_bound)))
         .collect();
     let all = new.last().map(|(_, count)| *count).filter(|count| *count > 0.0)?;
-    let wanted = all * SLOWEST;
+    let rank = all * P99_QUANTILE;
     let (mut low, mut below) = (0.0, 0.0);
     for (high, count) in new {
-        if count >= wanted {
+        if count >= rank {
             // Beyond the last bound there is no other.
-            let part = (wanted - below) / (count - below).max(f64::MIN_POSITIVE);
+            let part = (rank - below) / (count - below).max(f64::MIN_POSITIVE);
             return Some(if high.is_finite() {
                 low + (high - low) * part
             } else {
@@ -122,18 +124,18 @@ mod tests {
     }
 
     #[test]
-    fn counts_become_what_happened_in_a_second() {
-        let mut sampler = Sampler::default();
-        assert_eq!(sampler.look(&text(100, 50, 50), Timestamp(1_000)), None);
-        let seen = sampler.look(&text(400, 50, 150), Timestamp(11_000)).unwrap();
+    fn counters_become_rates() {
+        let mut sampler = MetricsSampler::default();
+        assert_eq!(sampler.take_sample(&text(100, 50, 50), Timestamp(1_000)), None);
+        let point = sampler.take_sample(&text(400, 50, 150), Timestamp(11_000)).unwrap();
         assert_eq!(
-            (seen.connections, seen.messages, seen.refused, seen.cpu),
+            (point.connections, point.messages, point.refused, point.cpu),
             (12, 30.0, 0.0, 0.0)
         );
         // All hundred new ones took between 10 and 100 ms.
-        let slowest = seen.slowest_secs.unwrap();
-        assert!((0.098..0.1).contains(&slowest), "{slowest}");
-        let quiet = sampler.look(&text(400, 50, 150), Timestamp(21_000)).unwrap();
+        let p99 = point.slowest_secs.unwrap();
+        assert!((0.098..0.1).contains(&p99), "{p99}");
+        let quiet = sampler.take_sample(&text(400, 50, 150), Timestamp(21_000)).unwrap();
         assert_eq!((quiet.messages, quiet.slowest_secs), (0.0, None));
     }
 }

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_callers_trace_goes_on_under_a_span_of_ours() {
+    fn caller_trace_continues_in_child_span() {
         let text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let caller = TraceContext::parse(text).unwrap();
         assert_eq!(caller.to_traceparent(), text);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_starts_a_new_trace() {
+    fn invalid_header_starts_new_trace() {
         for bad in [
             "",
             "00",
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_inside_a_scope_knows_its_trace() {
+    async fn scope_sets_current_trace() {
         let context = TraceContext::start();
         assert_eq!(scope(context, async { current() }).await, Some(context));
         assert_eq!(current(), None);

@@ -13,22 +13,22 @@ const BURST: f64 = 500.0;
 
 /// What is left of each tenant, and since when; no more of them than there are tenants.
 #[derive(Debug, Default)]
-pub struct Attempts(Mutex<HashMap<TenantId, (f64, Instant)>>);
+pub struct RegistrationRateLimiter(Mutex<HashMap<TenantId, (f64, Instant)>>);
 
-impl Attempts {
+impl RegistrationRateLimiter {
     /// Whether there is room for one more now.
-    pub fn one_more(&self, tenant: TenantId) -> bool {
-        self.one_more_at(tenant, Instant::now())
+    pub fn try_acquire(&self, tenant: TenantId) -> bool {
+        self.try_acquire_at(tenant, Instant::now())
     }
 
-    fn one_more_at(&self, tenant: TenantId, now: Instant) -> bool {
+    fn try_acquire_at(&self, tenant: TenantId, now: Instant) -> bool {
         let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let bucket = buckets.entry(tenant).or_insert((BURST, now));
-        let (left, since) = *bucket;
+        let (tokens, since) = *bucket;
         let gained = now.saturating_duration_since(since).as_secs_f64() * PER_SEC;
-        let left = (left + gained).min(BURST);
-        let granted = left >= 1.0;
-        *bucket = (if granted { left - 1.0 } else { left }, now.max(since));
+        let tokens = (tokens + gained).min(BURST);
+        let granted = tokens >= 1.0;
+        *bucket = (if granted { tokens - 1.0 } else { tokens }, now.max(since));
         granted
     }
 }
@@ -40,10 +40,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_burst_attempts_come_at_their_rate() {
-        let attempts = Attempts::default();
+    fn allows_burst_then_sustained_rate() {
+        let attempts = RegistrationRateLimiter::default();
         let now = Instant::now() + Duration::from_secs(1);
-        let granted = |tenant, at| (0..1000).filter(|_| attempts.one_more_at(TenantId(tenant), at)).count();
+        let granted = |tenant, at| {
+            (0..1000)
+                .filter(|_| attempts.try_acquire_at(TenantId(tenant), at))
+                .count()
+        };
         assert_eq!(granted(1, now), 500);
         assert_eq!(granted(1, now), 0);
         assert_eq!(granted(2, now), 500, "another tenant has its own");

@@ -4,11 +4,11 @@ use actors::id::DeviceId;
 use actors::time::Timestamp;
 use serde_json::{json, Value};
 
-use crate::stamp;
+use crate::rfc3339;
 
 /// A device that is registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registered {
+pub struct DeviceAssignment {
     pub registration: String,
     pub device: DeviceId,
     pub hub: String,
@@ -24,29 +24,29 @@ pub enum Substatus {
 
 /// Why a device is not registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unregistered {
+pub enum RegistrationError {
     BadId,
     /// No group and no device has the key that was used. One word for all, so that nobody learns
     /// which ids there are.
-    NotProven,
+    Unauthenticated,
     /// The client certificate has expired or is not valid yet.
     CertificateNotValid,
     Disabled,
-    TooMany,
+    RateLimited,
     /// Its tenant has as many devices as it may.
-    Full,
+    QuotaExceeded,
     /// It could not be done now; another attempt finishes it.
-    NotNow,
+    Unavailable,
 }
 
-impl Registered {
+impl DeviceAssignment {
     /// An id for the operation, which is over: all that there is to know comes with it.
     pub fn operation(&self) -> String {
         format!("5.{}", self.at.0)
     }
 
     pub fn body(&self) -> Value {
-        let at = stamp::text(self.at);
+        let at = rfc3339::text(self.at);
         let substatus = match self.substatus {
             Substatus::InitialAssignment => "initialAssignment",
             Substatus::DeviceDataReset => "deviceDataReset",
@@ -68,15 +68,15 @@ impl Registered {
     }
 }
 
-impl Unregistered {
+impl RegistrationError {
     /// From 429 on, clients send the same again after a while.
     pub fn status(self) -> u16 {
         match self {
             Self::BadId => 400,
-            Self::NotProven | Self::CertificateNotValid => 401,
+            Self::Unauthenticated | Self::CertificateNotValid => 401,
             Self::Disabled => 403,
-            Self::TooMany | Self::Full => 429,
-            Self::NotNow => 503,
+            Self::RateLimited | Self::QuotaExceeded => 429,
+            Self::Unavailable => 503,
         }
     }
 
@@ -88,12 +88,12 @@ impl Unregistered {
     pub fn body(self) -> Value {
         let (code, message) = match self {
             Self::BadId => (400_004, "the registration id is not lawful"),
-            Self::NotProven => (401_002, "the registration could not be proven"),
+            Self::Unauthenticated => (401_002, "the registration could not be proven"),
             Self::CertificateNotValid => (401_002, "the certificate has expired or is not valid yet"),
             Self::Disabled => (403_003, "the device is disabled"),
-            Self::TooMany => (429_001, "too many registrations at once; try again"),
-            Self::Full => (429_002, "the tenant has as many devices as its quota allows"),
-            Self::NotNow => (503_001, "the registration could not be finished now; try again"),
+            Self::RateLimited => (429_001, "too many registrations at once; try again"),
+            Self::QuotaExceeded => (429_002, "the tenant has as many devices as its quota allows"),
+            Self::Unavailable => (503_001, "the registration could not be finished now; try again"),
         };
         json!({ "errorCode": code, "trackingId": "", "message": message })
     }

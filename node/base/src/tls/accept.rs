@@ -19,11 +19,11 @@ pub type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 /// Bytes that rustls may hold of what a client does not read, beside what the caller counts.
 const UNSENT_BYTES_MAX: usize = 16 * 1024;
 /// How long a client that was refused may take to read why.
-const PARTING: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Which listener, in metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listener {
+pub enum TlsListenerKind {
     Mqtts,
     Wss,
     Https,
@@ -31,7 +31,7 @@ pub enum Listener {
     Amqps,
 }
 
-impl Listener {
+impl TlsListenerKind {
     fn name(self) -> &'static str {
         match self {
             Self::Mqtts => "mqtts",
@@ -45,16 +45,21 @@ impl Listener {
 
 /// What the handshakes of some listeners share.
 #[derive(Clone)]
-pub struct Handshake {
+pub struct TlsHandshakeLimiter {
     /// From the connection to the end of the handshake.
     pub timeout: Duration,
     /// Handshakes that were begun; whoever waits for a place costs its socket only.
-    pub places: Arc<Semaphore>,
+    pub permits: Arc<Semaphore>,
 }
 
-impl Handshake {
+impl TlsHandshakeLimiter {
     /// `None`: there is no TLS with this client; it is counted, and the connection closed.
-    pub async fn accept(&self, config: &Arc<ServerConfig>, stream: TcpStream, listener: Listener) -> Option<TlsStream> {
+    pub async fn accept(
+        &self,
+        config: &Arc<ServerConfig>,
+        stream: TcpStream,
+        listener: TlsListenerKind,
+    ) -> Option<TlsStream> {
         let (stream, _) = self.accept_sized(config, stream, listener).await?;
         Some(stream)
     }
@@ -64,16 +69,16 @@ impl Handshake {
         &self,
         config: &Arc<ServerConfig>,
         stream: TcpStream,
-        listener: Listener,
+        listener: TlsListenerKind,
     ) -> Option<(TlsStream, Option<usize>)> {
-        let (result, accepted) = match tokio::time::timeout(self.timeout, self.shake(config, stream)).await {
+        let (result, accepted) = match tokio::time::timeout(self.timeout, self.handshake(config, stream)).await {
             Err(_) => ("timeout", None),
-            Ok(Err(Failed { error, stream })) => {
+            Ok(Err(TlsHandshakeFailure { error, stream })) => {
                 tracing::debug!(listener = listener.name(), %error, "TLS handshake failed");
                 if let Some(stream) = stream {
-                    let _ = tokio::time::timeout(PARTING, part(stream)).await;
+                    let _ = tokio::time::timeout(CLOSE_TIMEOUT, close_gracefully(stream)).await;
                 }
-                (if is_hang_up(&error) { "closed" } else { "failed" }, None)
+                (if is_disconnect(&error) { "closed" } else { "failed" }, None)
             }
             Ok(Ok(accepted)) => match accepted.0.get_ref().1.handshake_kind() {
                 Some(HandshakeKind::Resumed) => ("resumed", Some(accepted)),
@@ -84,20 +89,24 @@ impl Handshake {
         accepted
     }
 
-    async fn shake(&self, config: &Arc<ServerConfig>, stream: TcpStream) -> Result<(TlsStream, Option<usize>), Failed> {
+    async fn handshake(
+        &self,
+        config: &Arc<ServerConfig>,
+        stream: TcpStream,
+    ) -> Result<(TlsStream, Option<usize>), TlsHandshakeFailure> {
         // A client that says nothing gets no buffers.
         if let Err(error) = stream.readable().await {
-            return Err(Failed { error, stream: None });
+            return Err(TlsHandshakeFailure { error, stream: None });
         }
-        let _place = self.places.acquire().await;
+        let _permit = self.permits.acquire().await;
         let record_max = match Box::pin(hello::record_max(&stream)).await {
             Ok(max) => max,
-            Err(error) => return Err(Failed { error, stream: None }),
+            Err(error) => return Err(TlsHandshakeFailure { error, stream: None }),
         };
         let acceptor = TlsAcceptor::from(config.clone());
         let accepting = acceptor.accept_with(stream, |session| session.set_buffer_limit(Some(UNSENT_BYTES_MAX)));
         let accepting: std::pin::Pin<Box<dyn Future<Output = _>>> = Box::pin(accepting.into_fallible());
-        let accepted = accepting.await.map_err(|(error, stream)| Failed {
+        let accepted = accepting.await.map_err(|(error, stream)| TlsHandshakeFailure {
             error,
             stream: Some(stream),
         })?;
@@ -105,18 +114,18 @@ impl Handshake {
     }
 }
 
-struct Failed {
+struct TlsHandshakeFailure {
     error: io::Error,
     stream: Option<TcpStream>,
 }
 
-fn is_hang_up(error: &io::Error) -> bool {
+fn is_disconnect(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 /// The alert is written; a reset must not overtake it.
-async fn part(mut stream: TcpStream) {
+async fn close_gracefully(mut stream: TcpStream) {
     if stream.shutdown().await.is_err() {
         return;
     }

@@ -8,13 +8,13 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::WebPkiClientVerifier;
 use rustls::RootCertStore;
 
-use super::{provider, Facts};
+use super::{provider, CertificateInfo};
 
 /// The roots that are trusted for devices; others may take their place at any time.
 #[derive(Clone, Default)]
-pub struct Authority(Arc<RwLock<Option<Arc<dyn ClientCertVerifier>>>>);
+pub struct DeviceTrustStore(Arc<RwLock<Option<Arc<dyn ClientCertVerifier>>>>);
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for DeviceTrustStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let some = self.get().is_some();
         f.debug_tuple("Authority").field(&some).finish()
@@ -30,7 +30,7 @@ pub fn check_roots(roots: &[CertificateDer<'static>]) -> Result<(), String> {
 fn verifier(roots: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerifier>, String> {
     let mut store = RootCertStore::empty();
     for root in roots {
-        if !Facts::read(root)?.is_ca {
+        if !CertificateInfo::read(root)?.is_ca {
             return Err("holds a certificate that may not issue others".to_owned());
         }
         store
@@ -41,7 +41,7 @@ fn verifier(roots: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerif
     built.map_err(|error| error.to_string())
 }
 
-impl Authority {
+impl DeviceTrustStore {
     /// From now on these are trusted; an empty list trusts nobody.
     pub fn replace(&self, roots: &[CertificateDer<'static>]) {
         let verifier = (!roots.is_empty()).then(|| verifier(roots)).transpose();
@@ -56,20 +56,20 @@ impl Authority {
     }
 
     /// Whom a certificate names that is valid now, for clients, and below one of the roots.
-    pub fn issued_for(&self, chain: &[CertificateDer<'static>]) -> Option<IssuedFor> {
+    pub fn issued_for(&self, chain: &[CertificateDer<'static>]) -> Option<CertificateIdentity> {
         issued(self.get()?.as_ref(), chain)
     }
 }
 
-fn issued(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'static>]) -> Option<IssuedFor> {
-    let (own, others) = chain.split_first()?;
-    verifier.verify_client_cert(own, others, UnixTime::now()).ok()?;
-    let facts = Facts::read(own).ok()?;
+fn issued(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'static>]) -> Option<CertificateIdentity> {
+    let (leaf, intermediates) = chain.split_first()?;
+    verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).ok()?;
+    let facts = CertificateInfo::read(leaf).ok()?;
     let mut tenants = facts.names.iter().filter_map(|name| name.strip_prefix(TENANT_URI));
     let tenant = tenants.next().map(str::to_owned);
     // One that names two tenants names nobody.
-    let fine = !facts.common_name.is_empty() && tenants.next().is_none();
-    fine.then_some(IssuedFor {
+    let is_valid = !facts.common_name.is_empty() && tenants.next().is_none();
+    is_valid.then_some(CertificateIdentity {
         tenant,
         device: facts.common_name,
     })
@@ -77,11 +77,15 @@ fn issued(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'static>]) 
 
 /// For whom `authority`, a certificate that may issue others, issued a certificate that is valid now
 /// and for clients. Whose authority it is, the caller knows.
-pub fn vouched_for(authority: &CertificateDer<'static>, chain: &[CertificateDer<'static>]) -> Option<IssuedFor> {
+pub fn verify_with_ca(
+    authority: &CertificateDer<'static>,
+    chain: &[CertificateDer<'static>],
+) -> Option<CertificateIdentity> {
     // Most authorities had nothing to do with it: signatures are looked at where the names fit.
-    let subject = Facts::read(authority).ok()?.subject;
-    let names_it = |one: &CertificateDer<'static>| Facts::read(one).is_ok_and(|facts| facts.issuer == subject);
-    if !chain.iter().any(names_it) {
+    let subject = CertificateInfo::read(authority).ok()?.subject;
+    let has_issuer =
+        |one: &CertificateDer<'static>| CertificateInfo::read(one).is_ok_and(|facts| facts.issuer == subject);
+    if !chain.iter().any(has_issuer) {
         return None;
     }
     let verifier = verifier(std::slice::from_ref(authority)).ok()?;
@@ -93,7 +97,7 @@ const TENANT_URI: &str = "URI:holdfast://tenant/";
 
 /// Whom an authority's certificate is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IssuedFor {
+pub struct CertificateIdentity {
     /// By name, from its URI `holdfast://tenant/{name}`; `None`: it names none.
     pub tenant: Option<String>,
     /// Its common name.
@@ -106,7 +110,7 @@ mod tests {
 
     use rustls::pki_types::pem::PemObject as _;
 
-    use super::super::ca::{Root, Validity, Whom};
+    use super::super::ca::{CertificateSubject, RootCa, Validity};
     use super::*;
 
     fn days(from: i64, to: i64) -> Validity {
@@ -117,7 +121,7 @@ mod tests {
         };
         Validity {
             start,
-            life: day * u32::try_from(to - from).expect("later"),
+            lifetime: day * u32::try_from(to - from).expect("later"),
         }
     }
 
@@ -126,39 +130,40 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_counts_for_whom_a_trusted_root_issued_it() {
+    fn only_certificates_from_trusted_cas_are_accepted() {
         let (ours, theirs) = (
-            Root::new("a", days(-1, 9)).expect("made"),
-            Root::new("b", days(-1, 9)).expect("made"),
+            RootCa::new("a", days(-1, 9)).expect("made"),
+            RootCa::new("b", days(-1, 9)).expect("made"),
         );
-        let issued =
-            |root: &Root, whom, validity| vec![der(&root.issue(whom, validity).expect("issued").certificate_pem)];
-        let lamp = issued(&ours, Whom::Device("lamp"), days(-1, 5));
-        let authority = Authority::default();
+        let issued = |root: &RootCa, subject, validity| {
+            vec![der(&root.issue(subject, validity).expect("issued").certificate_pem)]
+        };
+        let lamp = issued(&ours, CertificateSubject::Device("lamp"), days(-1, 5));
+        let authority = DeviceTrustStore::default();
         assert_eq!(authority.issued_for(&lamp), None, "nobody is trusted");
         authority.replace(&[der(ours.certificate_pem())]);
-        let lamps = IssuedFor {
+        let lamps = CertificateIdentity {
             tenant: None,
             device: "lamp".into(),
         };
         assert_eq!(authority.issued_for(&lamp), Some(lamps.clone()));
         assert_eq!(authority.issued_for(&[]), None);
-        let of_acme = Whom::TenantsDevice {
+        let of_acme = CertificateSubject::TenantDevice {
             tenant: "acme",
             device: "lamp",
         };
         let of_acme = authority.issued_for(&issued(&ours, of_acme, days(-1, 5)));
         assert_eq!(of_acme.and_then(|issued| issued.tenant).as_deref(), Some("acme"));
         // Another root's, one that has ended, one that has not begun, and a node's.
-        let node = Whom::Node {
+        let node = CertificateSubject::Node {
             id: 3,
             names: &["lamp".to_owned()],
             addresses: &[],
         };
         for other in [
-            issued(&theirs, Whom::Device("lamp"), days(-1, 5)),
-            issued(&ours, Whom::Device("lamp"), days(-5, -2)),
-            issued(&ours, Whom::Device("lamp"), days(2, 5)),
+            issued(&theirs, CertificateSubject::Device("lamp"), days(-1, 5)),
+            issued(&ours, CertificateSubject::Device("lamp"), days(-5, -2)),
+            issued(&ours, CertificateSubject::Device("lamp"), days(2, 5)),
         ] {
             assert_eq!(authority.issued_for(&other), None);
         }

@@ -17,22 +17,22 @@ use time::OffsetDateTime;
 
 use cluster::transport::tls::node_uri;
 
-use super::Facts;
+use super::CertificateInfo;
 
 /// Clocks of devices and nodes are never quite right.
 const BACKDATED: Duration = Duration::from_secs(3600);
 
 /// A root with its key.
-pub struct Root {
+pub struct RootCa {
     certificate: CertificateDer<'static>,
     certificate_pem: String,
     key: KeyPair,
-    facts: Facts,
+    facts: CertificateInfo,
 }
 
 /// Whom a certificate is for.
 #[derive(Clone, Copy, Debug)]
-pub enum Whom<'a> {
+pub enum CertificateSubject<'a> {
     /// Its number in the cluster, and the names and addresses that clients dial.
     Node {
         id: u64,
@@ -42,21 +42,21 @@ pub enum Whom<'a> {
     /// Its id, which becomes the common name.
     Device(&'a str),
     /// … of a tenant other than the default.
-    TenantsDevice { tenant: &'a str, device: &'a str },
+    TenantDevice { tenant: &'a str, device: &'a str },
 }
 
 /// A certificate that was just made, with its key; both PEM.
-pub struct Issued {
+pub struct IssuedCertificate {
     pub certificate_pem: String,
     pub key_pem: String,
-    pub facts: Facts,
+    pub facts: CertificateInfo,
 }
 
 /// From `start` for `life`.
 #[derive(Clone, Copy, Debug)]
 pub struct Validity {
     pub start: SystemTime,
-    pub life: Duration,
+    pub lifetime: Duration,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -66,12 +66,12 @@ pub enum CaError {
     #[error("the root is valid until {until}, the new certificate would be longer")]
     OutlivesRoot { until: String },
     #[error("this is no root with its key: {0}")]
-    NoRoot(String),
+    InvalidRoot(String),
     #[error("the cryptography refused: {0}")]
     Crypto(#[from] rcgen::Error),
 }
 
-impl Root {
+impl RootCa {
     /// A new root for the cluster of this name.
     ///
     /// # Errors
@@ -86,31 +86,35 @@ impl Root {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?;
-        Self::of(certificate.der().clone(), certificate.pem(), key)
+        Self::from_parts(certificate.der().clone(), certificate.pem(), key)
     }
 
     /// Reads what [`Self::pem`] wrote.
     ///
     /// # Errors
-    /// `NoRoot`: it is something else.
+    /// `InvalidRoot`: it is something else.
     pub fn parse(pem: &str) -> Result<Self, CaError> {
-        let no = |reason: &str| CaError::NoRoot(reason.to_owned());
-        let certificate =
-            CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| no("it holds no certificate in PEM form"))?;
-        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| no("it holds no private key"))?;
+        let invalid = |reason: &str| CaError::InvalidRoot(reason.to_owned());
+        let certificate = CertificateDer::from_pem_slice(pem.as_bytes())
+            .map_err(|_| invalid("it holds no certificate in PEM form"))?;
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| invalid("it holds no private key"))?;
         let key = KeyPair::from_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256)
-            .map_err(|_| no("its key is not an ECDSA key on P-256"))?;
+            .map_err(|_| invalid("its key is not an ECDSA key on P-256"))?;
         let pem = &pem[pem.find("-----BEGIN CERTIFICATE-----").unwrap_or_default()..];
         let end = pem
             .find(CERTIFICATE_END)
             .map_or(pem.len(), |at| at + CERTIFICATE_END.len());
-        Self::of(certificate, format!("{}\n", &pem[..end]), key)
+        Self::from_parts(certificate, format!("{}\n", &pem[..end]), key)
     }
 
-    fn of(certificate: CertificateDer<'static>, certificate_pem: String, key: KeyPair) -> Result<Self, CaError> {
-        let facts = Facts::read(&certificate).map_err(CaError::NoRoot)?;
+    fn from_parts(
+        certificate: CertificateDer<'static>,
+        certificate_pem: String,
+        key: KeyPair,
+    ) -> Result<Self, CaError> {
+        let facts = CertificateInfo::read(&certificate).map_err(CaError::InvalidRoot)?;
         if !facts.is_ca {
-            return Err(CaError::NoRoot("its certificate is not a CA's".to_owned()));
+            return Err(CaError::InvalidRoot("its certificate is not a CA's".to_owned()));
         }
         Ok(Self {
             certificate,
@@ -130,7 +134,7 @@ impl Root {
         &self.certificate_pem
     }
 
-    pub fn facts(&self) -> &Facts {
+    pub fn facts(&self) -> &CertificateInfo {
         &self.facts
     }
 
@@ -141,8 +145,8 @@ impl Root {
 
     /// # Errors
     /// A name cannot stand in a certificate, or it would outlive the root.
-    pub fn issue(&self, whom: Whom<'_>, validity: Validity) -> Result<Issued, CaError> {
-        let until = OffsetDateTime::from(validity.start + validity.life).unix_timestamp();
+    pub fn issue(&self, subject: CertificateSubject<'_>, validity: Validity) -> Result<IssuedCertificate, CaError> {
+        let until = OffsetDateTime::from(validity.start + validity.lifetime).unix_timestamp();
         if until > self.facts.not_after {
             return Err(CaError::OutlivesRoot {
                 until: self.facts.not_after_text(),
@@ -151,18 +155,18 @@ impl Root {
         let mut params = params(validity, &serial());
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        match whom {
-            Whom::Node { id, names, addresses } => {
+        match subject {
+            CertificateSubject::Node { id, names, addresses } => {
                 params.distinguished_name = distinguished(self.cluster(), &format!("node {id}"));
                 params.subject_alt_names = node_names(self.cluster(), id, names, addresses)?;
                 params.extended_key_usages =
                     vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             }
-            Whom::Device(id) => {
+            CertificateSubject::Device(id) => {
                 params.distinguished_name = distinguished(self.cluster(), id);
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             }
-            Whom::TenantsDevice { tenant, device } => {
+            CertificateSubject::TenantDevice { tenant, device } => {
                 params.distinguished_name = distinguished(self.cluster(), device);
                 params.subject_alt_names = vec![SanType::URI(ia5(&format!("holdfast://tenant/{tenant}"))?)];
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -171,8 +175,8 @@ impl Root {
         let issuer = Issuer::from_ca_cert_der(&self.certificate, &self.key)?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.signed_by(&key, &issuer)?;
-        Ok(Issued {
-            facts: Facts::read(certificate.der()).map_err(CaError::NoRoot)?,
+        Ok(IssuedCertificate {
+            facts: CertificateInfo::read(certificate.der()).map_err(CaError::InvalidRoot)?,
             certificate_pem: certificate.pem(),
             key_pem: key.serialize_pem(),
         })
@@ -201,7 +205,7 @@ fn node_names(cluster: &str, id: u64, names: &[String], addresses: &[IpAddr]) ->
 fn params(validity: Validity, serial: &[u8]) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = OffsetDateTime::from(validity.start - BACKDATED);
-    params.not_after = OffsetDateTime::from(validity.start + validity.life);
+    params.not_after = OffsetDateTime::from(validity.start + validity.lifetime);
     params.serial_number = Some(SerialNumber::from_slice(serial));
     params
 }
@@ -231,26 +235,26 @@ mod tests {
     fn day(count: u64) -> Validity {
         Validity {
             start: SystemTime::now(),
-            life: Duration::from_secs(count * 86_400),
+            lifetime: Duration::from_secs(count * 86_400),
         }
     }
 
     #[test]
-    fn a_root_survives_being_written_and_read() {
-        let root = Root::new("plant-7", day(10)).expect("made");
-        let read = Root::parse(&root.pem()).expect("read");
+    fn root_round_trips_through_pem() {
+        let root = RootCa::new("plant-7", day(10)).expect("made");
+        let read = RootCa::parse(&root.pem()).expect("read");
         assert_eq!((read.cluster(), read.facts()), ("plant-7", root.facts()));
         assert_eq!(read.certificate_pem().trim(), root.certificate_pem().trim());
         assert!(!root.certificate_pem().contains("PRIVATE"));
         for text in ["", "x", root.certificate_pem()] {
-            assert!(matches!(Root::parse(text), Err(CaError::NoRoot(_))), "{text}");
+            assert!(matches!(RootCa::parse(text), Err(CaError::InvalidRoot(_))), "{text}");
         }
     }
 
     #[test]
-    fn nodes_are_named_and_devices_only_connect() {
-        let root = Root::new("plant-7", day(10)).expect("made");
-        let node = Whom::Node {
+    fn only_node_certificates_have_host_names() {
+        let root = RootCa::new("plant-7", day(10)).expect("made");
+        let node = CertificateSubject::Node {
             id: 3,
             names: &["a.example".to_owned(), "*.b.example".to_owned()],
             addresses: &["127.0.0.1".parse().expect("an address")],
@@ -265,7 +269,9 @@ mod tests {
                 "IP:127.0.0.1"
             ]
         );
-        let device = root.issue(Whom::Device("lamp-1"), day(5)).expect("issued");
+        let device = root
+            .issue(CertificateSubject::Device("lamp-1"), day(5))
+            .expect("issued");
         assert_eq!(
             (device.facts.common_name.as_str(), device.facts.is_ca),
             ("lamp-1", false)
@@ -274,21 +280,21 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_certificate_is_refused() {
-        let root = Root::new("c", day(10)).expect("made");
+    fn invalid_requests_are_rejected() {
+        let root = RootCa::new("c", day(10)).expect("made");
         let named = |name: &str| {
             let names = [name.to_owned()];
-            let whom = Whom::Node {
+            let subject = CertificateSubject::Node {
                 id: 1,
                 names: &names,
                 addresses: &[],
             };
-            root.issue(whom, day(1)).map(|_| ())
+            root.issue(subject, day(1)).map(|_| ())
         };
         for name in ["", "a b", "ä.example", "a..b", "*", "*.*.example"] {
             assert!(matches!(named(name), Err(CaError::BadName(_))), "{name}");
         }
-        let outliving = root.issue(Whom::Device("d"), day(11)).map(|_| ());
+        let outliving = root.issue(CertificateSubject::Device("d"), day(11)).map(|_| ());
         assert!(matches!(outliving, Err(CaError::OutlivesRoot { .. })));
     }
 }

@@ -10,13 +10,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use actors::wire::pem::{blocks, Block};
+use actors::wire::pem::{blocks, PemBlock};
 use actors::wire::text;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{Error, InconsistentKeys};
 
-use super::{provider, Facts};
+use super::{provider, CertificateInfo};
 
 /// Bytes of a file with certificates or a key.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -25,15 +25,15 @@ const CERTIFICATES_MAX: usize = 16;
 
 /// Who we are to a client: a certificate, the chain below its root, and the key.
 #[derive(Clone)]
-pub struct Identity {
+pub struct TlsIdentity {
     pub key: Arc<CertifiedKey>,
     /// Of the first certificate, ours.
-    pub facts: Facts,
+    pub facts: CertificateInfo,
     /// What clients may stumble over, in words.
-    pub odd: Option<String>,
+    pub warning: Option<String>,
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for TlsIdentity {
     /// Without the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Identity").field(&self.facts).finish()
@@ -42,56 +42,59 @@ impl fmt::Debug for Identity {
 
 /// Which of the two files is to blame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Which {
+pub enum TlsFileKind {
     Certificate,
     Key,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FileProblem {
-    pub which: Which,
+pub struct TlsFileError {
+    pub file_kind: TlsFileKind,
     pub reason: String,
 }
 
 /// # Errors
 /// One of the files cannot be read or is not what it should be, they do not belong together, or
 /// others can read the key.
-pub fn load(certificate_file: &Path, key_file: &Path) -> Result<Identity, FileProblem> {
-    let blame = |which| move |reason| FileProblem { which, reason };
-    let given = certificates(certificate_file).map_err(blame(Which::Certificate))?;
-    let keys = private_keys(key_file).map_err(blame(Which::Key))?;
-    let unusable = |error: Error| blame(Which::Key)(format!("{} cannot be used: {error}", key_file.display()));
+pub fn load(certificate_file: &Path, key_file: &Path) -> Result<TlsIdentity, TlsFileError> {
+    let error_in = |file_kind| move |reason| TlsFileError { file_kind, reason };
+    let loaded = certificates(certificate_file).map_err(error_in(TlsFileKind::Certificate))?;
+    let keys = private_keys(key_file).map_err(error_in(TlsFileKind::Key))?;
+    let unusable = |error: Error| error_in(TlsFileKind::Key)(format!("{} cannot be used: {error}", key_file.display()));
     let provider = provider();
     for key in keys {
         let key = provider.key_provider.load_private_key(key).map_err(unusable)?;
-        let Some(own) = given.iter().position(|one| fits(one, &key).is_ok()) else {
-            if let Some(error) = fits(&given[0], &key).err().filter(|error| !is_mismatch(error)) {
+        let Some(leaf) = loaded.iter().position(|one| check_key_matches(one, &key).is_ok()) else {
+            if let Some(error) = check_key_matches(&loaded[0], &key)
+                .err()
+                .filter(|error| !is_mismatch(error))
+            {
                 let reason = format!("{} cannot be used: {error}", certificate_file.display());
-                return Err(blame(Which::Certificate)(reason));
+                return Err(error_in(TlsFileKind::Certificate)(reason));
             }
             continue;
         };
-        let facts: Result<Vec<Facts>, String> = given.iter().map(|one| Facts::read(one)).collect();
-        let facts = facts.map_err(blame(Which::Certificate))?;
-        let (order, odd) = in_order(&facts, own);
-        let chain = order.iter().map(|at| given[*at].clone()).collect();
-        return Ok(Identity {
+        let facts: Result<Vec<CertificateInfo>, String> = loaded.iter().map(|one| CertificateInfo::read(one)).collect();
+        let facts = facts.map_err(error_in(TlsFileKind::Certificate))?;
+        let (order, warning) = order_chain(&facts, leaf);
+        let chain = order.iter().map(|at| loaded[*at].clone()).collect();
+        return Ok(TlsIdentity {
             key: Arc::new(CertifiedKey::new(chain, key)),
-            facts: facts[own].clone(),
-            odd: odd.map(|odd| format!("{}: {odd}", certificate_file.display())),
+            facts: facts[leaf].clone(),
+            warning: warning.map(|warning| format!("{}: {warning}", certificate_file.display())),
         });
     }
-    Err(blame(Which::Key)(format!(
+    Err(error_in(TlsFileKind::Key)(format!(
         "{} is not the key of the certificate in {}",
         key_file.display(),
         certificate_file.display()
     )))
 }
 
-fn fits(certificate: &CertificateDer<'static>, key: &Arc<dyn SigningKey>) -> Result<(), Error> {
+fn check_key_matches(certificate: &CertificateDer<'static>, key: &Arc<dyn SigningKey>) -> Result<(), Error> {
     match CertifiedKey::new(vec![certificate.clone()], key.clone()).keys_match() {
         Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(()),
-        judged => judged,
+        result => result,
     }
 }
 
@@ -101,27 +104,27 @@ fn is_mismatch(error: &Error) -> bool {
 
 /// The order in which clients expect a chain: ours, who issued it, who issued that one. What has no
 /// place in it comes last. Also says what is missing.
-fn in_order(facts: &[Facts], own: usize) -> (Vec<usize>, Option<String>) {
-    let mut order = vec![own];
+fn order_chain(facts: &[CertificateInfo], leaf: usize) -> (Vec<usize>, Option<String>) {
+    let mut order = vec![leaf];
     let mut rest: Vec<usize> = (0..facts.len())
-        .filter(|at| facts[*at].sha256 != facts[own].sha256)
+        .filter(|at| facts[*at].sha256 != facts[leaf].sha256)
         .collect();
-    let mut last = own;
+    let mut last = leaf;
     while facts[last].issuer != facts[last].subject {
         let issuer = rest.iter().position(|at| facts[*at].subject == facts[last].issuer);
         let Some(issuer) = issuer else { break };
         last = rest.remove(issuer);
         order.push(last);
     }
-    let odd = (last == own && !rest.is_empty() && facts[own].issuer != facts[own].subject).then(|| {
+    let warning = (last == leaf && !rest.is_empty() && facts[leaf].issuer != facts[leaf].subject).then(|| {
         format!(
             "none of the other certificates in it is that of {}, which issued ours: clients that do not have it \
              refuse this node; put the issuer's certificate there",
-            facts[own].issuer
+            facts[leaf].issuer
         )
     });
     order.append(&mut rest);
-    (order, odd)
+    (order, warning)
 }
 
 /// The certificates of a file, in its order; at least one.
@@ -138,7 +141,7 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String>
         ));
     }
     for certificate in &found {
-        Facts::read(certificate).map_err(|reason| format!("{}: a block {reason}", file.display()))?;
+        CertificateInfo::read(certificate).map_err(|reason| format!("{}: a block {reason}", file.display()))?;
     }
     Ok(found)
 }
@@ -150,9 +153,9 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 pub fn bundle(file: &Path, bytes_max: u64) -> Result<Vec<CertificateDer<'static>>, String> {
     let bytes = read(file, bytes_max)?;
     if is_der(&bytes) {
-        return match Facts::read(&bytes) {
+        return match CertificateInfo::read(&bytes) {
             Ok(_) => Ok(vec![CertificateDer::from(bytes)]),
-            Err(_) => Err(no_pem(file, "certificate")),
+            Err(_) => Err(not_pem_error(file, "certificate")),
         };
     }
     let (mut found, mut others) = (Vec::new(), Vec::new());
@@ -189,7 +192,7 @@ pub fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>, Strin
 /// The keys of a file; at least one.
 fn private_keys(file: &Path) -> Result<Vec<PrivateKeyDer<'static>>, String> {
     // Group: how secrets are handed into containers.
-    is_private(file, 0o037)?;
+    check_private(file, 0o037)?;
     let bytes = read(file, FILE_BYTES_MAX)?;
     let none = || {
         format!(
@@ -200,7 +203,7 @@ fn private_keys(file: &Path) -> Result<Vec<PrivateKeyDer<'static>>, String> {
     if is_der(&bytes) {
         return match PrivateKeyDer::try_from(bytes) {
             Ok(key) => Ok(vec![key]),
-            Err(_) => Err(no_pem(file, "private key")),
+            Err(_) => Err(not_pem_error(file, "private key")),
         };
     }
     let (mut found, mut others) = (Vec::new(), Vec::new());
@@ -228,8 +231,8 @@ fn private_keys(file: &Path) -> Result<Vec<PrivateKeyDer<'static>>, String> {
     }
 }
 
-fn pem(file: &Path, bytes: &[u8]) -> Result<Vec<Block>, String> {
-    let text = text::decode(bytes).map_err(|_| no_pem(file, "certificate or key"))?;
+fn pem(file: &Path, bytes: &[u8]) -> Result<Vec<PemBlock>, String> {
+    let text = text::decode(bytes).map_err(|_| not_pem_error(file, "certificate or key"))?;
     blocks(&text).map_err(|bad| format!("{}:{}: {}", file.display(), bad.line, bad.reason))
 }
 
@@ -238,9 +241,9 @@ fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, 0x80..=0xff, ..] | [0x30, 0x20..=0x7f, 0x02, ..])
 }
 
-fn no_pem(file: &Path, what: &str) -> String {
+fn not_pem_error(file: &Path, kind: &str) -> String {
     format!(
-        "{} holds no {what} in PEM form; what Windows exports as .pfx, .p12 or .p7b is made PEM with `openssl pkcs12 \
+        "{} holds no {kind} in PEM form; what Windows exports as .pfx, .p12 or .p7b is made PEM with `openssl pkcs12 \
          -nodes -in FILE` or `openssl pkcs7 -inform DER -print_certs -in FILE`",
         file.display()
     )
@@ -250,7 +253,7 @@ fn no_pem(file: &Path, what: &str) -> String {
 ///
 /// # Errors
 /// Somebody has; says what to do.
-pub fn is_private(file: &Path, mask: u32) -> Result<(), String> {
+pub fn check_private(file: &Path, mask: u32) -> Result<(), String> {
     let found = std::fs::metadata(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let mode = found.permissions().mode() & 0o777;
     if mode & mask == 0 {
@@ -264,10 +267,10 @@ pub fn is_private(file: &Path, mask: u32) -> Result<(), String> {
 }
 
 fn read(file: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
-    let say = |error: std::io::Error| format!("cannot read {}: {error}", file.display());
+    let read_error = |error: std::io::Error| format!("cannot read {}: {error}", file.display());
     let mut bytes = Vec::new();
-    let opened = File::open(file).map_err(say)?;
-    opened.take(bytes_max + 1).read_to_end(&mut bytes).map_err(say)?;
+    let opened = File::open(file).map_err(read_error)?;
+    opened.take(bytes_max + 1).read_to_end(&mut bytes).map_err(read_error)?;
     if bytes.len() as u64 > bytes_max {
         return Err(format!(
             "{} is larger than {bytes_max} bytes; that is no certificate or key",
@@ -284,11 +287,11 @@ mod tests {
     use super::*;
 
     /// A chain of three: root, intermediate, ours with its key; and a certificate that is none of them.
-    struct Chain {
+    struct TestChain {
         dir: tempfile::TempDir,
         root: String,
-        between: String,
-        own: String,
+        intermediate: String,
+        leaf: String,
         other: String,
     }
 
@@ -301,30 +304,30 @@ mod tests {
         params
     }
 
-    fn chain() -> Chain {
-        let [root_key, between_key, key] = [(); 3].map(|()| KeyPair::generate().expect("a key"));
+    fn chain() -> TestChain {
+        let [root_key, intermediate_key, key] = [(); 3].map(|()| KeyPair::generate().expect("a key"));
         let root = params("root", true).self_signed(&root_key).expect("made");
-        let other = params("other", true).self_signed(&between_key).expect("made");
+        let other = params("other", true).self_signed(&intermediate_key).expect("made");
         let root_issuer = Issuer::new(params("root", true), root_key);
-        let between = params("between", true)
-            .signed_by(&between_key, &root_issuer)
+        let intermediate = params("between", true)
+            .signed_by(&intermediate_key, &root_issuer)
             .expect("made");
-        let issuer = Issuer::new(params("between", true), between_key);
-        let own = params("own", false).signed_by(&key, &issuer).expect("made");
-        let chain = Chain {
+        let issuer = Issuer::new(params("between", true), intermediate_key);
+        let leaf = params("own", false).signed_by(&key, &issuer).expect("made");
+        let chain = TestChain {
             dir: tempfile::tempdir().expect("temp dir"),
             root: root.pem(),
-            between: between.pem(),
-            own: own.pem(),
+            intermediate: intermediate.pem(),
+            leaf: leaf.pem(),
             other: other.pem(),
         };
         chain.put("own.key", key.serialize_pem().as_bytes());
         chain.put("own.key.der", key.serialized_der());
-        chain.put("own.der", own.der());
+        chain.put("own.der", leaf.der());
         chain
     }
 
-    impl Chain {
+    impl TestChain {
         fn put(&self, name: &str, bytes: &[u8]) {
             let file = self.dir.path().join(name);
             std::fs::write(&file, bytes).expect("written");
@@ -335,45 +338,49 @@ mod tests {
         fn sent(&self, certificate: &str, key: &str) -> Result<(Vec<String>, bool), String> {
             let identity = load(&self.dir.path().join(certificate), &self.dir.path().join(key));
             let identity = identity.map_err(|problem| problem.reason)?;
-            let name = |one: &CertificateDer<'_>| Facts::read(one).expect("a certificate").common_name;
-            Ok((identity.key.cert.iter().map(name).collect(), identity.odd.is_some()))
+            let name = |one: &CertificateDer<'_>| CertificateInfo::read(one).expect("a certificate").common_name;
+            Ok((identity.key.cert.iter().map(name).collect(), identity.warning.is_some()))
         }
     }
 
     #[test]
-    fn clients_are_sent_the_whole_chain_in_their_order() {
+    fn chain_is_sent_in_issuer_order() {
         let chain = chain();
-        let (own, between, root, other) = (&chain.own, &chain.between, &chain.root, &chain.other);
-        let bare = own.trim_end();
-        for (file, expected, odd) in [
-            (format!("{own}{between}"), &["own", "between"][..], false),
-            (format!("{bare}{between}"), &["own", "between"], false),
-            (format!("{between}{own}"), &["own", "between"], false),
-            (format!("{root}{between}{own}"), &["own", "between", "root"], false),
-            (format!("{own}{own}{between}"), &["own", "between"], false),
-            (format!("{own}{other}"), &["own", "other"], true),
-            (own.clone(), &["own"], false),
+        let (leaf, intermediate, root, other) = (&chain.leaf, &chain.intermediate, &chain.root, &chain.other);
+        let bare = leaf.trim_end();
+        for (file, expected, warning) in [
+            (format!("{leaf}{intermediate}"), &["own", "between"][..], false),
+            (format!("{bare}{intermediate}"), &["own", "between"], false),
+            (format!("{intermediate}{leaf}"), &["own", "between"], false),
             (
-                format!("\u{feff}{own}{between}").replace('\n', "\r\n"),
+                format!("{root}{intermediate}{leaf}"),
+                &["own", "between", "root"],
+                false,
+            ),
+            (format!("{leaf}{leaf}{intermediate}"), &["own", "between"], false),
+            (format!("{leaf}{other}"), &["own", "other"], true),
+            (leaf.clone(), &["own"], false),
+            (
+                format!("\u{feff}{leaf}{intermediate}").replace('\n', "\r\n"),
                 &["own", "between"],
                 false,
             ),
         ] {
             chain.put("chain.pem", file.as_bytes());
             let expected = expected.iter().map(|name| (*name).to_owned()).collect();
-            assert_eq!(chain.sent("chain.pem", "own.key"), Ok((expected, odd)), "{file}");
+            assert_eq!(chain.sent("chain.pem", "own.key"), Ok((expected, warning)), "{file}");
         }
     }
 
     #[test]
-    fn what_is_no_pem_is_taken_or_named() {
+    fn der_is_accepted_and_other_formats_are_explained() {
         let chain = chain();
         assert_eq!(
             chain.sent("own.der", "own.key.der"),
             Ok((vec!["own".to_owned()], false))
         );
-        chain.put("own.pem", chain.own.as_bytes());
-        chain.put("cut.pem", &chain.own.as_bytes()[..chain.own.len() / 2]);
+        chain.put("own.pem", chain.leaf.as_bytes());
+        chain.put("cut.pem", &chain.leaf.as_bytes()[..chain.leaf.len() / 2]);
         chain.put("windows.pfx", &[0x30, 0x82, 0x09, 0x01, 0x02, 0x01, 0x03, 0xff]);
         let key = std::fs::read_to_string(chain.dir.path().join("own.key")).expect("read");
         chain.put(

@@ -6,51 +6,51 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Bytes of a first message that are looked at; one that is larger comes from no small device.
-const LOOKED_AT: usize = 2048;
+const PEEK_BYTES_MAX: usize = 2048;
 /// Pause before a message that is not whole is looked at again.
-const AGAIN: Duration = Duration::from_millis(20);
+const PEEK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Bytes of data that a record to this client may carry, if it says so. Reads nothing: the handshake does.
 ///
 /// # Errors
 /// The connection has failed.
 pub(super) async fn record_max(stream: &TcpStream) -> io::Result<Option<usize>> {
-    let mut hello = vec![0; LOOKED_AT];
+    let mut hello = vec![0; PEEK_BYTES_MAX];
     loop {
-        let there = stream.peek(&mut hello).await?;
-        match said(&hello[..there]) {
-            Some(said) => return Ok(said),
-            None if there == 0 || there == LOOKED_AT => return Ok(None),
-            None => tokio::time::sleep(AGAIN).await,
+        let peeked = stream.peek(&mut hello).await?;
+        match parse_record_limit(&hello[..peeked]) {
+            Some(limit) => return Ok(limit),
+            None if peeked == 0 || peeked == PEEK_BYTES_MAX => return Ok(None),
+            None => tokio::time::sleep(PEEK_INTERVAL).await,
         }
     }
 }
 
 /// `None`: not all of the message is there.
-fn said(bytes: &[u8]) -> Option<Option<usize>> {
+fn parse_record_limit(bytes: &[u8]) -> Option<Option<usize>> {
     const HANDSHAKE: u8 = 0x16;
     match bytes {
         [HANDSHAKE, _, _, high, low, message @ ..] => {
             let length = usize::from(u16::from_be_bytes([*high, *low]));
-            Some(in_message(message.get(..length)?))
+            Some(parse_client_hello(message.get(..length)?))
         }
         [HANDSHAKE, ..] | [] => None,
         _ => Some(None),
     }
 }
 
-fn in_message(message: &[u8]) -> Option<usize> {
+fn parse_client_hello(message: &[u8]) -> Option<usize> {
     const MAX_FRAGMENT_LENGTH: u16 = 1;
     const RECORD_SIZE_LIMIT: u16 = 28;
     // Type, length, version, random; then session, cipher suites and compression.
     let rest = message.get(1 + 3 + 2 + 32..)?;
-    let (_, rest) = take(rest, 1)?;
-    let (_, rest) = take(rest, 2)?;
-    let (_, rest) = take(rest, 1)?;
-    let (mut extensions, _) = take(rest, 2)?;
+    let (_, rest) = split_field(rest, 1)?;
+    let (_, rest) = split_field(rest, 2)?;
+    let (_, rest) = split_field(rest, 1)?;
+    let (mut extensions, _) = split_field(rest, 2)?;
     let mut found: Option<usize> = None;
     while let [high, low, rest @ ..] = extensions {
-        let (body, rest) = take(rest, 2)?;
+        let (body, rest) = split_field(rest, 2)?;
         let max = match (u16::from_be_bytes([*high, *low]), body) {
             (MAX_FRAGMENT_LENGTH, [power @ 1..=4]) => Some(256 << power),
             // One byte of it is the record's kind.
@@ -64,7 +64,7 @@ fn in_message(message: &[u8]) -> Option<usize> {
 }
 
 /// What stands behind a length of so many bytes, and the rest.
-fn take(bytes: &[u8], length_bytes: usize) -> Option<(&[u8], &[u8])> {
+fn split_field(bytes: &[u8], length_bytes: usize) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_at_checked(length_bytes)?;
     let length = length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
     rest.split_at_checked(length)
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_room_that_is_named_counts() {
+    fn smallest_announced_limit_wins() {
         let other = [0, 23, 0, 0];
         for (extensions, max) in [
             (vec![], None),
@@ -101,16 +101,16 @@ mod tests {
             (vec![0, 1, 0, 1, 9], None),
             (vec![0, 1, 0, 200, 1], None),
         ] {
-            assert_eq!(said(&hello(&extensions)), Some(max), "{extensions:?}");
+            assert_eq!(parse_record_limit(&hello(&extensions)), Some(max), "{extensions:?}");
         }
     }
 
     #[test]
-    fn half_a_message_is_waited_for_and_other_bytes_are_not() {
-        let whole = hello(&[0, 1, 0, 1, 2]);
-        for cut in 0..whole.len() {
-            assert_eq!(said(&whole[..cut]), None, "{cut}");
+    fn partial_hello_waits_and_non_tls_does_not() {
+        let complete = hello(&[0, 1, 0, 1, 2]);
+        for cut in 0..complete.len() {
+            assert_eq!(parse_record_limit(&complete[..cut]), None, "{cut}");
         }
-        assert_eq!(said(b"GET / HTTP/1.1"), Some(None));
+        assert_eq!(parse_record_limit(b"GET / HTTP/1.1"), Some(None));
     }
 }

@@ -7,16 +7,16 @@
 mod accept;
 mod authority;
 pub mod ca;
-mod facts;
+mod certificate_info;
 mod files;
 mod hello;
 mod proof;
 mod server;
 
-pub use accept::{Handshake, Listener, TlsStream};
-pub use authority::{check_roots, vouched_for, Authority, IssuedFor};
-pub use facts::Facts;
-pub use files::{bundle, certificates, certificates_in, is_private, load, FileProblem, Identity, Which};
+pub use accept::{TlsHandshakeLimiter, TlsListenerKind, TlsStream};
+pub use authority::{check_roots, verify_with_ca, CertificateIdentity, DeviceTrustStore};
+pub use certificate_info::CertificateInfo;
+pub use files::{bundle, certificates, certificates_in, check_private, load, TlsFileError, TlsFileKind, TlsIdentity};
 pub use server::ServerTls;
 
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{Error, ServerConfig};
 
 use super::proof::ProofOfPossession;
-use super::{provider, Identity};
+use super::{provider, TlsIdentity};
 
 /// Sessions of TLS 1.2 clients that take no tickets, remembered for resumption. Each holds the
 /// chain that its client showed.
@@ -16,7 +16,7 @@ const SESSIONS_MAX: usize = 1_024;
 
 /// Shared by all listeners of a node.
 pub struct ServerTls {
-    current: Arc<Current>,
+    current: Arc<ReloadableCertResolver>,
     mqtt: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
 }
@@ -24,8 +24,8 @@ pub struct ServerTls {
 impl ServerTls {
     /// # Errors
     /// The cryptography gives no ticket keys.
-    pub fn new(identity: Identity) -> Result<Self, Error> {
-        let current = Arc::new(Current(RwLock::new(identity)));
+    pub fn new(identity: TlsIdentity) -> Result<Self, Error> {
+        let current = Arc::new(ReloadableCertResolver(RwLock::new(identity)));
         let provider = provider();
         let verifier = Arc::new(ProofOfPossession::new(provider.clone()));
         let mut config = ServerConfig::builder_with_provider(provider)
@@ -47,11 +47,11 @@ impl ServerTls {
     }
 
     /// Whoever connects from now on meets this certificate.
-    pub fn replace(&self, identity: Identity) {
+    pub fn replace(&self, identity: TlsIdentity) {
         *self.current.0.write().unwrap_or_else(PoisonError::into_inner) = identity;
     }
 
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> TlsIdentity {
         self.current.get()
     }
 
@@ -84,21 +84,21 @@ impl fmt::Debug for ServerTls {
 
 /// The certificate of the next handshake, whatever name the client asks for: who asks for another
 /// one finds out that it is not there.
-struct Current(RwLock<Identity>);
+struct ReloadableCertResolver(RwLock<TlsIdentity>);
 
-impl Current {
-    fn get(&self) -> Identity {
+impl ReloadableCertResolver {
+    fn get(&self) -> TlsIdentity {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl fmt::Debug for Current {
+impl fmt::Debug for ReloadableCertResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.get().fmt(f)
     }
 }
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for ReloadableCertResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.read().unwrap_or_else(PoisonError::into_inner).key.clone())
     }

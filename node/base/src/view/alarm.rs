@@ -1,12 +1,12 @@
 //! One alarm as people and programs read it: over HTTP, among live events, in feeds and in notices.
 
 use actors::id::DeviceKey;
-use actors::rules::{Alarm, Owed, Step};
+use actors::rules::{Alarm, AlarmHistoryEntry, PendingNotification};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use crate::stamp;
+use crate::rfc3339;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AlarmItem {
@@ -37,32 +37,32 @@ pub struct AlarmItem {
 
 /// What somebody is told of an alarm.
 #[derive(Debug, Serialize)]
-pub struct AlarmNotice {
+pub struct AlarmNotification {
     /// The same however often it comes.
     pub notice: String,
     pub device: String,
     /// `raised`, `cleared`, `woke` or `reminded`.
     pub change: &'static str,
     /// Earlier notices of the same alarm in whose place it stands, because too many waited.
-    #[serde(skip_serializing_if = "is_none")]
+    #[serde(skip_serializing_if = "is_zero")]
     pub merged: u32,
     #[serde(flatten)]
     pub alarm: AlarmItem,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // as serde wants it
-fn is_none(count: &u32) -> bool {
+fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
-impl AlarmNotice {
-    pub fn new(device: &DeviceKey, owed: &Owed) -> Self {
+impl AlarmNotification {
+    pub fn new(device: &DeviceKey, pending: &PendingNotification) -> Self {
         Self {
-            notice: owed.id(device),
+            notice: pending.id(device),
             device: device.device.to_string(),
-            change: owed.change.name(),
-            merged: owed.merged,
-            alarm: AlarmItem::new(&owed.rule, &owed.alarm),
+            change: pending.change.name(),
+            merged: pending.merged,
+            alarm: AlarmItem::new(&pending.rule, &pending.alarm),
         }
     }
 }
@@ -90,22 +90,22 @@ impl AlarmItem {
             severity: alarm.severity.name(),
             group: alarm.group.clone(),
             shadow: alarm.shadow,
-            since: stamp::text(alarm.since),
-            raised_at: alarm.raised_at.map(stamp::text),
-            ended_at: alarm.ended_at.map(stamp::text),
-            acknowledged_at: acknowledged.map(|(at, _)| stamp::text(*at)),
+            since: rfc3339::text(alarm.since),
+            raised_at: alarm.raised_at.map(rfc3339::text),
+            ended_at: alarm.ended_at.map(rfc3339::text),
+            acknowledged_at: acknowledged.map(|(at, _)| rfc3339::text(*at)),
             acknowledged_by: acknowledged.map(|(_, by)| by.clone()),
-            snoozed_until: alarm.snoozed_until.map(stamp::text),
+            snoozed_until: alarm.snoozed_until.map(rfc3339::text),
             // It has none where a pending one has passed.
             values: values.unwrap_or_else(|_| RawValue::from_string("{}".to_owned()).expect("JSON")),
         }
     }
 }
 
-impl From<&Step> for AlarmStep {
-    fn from(step: &Step) -> Self {
+impl From<&AlarmHistoryEntry> for AlarmStep {
+    fn from(step: &AlarmHistoryEntry) -> Self {
         Self {
-            at: stamp::text(step.at),
+            at: rfc3339::text(step.at),
             change: step.change.name(),
             by: step.by.clone(),
             note: step.note.clone(),

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::stamp;
+use crate::rfc3339;
 
 /// Payloads that nest deeper are shown as base64.
 const BODY_DEPTH_MAX: usize = 64;
@@ -56,14 +56,14 @@ impl TelemetryItem {
         let body_base64 = body.is_none().then(|| STANDARD.encode(&telemetry.body));
         Self {
             seq: row.seq,
-            enqueued_at: stamp::text(row.enqueued_at),
+            enqueued_at: rfc3339::text(row.enqueued_at),
             stream: telemetry.stream,
             properties: properties_object(telemetry.properties),
             content_type: telemetry.content_type,
             body,
             body_base64,
             receipt: row.receipt.to_string(),
-            device_time: telemetry.device_time.map(stamp::text),
+            device_time: telemetry.device_time.map(rfc3339::text),
             message_id: telemetry.message_id,
             will: row.will,
         }
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_is_json_by_type_or_by_sight() {
+    fn json_is_detected_by_content_type_or_parsing() {
         let json = |content_type, body: &str| json_body(content_type, body.as_bytes()).map(|v| v.get().to_owned());
         assert_eq!(json(None, r#"{"t":1.50}"#).as_deref(), Some(r#"{"t":1.50}"#));
         assert_eq!(json(Some("application/json; charset=utf-8"), "1").as_deref(), Some("1"));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_property_that_came_twice_keeps_both_values() {
+    fn repeated_property_retains_all_values() {
         let pair = |a: &str, b: &str| (a.to_owned(), b.to_owned());
         let object = properties_object(vec![pair("a", "1"), pair("b", "2"), pair("a", "3"), pair("a", "4")]);
         let json = serde_json::to_string(&object).unwrap();

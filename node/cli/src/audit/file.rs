@@ -11,17 +11,17 @@ use node_base::view::audit::{ChainItem, ChainView};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
-use super::source::Reader;
-use crate::failure::{Exit, Failure};
+use super::source::ChainConsumer;
+use crate::failure::{CliError, Exit};
 
 /// Of the form of the file.
-const FORM: u64 = 1;
+const FORMAT_VERSION: u64 = 1;
 /// Longest line that is read: a record has what there was before and after, each at most a few megabytes.
 const LINE_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Opening {
+struct ExportHeader {
     holdfast_audit: u64,
     chains: usize,
     records: usize,
@@ -30,7 +30,7 @@ struct Opening {
 /// What --save-heads writes.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Heads {
+pub struct SavedHeads {
     pub chains: Vec<ChainView>,
     /// The start of the newest restore in the log. Only a later restore can explain a head that does not match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,7 +38,7 @@ pub struct Heads {
 }
 
 /// A file that was not there before, and is there once it is whole; only its owner may read it.
-pub struct Export {
+pub struct AuditExportWriter {
     path: PathBuf,
     out: BufWriter<NamedTempFile>,
     chains: usize,
@@ -49,24 +49,24 @@ pub struct Export {
 }
 
 /// Room for the first line, which says how much follows and is written last.
-const OPENING_BYTES: usize = 96;
+const HEADER_BYTES: usize = 96;
 
-impl Export {
+impl AuditExportWriter {
     /// # Errors
     /// `Disk`, also when there is such a file.
-    pub fn new(path: &Path) -> Result<Self, Failure> {
-        let made = (|| {
+    pub fn new(path: &Path) -> Result<Self, CliError> {
+        let created = (|| {
             if path.exists() {
                 return Err(std::io::Error::from(std::io::ErrorKind::AlreadyExists));
             }
             let mut out = BufWriter::new(NamedTempFile::new_in(directory(path))?);
-            out.write_all(&[b' '; OPENING_BYTES - 1])?;
+            out.write_all(&[b' '; HEADER_BYTES - 1])?;
             out.write_all(b"\n")?;
             Ok(out)
         })();
         Ok(Self {
             path: path.to_owned(),
-            out: made.map_err(|error| disk(path, "made", &error))?,
+            out: created.map_err(|error| disk(path, "made", &error))?,
             chains: 0,
             records: 0,
             chain_at: (0, 0),
@@ -78,22 +78,22 @@ impl Export {
     ///
     /// # Errors
     /// `Disk`; there is no file then.
-    pub fn end(mut self) -> Result<(usize, usize), Failure> {
-        let ended = (|| {
+    pub fn finish(mut self) -> Result<(usize, usize), CliError> {
+        let result = (|| {
             self.out.seek(SeekFrom::Start(0))?;
-            let opening = Opening {
-                holdfast_audit: FORM,
+            let header = ExportHeader {
+                holdfast_audit: FORMAT_VERSION,
                 chains: self.chains,
                 records: self.records,
             };
-            serde_json::to_writer(&mut self.out, &opening)?;
+            serde_json::to_writer(&mut self.out, &header)?;
             let file = self.out.into_inner().map_err(std::io::IntoInnerError::into_error)?;
             file.as_file().sync_all()?;
             file.persist_noclobber(&self.path)
                 .map(drop)
                 .map_err(|error| error.error)
         })();
-        ended.map_err(|error: std::io::Error| disk(&self.path, "written", &error))?;
+        result.map_err(|error: std::io::Error| disk(&self.path, "written", &error))?;
         Ok((self.chains, self.records))
     }
 
@@ -112,13 +112,13 @@ impl Export {
     }
 }
 
-impl Reader for Export {
-    fn begin(&mut self, head: &ChainView) -> Result<(), Failure> {
+impl ChainConsumer for AuditExportWriter {
+    fn start_chain(&mut self, head: &ChainView) -> Result<(), CliError> {
         self.begin_chain(head)
             .map_err(|error| disk(&self.path, "written", &error))
     }
 
-    fn take(&mut self, item: &ChainItem) -> Result<(), Failure> {
+    fn on_record(&mut self, item: &ChainItem) -> Result<(), CliError> {
         self.records += 1;
         line(&mut self.out, item).map_err(|error| disk(&self.path, "written", &error))
     }
@@ -128,11 +128,11 @@ impl Reader for Export {
 ///
 /// # Errors
 /// `Disk`, or `BadInput` with the line of a file that has another form.
-pub fn read(path: &Path, reader: &mut dyn Reader) -> Result<(), Failure> {
+pub fn read(path: &Path, reader: &mut dyn ChainConsumer) -> Result<(), CliError> {
     let file = File::open(path).map_err(|error| disk(path, "read", &error))?;
     let mut file = BufReader::new(file);
     let mut known: HashSet<String> = HashSet::new();
-    let mut opening: Option<Opening> = None;
+    let mut header: Option<ExportHeader> = None;
     let mut bytes = Vec::new();
     for number in 1.. {
         bytes.clear();
@@ -145,35 +145,35 @@ pub fn read(path: &Path, reader: &mut dyn Reader) -> Result<(), Failure> {
             return Err(bad(format!("it has more than {LINE_BYTES_MAX} bytes")));
         }
         let line = text::decode(&bytes).map_err(|error| bad(error.to_string()))?;
-        if opening.is_none() {
-            let first: Opening = parse(&line).map_err(bad)?;
-            if first.holdfast_audit != FORM {
+        if header.is_none() {
+            let first: ExportHeader = parse(&line).map_err(bad)?;
+            if first.holdfast_audit != FORMAT_VERSION {
                 return Err(bad(format!(
                     "form {} is not known to this program",
                     first.holdfast_audit
                 )));
             }
-            opening = Some(first);
+            header = Some(first);
         } else if let Ok(head) = parse::<ChainView>(&line) {
             if !known.insert(head.chain.clone()) {
                 return Err(bad(format!("chain {} begins a second time", head.chain)));
             }
-            reader.begin(&head)?;
+            reader.start_chain(&head)?;
         } else {
             let item: ChainItem = parse(&line).map_err(bad)?;
             if !known.contains(&item.chain) {
                 return Err(bad(format!("chain {} has not begun", item.chain)));
             }
-            reader.take(&item)?;
+            reader.on_record(&item)?;
         }
     }
-    let opening = opening.ok_or_else(|| bad_line(path, 1, "the file is empty".into()))?;
+    let header = header.ok_or_else(|| bad_line(path, 1, "the file is empty".into()))?;
     // A record that is missing is better named by what comes after it.
-    if opening.chains != known.len() {
+    if header.chains != known.len() {
         let found = format!(
             "{} chains are in it, and its first line says {}",
             known.len(),
-            opening.chains
+            header.chains
         );
         return Err(violation(format!("{} is not whole", path.display())).because(found));
     }
@@ -182,7 +182,7 @@ pub fn read(path: &Path, reader: &mut dyn Reader) -> Result<(), Failure> {
 
 /// # Errors
 /// As [`read`].
-pub fn read_heads(path: &Path) -> Result<Heads, Failure> {
+pub fn read_heads(path: &Path) -> Result<SavedHeads, CliError> {
     let text = std::fs::read_to_string(path).map_err(|error| disk(path, "read", &error))?;
     parse(&text).map_err(|reason| bad_line(path, 1, reason))
 }
@@ -191,7 +191,7 @@ pub fn read_heads(path: &Path) -> Result<Heads, Failure> {
 ///
 /// # Errors
 /// `Disk`.
-pub fn write_heads(path: &Path, heads: &Heads) -> Result<(), Failure> {
+pub fn write_heads(path: &Path, heads: &SavedHeads) -> Result<(), CliError> {
     let written = (|| {
         let mut file = NamedTempFile::new_in(directory(path))?;
         serde_json::to_writer(&mut file, heads)?;
@@ -201,8 +201,8 @@ pub fn write_heads(path: &Path, heads: &Heads) -> Result<(), Failure> {
     written.map_err(|error: std::io::Error| disk(path, "written", &error))
 }
 
-pub fn violation(what: String) -> Failure {
-    Failure::new(Exit::Violation, what)
+pub fn violation(summary: String) -> CliError {
+    CliError::new(Exit::Violation, summary)
         .advise("keep it as it is, together with the nodes' directories, and find out who could write there")
 }
 
@@ -220,12 +220,12 @@ fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, String> {
     serde_json::from_str(text).map_err(|error| error.to_string())
 }
 
-fn disk(path: &Path, done: &str, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Disk, format!("{} cannot be {done}", path.display())).because(error)
+fn disk(path: &Path, action: &str, error: &std::io::Error) -> CliError {
+    CliError::new(Exit::Disk, format!("{} cannot be {action}", path.display())).because(error)
 }
 
-fn bad_line(path: &Path, line: usize, reason: String) -> Failure {
-    Failure::new(
+fn bad_line(path: &Path, line: usize, reason: String) -> CliError {
+    CliError::new(
         Exit::BadInput,
         format!("{}:{line} is no line of an audit log", path.display()),
     )

@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{json, Value};
 
-use super::api::Client;
-use super::device::{client, Target};
-use super::failure::Failure;
-use super::output::{self, Output, Progress};
+use super::api::ApiClient;
+use super::device::{client, ClusterTarget};
+use super::failure::CliError;
+use super::output::{self, OutputMode, ProgressLine};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum AuditCommand {
@@ -22,19 +22,19 @@ pub enum AuditCommand {
     #[command(
         after_help = "Example:\n  holdfast audit list --dir /tmp/hf\n  holdfast audit list --since 7d --device lamp-1\n  holdfast audit list --kind refused --who token:0a1b2c3d4e5f"
     )]
-    List(ListArgs),
+    List(AuditListArgs),
     /// Export the whole log to a file
     #[command(after_help = "Example:\n  holdfast audit export audit.jsonl --dir /tmp/hf")]
-    Export(ExportArgs),
+    Export(AuditExportArgs),
     /// Check that no record was edited, dropped or moved
     #[command(
         after_help = "Example:\n  holdfast audit verify --dir /tmp/hf --save-heads heads.json\n  holdfast audit verify --dir /tmp/hf --heads heads.json\n  holdfast audit verify --file audit.jsonl --heads heads.json"
     )]
-    Verify(VerifyArgs),
+    Verify(AuditVerifyArgs),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum KindArg {
+pub enum AuditKindArg {
     /// Something was changed
     Changed,
     /// A secret was shown, or a device was called
@@ -44,7 +44,7 @@ pub enum KindArg {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct ListArgs {
+pub struct AuditListArgs {
     /// How far back
     #[arg(long, value_name = "TIME", default_value = "1d")]
     since: String,
@@ -62,25 +62,25 @@ pub struct ListArgs {
     object: Option<String>,
     /// Only records of this kind
     #[arg(long, value_enum)]
-    kind: Option<KindArg>,
+    kind: Option<AuditKindArg>,
     /// So many, the newest
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     last: u32,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct ExportArgs {
+pub struct AuditExportArgs {
     /// The file, which must not be there yet
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct VerifyArgs {
+pub struct AuditVerifyArgs {
     /// Check an exported file instead of a cluster
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -91,12 +91,12 @@ pub struct VerifyArgs {
     #[arg(long, value_name = "FILE")]
     save_heads: Option<PathBuf>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 const PATH: &str = "/api/v1/audit";
 
-pub async fn run(command: AuditCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: AuditCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         AuditCommand::List(args) => list(&args, output).await,
         AuditCommand::Export(args) => export(&args, output).await,
@@ -104,10 +104,10 @@ pub async fn run(command: AuditCommand, output: Output) -> Result<(), Failure> {
     }
 }
 
-async fn list(args: &ListArgs, output: Output) -> Result<(), Failure> {
+async fn list(args: &AuditListArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
     let items = newest::records(&client, args).await?;
-    if output == Output::Json {
+    if output == OutputMode::Json {
         output::json(&json!({ "items": items }));
         return Ok(());
     }
@@ -120,9 +120,9 @@ fn row(item: &Value) -> Vec<String> {
     let text = |name: &str| item[name].as_str().unwrap_or_default().to_owned();
     let value = |name: &str| match &item[name] {
         Value::Null => String::new(),
-        value => shortened(&value.to_string()),
+        value => truncate(&value.to_string()),
     };
-    let who = match text("name") {
+    let actor = match text("name") {
         name if name.is_empty() => text("who"),
         name => format!("{} ({name})", text("who")),
     };
@@ -134,7 +134,7 @@ fn row(item: &Value) -> Vec<String> {
     vec![
         text("at"),
         kind,
-        who,
+        actor,
         text("from"),
         text("what"),
         text("object"),
@@ -144,24 +144,24 @@ fn row(item: &Value) -> Vec<String> {
 }
 
 /// As much as a table shows.
-fn shortened(text: &str) -> String {
-    const SHOWN: usize = 120;
-    match text.char_indices().nth(SHOWN) {
+fn truncate(text: &str) -> String {
+    const CHARS_MAX: usize = 120;
+    match text.char_indices().nth(CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
 }
 
-async fn export(args: &ExportArgs, output: Output) -> Result<(), Failure> {
+async fn export(args: &AuditExportArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
-    let mut progress = Progress::new();
-    let mut file = file::Export::new(&args.file)?;
+    let mut progress = ProgressLine::new();
+    let mut file = file::AuditExportWriter::new(&args.file)?;
     read(&client, &mut file, &mut progress).await?;
-    let (chains, records) = file.end()?;
+    let (chains, records) = file.finish()?;
     drop(progress);
     match output {
-        Output::Json => output::json(&json!({ "chains": chains, "records": records, "file": args.file })),
-        Output::Table => output::line(&format!(
+        OutputMode::Json => output::json(&json!({ "chains": chains, "records": records, "file": args.file })),
+        OutputMode::Table => output::line(&format!(
             "{records} records of {chains} chains are in {}",
             args.file.display()
         )),
@@ -170,73 +170,77 @@ async fn export(args: &ExportArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Every chain, as the leaders say.
-async fn read(client: &Client, reader: &mut dyn source::Reader, progress: &mut Progress) -> Result<(), Failure> {
+async fn read(
+    client: &ApiClient,
+    reader: &mut dyn source::ChainConsumer,
+    progress: &mut ProgressLine,
+) -> Result<(), CliError> {
     for head in source::heads(client, None).await? {
-        progress.say(&format!("reading {}", head.chain));
+        progress.set_status(&format!("reading {}", head.chain));
         source::chain(client, head, reader).await?;
     }
     Ok(())
 }
 
-async fn check(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
-    let remembered = match &args.heads {
+async fn check(args: &AuditVerifyArgs, output: OutputMode) -> Result<(), CliError> {
+    let saved = match &args.heads {
         Some(path) => file::read_heads(path)?,
-        None => file::Heads::default(),
+        None => file::SavedHeads::default(),
     };
-    let knows_nothing = remembered.chains.is_empty();
-    let restores = restores::Restores::after(remembered.last_restore_ms);
-    let mut judge = verify::Judge::new(remembered.chains, restores);
-    let mut progress = Progress::new();
-    let mut nodes = verify::Nodes::default();
+    let has_no_saved_heads = saved.chains.is_empty();
+    let restores = restores::RestoreHistory::after(saved.last_restore_ms);
+    let mut verifier = verify::AuditVerifier::new(saved.chains, restores);
+    let mut progress = ProgressLine::new();
+    let mut nodes = verify::ComparedNodes::default();
     let (heads, records) = match &args.file {
         Some(path) => {
-            file::read(path, &mut judge)?;
-            judge.end()?
+            file::read(path, &mut verifier)?;
+            verifier.finish()?
         }
         None => {
             let client = client(&args.target)?;
-            nodes = judge.meet_nodes(&client).await?;
-            read(&client, &mut judge, &mut progress).await?;
-            let ends = judge.end()?;
-            judge.replicas(&client, &mut progress).await?;
+            nodes = verifier.fetch_replica_heads(&client).await?;
+            read(&client, &mut verifier, &mut progress).await?;
+            let ends = verifier.finish()?;
+            verifier.replicas(&client, &mut progress).await?;
             ends
         }
     };
     drop(progress);
     let chains = heads.len();
     if let Some(path) = &args.save_heads {
-        let heads = file::Heads {
+        let heads = file::SavedHeads {
             chains: heads,
-            last_restore_ms: judge.restores.newest(),
+            last_restore_ms: verifier.restores.newest(),
         };
         file::write_heads(path, &heads)?;
     }
-    let restored_to = judge.restores.point().map(node_base::stamp::text);
-    if output == Output::Json {
+    let restored_to = verifier.restores.point().map(node_base::rfc3339::text);
+    if output == OutputMode::Json {
         output::json(&json!({
             "sound": true, "chains": chains, "records": records,
-            "compared_with_nodes": nodes.compared, "nodes_not_compared": nodes.silent,
-            "restored_to": restored_to, "chains_rolled_back": judge.rolled_back,
+            "compared_with_nodes": nodes.compared, "nodes_not_compared": nodes.unreachable,
+            "restored_to": restored_to, "chains_rolled_back": verifier.rolled_back,
         }));
         return Ok(());
     }
     output::line(&format!(
         "{records} records of {chains} chains are as they were written"
     ));
-    if let Some(point) = restored_to.filter(|_| !judge.rolled_back.is_empty()) {
+    if let Some(point) = restored_to.filter(|_| !verifier.rolled_back.is_empty()) {
         output::line(&format!(
             "a restore to {point} discarded later records, so the saved heads of these chains cannot be compared: {}; \
              confirm that this restore was intended, then save new heads",
-            judge.rolled_back.join(", ")
+            verifier.rolled_back.join(", ")
         ));
     }
     if !nodes.compared.is_empty() {
         output::line(&format!("the replicas of nodes {} say the same", nodes.list()));
     }
-    for node in &nodes.silent {
+    for node in &nodes.unreachable {
         output::warn(&format!("node {node} does not answer: what it has was not compared"));
     }
-    if knows_nothing {
+    if has_no_saved_heads {
         output::warn(
             "nothing was remembered: a log that was written anew from end to end would look like this one; keep its \
              heads with --save-heads, elsewhere",

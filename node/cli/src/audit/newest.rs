@@ -4,23 +4,23 @@
 use actors::wire::duration;
 use clap::ValueEnum as _;
 use node_base::clock::now;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde_json::Value;
 
-use super::{ListArgs, PATH};
-use crate::api::Client;
+use super::{AuditListArgs, PATH};
+use crate::api::ApiClient;
 use crate::device::query;
-use crate::failure::{Exit, Failure};
+use crate::failure::{CliError, Exit};
 use actors::time::Timestamp;
 
 /// Milliseconds from `from` up to `to`, which is not in it; `None`: there is no end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Span {
+struct SearchRange {
     from: u64,
     to: Option<u64>,
 }
 
-impl Span {
+impl SearchRange {
     /// The earlier and the later half, while there are some; `now` stands in for an end.
     fn halves(self, now: u64) -> Option<(Self, Self)> {
         let end = self.to.unwrap_or(now.max(self.from));
@@ -38,15 +38,15 @@ impl Span {
     }
 }
 
-struct Page {
+struct AuditSearchPage {
     items: Vec<Value>,
     next: Option<String>,
 }
 
 /// At most `args.last` records, the oldest of them first.
-pub async fn records(client: &Client, args: &ListArgs) -> Result<Vec<Value>, Failure> {
+pub async fn records(client: &ApiClient, args: &AuditListArgs) -> Result<Vec<Value>, CliError> {
     let ago = duration::parse(&args.since).map_err(|reason| {
-        Failure::new(Exit::Usage, format!("--since {} is no duration", args.since))
+        CliError::new(Exit::Usage, format!("--since {} is no duration", args.since))
             .because(reason)
             .advise("write --since 7d")
     })?;
@@ -55,7 +55,7 @@ pub async fn records(client: &Client, args: &ListArgs) -> Result<Vec<Value>, Fai
     let last = args.last as usize;
     // Newest first, and turned round in the end.
     let mut found: Vec<Value> = Vec::new();
-    let mut spans = vec![Span {
+    let mut spans = vec![SearchRange {
         from: now.saturating_sub(ago),
         to: None,
     }];
@@ -81,9 +81,14 @@ pub async fn records(client: &Client, args: &ListArgs) -> Result<Vec<Value>, Fai
     Ok(found)
 }
 
-async fn page(client: &Client, args: &ListArgs, span: Span, cursor: Option<String>) -> Result<Page, Failure> {
+async fn page(
+    client: &ApiClient,
+    args: &AuditListArgs,
+    span: SearchRange,
+    cursor: Option<String>,
+) -> Result<AuditSearchPage, CliError> {
     let kind = args.kind.and_then(|kind| kind.to_possible_value());
-    let time = |millis| stamp::text(Timestamp(millis));
+    let time = |millis| rfc3339::text(Timestamp(millis));
     let pairs = [
         ("since", Some(time(span.from))),
         ("until", span.to.map(time)),
@@ -96,7 +101,7 @@ async fn page(client: &Client, args: &ListArgs, span: Span, cursor: Option<Strin
         ("cursor", cursor),
     ];
     let mut body = client.get(&format!("{PATH}{}", query(&pairs))).await?.body;
-    Ok(Page {
+    Ok(AuditSearchPage {
         items: body["items"].as_array_mut().map(std::mem::take).unwrap_or_default(),
         next: body["next"].as_str().map(str::to_owned),
     })
@@ -107,8 +112,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn halves_are_the_whole_and_come_to_an_end() {
-        let span = |from, to| Span { from, to };
+    fn bisection_covers_range_and_terminates() {
+        let span = |from, to| SearchRange { from, to };
         let halves = span(0, None).halves(10);
         assert_eq!(halves, Some((span(0, Some(5)), span(5, None))));
         assert_eq!(span(5, Some(7)).halves(10), Some((span(5, Some(6)), span(6, Some(7)))));

@@ -7,19 +7,19 @@ use node_base::view::audit::ChainItem;
 
 /// The restores that the log records.
 #[derive(Default)]
-pub struct Restores {
+pub struct RestoreHistory {
     /// The start of the newest restore that the log had when the heads were saved.
     known: Option<Timestamp>,
     found: Vec<RestoreState>,
 }
 
-impl Restores {
+impl RestoreHistory {
     pub fn after(known: Option<Timestamp>) -> Self {
         let found = Vec::new();
         Self { known, found }
     }
 
-    pub fn take(&mut self, item: &ChainItem) {
+    pub fn observe(&mut self, item: &ChainItem) {
         if item.who == cluster::restore::AUDIT_ACTOR {
             let state = serde_json::from_str(&item.after).ok();
             self.found.extend(state.filter(|state| !self.found.contains(state)));
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn only_a_later_restore_explains_a_mismatch_and_only_after_its_point() {
-        let mut restores = Restores::after(None);
+        let mut restores = RestoreHistory::after(None);
         assert!(!restores.explains(None), "there was no restore");
         restores.found.push(RestoreState {
             started_at: Some(Timestamp(50)),

@@ -8,32 +8,32 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::PATH;
-use crate::api::Client;
-use crate::failure::{Exit, Failure};
+use crate::api::ApiClient;
+use crate::failure::{CliError, Exit};
 
 /// Attempts at a chain whose oldest records go while it is read.
 const ATTEMPTS: usize = 5;
 
 /// Who wants the records of chains.
-pub trait Reader {
+pub trait ChainConsumer {
     /// A chain begins, or the same one anew: what was taken of it counts no more.
     ///
     /// # Errors
     /// As it likes; the reading ends.
-    fn begin(&mut self, head: &ChainView) -> Result<(), Failure>;
+    fn start_chain(&mut self, head: &ChainView) -> Result<(), CliError>;
 
     /// # Errors
-    /// As [`Self::begin`].
-    fn take(&mut self, item: &ChainItem) -> Result<(), Failure>;
+    /// As [`Self::start_chain`].
+    fn on_record(&mut self, item: &ChainItem) -> Result<(), CliError>;
 }
 
 #[derive(Deserialize)]
-struct Chains {
+struct ChainsResponse {
     chains: Vec<ChainView>,
 }
 
 #[derive(Deserialize)]
-struct Page {
+struct ChainPageResponse {
     chain: String,
     first: u64,
     anchor: String,
@@ -46,9 +46,9 @@ struct Page {
 ///
 /// # Errors
 /// Nobody answers, or nobody who may see it asks.
-pub async fn heads(client: &Client, node: Option<u64>) -> Result<Vec<ChainView>, Failure> {
+pub async fn heads(client: &ApiClient, node: Option<u64>) -> Result<Vec<ChainView>, CliError> {
     let node = node.map(|node| format!("?node={node}")).unwrap_or_default();
-    let chains: Chains = get(client, &format!("{PATH}/chains{node}")).await?;
+    let chains: ChainsResponse = get(client, &format!("{PATH}/chains{node}")).await?;
     Ok(chains.chains)
 }
 
@@ -56,18 +56,22 @@ pub async fn heads(client: &Client, node: Option<u64>) -> Result<Vec<ChainView>,
 ///
 /// # Errors
 /// As [`heads`], or the reader's.
-pub async fn chain(client: &Client, mut head: ChainView, reader: &mut dyn Reader) -> Result<ChainView, Failure> {
+pub async fn chain(
+    client: &ApiClient,
+    mut head: ChainView,
+    reader: &mut dyn ChainConsumer,
+) -> Result<ChainView, CliError> {
     for _ in 0..ATTEMPTS {
-        reader.begin(&head)?;
-        let now = records(client, &head, None, &mut |item| reader.take(item)).await?;
-        if now.first <= head.first {
+        reader.start_chain(&head)?;
+        let current = records(client, &head, None, &mut |item| reader.on_record(item)).await?;
+        if current.first <= head.first {
             return Ok(head);
         }
         // Older records have gone since; what there is now begins with another one.
-        head = now;
+        head = current;
     }
     Err(
-        Failure::new(Exit::Unavailable, format!("chain {} cannot be read", head.chain))
+        CliError::new(Exit::Unavailable, format!("chain {} cannot be read", head.chain))
             .because("its oldest records go faster than they are read")
             .advise("keep more of them: retention.audit_records"),
     )
@@ -79,25 +83,25 @@ pub async fn chain(client: &Client, mut head: ChainView, reader: &mut dyn Reader
 /// # Errors
 /// As [`heads`], or those of `each`.
 pub async fn records(
-    client: &Client,
+    client: &ApiClient,
     head: &ChainView,
     node: Option<u64>,
-    each: &mut dyn FnMut(&ChainItem) -> Result<(), Failure>,
-) -> Result<ChainView, Failure> {
+    each: &mut dyn FnMut(&ChainItem) -> Result<(), CliError>,
+) -> Result<ChainView, CliError> {
     let node = node.map(|node| format!("&node={node}")).unwrap_or_default();
     let mut after = head.first.saturating_sub(1);
-    let mut known = head.clone();
+    let mut latest = head.clone();
     while after < head.last {
         let path = format!("{PATH}/chains/{}?limit=1000&after={after}{node}", head.chain);
-        let page: Page = get(client, &path).await?;
-        known = ChainView {
+        let page: ChainPageResponse = get(client, &path).await?;
+        latest = ChainView {
             chain: page.chain,
             first: page.first,
             anchor: page.anchor,
             last: page.last,
             hash: page.hash,
         };
-        if known.first > head.first {
+        if latest.first > head.first {
             break;
         }
         let Some(last) = page.items.last() else { break };
@@ -106,22 +110,22 @@ pub async fn records(
             each(item)?;
         }
     }
-    Ok(known)
+    Ok(latest)
 }
 
 /// Ids of the nodes, and whether each answers.
 ///
 /// # Errors
 /// As [`heads`].
-pub async fn nodes(client: &Client) -> Result<BTreeMap<u64, bool>, Failure> {
+pub async fn nodes(client: &ApiClient) -> Result<BTreeMap<u64, bool>, CliError> {
     let body = client.get("/api/v1/cluster").await?.body;
     let nodes = body["nodes"].as_array().cloned().unwrap_or_default();
     let node = |node: &Value| Some((node["id"].as_u64()?, node["state"].as_str()? != "down"));
     Ok(nodes.iter().filter_map(node).collect())
 }
 
-async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
+async fn get<T: DeserializeOwned>(client: &ApiClient, path: &str) -> Result<T, CliError> {
     let body = client.get(path).await?.body;
     serde_json::from_value(body)
-        .map_err(|error| Failure::new(Exit::Internal, format!("unexpected answer to GET {path}")).because(error))
+        .map_err(|error| CliError::new(Exit::Internal, format!("unexpected answer to GET {path}")).because(error))
 }

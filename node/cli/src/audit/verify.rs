@@ -2,27 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use cluster::audit::verify::{Checker, Fault, Given, Wrong};
-use cluster::audit::{ChainId, Hash, Head, Kind, Record, GENESIS};
+use cluster::audit::verify::{AuditChainVerifier, ChainViolation, ChainViolationKind, HashedAuditRecord};
+use cluster::audit::{AuditChainHead, AuditHash, AuditRecord, AuditRecordKind, ChainId, GENESIS};
 use node_base::view::audit::{ChainItem, ChainView};
 
 use actors::time::Timestamp;
 
 use super::file::violation;
-use super::restores::Restores;
-use super::source::{self, Reader};
-use crate::api::Client;
-use crate::failure::{Exit, Failure};
-use crate::output::Progress;
+use super::restores::RestoreHistory;
+use super::source::{self, ChainConsumer};
+use crate::api::ApiClient;
+use crate::failure::{CliError, Exit};
+use crate::output::ProgressLine;
 
 /// Whose replicas were compared, and whose could not be.
 #[derive(Default)]
-pub struct Nodes {
+pub struct ComparedNodes {
     pub compared: Vec<u64>,
-    pub silent: Vec<u64>,
+    pub unreachable: Vec<u64>,
 }
 
-impl Nodes {
+impl ComparedNodes {
     pub fn list(&self) -> String {
         let nodes: Vec<String> = self.compared.iter().map(u64::to_string).collect();
         nodes.join(", ")
@@ -31,22 +31,22 @@ impl Nodes {
 
 /// Judges chains as they are read, and keeps of each no more than its ends.
 #[derive(Default)]
-pub struct Judge {
-    remembered: Vec<ChainView>,
+pub struct AuditVerifier {
+    saved_heads: Vec<ChainView>,
     /// Replicas that will be compared: the chains of each node.
     replicas: BTreeMap<u64, BTreeMap<String, ChainView>>,
-    chains: Vec<Judged>,
-    pub restores: Restores,
+    chains: Vec<ChainVerification>,
+    pub restores: RestoreHistory,
     /// Chains whose saved head a restore has discarded.
     pub rolled_back: Vec<String>,
 }
 
-struct Judged {
+struct ChainVerification {
     head: ChainView,
     /// `None` once it has judged.
-    checker: Option<Checker>,
+    checker: Option<AuditChainVerifier>,
     /// The same check without the saved head, if there is one.
-    unanchored: Option<Checker>,
+    unanchored: Option<AuditChainVerifier>,
     /// The number of the saved head, and the time of the record that has it today.
     saved: (u64, Option<Timestamp>),
     records: usize,
@@ -55,51 +55,55 @@ struct Judged {
 }
 
 /// Seqs of which a replica and the leader both have records, if there are any.
-fn shared(head: &ChainView, own: &ChainView) -> Option<(u64, u64)> {
-    let (first, last) = (head.first.max(own.first), head.last.min(own.last));
+fn shared(head: &ChainView, replica: &ChainView) -> Option<(u64, u64)> {
+    let (first, last) = (head.first.max(replica.first), head.last.min(replica.last));
     (first <= last).then_some((first, last))
 }
 
-impl Reader for Judge {
-    fn begin(&mut self, chain: &ChainView) -> Result<(), Failure> {
-        let known = self.remembered.iter().filter(|known| known.chain == chain.chain);
-        let known: Result<Vec<(u64, Hash)>, Failure> =
+impl ChainConsumer for AuditVerifier {
+    fn start_chain(&mut self, chain: &ChainView) -> Result<(), CliError> {
+        let known = self.saved_heads.iter().filter(|known| known.chain == chain.chain);
+        let known: Result<Vec<(u64, AuditHash)>, CliError> =
             known.map(|known| Ok((known.last, hash(&known.hash)?))).collect();
         let mut known = known?;
         known.retain(|(last, _)| *last > 0);
         let of_replicas = self.replicas.values().filter_map(|heads| heads.get(&chain.chain));
-        let ends = of_replicas.filter_map(|own| shared(chain, own));
-        let begun = Judged {
+        let ends = of_replicas.filter_map(|replica| shared(chain, replica));
+        let verification = ChainVerification {
             head: chain.clone(),
             saved: (known.first().map_or(0, |(seq, _)| *seq), None),
             unanchored: match known.is_empty() {
                 true => None,
-                false => Some(Checker::new(chain_id(&chain.chain)?, head(chain)?, Vec::new())),
+                false => Some(AuditChainVerifier::new(
+                    chain_id(&chain.chain)?,
+                    head(chain)?,
+                    Vec::new(),
+                )),
             },
-            checker: Some(Checker::new(chain_id(&chain.chain)?, head(chain)?, known)),
+            checker: Some(AuditChainVerifier::new(chain_id(&chain.chain)?, head(chain)?, known)),
             records: 0,
             hashes: ends
                 .flat_map(|(first, last)| [first - 1, last])
                 .map(|seq| (seq, String::new()))
                 .collect(),
         };
-        self.chains.retain(|judged| judged.head.chain != chain.chain);
-        self.chains.push(begun);
+        self.chains.retain(|existing| existing.head.chain != chain.chain);
+        self.chains.push(verification);
         Ok(())
     }
 
-    fn take(&mut self, item: &ChainItem) -> Result<(), Failure> {
+    fn on_record(&mut self, item: &ChainItem) -> Result<(), CliError> {
         let mut chains = self.chains.iter_mut().rev();
         if let Some(chain) = chains.find(|chain| chain.head.chain == item.chain) {
             chain.records += 1;
-            let given = given(item)?;
+            let parsed = parse_record(item)?;
             for checker in chain.checker.iter_mut().chain(&mut chain.unanchored) {
-                checker.take(&given);
+                checker.verify_next(&parsed);
             }
             if item.seq == chain.saved.0 {
-                chain.saved.1 = Some(given.record.at);
+                chain.saved.1 = Some(parsed.record.at);
             }
-            self.restores.take(item);
+            self.restores.observe(item);
             if let Some(hash) = chain.hashes.get_mut(&item.seq) {
                 hash.clone_from(&item.hash);
             }
@@ -108,11 +112,11 @@ impl Reader for Judge {
     }
 }
 
-impl Judge {
+impl AuditVerifier {
     /// `remembered` is where chains ended when they were last checked.
-    pub fn new(remembered: Vec<ChainView>, restores: Restores) -> Self {
+    pub fn new(saved_heads: Vec<ChainView>, restores: RestoreHistory) -> Self {
         Self {
-            remembered,
+            saved_heads,
             restores,
             ..Self::default()
         }
@@ -122,11 +126,11 @@ impl Judge {
     ///
     /// # Errors
     /// Nobody answers, or nobody who may see it asks.
-    pub async fn meet_nodes(&mut self, client: &Client) -> Result<Nodes, Failure> {
-        let mut nodes = Nodes::default();
-        for (node, answers) in source::nodes(client).await? {
-            if !answers {
-                nodes.silent.push(node);
+    pub async fn fetch_replica_heads(&mut self, client: &ApiClient) -> Result<ComparedNodes, CliError> {
+        let mut nodes = ComparedNodes::default();
+        for (node, is_up) in source::nodes(client).await? {
+            if !is_up {
+                nodes.unreachable.push(node);
                 continue;
             }
             let heads = source::heads(client, Some(node)).await?;
@@ -141,27 +145,32 @@ impl Judge {
     ///
     /// # Errors
     /// `Violation`: what is wrong, by the first record of which that can be said.
-    pub fn end(&mut self) -> Result<(Vec<ChainView>, usize), Failure> {
-        for known in &self.remembered {
+    pub fn finish(&mut self) -> Result<(Vec<ChainView>, usize), CliError> {
+        for known in &self.saved_heads {
             if known.last > 0 && !self.chains.iter().any(|chain| chain.head.chain == known.chain) {
                 if self.restores.explains(None) {
                     self.rolled_back.push(known.chain.clone());
                     continue;
                 }
-                let why = format!("it had {} records when it was last checked", known.last);
-                return Err(violation(format!("chain {} is gone", known.chain)).because(why));
+                let reason = format!("it had {} records when it was last checked", known.last);
+                return Err(violation(format!("chain {} is gone", known.chain)).because(reason));
             }
         }
         for chain in &mut self.chains {
-            let mut judged = chain.checker.take().map_or(Ok(()), Checker::end);
-            let is_mismatch = |fault: &Fault| matches!(fault.what, Wrong::NotRemembered | Wrong::Cut { .. });
-            if judged.as_ref().is_err_and(is_mismatch) && self.restores.explains(chain.saved.1) {
+            let mut result = chain.checker.take().map_or(Ok(()), AuditChainVerifier::finish);
+            let is_mismatch = |fault: &ChainViolation| {
+                matches!(
+                    fault.kind,
+                    ChainViolationKind::CheckpointMismatch | ChainViolationKind::Truncated { .. }
+                )
+            };
+            if result.as_ref().is_err_and(is_mismatch) && self.restores.explains(chain.saved.1) {
                 if let Some(unanchored) = chain.unanchored.take() {
-                    judged = unanchored.end();
+                    result = unanchored.finish();
                     self.rolled_back.push(chain.head.chain.clone());
                 }
             }
-            judged.map_err(|fault| told(&fault, ""))?;
+            result.map_err(|fault| to_failure(&fault, ""))?;
         }
         let heads = self.chains.iter().map(|chain| chain.head.clone()).collect();
         Ok((heads, self.chains.iter().map(|chain| chain.records).sum()))
@@ -170,13 +179,13 @@ impl Judge {
     /// Reads what every node has itself, and holds it against what the leaders said.
     ///
     /// # Errors
-    /// As [`Self::end`].
-    pub async fn replicas(&self, client: &Client, progress: &mut Progress) -> Result<(), Failure> {
+    /// As [`Self::finish`].
+    pub async fn replicas(&self, client: &ApiClient, progress: &mut ProgressLine) -> Result<(), CliError> {
         for (node, heads) in &self.replicas {
-            progress.say(&format!("comparing with node {node}"));
+            progress.set_status(&format!("comparing with node {node}"));
             for chain in &self.chains {
-                if let Some(own) = heads.get(&chain.head.chain) {
-                    compare(client, *node, chain, own).await?;
+                if let Some(replica) = heads.get(&chain.head.chain) {
+                    compare(client, *node, chain, replica).await?;
                 }
             }
         }
@@ -185,8 +194,13 @@ impl Judge {
 }
 
 /// A replica may be behind, and may have let older records go since; what both have must be alike.
-async fn compare(client: &Client, node: u64, chain: &Judged, own: &ChainView) -> Result<(), Failure> {
-    let Some((first, last)) = shared(&chain.head, own) else {
+async fn compare(
+    client: &ApiClient,
+    node: u64,
+    chain: &ChainVerification,
+    replica: &ChainView,
+) -> Result<(), CliError> {
+    let Some((first, last)) = shared(&chain.head, replica) else {
         return Ok(());
     };
     let hash_of = |seq: u64| chain.hashes.get(&seq).filter(|hash| !hash.is_empty()).cloned();
@@ -197,29 +211,31 @@ async fn compare(client: &Client, node: u64, chain: &Judged, own: &ChainView) ->
         last,
         hash: hash_of(last).unwrap_or_default(),
     };
-    let mut checker = Checker::new(chain_id(&shared.chain)?, head(&shared)?, Vec::new());
-    let mut take = |item: &ChainItem| -> Result<(), Failure> {
-        checker.take(&given(item)?);
+    let mut checker = AuditChainVerifier::new(chain_id(&shared.chain)?, head(&shared)?, Vec::new());
+    let mut take = |item: &ChainItem| -> Result<(), CliError> {
+        checker.verify_next(&parse_record(item)?);
         Ok(())
     };
-    let now = source::records(client, &shared, Some(node), &mut take).await?;
+    let current = source::records(client, &shared, Some(node), &mut take).await?;
     // Its oldest records went, by age or number, while they were read; or its replica moved away.
-    if now.first > shared.first || now.last == 0 {
+    if current.first > shared.first || current.last == 0 {
         return Ok(());
     }
-    checker.end().map_err(|fault| told(&fault, &format!(" on node {node}")))
+    checker
+        .finish()
+        .map_err(|fault| to_failure(&fault, &format!(" on node {node}")))
 }
 
-fn told(fault: &Fault, place: &str) -> Failure {
-    violation(format!("the audit log was tampered with or is damaged{place}")).because(fault)
+fn to_failure(fault: &ChainViolation, location: &str) -> CliError {
+    violation(format!("the audit log was tampered with or is damaged{location}")).because(fault)
 }
 
-fn given(item: &ChainItem) -> Result<Given, Failure> {
-    let kind = Kind::parse(&item.kind).ok_or_else(|| bad("kind", &item.kind))?;
-    Ok(Given {
+fn parse_record(item: &ChainItem) -> Result<HashedAuditRecord, CliError> {
+    let kind = AuditRecordKind::parse(&item.kind).ok_or_else(|| invalid("kind", &item.kind))?;
+    Ok(HashedAuditRecord {
         before: hash(&item.previous)?,
         hash: hash(&item.hash)?,
-        record: Record {
+        record: AuditRecord {
             seq: item.seq,
             at: Timestamp(item.at_ms),
             kind,
@@ -238,8 +254,8 @@ fn given(item: &ChainItem) -> Result<Given, Failure> {
     })
 }
 
-fn head(chain: &ChainView) -> Result<Head, Failure> {
-    Ok(Head {
+fn head(chain: &ChainView) -> Result<AuditChainHead, CliError> {
+    Ok(AuditChainHead {
         first: chain.first,
         anchor: hash(&chain.anchor)?,
         last: chain.last,
@@ -247,15 +263,15 @@ fn head(chain: &ChainView) -> Result<Head, Failure> {
     })
 }
 
-fn chain_id(text: &str) -> Result<ChainId, Failure> {
-    text.parse().map_err(|_| bad("chain", text))
+fn chain_id(text: &str) -> Result<ChainId, CliError> {
+    text.parse().map_err(|_| invalid("chain", text))
 }
 
-fn hash(text: &str) -> Result<Hash, Failure> {
+fn hash(text: &str) -> Result<AuditHash, CliError> {
     let digits = text.as_bytes();
     let mut hash = GENESIS;
     let digit = |byte: u8| char::from(byte).to_digit(16).filter(|_| !byte.is_ascii_uppercase());
-    let fine = digits.len() == 2 * hash.len()
+    let is_valid = digits.len() == 2 * hash.len()
         && hash.iter_mut().zip(digits.chunks(2)).all(|(byte, pair)| {
             let value = digit(pair[0]).zip(digit(pair[1])).map(|(high, low)| high << 4 | low);
             value.is_some_and(|value| {
@@ -263,9 +279,9 @@ fn hash(text: &str) -> Result<Hash, Failure> {
                 true
             })
         });
-    fine.then_some(hash).ok_or_else(|| bad("hash", text))
+    is_valid.then_some(hash).ok_or_else(|| invalid("hash", text))
 }
 
-fn bad(what: &str, text: &str) -> Failure {
-    Failure::new(Exit::BadInput, format!("{text:?} is no {what} of an audit log"))
+fn invalid(field: &str, text: &str) -> CliError {
+    CliError::new(Exit::BadInput, format!("{text:?} is no {field} of an audit log"))
 }

@@ -4,143 +4,145 @@ use std::time::{Duration, Instant};
 
 use actors::time::Timestamp;
 use clap::Args;
-use node_backup::{Depot, DepotSettings};
-use node_base::depot::Place;
-use node_base::stamp;
+use node_backup::{BlobStore, BlobStoreSettings};
+use node_base::backup_location::BackupLocation;
+use node_base::rfc3339;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::depot::Access;
 use super::remote;
-use crate::api::{Client, Request};
-use crate::device::{client, Target};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
+use super::store::BackupStoreArgs;
+use crate::api::{ApiClient, ApiRequest};
+use crate::device::{client, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
 
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Without any progress.
-const STANDSTILL_MAX: Duration = Duration::from_secs(300);
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 const PATH: &str = "/api/v1/backups";
 
 #[derive(Args, Clone, Debug)]
-pub struct CreateArgs {
+pub struct BackupCreateArgs {
     /// Directory or s3://BUCKET/PREFIX to write to, once [default: the cluster's own depot]
     #[arg(long, value_name = "LOCATION", aliases = ["depot", "from"])]
     to: Option<String>,
     #[command(flatten)]
-    access: Access,
+    access: BackupStoreArgs,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 /// What a node says of the backup (`GET /api/v1/backups`), read leniently.
 #[derive(Clone, Debug, Default, Deserialize)]
-struct View {
+struct BackupStatusResponse {
     depot: Option<String>,
     name: Option<String>,
     restorable: Option<String>,
-    trouble: Option<Trouble>,
-    bases: Option<Bases>,
+    trouble: Option<BackupStatusError>,
+    bases: Option<FullBackupCounts>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
-struct Trouble {
+struct BackupStatusError {
     error: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-struct Bases {
+struct FullBackupCounts {
     since: String,
     done: usize,
     total: usize,
 }
 
-pub async fn run(args: CreateArgs, output: Output) -> Result<(), Failure> {
+pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
-    let view = look(&client).await?;
+    let view = fetch_status(&client).await?;
     if let Some(to) = args.to.as_deref().filter(|to| view.depot.as_deref() != Some(*to)) {
         create_directory(to)?;
-        let depot = args.access.open(Some(to), None)?.depot;
-        let place = depot.place().to_owned();
-        let (name, restorable) = remote::write(remote::nodes(&args.target).await?, depot).await?;
-        tell(&place, &name, &stamp::text(restorable), output);
+        let store = args.access.open(Some(to), None)?.store;
+        let location = store.location().to_owned();
+        let (name, restorable) = remote::write(remote::nodes(&args.target).await?, store).await?;
+        print_result(&location, &name, &rfc3339::text(restorable), output);
         return Ok(());
     }
-    let Some(depot) = view.depot else {
-        return Err(Failure::new(Exit::BadInput, "this cluster has no depot of its own")
+    let Some(store) = view.depot else {
+        return Err(CliError::new(Exit::BadInput, "this cluster has no depot of its own")
             .because("its nodes' configuration names no backup.depot")
             .advise("name one there, or write --to DEPOT"));
     };
-    let request = Request {
+    let request = ApiRequest {
         path: PATH,
-        ..Request::default()
+        ..ApiRequest::default()
     };
-    let asked = client.send(Method::POST, request).await?.body;
-    let since = asked["since"].as_str().unwrap_or_default().to_owned();
-    let (name, restorable) = follow(&client, &since).await?;
-    tell(&depot, &name, &restorable, output);
+    let response = client.send(Method::POST, request).await?.body;
+    let since = response["since"].as_str().unwrap_or_default().to_owned();
+    let (name, restorable) = wait_until_restorable(&client, &since).await?;
+    print_result(&store, &name, &restorable, output);
     Ok(())
 }
 
 /// Only this command may create the directory that it names; the others read.
-fn create_directory(place: &str) -> Result<(), Failure> {
-    let here = std::env::current_dir().map_err(|error| Failure::disk("this directory cannot be read", &error))?;
-    if let Ok(place @ Place::Directory(_)) = Place::parse(place, &here) {
-        let settings = DepotSettings {
-            place: place.to_string(),
-            ..DepotSettings::default()
+fn create_directory(location: &str) -> Result<(), CliError> {
+    let current_dir =
+        std::env::current_dir().map_err(|error| CliError::disk("this directory cannot be read", &error))?;
+    if let Ok(location @ BackupLocation::Directory(_)) = BackupLocation::parse(location, &current_dir) {
+        let settings = BlobStoreSettings {
+            location: location.to_string(),
+            ..BlobStoreSettings::default()
         };
-        Depot::create(&settings).map_err(super::depot::failed)?;
+        BlobStore::create(&settings).map_err(super::store::store_failure)?;
     }
     Ok(())
 }
 
-fn tell(depot: &str, name: &str, restorable: &str, output: Output) {
+fn print_result(location: &str, name: &str, restorable: &str, output: OutputMode) {
     match output {
-        Output::Json => output::json(&json!({ "depot": depot, "name": name, "restorable": restorable })),
-        Output::Table => output::line(&format!(
-            "{depot} holds everything until {restorable}\nrestore it with `holdfast backup restore --from {depot}`"
+        OutputMode::Json => output::json(&json!({ "depot": location, "name": name, "restorable": restorable })),
+        OutputMode::Table => output::line(&format!(
+            "{location} holds everything until {restorable}\nrestore it with `holdfast backup restore --from {location}`"
         )),
     }
 }
 
-async fn look(client: &Client) -> Result<View, Failure> {
+async fn fetch_status(client: &ApiClient) -> Result<BackupStatusResponse, CliError> {
     let body = client.get(PATH).await?.body;
-    serde_json::from_value(body)
-        .map_err(|error| Failure::new(Exit::Unavailable, "the node speaks of its backup in another way").because(error))
+    serde_json::from_value(body).map_err(|error| {
+        CliError::new(Exit::Unavailable, "the node speaks of its backup in another way").because(error)
+    })
 }
 
 /// Returns the backup's name and the newest moment that can be restored, once that is after `since`: what was
 /// acknowledged within its last millisecond may be missing.
-async fn follow(client: &Client, since: &str) -> Result<(String, String), Failure> {
-    let mut progress = Progress::new();
-    let wanted = stamp::parse(since).unwrap_or_default();
-    let (mut last, mut moved) = (Bases::default(), Instant::now());
+async fn wait_until_restorable(client: &ApiClient, since: &str) -> Result<(String, String), CliError> {
+    let mut progress = ProgressLine::new();
+    let requested_at = rfc3339::parse(since).unwrap_or_default();
+    let (mut last, mut last_progress) = (FullBackupCounts::default(), Instant::now());
     loop {
-        let view = look(client).await?;
+        let view = fetch_status(client).await?;
         let restorable = view.restorable.unwrap_or_default();
-        let bases = view.bases.unwrap_or_default();
-        let is_asked_for = stamp::parse(&bases.since).is_some_and(|at: Timestamp| at >= wanted);
-        let is_done = is_asked_for && bases.done == bases.total;
-        if is_done && stamp::parse(&restorable).is_some_and(|at| at > wanted) {
+        let full_backups = view.bases.unwrap_or_default();
+        let is_current = rfc3339::parse(&full_backups.since).is_some_and(|at: Timestamp| at >= requested_at);
+        let is_done = is_current && full_backups.done == full_backups.total;
+        if is_done && rfc3339::parse(&restorable).is_some_and(|at| at > requested_at) {
             return Ok((view.name.unwrap_or_default(), restorable));
         }
-        let trouble = view.trouble.map(|trouble| trouble.error);
-        progress.say(&match (&trouble, is_done) {
+        let failure = view.trouble.map(|failure| failure.error);
+        progress.set_status(&match (&failure, is_done) {
             (Some(error), _) => format!("waiting: {error}"),
             (None, true) => "all shards are written; waiting for the log behind them".to_owned(),
-            (None, false) => format!("{} of {} shards are written", bases.done, bases.total),
+            (None, false) => format!("{} of {} shards are written", full_backups.done, full_backups.total),
         });
-        if bases != last {
-            (last, moved) = (bases, Instant::now());
+        if full_backups != last {
+            (last, last_progress) = (full_backups, Instant::now());
         }
-        if moved.elapsed() > STANDSTILL_MAX {
-            let what = format!("nothing has been written for {} s", STANDSTILL_MAX.as_secs());
-            return Err(Failure::new(Exit::Unavailable, what)
-                .because(trouble.unwrap_or_else(|| "the nodes name no trouble".to_owned()))
+        if last_progress.elapsed() > STALL_TIMEOUT {
+            let summary = format!("nothing has been written for {} s", STALL_TIMEOUT.as_secs());
+            return Err(CliError::new(Exit::Unavailable, summary)
+                .because(failure.unwrap_or_else(|| "the nodes name no trouble".to_owned()))
                 .advise("the nodes go on by themselves; see `holdfast cluster status` and their logs"));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -5,20 +5,20 @@
 
 use std::time::Duration;
 
-use actors::device::jobs::Held;
-use actors::device::{Credentials, DeviceState, KeyCare, Owner, Registration, Section};
+use actors::device::jobs::ManagedPath;
+use actors::device::{DeviceCredentials, DeviceRegistration, DeviceState, KeyOwner, KeyProtection, TwinSection};
 use actors::id::DeviceKey;
 use base64::Engine as _;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{json, Value};
 
-use crate::api::{judge, Answer, Client, Request};
+use crate::api::{check_status, ApiClient, ApiRequest, ApiResponse};
 use crate::device::{device_path, JSON};
-use crate::failure::{Exit, Failure};
+use crate::failure::{CliError, Exit};
 
 /// Pauses before a request is repeated that found the cluster busy or without a leader. All requests are idempotent.
-const RETRIES: [Duration; 3] = [
+const RETRY_DELAYS: [Duration; 3] = [
     Duration::from_millis(250),
     Duration::from_secs(1),
     Duration::from_secs(3),
@@ -26,28 +26,29 @@ const RETRIES: [Duration; 3] = [
 
 /// The result for one device.
 #[derive(Default)]
-pub struct Outcome {
+pub struct DeviceRestoreOutcome {
     /// The parts that were written.
     pub restored: Vec<&'static str>,
     /// Paths of `desired` that differ from the backup because a standing configuration manages them.
-    pub kept: Vec<String>,
+    pub managed_paths: Vec<String>,
     /// The first step that failed.
-    pub failure: Option<Failure>,
+    pub failure: Option<CliError>,
 }
 
-impl Outcome {
-    pub fn failed(failure: Failure) -> Self {
+impl DeviceRestoreOutcome {
+    pub fn failed(failure: CliError) -> Self {
         Self {
             failure: Some(failure),
             ..Self::default()
         }
     }
 
-    pub fn kept_remark(&self) -> Option<String> {
-        (!self.kept.is_empty()).then(|| format!("standing configurations keep their values of {:?}", self.kept))
+    pub fn managed_remark(&self) -> Option<String> {
+        (!self.managed_paths.is_empty())
+            .then(|| format!("standing configurations keep their values of {:?}", self.managed_paths))
     }
 
-    fn record<T>(&mut self, part: &'static str, result: Result<T, Failure>) {
+    fn record<T>(&mut self, part: &'static str, result: Result<T, CliError>) {
         match result {
             Ok(_) => self.restored.push(part),
             Err(failure) => self.failure = self.failure.take().or(Some(failure)),
@@ -57,32 +58,40 @@ impl Outcome {
 
 /// One entry of `GET /api/v1/devices/{id}/configurations`.
 #[derive(Deserialize)]
-struct Setting {
+struct ManagedSettingEntry {
     path: String,
     value: Value,
     overridden: bool,
 }
 
 struct DeviceApi<'a> {
-    cluster: &'a Client,
+    cluster: &'a ApiClient,
     id: &'a str,
 }
 
 /// `keys` unwraps the device's keys.
-pub async fn write(cluster: &Client, key: &DeviceKey, state: &DeviceState, keys: Result<KeyCare, Failure>) -> Outcome {
+pub async fn write(
+    cluster: &ApiClient,
+    key: &DeviceKey,
+    state: &DeviceState,
+    keys: Result<KeyProtection, CliError>,
+) -> DeviceRestoreOutcome {
     let id = key.device.as_str();
-    let (api, mut outcome) = (DeviceApi { cluster, id }, Outcome::default());
+    let (api, mut outcome) = (DeviceApi { cluster, id }, DeviceRestoreOutcome::default());
     if let Some(registration) = &state.registration {
         match api.register(key, registration, keys).await {
             Ok(true) => outcome.restored.extend(["registration", "credentials"]),
             Ok(false) => {}
-            Err(failure) => return Outcome::failed(failure),
+            Err(failure) => return DeviceRestoreOutcome::failed(failure),
         }
     }
     // Tags first: they decide which configurations apply.
-    let tags = api.send(Method::PUT, "/twin/tags", Some(document(state, Section::Tags)));
+    let tags = api.send(Method::PUT, "/twin/tags", Some(document(state, TwinSection::Tags)));
     outcome.record("tags", tags.await);
-    let desired = api.put_desired(state).await.map(|kept| outcome.kept = kept);
+    let desired = api
+        .put_desired(state)
+        .await
+        .map(|managed_paths| outcome.managed_paths = managed_paths);
     outcome.record("desired", desired);
     outcome
 }
@@ -93,13 +102,13 @@ impl DeviceApi<'_> {
     async fn register(
         &self,
         key: &DeviceKey,
-        registration: &Registration,
-        keys: Result<KeyCare, Failure>,
-    ) -> Result<bool, Failure> {
-        let found = self.ask(&Method::GET, "", None).await?;
+        registration: &DeviceRegistration,
+        keys: Result<KeyProtection, CliError>,
+    ) -> Result<bool, CliError> {
+        let found = self.send_with_retry(&Method::GET, "", None).await?;
         if found.status != 404 {
-            let device = judge(found, &Method::GET, &device_path(self.id, ""))?.body;
-            let is_recreated = device["created_at"] != node_base::stamp::text(registration.created_at);
+            let device = check_status(found, &Method::GET, &device_path(self.id, ""))?.body;
+            let is_recreated = device["created_at"] != node_base::rfc3339::text(registration.created_at);
             if !(is_recreated && device["status"] == "disabled" && device["credentials"] == "none") {
                 return Ok(false);
             }
@@ -114,77 +123,89 @@ impl DeviceApi<'_> {
     }
 
     /// Returns the paths that standing configurations keep.
-    async fn put_desired(&self, state: &DeviceState) -> Result<Vec<String>, Failure> {
+    async fn put_desired(&self, state: &DeviceState) -> Result<Vec<String>, CliError> {
         let mut explained = self.send(Method::GET, "/configurations", None).await?.body;
-        let settings: Vec<Setting> = serde_json::from_value(explained["settings"].take())
-            .map_err(|error| Failure::new(Exit::Internal, "unexpected list of managed settings").because(error))?;
-        let merged = merge(document(state, Section::Desired), &state.shares().held, &settings);
-        let rest = match merged.overrides {
+        let settings: Vec<ManagedSettingEntry> = serde_json::from_value(explained["settings"].take())
+            .map_err(|error| CliError::new(Exit::Internal, "unexpected list of managed settings").because(error))?;
+        let merged = merge(
+            document(state, TwinSection::Desired),
+            &state.executions().held,
+            &settings,
+        );
+        let suffix = match merged.overrides {
             true => "/twin/desired?override=true",
             false => "/twin/desired",
         };
-        self.send(Method::PUT, rest, Some(merged.desired)).await?;
-        Ok(merged.kept)
+        self.send(Method::PUT, suffix, Some(merged.desired)).await?;
+        Ok(merged.managed_paths)
     }
 
-    async fn send(&self, method: Method, rest: &str, body: Option<Value>) -> Result<Answer, Failure> {
-        judge(
-            self.ask(&method, rest, body).await?,
+    async fn send(&self, method: Method, suffix: &str, body: Option<Value>) -> Result<ApiResponse, CliError> {
+        check_status(
+            self.send_with_retry(&method, suffix, body).await?,
             &method,
-            &device_path(self.id, rest),
+            &device_path(self.id, suffix),
         )
     }
 
-    async fn ask(&self, method: &Method, rest: &str, body: Option<Value>) -> Result<Answer, Failure> {
-        let path = device_path(self.id, rest);
-        let request = Request {
+    async fn send_with_retry(
+        &self,
+        method: &Method,
+        suffix: &str,
+        body: Option<Value>,
+    ) -> Result<ApiResponse, CliError> {
+        let path = device_path(self.id, suffix);
+        let request = ApiRequest {
             path: &path,
             body: body.map(|body| (JSON, body)),
-            ..Request::default()
+            ..ApiRequest::default()
         };
-        for pause in RETRIES {
-            match self.cluster.ask(method, request.clone()).await {
+        for pause in RETRY_DELAYS {
+            match self.cluster.send_unchecked(method, request.clone()).await {
                 Ok(answer) if !matches!(answer.status, 429 | 503 | 504) => return Ok(answer),
                 _ => tokio::time::sleep(pause).await,
             }
         }
-        self.cluster.ask(method, request).await
+        self.cluster.send_unchecked(method, request).await
     }
 }
 
-fn document(state: &DeviceState, section: Section) -> Value {
+fn document(state: &DeviceState, section: TwinSection) -> Value {
     let json = state.twin.section(section).json.as_deref().unwrap_or("{}");
     serde_json::from_str(json).unwrap_or_else(|_| json!({}))
 }
 
-struct Merged {
+struct MergedDesired {
     desired: Value,
     /// The write sets or removes an operator's override of a configuration.
     overrides: bool,
-    kept: Vec<String>,
+    managed_paths: Vec<String>,
 }
 
 /// The backup's `desired` without what configurations had set then, and with what they set today. An override that the
 /// backup has is restored, and a later one is removed.
-fn merge(backup: Value, then: &[Held], today: &[Setting]) -> Merged {
-    let mut merged = Merged {
+fn merge(backup: Value, at_backup: &[ManagedPath], current: &[ManagedSettingEntry]) -> MergedDesired {
+    let mut merged = MergedDesired {
         desired: backup.clone(),
         overrides: false,
-        kept: Vec::new(),
+        managed_paths: Vec::new(),
     };
-    for held in then.iter().filter(|held| !held.overridden) {
-        remove(&mut merged.desired, &held.path);
+    for managed in at_backup.iter().filter(|managed| !managed.overridden) {
+        remove(&mut merged.desired, &managed.path);
     }
-    for setting in today {
+    for setting in current {
         let path: Vec<String> = setting.path.split('.').map(str::to_owned).collect();
-        if then.iter().any(|held| held.overridden && held.path == path) {
+        if at_backup
+            .iter()
+            .any(|managed| managed.overridden && managed.path == path)
+        {
             merged.overrides = true;
         } else if setting.overridden {
             merged.overrides = true;
             remove(&mut merged.desired, &path);
         } else {
             if path.iter().try_fold(&backup, |value, step| value.get(step)) != Some(&setting.value) {
-                merged.kept.push(setting.path.clone());
+                merged.managed_paths.push(setting.path.clone());
             }
             insert(&mut merged.desired, &path, setting.value.clone());
         }
@@ -194,34 +215,38 @@ fn merge(backup: Value, then: &[Held], today: &[Setting]) -> Merged {
 
 /// Also removes the objects that this leaves empty.
 fn remove(document: &mut Value, path: &[String]) {
-    let (Some(object), Some((first, rest))) = (document.as_object_mut(), path.split_first()) else {
+    let (Some(object), Some((first, tail))) = (document.as_object_mut(), path.split_first()) else {
         return;
     };
     let Some(inner) = object.get_mut(first) else { return };
-    remove(inner, rest);
-    if rest.is_empty() || inner.as_object().is_some_and(serde_json::Map::is_empty) {
+    remove(inner, tail);
+    if tail.is_empty() || inner.as_object().is_some_and(serde_json::Map::is_empty) {
         object.remove(first);
     }
 }
 
 fn insert(document: &mut Value, path: &[String], value: Value) {
-    let place = path.iter().fold(document, |place, step| {
-        if !place.is_object() {
-            *place = json!({});
+    let slot = path.iter().fold(document, |slot, step| {
+        if !slot.is_object() {
+            *slot = json!({});
         }
-        &mut place[step]
+        &mut slot[step]
     });
-    *place = value;
+    *slot = value;
 }
 
 /// The body of `PUT …/credentials`.
-fn credentials_body(credentials: Option<&Credentials>, device: &DeviceKey, care: KeyCare) -> Result<Value, Failure> {
+fn credentials_body(
+    credentials: Option<&DeviceCredentials>,
+    device: &DeviceKey,
+    care: KeyProtection,
+) -> Result<Value, CliError> {
     let Some(credentials) = credentials else {
         return Ok(json!({ "type": "none" }));
     };
-    let plain = credentials.each_key(|key| care.plain(key, &Owner::Device(device)));
+    let plain = credentials.map_keys(|key| care.to_plaintext(key, &KeyOwner::Device(device)));
     let plain = plain.map_err(|refusal| {
-        Failure::new(
+        CliError::new(
             Exit::BadInput,
             "the device's keys cannot be read, and nothing was written",
         )
@@ -231,15 +256,15 @@ fn credentials_body(credentials: Option<&Credentials>, device: &DeviceKey, care:
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let base64 = |bytes: &[u8]| base64::engine::general_purpose::STANDARD.encode(bytes);
     Ok(match plain {
-        Credentials::Keys { primary, secondary } => {
+        DeviceCredentials::Keys { primary, secondary } => {
             json!({ "type": "keys", "primary_key": base64(&primary.0), "secondary_key": base64(&secondary.0) })
         }
-        Credentials::Thumbprints { primary, secondary } => json!({
+        DeviceCredentials::Thumbprints { primary, secondary } => json!({
             "type": "thumbprints",
-            "primary_thumbprint": primary.map(|print| hex(&print.0)),
-            "secondary_thumbprint": secondary.map(|print| hex(&print.0)),
+            "primary_thumbprint": primary.map(|thumbprint| hex(&thumbprint.0)),
+            "secondary_thumbprint": secondary.map(|thumbprint| hex(&thumbprint.0)),
         }),
-        Credentials::Authority => json!({ "type": "authority" }),
+        DeviceCredentials::Authority => json!({ "type": "authority" }),
     })
 }
 
@@ -247,17 +272,17 @@ fn credentials_body(credentials: Option<&Credentials>, device: &DeviceKey, care:
 mod tests {
     use super::*;
 
-    fn held(path: &str, overridden: bool) -> Held {
-        Held {
+    fn managed(path: &str, overridden: bool) -> ManagedPath {
+        ManagedPath {
             path: path.split('.').map(str::to_owned).collect(),
             configuration: "north".to_owned(),
             overridden,
         }
     }
 
-    fn setting(path: &str, value: Value, overridden: bool) -> Setting {
+    fn setting(path: &str, value: Value, overridden: bool) -> ManagedSettingEntry {
         let path = path.to_owned();
-        Setting {
+        ManagedSettingEntry {
             path,
             value,
             overridden,
@@ -267,27 +292,27 @@ mod tests {
     #[test]
     fn configurations_keep_their_settings_and_the_rest_is_restored() {
         let backup = json!({ "mode": "eco", "fan": { "speed": 1 }, "led": 3, "calibration": 17 });
-        let then = [held("mode", false), held("fan.speed", false)];
-        let today = [
+        let at_backup = [managed("mode", false), managed("fan.speed", false)];
+        let current = [
             setting("mode", json!("boost"), false),
             setting("led.on", json!(true), false),
         ];
-        let merged = merge(backup, &then, &today);
+        let merged = merge(backup, &at_backup, &current);
         assert_eq!(
             merged.desired,
             json!({ "mode": "boost", "led": { "on": true }, "calibration": 17 })
         );
         assert_eq!(
-            (merged.kept, merged.overrides),
+            (merged.managed_paths, merged.overrides),
             (vec!["mode".to_owned(), "led.on".to_owned()], false)
         );
     }
 
     #[test]
-    fn overrides_are_as_in_the_backup() {
-        let today = [setting("mode", json!("boost"), false), setting("rate", json!(9), true)];
-        let then = [held("mode", true), held("rate", false)];
-        let merged = merge(json!({ "mode": "manual", "rate": 1 }), &then, &today);
+    fn overrides_match_the_backup() {
+        let current = [setting("mode", json!("boost"), false), setting("rate", json!(9), true)];
+        let at_backup = [managed("mode", true), managed("rate", false)];
+        let merged = merge(json!({ "mode": "manual", "rate": 1 }), &at_backup, &current);
         assert_eq!((merged.desired, merged.overrides), (json!({ "mode": "manual" }), true));
     }
 }

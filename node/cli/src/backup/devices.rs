@@ -6,26 +6,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use actors::device::{Credentials, DeviceState, Key, KeyCare, RootId};
-use actors::expr::{Expr, Words};
+use actors::device::{DeviceCredentials, DeviceState, KeyProtection, RootId, SecretKey};
+use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use clap::Args;
 use cluster::backup::GroupReplay;
 use futures::{stream, StreamExt as _};
-use node_backup::restore::{Order, ShardReader};
+use node_backup::restore::{BackupRestoreRequest, ShardReader};
 use node_base::keys::Keyring;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde_json::json;
 
-use super::anew::root_key;
-use super::device_writer::{self, Outcome};
-use super::moment::{unrestored, Moment};
+use super::device_writer::{self, DeviceRestoreOutcome};
+use super::restore_target::root_key;
 use super::scratch::ScratchDir;
-use crate::api::Client;
-use crate::device::{client, Target};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
-use crate::typed;
+use super::source::{restore_failure, RestoreSourceArgs};
+use crate::api::ApiClient;
+use crate::device::{client, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
+use crate::value_parsers;
 
 /// Devices that are written at the same time.
 const CONCURRENCY: usize = 8;
@@ -33,13 +33,13 @@ const CONCURRENCY: usize = 8;
 const BATCH: usize = 256;
 
 #[derive(Args, Clone, Debug)]
-pub struct Selection {
+pub struct DeviceSelectionArgs {
     /// Only this device: its registration, credentials, tags and desired properties, into the running cluster; may be
     /// repeated
-    #[arg(long, value_name = "ID", value_parser = typed::word, conflicts_with_all = ["nodes", "base_port"])]
+    #[arg(long, value_name = "ID", value_parser = value_parsers::trimmed, conflicts_with_all = ["nodes", "base_port"])]
     device: Vec<String>,
     /// The devices in this file: one id a line, or CSV with a column `device`; - is standard input
-    #[arg(long, value_name = "FILE", value_parser = typed::path(), conflicts_with_all = ["nodes", "base_port"])]
+    #[arg(long, value_name = "FILE", value_parser = value_parsers::path(), conflicts_with_all = ["nodes", "base_port"])]
     devices: Option<PathBuf>,
     /// The devices that matched this expression at the restore point, such as "tags.site = 'north'"
     #[arg(long = "where", value_name = "EXPRESSION", conflicts_with_all = ["device", "devices", "nodes", "base_port"])]
@@ -49,33 +49,36 @@ pub struct Selection {
     pub allow_unrelated_backup: bool,
 }
 
-impl Selection {
+impl DeviceSelectionArgs {
     pub fn is_empty(&self) -> bool {
         self.device.is_empty() && self.devices.is_none() && self.condition.is_none()
     }
 
-    fn ids(&self) -> Result<BTreeSet<DeviceId>, Failure> {
+    fn ids(&self) -> Result<BTreeSet<DeviceId>, CliError> {
         let listed = self.devices.as_deref().map(crate::job::ids::read).transpose()?;
         let parse = |id: &String| {
-            let what = format!("{id:?} cannot be a device id");
-            DeviceId::parse(id).map_err(|error| Failure::new(Exit::Usage, what).because(error))
+            let message = format!("{id:?} cannot be a device id");
+            DeviceId::parse(id).map_err(|error| CliError::new(Exit::Usage, message).because(error))
         };
         self.device.iter().chain(listed.iter().flatten()).map(parse).collect()
     }
 
-    fn filter(&self) -> Result<Option<Expr>, Failure> {
-        let parsed = self.condition.as_deref().map(|text| Expr::parse(text, Words::Device));
-        let invalid = |error| Failure::new(Exit::BadInput, "--where is no valid expression").because(error);
+    fn filter(&self) -> Result<Option<Expr>, CliError> {
+        let parsed = self
+            .condition
+            .as_deref()
+            .map(|text| Expr::parse(text, ExprDialect::Device));
+        let invalid = |error| CliError::new(Exit::BadInput, "--where is no valid expression").because(error);
         parsed.transpose().map_err(invalid)
     }
 }
 
 pub async fn run(
-    selection: &Selection,
-    (moment, root_key_file): (&Moment, Option<&Path>),
-    target: &Target,
-    output: Output,
-) -> Result<(), Failure> {
+    selection: &DeviceSelectionArgs,
+    (source, root_key_file): (&RestoreSourceArgs, Option<&Path>),
+    target: &ClusterTarget,
+    output: OutputMode,
+) -> Result<(), CliError> {
     let (ids, filter) = (selection.ids()?, selection.filter()?);
     let cluster = client(target)?;
     let tenant_name = tenant_name(&cluster, target.tenant.as_deref()).await?;
@@ -86,13 +89,13 @@ pub async fn run(
         true => None,
         false => Some(super::lineage::backup_name(&cluster).await?),
     };
-    let (order, node) = moment.resolve_for(target, (1, false), running.as_deref()).await?;
+    let (order, node) = source.resolve_for(target, (1, false), running.as_deref()).await?;
     if !selection.allow_unrelated_backup {
         super::lineage::check(&cluster, &order).await?;
     }
     let work = ScratchDir::create(None, node.as_ref())?;
     let keyring = node.and_then(|config| config.security.keyring);
-    let reader = order.shard_reader(work.path()).await.map_err(unrestored)?;
+    let reader = order.shard_reader(work.path()).await.map_err(restore_failure)?;
     let tenant = tenant_in_backup(&reader, &tenant_name).await?;
     let mut by_shard: BTreeMap<ShardId, Vec<DeviceId>> = BTreeMap::new();
     if filter.is_some() {
@@ -111,11 +114,11 @@ pub async fn run(
         configured: keyring.filter(|_| root_key_file.is_none()),
         keys: BTreeMap::new(),
         results: BTreeMap::new(),
-        unread: Vec::new(),
+        unreadable_shards: Vec::new(),
     };
-    let (mut progress, shards) = (Progress::new(), by_shard.len());
+    let (mut progress, shards) = (ProgressLine::new(), by_shard.len());
     for (number, (shard, ids)) in by_shard.into_iter().enumerate() {
-        progress.say(&format!("restoring the devices of shard {} of {shards}", number + 1));
+        progress.set_status(&format!("restoring the devices of shard {} of {shards}", number + 1));
         restore.shard(shard, ids, filter.as_ref()).await;
     }
     drop(progress);
@@ -127,18 +130,18 @@ pub async fn run(
 }
 
 struct DeviceRestore<'a> {
-    cluster: Client,
+    cluster: ApiClient,
     tenant: TenantId,
-    order: &'a Order,
+    order: &'a BackupRestoreRequest,
     reader: &'a ShardReader,
     root_key_file: Option<&'a Path>,
     /// The root keys of `--config`.
     configured: Option<Arc<Keyring>>,
     /// The result of looking for each set of root keys.
-    keys: BTreeMap<BTreeSet<RootId>, Result<KeyCare, Failure>>,
-    results: BTreeMap<DeviceId, Outcome>,
+    keys: BTreeMap<BTreeSet<RootId>, Result<KeyProtection, CliError>>,
+    results: BTreeMap<DeviceId, DeviceRestoreOutcome>,
     /// Shards in which `--where` could not be evaluated.
-    unread: Vec<(ShardId, Failure)>,
+    unreadable_shards: Vec<(ShardId, CliError)>,
 }
 
 impl DeviceRestore<'_> {
@@ -149,11 +152,13 @@ impl DeviceRestore<'_> {
             }
             Ok(group)
         });
-        let group = match group.map_err(unrestored) {
+        let group = match group.map_err(restore_failure) {
             Ok(group) => group,
-            Err(failure) if filter.is_some() => return self.unread.push((shard, failure)),
+            Err(failure) if filter.is_some() => return self.unreadable_shards.push((shard, failure)),
             Err(failure) => {
-                let failed = ids.into_iter().map(|id| (id, Outcome::failed(failure.clone())));
+                let failed = ids
+                    .into_iter()
+                    .map(|id| (id, DeviceRestoreOutcome::failed(failure.clone())));
                 return self.results.extend(failed);
             }
         };
@@ -163,7 +168,7 @@ impl DeviceRestore<'_> {
                 let key = DeviceKey::new(self.tenant, id.clone());
                 match self.load(&group, &key) {
                     Ok(state) => devices.push((key, self.keys_for(&state).await, state)),
-                    Err(failure) => drop(self.results.insert(id.clone(), Outcome::failed(failure))),
+                    Err(failure) => drop(self.results.insert(id.clone(), DeviceRestoreOutcome::failed(failure))),
                 }
             }
             let cluster = &self.cluster;
@@ -176,23 +181,23 @@ impl DeviceRestore<'_> {
         }
     }
 
-    fn load(&self, group: &GroupReplay, key: &DeviceKey) -> Result<DeviceState, Failure> {
-        let state = self.reader.device(group, key).map_err(unrestored)?;
+    fn load(&self, group: &GroupReplay, key: &DeviceKey) -> Result<DeviceState, CliError> {
+        let state = self.reader.device(group, key).map_err(restore_failure)?;
         if state.registration.is_none() {
-            let what = format!(
+            let message = format!(
                 "there was no device {} at {}",
                 key.device,
-                stamp::text(self.reader.at())
+                rfc3339::text(self.reader.at())
             );
-            return Err(Failure::new(Exit::BadInput, what).advise("choose another moment with --to"));
+            return Err(CliError::new(Exit::BadInput, message).advise("choose another moment with --to"));
         }
         Ok(state)
     }
 
     /// What unwraps the device's keys. A failure matters only if the device has to be registered again.
-    async fn keys_for(&mut self, state: &DeviceState) -> Result<KeyCare, Failure> {
+    async fn keys_for(&mut self, state: &DeviceState) -> Result<KeyProtection, CliError> {
         let registration = state.registration.as_ref();
-        let roots = keys_of(registration.and_then(|registration| registration.credentials.as_deref()));
+        let roots = wrapping_roots(registration.and_then(|registration| registration.credentials.as_deref()));
         if let Some(known) = self.keys.get(&roots) {
             return known.clone();
         }
@@ -204,40 +209,41 @@ impl DeviceRestore<'_> {
             }
         };
         // Once for each set of root keys, for as long as the command runs.
-        let leaked = |keyring: Arc<Keyring>| KeyCare::by(&**Box::leak(Box::new(keyring)));
+        let leaked = |keyring: Arc<Keyring>| KeyProtection::with_wrapper(&**Box::leak(Box::new(keyring)));
         let keys = keyring.map(|keyring| keyring.map(leaked).unwrap_or_default());
         self.keys.insert(roots, keys.clone());
         keys
     }
 
     /// Prints the results; fails with the exit code of the first failure.
-    fn report(&self, is_single: bool, output: Output) -> Result<(), Failure> {
-        let at = stamp::text(self.reader.at());
+    fn report(&self, is_single: bool, output: OutputMode) -> Result<(), CliError> {
+        let at = rfc3339::text(self.reader.at());
         if let Some((id, outcome)) = self.results.first_key_value().filter(|_| is_single) {
             return report_single(id, outcome, &at, output);
         }
-        let failures: Vec<&Failure> = self.results.values().filter_map(|one| one.failure.as_ref()).collect();
+        let failures: Vec<&CliError> = self.results.values().filter_map(|one| one.failure.as_ref()).collect();
         let (total, failed) = (self.results.len(), failures.len());
         match output {
-            Output::Json => {
+            OutputMode::Json => {
                 let devices = self.results.iter().map(|(id, outcome)| {
                     json!({
-                        "device": id.as_str(), "restored": outcome.restored, "kept_by_configuration": outcome.kept,
+                        "device": id.as_str(), "restored": outcome.restored, "kept_by_configuration": outcome.managed_paths,
                         "error": outcome.failure.as_ref().map(summary),
                     })
                 });
-                let unread = self.unread.iter();
-                let unread = unread.map(|(shard, failure)| json!({ "shard": shard.0, "error": summary(failure) }));
+                let unreadable_shards = self.unreadable_shards.iter();
+                let unreadable_shards =
+                    unreadable_shards.map(|(shard, failure)| json!({ "shard": shard.0, "error": summary(failure) }));
                 output::json(&json!({
                     "restored_to": at, "succeeded": total - failed, "failed": failed,
-                    "devices": devices.collect::<Vec<_>>(), "unreadable_shards": unread.collect::<Vec<_>>(),
+                    "devices": devices.collect::<Vec<_>>(), "unreadable_shards": unreadable_shards.collect::<Vec<_>>(),
                 }));
             }
-            Output::Table => {
+            OutputMode::Table => {
                 let rows = self.results.iter().map(|(id, outcome)| {
                     let (result, remark) = match &outcome.failure {
                         Some(failure) => ("failed", summary(failure)),
-                        None => ("restored", outcome.kept_remark().unwrap_or_default()),
+                        None => ("restored", outcome.managed_remark().unwrap_or_default()),
                     };
                     vec![id.to_string(), result.to_owned(), outcome.restored.join(", "), remark]
                 });
@@ -246,23 +252,28 @@ impl DeviceRestore<'_> {
             }
         }
         let repeat = "fix the cause and run the command again; repeating it is safe";
-        match (self.unread.first(), failures.first()) {
+        match (self.unreadable_shards.first(), failures.first()) {
             (Some((shard, first)), _) => {
-                let what = format!("{} shards of the backup could not be searched", self.unread.len());
-                let why = format!("shard {shard}: {}", summary(first));
-                Err(Failure::new(first.exit, what).because(why).advise(repeat))
+                let message = format!(
+                    "{} shards of the backup could not be searched",
+                    self.unreadable_shards.len()
+                );
+                let reason = format!("shard {shard}: {}", summary(first));
+                Err(CliError::new(first.exit, message).because(reason).advise(repeat))
             }
             (None, Some(first)) => {
-                let what = format!("{failed} of {total} devices failed");
-                Err(Failure::new(first.exit, what).because(summary(first)).advise(repeat))
+                let message = format!("{failed} of {total} devices failed");
+                Err(CliError::new(first.exit, message)
+                    .because(summary(first))
+                    .advise(repeat))
             }
-            (None, None) if total == 0 => Err(Failure::new(Exit::BadInput, format!("no device matched at {at}"))),
+            (None, None) if total == 0 => Err(CliError::new(Exit::BadInput, format!("no device matched at {at}"))),
             (None, None) => Ok(()),
         }
     }
 }
 
-fn report_single(id: &DeviceId, outcome: &Outcome, at: &str, output: Output) -> Result<(), Failure> {
+fn report_single(id: &DeviceId, outcome: &DeviceRestoreOutcome, at: &str, output: OutputMode) -> Result<(), CliError> {
     if let Some(failure) = &outcome.failure {
         if !outcome.restored.is_empty() {
             output::warn(&format!("restored only: {}", outcome.restored.join(", ")));
@@ -270,39 +281,39 @@ fn report_single(id: &DeviceId, outcome: &Outcome, at: &str, output: Output) -> 
         return Err(failure.clone());
     }
     match output {
-        Output::Json => output::json(&json!({
+        OutputMode::Json => output::json(&json!({
             "device": id.as_str(), "restored_to": at, "restored": outcome.restored,
-            "kept_by_configuration": outcome.kept,
+            "kept_by_configuration": outcome.managed_paths,
         })),
-        Output::Table => {
+        OutputMode::Table => {
             output::line(&format!(
                 "device {id} has {} of {at} again",
                 outcome.restored.join(", ")
             ));
-            outcome.kept_remark().iter().for_each(|remark| output::line(remark));
+            outcome.managed_remark().iter().for_each(|remark| output::line(remark));
         }
     }
     Ok(())
 }
 
-fn summary(failure: &Failure) -> String {
-    match failure.why.is_empty() {
-        true => failure.what.clone(),
-        false => format!("{}: {}", failure.what, failure.why),
+fn summary(failure: &CliError) -> String {
+    match failure.cause.is_empty() {
+        true => failure.message.clone(),
+        false => format!("{}: {}", failure.message, failure.cause),
     }
 }
 
 /// The root keys by which its keys are wrapped.
-fn keys_of(credentials: Option<&Credentials>) -> BTreeSet<RootId> {
-    let Some(Credentials::Keys { primary, secondary }) = credentials else {
+fn wrapping_roots(credentials: Option<&DeviceCredentials>) -> BTreeSet<RootId> {
+    let Some(DeviceCredentials::Keys { primary, secondary }) = credentials else {
         return BTreeSet::new();
     };
-    let wrapped = [primary, secondary].into_iter().filter_map(Key::wrapped);
+    let wrapped = [primary, secondary].into_iter().filter_map(SecretKey::wrapped);
     wrapped.map(|wrapped| wrapped.root).collect()
 }
 
 /// The tenant that the command acts on: the named one, or else the token's own.
-async fn tenant_name(cluster: &Client, named: Option<&str>) -> Result<String, Failure> {
+async fn tenant_name(cluster: &ApiClient, named: Option<&str>) -> Result<String, CliError> {
     if let Some(name) = named {
         return Ok(name.to_owned());
     }
@@ -311,11 +322,13 @@ async fn tenant_name(cluster: &Client, named: Option<&str>) -> Result<String, Fa
 }
 
 /// The tenant's id in the backup. The running cluster may have given that id to another tenant.
-async fn tenant_in_backup(reader: &ShardReader, name: &str) -> Result<TenantId, Failure> {
-    let catalog = reader.read(ShardId::CATALOG).await.map_err(unrestored)?;
-    let found = catalog.tenant_named(name).map_err(|error| unrestored(error.into()))?;
+async fn tenant_in_backup(reader: &ShardReader, name: &str) -> Result<TenantId, CliError> {
+    let catalog = reader.read(ShardId::CATALOG).await.map_err(restore_failure)?;
+    let found = catalog
+        .tenant_named(name)
+        .map_err(|error| restore_failure(error.into()))?;
     found.ok_or_else(|| {
-        let what = format!("there was no tenant {name:?} at {}", stamp::text(reader.at()));
-        Failure::new(Exit::BadInput, what)
+        let message = format!("there was no tenant {name:?} at {}", rfc3339::text(reader.at()));
+        CliError::new(Exit::BadInput, message)
     })
 }

@@ -8,36 +8,40 @@ use std::time::Duration;
 
 use actors::id::NodeId;
 use actors::time::Timestamp;
-use cluster::backup::{node_uuid, Renewed};
-use node_backup::library::histories;
-use node_backup::restore::Order;
-use node_backup::{reached, History};
+use cluster::backup::{node_uuid, RestoredGroup};
+use node_backup::inventory::histories;
+use node_backup::restore::BackupRestoreRequest;
+use node_backup::{progress_file, BackupHistory};
 use node_base::clock;
 use node_base::config::NodeConfig;
 use tokio::net::TcpStream;
 
-use super::depot::failed;
 use super::selection::written_at;
-use crate::failure::{Exit, Failure};
+use super::store::store_failure;
+use crate::failure::{CliError, Exit};
 use crate::output;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A backup without progress for this many intervals belongs to no running cluster.
 const ACTIVE_INTERVALS: u32 = 6;
 
-pub struct Generation {
+pub struct RestoreGeneration {
     pub salt: String,
     /// The other machines are running already.
     pub joins: bool,
 }
 
-impl Generation {
+impl RestoreGeneration {
     /// # Errors
     /// The store cannot be read, or the other machines would reject the node (65, 69).
-    pub async fn of(config: &NodeConfig, order: &Order, groups: &[Renewed]) -> Result<Self, Failure> {
-        let backups = histories(&order.depot, Some(&config.cluster.id))
+    pub async fn determine(
+        config: &NodeConfig,
+        order: &BackupRestoreRequest,
+        groups: &[RestoredGroup],
+    ) -> Result<Self, CliError> {
+        let backups = histories(&order.store, Some(&config.cluster.id))
             .await
-            .map_err(failed)?;
+            .map_err(store_failure)?;
         let new = Self {
             salt: salt(&backups, None),
             joins: false,
@@ -52,7 +56,9 @@ impl Generation {
         };
         let peer = running_peer(config).await;
         if let Some(started) = started_from(&backups, (&config.cluster.id, first), groups) {
-            let own_progress = reached::read_of(&order.depot, started, &[me]).await.map_err(failed)?;
+            let own_progress = progress_file::read_for_nodes(&order.store, started, &[me])
+                .await
+                .map_err(store_failure)?;
             match (own_progress.is_empty(), peer) {
                 (true, Some(_)) => {
                     return Ok(Self {
@@ -67,7 +73,7 @@ impl Generation {
         let Some(peer) = peer else { return Ok(new) };
         let active_since = before_now(config.backup.interval * ACTIVE_INTERVALS);
         for backup in backups.iter().filter(|backup| **backup != order.history) {
-            if written_at(&order.depot, backup).await? > Some(active_since) {
+            if written_at(&order.store, backup).await? > Some(active_since) {
                 return Err(would_be_rejected(peer, backup));
             }
         }
@@ -83,7 +89,7 @@ fn before_now(duration: Duration) -> Timestamp {
     clock::now().minus_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn salt(backups: &[History], without: Option<&History>) -> String {
+fn salt(backups: &[BackupHistory], without: Option<&BackupHistory>) -> String {
     let counted = backups.iter().filter(|backup| Some(*backup) != without);
     counted
         .map(|backup| backup.folder.as_str())
@@ -93,10 +99,10 @@ fn salt(backups: &[History], without: Option<&History>) -> String {
 
 /// The backup of the cluster that was started from this very restore. Its name contains its first node's uuid.
 fn started_from<'a>(
-    backups: &'a [History],
+    backups: &'a [BackupHistory],
     (cluster_id, first): (&str, NodeId),
-    groups: &[Renewed],
-) -> Option<&'a History> {
+    groups: &[RestoredGroup],
+) -> Option<&'a BackupHistory> {
     backups.iter().find(|backup| {
         let uuid = format!(
             "{:032x}",
@@ -122,8 +128,8 @@ async fn running_peer(config: &NodeConfig) -> Option<NodeId> {
     None
 }
 
-fn peers_are_down(started: &History) -> Failure {
-    Failure::new(Exit::Unavailable, "no other node of the cluster is running")
+fn peers_are_down(started: &BackupHistory) -> CliError {
+    CliError::new(Exit::Unavailable, "no other node of the cluster is running")
         .because(format!(
             "other machines were restored to this time and started without this one; their backup is {}",
             started.folder
@@ -131,8 +137,8 @@ fn peers_are_down(started: &History) -> Failure {
         .advise("start the other nodes (restore them first if they lost their data), then run this command again")
 }
 
-fn would_be_rejected(peer: NodeId, backup: &History) -> Failure {
-    Failure::new(Exit::BadInput, "the running cluster would reject this node")
+fn would_be_rejected(peer: NodeId, backup: &BackupHistory) -> CliError {
+    CliError::new(Exit::BadInput, "the running cluster would reject this node")
         .because(format!(
             "node {peer} is running and backup {} is being written; that cluster was restored to another state, or \
              this node was part of it before",
@@ -144,31 +150,31 @@ fn would_be_rejected(peer: NodeId, backup: &History) -> Failure {
 #[cfg(test)]
 mod tests {
     use actors::id::ShardId;
-    use cluster::backup::Position;
+    use cluster::backup::RaftPosition;
 
     use super::*;
 
-    fn state(index: u64) -> [Renewed; 1] {
-        [Renewed {
+    fn state(index: u64) -> [RestoredGroup; 1] {
+        [RestoredGroup {
             shard: ShardId(0),
-            position: Position { term: 1, index },
+            position: RaftPosition { term: 1, index },
             devices: 0,
             erased: 0,
         }]
     }
 
     /// Adds the backup of a cluster that is restored to `state(7)` and started.
-    fn start(backups: &mut Vec<History>) -> History {
+    fn start(backups: &mut Vec<BackupHistory>) -> BackupHistory {
         let uuid = format!("{:032x}", node_uuid("plant", &salt(backups, None), 1, &state(7)));
-        let started = History::named(&format!("plant-{}", &uuid[..8]));
+        let started = BackupHistory::named(&format!("plant-{}", &uuid[..8]));
         backups.push(started.clone());
         backups.sort();
         started
     }
 
     #[test]
-    fn a_late_machine_finds_the_latest_cluster_that_was_restored_to_its_state() {
-        let mut backups = vec![History::named("plant-0a1b2c3d")];
+    fn late_node_finds_cluster_restored_to_same_state() {
+        let mut backups = vec![BackupHistory::named("plant-0a1b2c3d")];
         assert_eq!(started_from(&backups, ("plant", 1), &state(7)), None);
         for _ in 0..3 {
             let started = start(&mut backups);

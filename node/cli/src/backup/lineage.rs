@@ -1,15 +1,15 @@
 //! Checks that a backup belongs to the running cluster before devices are restored from it.
 
 use node_backup::lineage::{are_related, Lineage};
-use node_backup::restore::Order;
-use node_backup::History;
+use node_backup::restore::BackupRestoreRequest;
+use node_backup::BackupHistory;
 use serde::Deserialize;
 
-use super::depot::failed;
-use crate::api::Client;
-use crate::failure::{Exit, Failure};
+use super::store::store_failure;
+use crate::api::ApiClient;
+use crate::failure::{CliError, Exit};
 
-const OVERRIDE: &str = "to copy devices from another cluster on purpose, add --allow-unrelated-backup";
+const OVERRIDE_ADVICE: &str = "to copy devices from another cluster on purpose, add --allow-unrelated-backup";
 
 #[derive(Deserialize)]
 struct ClusterLineage {
@@ -20,25 +20,25 @@ struct ClusterLineage {
 
 /// # Errors
 /// The backup is neither the cluster's own nor a related one (65), or the cluster's lineage cannot be read.
-pub async fn check(cluster: &Client, order: &Order) -> Result<(), Failure> {
+pub async fn check(cluster: &ApiClient, order: &BackupRestoreRequest) -> Result<(), CliError> {
     let ClusterLineage { name, mut ancestors } = cluster_lineage(cluster).await?;
-    let (own, backup) = (History::named(&name), &order.history);
+    let (own, backup) = (BackupHistory::named(&name), &order.history);
     if own == *backup {
         return Ok(());
     }
     // Earlier versions recorded no ancestors; the store shows them. It may not hold the cluster's own backup.
     if ancestors.is_empty() {
-        ancestors = Lineage::read(&order.depot, &own).await.unwrap_or_default().ancestors;
+        ancestors = Lineage::read(&order.store, &own).await.unwrap_or_default().ancestors;
     }
-    let of_own = Lineage {
+    let own_lineage = Lineage {
         ancestors,
         ..Lineage::default()
     };
-    let of_backup = Lineage::read(&order.depot, backup).await.map_err(failed)?;
-    if are_related((&own, &of_own), (backup, &of_backup)) {
+    let backup_lineage = Lineage::read(&order.store, backup).await.map_err(store_failure)?;
+    if are_related((&own, &own_lineage), (backup, &backup_lineage)) {
         return Ok(());
     }
-    Err(Failure::new(
+    Err(CliError::new(
         Exit::BadInput,
         format!(
             "backup {} belongs to another cluster; nothing was restored",
@@ -46,30 +46,32 @@ pub async fn check(cluster: &Client, order: &Order) -> Result<(), Failure> {
         ),
     )
     .because(format!("the running cluster is {name}, and no restore relates the two"))
-    .advise(format!("check --from, --name and the cluster's address; {OVERRIDE}")))
+    .advise(format!(
+        "check --from, --name and the cluster's address; {OVERRIDE_ADVICE}"
+    )))
 }
 
 /// The name of the running cluster's backup.
 ///
 /// # Errors
 /// The cluster's lineage cannot be read.
-pub async fn backup_name(cluster: &Client) -> Result<String, Failure> {
+pub async fn backup_name(cluster: &ApiClient) -> Result<String, CliError> {
     Ok(cluster_lineage(cluster).await?.name)
 }
 
-async fn cluster_lineage(cluster: &Client) -> Result<ClusterLineage, Failure> {
-    let unknown = |exit: Exit, why: String| {
-        Failure::new(exit, "failed to check that the backup belongs to the running cluster")
-            .because(why)
-            .advise(format!("try again, or upgrade the nodes; {OVERRIDE}"))
+async fn cluster_lineage(cluster: &ApiClient) -> Result<ClusterLineage, CliError> {
+    let unknown = |exit: Exit, reason: String| {
+        CliError::new(exit, "failed to check that the backup belongs to the running cluster")
+            .because(reason)
+            .advise(format!("try again, or upgrade the nodes; {OVERRIDE_ADVICE}"))
     };
-    let answer = match cluster.get("/api/v1/backups/lineage").await {
-        Ok(answer) => answer,
+    let response = match cluster.get("/api/v1/backups/lineage").await {
+        Ok(response) => response,
         // Nodes of earlier versions name only the backup that they write.
         Err(failure) => {
             let fallback = cluster.get("/api/v1/backups").await;
-            fallback.map_err(|_| unknown(failure.exit, failure.what))?
+            fallback.map_err(|_| unknown(failure.exit, failure.message))?
         }
     };
-    serde_json::from_value(answer.body).map_err(|_| unknown(Exit::BadInput, "the node names no backup".to_owned()))
+    serde_json::from_value(response.body).map_err(|_| unknown(Exit::BadInput, "the node names no backup".to_owned()))
 }

@@ -3,38 +3,40 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use node_backup::library::{histories, survey, Scope, Survey};
+use node_backup::inventory::{histories, survey, BackupInventory, BackupScanScope};
 use node_backup::lineage::Lineage;
-use node_backup::reached;
-use node_base::stamp;
+use node_backup::progress_file;
+use node_base::rfc3339;
 use serde_json::{json, Value};
 
-use super::depot::{failed, Access};
 use super::mib;
-use crate::device::Target;
-use crate::failure::Failure;
-use crate::output::{self, Output, Progress};
+use super::store::{store_failure, BackupStoreArgs};
+use crate::device::ClusterTarget;
+use crate::failure::CliError;
+use crate::output::{self, OutputMode, ProgressLine};
 
 #[derive(Args, Clone, Debug)]
-pub struct ListArgs {
+pub struct BackupListArgs {
     /// Directory or s3://BUCKET/PREFIX [default: that of the configuration]
     #[arg(long, value_name = "LOCATION", aliases = ["depot", "to"])]
     from: Option<String>,
     #[command(flatten)]
-    access: Access,
+    access: BackupStoreArgs,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-pub async fn run(args: ListArgs, output: Output) -> Result<(), Failure> {
+pub async fn run(args: BackupListArgs, output: OutputMode) -> Result<(), CliError> {
     let opened = args.access.open(args.from.as_deref(), Some(&args.target.dir))?;
-    let mut progress = Progress::new();
+    let mut progress = ProgressLine::new();
     let mut found = Vec::new();
     let mut parents = BTreeMap::new();
-    for history in histories(&opened.depot, None).await.map_err(failed)? {
-        progress.say(&format!("reading {}", history.folder));
-        let survey = survey(&opened.depot, &history, Scope::All).await.map_err(failed)?;
-        let lineage = Lineage::read(&opened.depot, &history).await.map_err(failed)?;
+    for history in histories(&opened.store, None).await.map_err(store_failure)? {
+        progress.set_status(&format!("reading {}", history.folder));
+        let survey = survey(&opened.store, &history, BackupScanScope::All)
+            .await
+            .map_err(store_failure)?;
+        let lineage = Lineage::read(&opened.store, &history).await.map_err(store_failure)?;
         parents.extend(
             lineage
                 .ancestors
@@ -46,12 +48,12 @@ pub async fn run(args: ListArgs, output: Output) -> Result<(), Failure> {
     }
     drop(progress);
     match output {
-        Output::Json => output::json(&json!({
-            "depot": opened.depot.place(),
+        OutputMode::Json => output::json(&json!({
+            "depot": opened.store.location(),
             "backups": found.iter().map(|(name, survey)| document(name, survey, parents.get(name))).collect::<Vec<_>>(),
         })),
-        Output::Table if found.is_empty() => output::line(&format!("{} holds no backup", opened.depot.place())),
-        Output::Table => {
+        OutputMode::Table if found.is_empty() => output::line(&format!("{} holds no backup", opened.store.location())),
+        OutputMode::Table => {
             output::table(
                 &["backup", "from", "to", "shards", "bases", "size"],
                 found.iter().flat_map(|(name, survey)| rows(name, survey)).collect(),
@@ -62,7 +64,7 @@ pub async fn run(args: ListArgs, output: Output) -> Result<(), Failure> {
             for (name, parent) in &parents {
                 output::line(&format!("{name} descends from {parent}"));
             }
-            for (name, _) in found.iter().filter(|(_, survey)| is_damaged(survey)) {
+            for (name, _) in found.iter().filter(|(_, survey)| is_corrupt(survey)) {
                 output::line(&format!(
                     "{name}: objects are missing or damaged; `holdfast backup verify` names them"
                 ));
@@ -72,34 +74,34 @@ pub async fn run(args: ListArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn bytes(survey: &Survey) -> u64 {
+fn bytes(survey: &BackupInventory) -> u64 {
     let bases = survey.bases.values().flatten().map(|base| base.bytes);
     bases.chain(survey.logs.iter().map(|log| log.bytes)).sum()
 }
 
-fn bases(survey: &Survey) -> usize {
+fn bases(survey: &BackupInventory) -> usize {
     survey.bases.values().map(Vec::len).sum()
 }
 
-fn is_damaged(survey: &Survey) -> bool {
-    !survey.damaged.is_empty() || reached::groups(survey.shard_count).any(|shard| survey.has_gap(shard))
+fn is_corrupt(survey: &BackupInventory) -> bool {
+    !survey.damaged.is_empty() || progress_file::all_shards(survey.shard_count).any(|shard| survey.has_gap(shard))
 }
 
-fn document(name: &str, survey: &Survey, parent: Option<&String>) -> Value {
+fn document(name: &str, survey: &BackupInventory, parent: Option<&String>) -> Value {
     let windows = survey.windows();
-    let moments = windows
+    let ranges = windows
         .iter()
-        .map(|window| json!({ "from": stamp::text(window.from), "to": stamp::text(window.to) }));
+        .map(|window| json!({ "from": rfc3339::text(window.from), "to": rfc3339::text(window.to) }));
     let damaged: Vec<String> = survey.damaged.iter().map(ToString::to_string).collect();
     json!({
-        "name": name, "moments": moments.collect::<Vec<_>>(), "shards": survey.shard_count,
-        "bases": bases(survey), "bytes": bytes(survey), "damaged": damaged, "missing_entries": survey.holes(),
+        "name": name, "moments": ranges.collect::<Vec<_>>(), "shards": survey.shard_count,
+        "bases": bases(survey), "bytes": bytes(survey), "damaged": damaged, "missing_entries": survey.log_gaps(),
         "restored_from": parent,
     })
 }
 
 /// One for each stretch of time without a gap.
-fn rows(name: &str, survey: &Survey) -> Vec<Vec<String>> {
+fn rows(name: &str, survey: &BackupInventory) -> Vec<Vec<String>> {
     let row = |from: String, to: String| {
         let numbers = [
             survey.shard_count.to_string(),
@@ -110,11 +112,11 @@ fn rows(name: &str, survey: &Survey) -> Vec<Vec<String>> {
     };
     let windows = survey.windows();
     match windows.is_empty() {
-        true if is_damaged(survey) => vec![row("not restorable".to_owned(), String::new())],
+        true if is_corrupt(survey) => vec![row("not restorable".to_owned(), String::new())],
         true => vec![row("not complete yet".to_owned(), String::new())],
         false => windows
             .iter()
-            .map(|window| row(stamp::text(window.from), stamp::text(window.to)))
+            .map(|window| row(rfc3339::text(window.from), rfc3339::text(window.to)))
             .collect(),
     }
 }

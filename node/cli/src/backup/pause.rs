@@ -1,14 +1,14 @@
 //! What an operator must know after a restore, and `holdfast backup resume`.
 
-use cluster::backup::{Reverted, RevertedKind};
+use cluster::backup::{RevertedChange, RevertedKind};
 use node_backup::restore::AccessReport;
-use node_base::stamp;
+use node_base::rfc3339;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use crate::device::{call, Target};
-use crate::failure::Failure;
-use crate::output::{self, Output};
+use crate::device::{call, ClusterTarget};
+use crate::failure::CliError;
+use crate::output::{self, OutputMode};
 
 /// Devices that the text lists; the JSON output has all.
 const DEVICES_LISTED_MAX: usize = 100;
@@ -16,20 +16,20 @@ const DEVICES_LISTED_MAX: usize = 100;
 const PAUSED: &str = "jobs, routes, notifications and the actions of rules are paused until you run `holdfast backup \
                       resume`; firmware images are in no backup, and `holdfast cluster status` names the missing ones";
 
-pub async fn resume(target: &Target, output: Output) -> Result<(), Failure> {
-    let answer = call(target, Method::POST, "/api/v1/backups/resume", vec![], None).await?;
+pub async fn resume(target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
+    let response = call(target, Method::POST, "/api/v1/backups/resume", vec![], None).await?;
     match output {
-        Output::Json => output::json(&answer.body),
-        Output::Table if answer.body["was_paused"] == true => {
+        OutputMode::Json => output::json(&response.body),
+        OutputMode::Table if response.body["was_paused"] == true => {
             output::line("jobs, routes, notifications and the actions of rules are resumed");
         }
-        Output::Table => output::line("the cluster is not paused; nothing changed"),
+        OutputMode::Table => output::line("the cluster is not paused; nothing changed"),
     }
     Ok(())
 }
 
 /// The lines that a restore prints about access and the pause.
-pub fn notice(access: &AccessReport) -> String {
+pub fn post_restore_message(access: &AccessReport) -> String {
     let unknown = "tokens revoked and devices disabled";
     let mut lines = match access {
         AccessReport::Newest => vec![format!(
@@ -40,13 +40,13 @@ pub fn notice(access: &AccessReport) -> String {
         )],
         AccessReport::Compared { until, reverted } if reverted.is_empty() => vec![format!(
             "the restore re-enables no token and no device, as far as the backup knows (until {})",
-            stamp::text(*until)
+            rfc3339::text(*until)
         )],
         AccessReport::Compared { until, reverted } => {
             let (devices, others): (Vec<_>, Vec<_>) = reverted.iter().partition(|one| one.kind == RevertedKind::Device);
             let mut lines = vec![format!(
                 "warning: the restore undoes these later changes (known until {}); repeat them after the start:",
-                stamp::text(*until)
+                rfc3339::text(*until)
             )];
             let listed = others.iter().chain(devices.iter().take(DEVICES_LISTED_MAX));
             lines.extend(listed.map(|one| line(one)));
@@ -61,7 +61,7 @@ pub fn notice(access: &AccessReport) -> String {
     lines.join("\n")
 }
 
-fn line(reverted: &Reverted) -> String {
+fn line(reverted: &RevertedChange) -> String {
     let kind = format!("{:?}", reverted.kind).to_lowercase();
     let name = reverted.name.as_ref().map(|name| format!(" {name:?}"));
     let tenant = reverted
@@ -78,7 +78,7 @@ pub fn access_json(access: &AccessReport) -> Value {
         AccessReport::Newest => json!({ "compared_until": null, "reenabled": [], "error": null }),
         AccessReport::Failed(error) => json!({ "compared_until": null, "reenabled": null, "error": error }),
         AccessReport::Compared { until, reverted } => {
-            json!({ "compared_until": stamp::text(*until), "reenabled": reverted, "error": null })
+            json!({ "compared_until": rfc3339::text(*until), "reenabled": reverted, "error": null })
         }
     }
 }

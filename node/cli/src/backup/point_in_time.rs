@@ -2,7 +2,7 @@
 
 use actors::time::Timestamp;
 use actors::wire::duration;
-use node_base::stamp;
+use node_base::rfc3339;
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
@@ -24,7 +24,7 @@ impl PointInTime {
                 is_relative: true,
             });
         }
-        let at = stamp::parse(text).or_else(|| absolute(&text.to_ascii_uppercase(), now))?;
+        let at = rfc3339::parse(text).or_else(|| absolute(&text.to_ascii_uppercase(), now))?;
         Some(Self { at, is_relative: false })
     }
 }
@@ -33,7 +33,7 @@ fn absolute(text: &str, now: Timestamp) -> Option<Timestamp> {
     let has_date = text.as_bytes().get(4) == Some(&b'-');
     if has_date {
         let (date, rest) = text.split_at_checked(10)?;
-        return stamp::parse(&format!("{date}T{}", time_of_day(rest.strip_prefix(['T', ' '])?)?));
+        return rfc3339::parse(&format!("{date}T{}", time_of_day(rest.strip_prefix(['T', ' '])?)?));
     }
     // Without a date: the most recent such time.
     let time = time_of_day(text)?;
@@ -43,7 +43,7 @@ fn absolute(text: &str, now: Timestamp) -> Option<Timestamp> {
         now.minus_millis(DAY_MS),
         now.minus_millis(2 * DAY_MS),
     ];
-    let on = |day: &Timestamp| stamp::parse(&format!("{}T{time}", stamp::text(*day).get(..10)?));
+    let on = |day: &Timestamp| rfc3339::parse(&format!("{}T{time}", rfc3339::text(*day).get(..10)?));
     days.iter().filter_map(on).find(|at| *at <= now)
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     fn now() -> Timestamp {
-        stamp::parse("2026-12-23T03:25:00Z").expect("a time")
+        rfc3339::parse("2026-12-23T03:25:00Z").expect("a time")
     }
 
     #[test]
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn a_time_of_day_is_never_in_the_future() {
         let parsed = PointInTime::parse("23:50Z", now()).expect("a time");
-        assert_eq!(stamp::text(parsed.at), "2026-12-22T23:50:00.000Z");
+        assert_eq!(rfc3339::text(parsed.at), "2026-12-22T23:50:00.000Z");
     }
 
     #[test]

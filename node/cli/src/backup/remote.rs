@@ -9,35 +9,35 @@ use std::time::{Duration, Instant};
 
 use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
-use cluster::backup::{Logged, Position};
+use cluster::backup::{PlainLogEntry, RaftPosition};
 use futures::future::BoxFuture;
-use node_backup::keeper::{Groups, Keeper, Moment};
-use node_backup::origin::{self, About, Copied};
-use node_backup::{reached, roots, Depot, DepotSettings, History, KeeperSettings};
+use node_backup::export::{self, BackupExportInfo, DownloadedFullBackup};
+use node_backup::writer::{BackupShardSource, BackupWriter, ShardRowSnapshot};
+use node_backup::{progress_file, roots, BackupHistory, BackupWriterSettings, BlobStore, BlobStoreSettings};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::runtime::Handle;
 
-use super::depot::failed;
-use crate::api::Client;
-use crate::device::{client, Target};
-use crate::failure::{Exit, Failure};
-use crate::output::Progress;
+use super::store::store_failure;
+use crate::api::ApiClient;
+use crate::device::{client, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::ProgressLine;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Without any progress.
-const STANDSTILL_MAX: Duration = Duration::from_secs(300);
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Nothing in the depot is too old for this command.
-const KEEP: Duration = Duration::from_secs(3650 * 24 * 3600);
+const RETENTION: Duration = Duration::from_secs(3650 * 24 * 3600);
 const OBJECT: &str = "base.rows";
 
 /// The groups of a cluster, read from whichever node leads them.
-struct Remote {
-    client: Arc<Client>,
-    about: About,
-    asked: Instant,
+struct RemoteGroups {
+    client: Arc<ApiClient>,
+    origin_info: BackupExportInfo,
+    fetched_at: Instant,
     runtime: Handle,
     /// The node that answered last, by its place among the client's; others lead other shards.
     last: Arc<AtomicUsize>,
@@ -47,16 +47,16 @@ struct Remote {
 ///
 /// # Errors
 /// No node answers.
-pub async fn nodes(target: &Target) -> Result<Client, Failure> {
+pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     let client = client(target)?;
     let (Some(url), Some(token)) = (&target.url, &target.token) else {
         return Ok(client);
     };
     let view = client.get("/api/v1/cluster").await?.body;
-    let asked = reqwest::Url::parse(url).ok();
+    let parsed_url = reqwest::Url::parse(url).ok();
     let other = |node: &Value| {
         let http = node["http"].as_str()?;
-        match asked.as_ref().filter(|url| url.scheme() == "https") {
+        match parsed_url.as_ref().filter(|url| url.scheme() == "https") {
             None => Some(format!("http://{http}")),
             // Others have the same listeners on their hosts.
             Some(url) => {
@@ -67,131 +67,140 @@ pub async fn nodes(target: &Target) -> Result<Client, Failure> {
     };
     let others = view["nodes"].as_array().into_iter().flatten().filter_map(other);
     let all: Vec<String> = std::iter::once(url.clone()).chain(others).collect();
-    Client::trusting(all, token, target.ca.as_deref())
+    ApiClient::with_ca(all, token, target.ca.as_deref())
 }
 
 /// Returns the name of the backup and the newest moment in it, which is not before this call.
-pub async fn write(client: Client, depot: Depot) -> Result<(String, Timestamp), Failure> {
-    let about = client.get("/api/v1/backups/origin").await?.body;
-    let about: About = serde_json::from_value(about)
-        .map_err(|error| Failure::new(Exit::Unavailable, "the node cannot be copied by this version").because(error))?;
-    let (since, history) = (about.now, History::named(&about.history));
-    let spool = tempfile::tempdir().map_err(|error| Failure::disk("no temporary directory can be made", &error))?;
-    let remote = Remote {
+pub async fn write(client: ApiClient, store: BlobStore) -> Result<(String, Timestamp), CliError> {
+    let origin_info = client.get("/api/v1/backups/origin").await?.body;
+    let origin_info: BackupExportInfo = serde_json::from_value(origin_info).map_err(|error| {
+        CliError::new(Exit::Unavailable, "the node cannot be copied by this version").because(error)
+    })?;
+    let (since, history) = (origin_info.now, BackupHistory::named(&origin_info.history));
+    let spool = tempfile::tempdir().map_err(|error| CliError::disk("no temporary directory can be made", &error))?;
+    let remote = RemoteGroups {
         client: Arc::new(client),
-        about: about.clone(),
-        asked: Instant::now(),
+        origin_info: origin_info.clone(),
+        fetched_at: Instant::now(),
         runtime: Handle::current(),
         last: Arc::default(),
     };
-    let settings = KeeperSettings {
+    let settings = BackupWriterSettings {
         interval: INTERVAL,
-        keep: KEEP,
-        ..KeeperSettings::new(spool.path().to_owned())
+        retention: RETENTION,
+        ..BackupWriterSettings::new(spool.path().to_owned())
     };
-    let keeper = Keeper::start(Arc::new(remote), depot.clone(), settings);
-    let keeper = Arc::new(keeper.map_err(|error| Failure::disk("the backup cannot be begun", &error))?);
-    let written = follow(&keeper, &depot, &history, (since, about.shards)).await;
+    let writer = BackupWriter::start(Arc::new(remote), store.clone(), settings);
+    let writer = Arc::new(writer.map_err(|error| CliError::disk("the backup cannot be begun", &error))?);
+    let written = wait_until_restorable(&writer, &store, &history, (since, origin_info.shards)).await;
     // It asks this thread for the last entries.
-    let _ = tokio::task::spawn_blocking(move || keeper.stop()).await;
+    let _ = tokio::task::spawn_blocking(move || writer.stop()).await;
     let newest = written?;
-    if let Some(file) = &about.key_file {
-        roots::tell(&depot, &history, file).await.map_err(failed)?;
+    if let Some(file) = &origin_info.key_file {
+        roots::write_key_file(&store, &history, file)
+            .await
+            .map_err(store_failure)?;
     }
-    Ok((about.history, newest))
+    Ok((origin_info.history, newest))
 }
 
-async fn follow(
-    keeper: &Keeper,
-    depot: &Depot,
-    history: &History,
+async fn wait_until_restorable(
+    writer: &BackupWriter,
+    store: &BlobStore,
+    history: &BackupHistory,
     (since, shards): (Timestamp, u16),
-) -> Result<Timestamp, Failure> {
-    let mut progress = Progress::new();
-    let (mut last, mut moved) = ((0, 0), Instant::now());
+) -> Result<Timestamp, CliError> {
+    let mut progress = ProgressLine::new();
+    let (mut last, mut last_progress) = ((0, 0), Instant::now());
     loop {
-        let state = keeper.state();
+        let state = writer.state();
         // What was acknowledged within its last millisecond may be missing.
         if let Some(newest) = state.restorable.filter(|newest| *newest > since) {
             return Ok(newest);
         }
-        let known = reached::read_all(depot, history).await.map_err(failed)?;
-        let based =
-            reached::groups(shards).filter(|shard| reached::newest(&known, *shard).is_some_and(|s| s.base.is_some()));
-        let now = (based.count(), state.bytes);
+        let known = progress_file::read_all(store, history).await.map_err(store_failure)?;
+        let with_full_backup = progress_file::all_shards(shards)
+            .filter(|shard| progress_file::newest(&known, *shard).is_some_and(|s| s.base.is_some()));
+        let now = (with_full_backup.count(), state.bytes);
         if now != last {
-            (last, moved) = (now, Instant::now());
+            (last, last_progress) = (now, Instant::now());
         }
         let total = usize::from(shards) + 1;
-        progress.say(&format!(
+        progress.set_status(&format!(
             "{} of {total} shards are written, {}",
             now.0,
             super::mib(now.1)
         ));
-        if moved.elapsed() > STANDSTILL_MAX {
-            let why = state.trouble.map(|trouble| trouble.error);
-            let why = why.unwrap_or_else(|| {
+        if last_progress.elapsed() > STALL_TIMEOUT {
+            let reason = state.failure.map(|trouble| trouble.error);
+            let reason = reason.unwrap_or_else(|| {
                 "a shard's leader does not answer; with --url every node must be reachable".to_owned()
             });
-            let what = format!("nothing has been written for {} s", STANDSTILL_MAX.as_secs());
-            return Err(Failure::new(Exit::Unavailable, what)
-                .because(why)
+            let summary = format!("nothing has been written for {} s", STALL_TIMEOUT.as_secs());
+            return Err(CliError::new(Exit::Unavailable, summary)
+                .because(reason)
                 .advise("run it again: what is written stays"));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-impl Remote {
+impl RemoteGroups {
     /// Asks the nodes in turn, beginning with the one that answered last.
-    async fn ask(client: Arc<Client>, last: Arc<AtomicUsize>, path: String) -> io::Result<reqwest::Response> {
-        let nodes = client.bases().len();
+    async fn open_any(client: Arc<ApiClient>, last: Arc<AtomicUsize>, path: String) -> io::Result<reqwest::Response> {
+        let nodes = client.endpoints().len();
         let first = last.load(Ordering::Relaxed);
-        let mut why = "there is no node".to_owned();
+        let mut reason = "there is no node".to_owned();
         for node in (0..nodes).map(|step| (first + step) % nodes) {
             match client.open(node, &path, None).await {
-                Ok(answer) => {
+                Ok(response) => {
                     last.store(node, Ordering::Relaxed);
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Err(failure) => why = format!("{}: {}", failure.what, failure.why),
+                Err(failure) => reason = format!("{}: {}", failure.message, failure.cause),
             }
         }
-        Err(io::Error::new(io::ErrorKind::NotConnected, why))
+        Err(io::Error::new(io::ErrorKind::NotConnected, reason))
     }
 
     /// For the keeper's thread, which may not wait asynchronously.
-    fn wait<T: Send + 'static>(&self, asked: impl std::future::Future<Output = T> + Send + 'static) -> io::Result<T> {
-        let (back, answer) = std::sync::mpsc::sync_channel(1);
+    fn block_on<T: Send + 'static>(
+        &self,
+        request: impl std::future::Future<Output = T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (sender, response) = std::sync::mpsc::sync_channel(1);
         self.runtime.spawn(async move {
             // Whoever asked waits.
-            let _ = back.send(asked.await);
+            let _ = sender.send(request.await);
         });
-        answer.recv().map_err(io::Error::other)
+        response.recv().map_err(io::Error::other)
     }
 
-    fn asked(&self, path: String) -> impl std::future::Future<Output = io::Result<reqwest::Response>> + Send + 'static {
-        Self::ask(self.client.clone(), self.last.clone(), path)
+    fn fetched_at(
+        &self,
+        path: String,
+    ) -> impl std::future::Future<Output = io::Result<reqwest::Response>> + Send + 'static {
+        Self::open_any(self.client.clone(), self.last.clone(), path)
     }
 }
 
-impl Groups for Remote {
+impl BackupShardSource for RemoteGroups {
     /// No node has this number.
     fn node(&self) -> NodeId {
         0
     }
 
     fn boot(&self) -> u64 {
-        self.about.now.0
+        self.origin_info.now.0
     }
 
     fn now(&self) -> Timestamp {
-        let passed = u64::try_from(self.asked.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.about.now.plus_millis(passed)
+        let elapsed = u64::try_from(self.fetched_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.origin_info.now.plus_millis(elapsed)
     }
 
-    fn history(&self) -> Option<History> {
-        Some(History::named(&self.about.history))
+    fn history(&self) -> Option<BackupHistory> {
+        Some(BackupHistory::named(&self.origin_info.history))
     }
 
     /// This command alone speaks for all shards.
@@ -200,49 +209,51 @@ impl Groups for Remote {
     }
 
     fn shard_count(&self) -> u16 {
-        self.about.shards
+        self.origin_info.shards
     }
 
-    fn led(&self) -> BTreeSet<ShardId> {
-        reached::groups(self.about.shards).collect()
+    fn led_shards(&self) -> BTreeSet<ShardId> {
+        progress_file::all_shards(self.origin_info.shards).collect()
     }
 
-    fn reached(&self, shard: ShardId) -> BoxFuture<'_, Option<Position>> {
-        let asked = self.asked(format!("/api/v1/backups/shards/{shard}/reached"));
-        let answer = self.runtime.spawn(async move { asked.await.ok()?.bytes().await.ok() });
-        Box::pin(async move { serde_json::from_slice(&answer.await.ok()??).ok() })
+    fn committed_position(&self, shard: ShardId) -> BoxFuture<'_, Option<RaftPosition>> {
+        let request = self.fetched_at(format!("/api/v1/backups/shards/{shard}/reached"));
+        let response = self
+            .runtime
+            .spawn(async move { request.await.ok()?.bytes().await.ok() });
+        Box::pin(async move { serde_json::from_slice(&response.await.ok()??).ok() })
     }
 
-    fn entries(&self, shard: ShardId, after: u64, _: usize) -> io::Result<Vec<Logged>> {
-        let asked = self.asked(format!("/api/v1/backups/shards/{shard}/entries?after={after}"));
-        let answer = self.wait(async move { asked.await?.bytes().await.map_err(io::Error::other) })?;
-        origin::entries(shard, &answer?)
+    fn entries(&self, shard: ShardId, after: u64, _: usize) -> io::Result<Vec<PlainLogEntry>> {
+        let request = self.fetched_at(format!("/api/v1/backups/shards/{shard}/entries?after={after}"));
+        let response = self.block_on(async move { request.await?.bytes().await.map_err(io::Error::other) })?;
+        export::entries(shard, &response?)
     }
 
     /// Copied to this machine first: what is broken off leaves nothing in the depot.
-    fn base(&self, shard: ShardId) -> io::Result<Box<dyn Moment>> {
-        let asked = self.asked(format!("/api/v1/backups/shards/{shard}/base"));
-        let copied = self.wait(async move { copy(asked.await?).await })?;
+    fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>> {
+        let request = self.fetched_at(format!("/api/v1/backups/shards/{shard}/base"));
+        let copied = self.block_on(async move { copy(request.await?).await })?;
         Ok(Box::new(copied?))
     }
 
-    fn has_room(&self) -> bool {
+    fn has_disk_space(&self) -> bool {
         true
     }
 }
 
-async fn copy(answer: reqwest::Response) -> io::Result<Copied> {
+async fn copy(response: reqwest::Response) -> io::Result<DownloadedFullBackup> {
     let dir: TempDir = tempfile::tempdir()?;
     let mut file = tokio::fs::File::create(dir.path().join(OBJECT)).await?;
-    let mut answer = answer;
-    while let Some(frame) = answer.chunk().await.map_err(io::Error::other)? {
+    let mut response = response;
+    while let Some(frame) = response.chunk().await.map_err(io::Error::other)? {
         file.write_all(&frame).await?;
     }
     file.flush().await?;
-    let place = dir.path().display().to_string();
-    let depot = Depot::open(&DepotSettings {
-        place,
-        ..DepotSettings::default()
+    let location = dir.path().display().to_string();
+    let store = BlobStore::open(&BlobStoreSettings {
+        location,
+        ..BlobStoreSettings::default()
     })?;
-    Ok(Copied::open(&depot, OBJECT, Box::new(dir)).await?)
+    Ok(DownloadedFullBackup::open(&store, OBJECT, Box::new(dir)).await?)
 }

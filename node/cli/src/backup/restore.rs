@@ -8,20 +8,20 @@ use std::time::Instant;
 use actors::device::RootId;
 use actors::time::Timestamp;
 use clap::Args;
-use node_backup::restore::Restored;
-use node_base::{clock, stamp};
+use node_backup::restore::RestoredBackupState;
+use node_base::{clock, rfc3339};
 use serde_json::json;
 
-use super::anew::{root_key, root_key_file, Anew};
-use super::generation::Generation;
-use super::moment::{unrestored, watched, Moment};
-use super::this_node::{self, ThisNode};
+use super::generation::RestoreGeneration;
+use super::restore_target::{root_key, root_key_file, RestoreTarget};
+use super::source::{restore_failure, with_progress, RestoreSourceArgs};
+use super::this_node::{self, NodeRestore};
 use super::{devices, mib, pause};
 use crate::cluster::DEFAULT_BASE_PORT;
-use crate::device::Target;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
-use crate::typed;
+use crate::device::ClusterTarget;
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
+use crate::value_parsers;
 
 const DEVELOPMENT_DEFAULTS: &str = "warning: this local cluster has development defaults, not the former \
     configuration: security.mode = \"development\", devices register themselves, no backup is made, and the default \
@@ -31,9 +31,9 @@ const DEVELOPMENT_DEFAULTS: &str = "warning: this local cluster has development 
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
     #[command(flatten)]
-    moment: Moment,
+    moment: RestoreSourceArgs,
     #[command(flatten)]
-    devices: devices::Selection,
+    devices: devices::DeviceSelectionArgs,
     /// Number of nodes of the new cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     nodes: u16,
@@ -45,56 +45,56 @@ pub struct RestoreArgs {
     #[arg(long, conflicts_with_all = ["device", "devices", "condition", "nodes", "base_port", "root_key_file"])]
     this_node: bool,
     /// File with the root key of the former cluster [default: where its nodes had it, if it is still there]
-    #[arg(long, value_name = "FILE", value_parser = typed::path())]
+    #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     root_key_file: Option<PathBuf>,
     /// Go on without: devices with keys need new ones
     #[arg(long, conflicts_with = "root_key_file")]
     without_root_key: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-pub async fn run(args: RestoreArgs, output: Output) -> Result<(), Failure> {
+pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> {
     if !args.devices.is_empty() {
         let source = (&args.moment, args.root_key_file.as_deref());
         return devices::run(&args.devices, source, &args.target, output).await;
     }
     if args.devices.allow_unrelated_backup {
         return Err(
-            Failure::new(Exit::Usage, "--allow-unrelated-backup applies to a restore of devices")
+            CliError::new(Exit::Usage, "--allow-unrelated-backup applies to a restore of devices")
                 .advise("select them with --device, --devices or --where"),
         );
     }
     if args.target.url.is_some() && std::env::var_os("HOLDFAST_URL").is_none() {
-        return Err(Failure::new(Exit::Usage, "--url names a running cluster")
+        return Err(CliError::new(Exit::Usage, "--url names a running cluster")
             .because("a restore makes a new one")
             .advise("name its directory with --dir, or the --device that is to come back"));
     }
     if args.this_node {
-        return this_one(&args, output).await;
+        return restore_this_node(&args, output).await;
     }
-    let began = Instant::now();
+    let start = Instant::now();
     let dir = &args.target.dir;
-    let (order, node) = args.moment.resolve(&args.target, (args.nodes, false)).await?;
+    let (request, node) = args.moment.resolve(&args.target, (args.nodes, false)).await?;
     let file = root_key_file(args.root_key_file.as_deref(), node.as_ref());
     if !args.without_root_key {
         // Before anything is read for nothing.
-        root_key(&order.root().await.map_err(unrestored)?, file, &order).await?;
+        root_key(&request.root().await.map_err(restore_failure)?, file, &request).await?;
     }
-    let anew = Anew::begin(dir)?;
-    let mut progress = Progress::new();
+    let restore_target = RestoreTarget::prepare(dir)?;
+    let mut progress = ProgressLine::new();
     let read = Arc::default();
-    let restored = watched(order.restore(&anew.work(), &read), &read, &mut progress).await?;
+    let restored = with_progress(request.restore(&restore_target.work_dir(), &read), &read, &mut progress).await?;
     let key = match args.without_root_key {
         true => None,
-        false => root_key(&restored.roots, file, &order).await?,
+        false => root_key(&restored.roots, file, &request).await?,
     };
-    progress.say("writing the new nodes' data");
-    let done = Done::of(&restored, began);
+    progress.set_status("writing the new nodes' data");
+    let summary = RestoreSummary::new(&restored, start);
     let nodes = (args.nodes, args.base_port);
-    let directory = blocking(move || anew.finish(restored, nodes, (key, clock::now()))).await?;
+    let directory = blocking(move || restore_target.finish(restored, nodes, (key, clock::now()))).await?;
     drop(progress);
-    done.tell(
+    summary.print(
         output,
         &directory.path,
         &format!(
@@ -106,14 +106,14 @@ pub async fn run(args: RestoreArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn this_one(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
-    let began = Instant::now();
+async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(), CliError> {
+    let start = Instant::now();
     let config = this_node::config(args.moment.config())?;
-    let (order, keyring) = args.moment.order(&args.target, (1, false)).await?;
+    let (request, keyring) = args.moment.restore_request(&args.target, (1, false)).await?;
     let has = |roots: &BTreeSet<RootId>| {
         let has = |root: &RootId| keyring.as_ref().is_some_and(|keyring| keyring.has(*root));
         match roots.iter().find(|root| !has(root)) {
-            Some(missing) if !args.without_root_key => Err(Failure::new(
+            Some(missing) if !args.without_root_key => Err(CliError::new(
                 Exit::BadInput,
                 format!("this node does not have the root key {missing}"),
             )
@@ -122,47 +122,49 @@ async fn this_one(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
             missing => Ok(missing.is_none()),
         }
     };
-    has(&order.root().await.map_err(unrestored)?)?;
-    let node = ThisNode::begin(config, &order, args.moment.is_relative())?;
-    let mut progress = Progress::new();
+    has(&request.root().await.map_err(restore_failure)?)?;
+    let node = NodeRestore::prepare(config, &request, args.moment.is_relative())?;
+    let mut progress = ProgressLine::new();
     let read = Arc::default();
-    let restored = watched(order.restore(&node.work(), &read), &read, &mut progress).await?;
+    let restored = with_progress(request.restore(&node.work_dir(), &read), &read, &mut progress).await?;
     let keeps_root = has(&restored.roots)?;
-    let generation = Generation::of(node.config(), &order, &restored.groups).await?;
+    let generation = RestoreGeneration::determine(node.config(), &request, &restored.groups).await?;
     let next = match generation.joins {
         true => "start the node: it joins the nodes that are running",
         false => "start the node; the cluster serves once a majority is restored and running",
     };
-    progress.say("writing the node's data");
-    let done = Done::of(&restored, began);
+    progress.set_status("writing the node's data");
+    let summary = RestoreSummary::new(&restored, start);
     let dir = blocking(move || node.finish(restored, generation, (keeps_root, clock::now()))).await?;
     drop(progress);
     let next = format!(
         "restored backup {} into {}\n{next}",
-        order.history.folder,
+        request.history.folder,
         dir.display()
     );
-    done.tell(output, &dir, &next);
+    summary.print(output, &dir, &next);
     Ok(())
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Result<T, Failure> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Failure::new(Exit::Internal, "the restore ended early").because(error))?
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, CliError> + Send + 'static,
+) -> Result<T, CliError> {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|error| CliError::new(Exit::Internal, "the restore ended early").because(error))?
 }
 
 /// What was restored, for the last line.
-struct Done {
+struct RestoreSummary {
     at: Timestamp,
     devices: u64,
     rows: u64,
-    began: Instant,
+    start: Instant,
     access: node_backup::restore::AccessReport,
     warnings: Vec<String>,
 }
 
-impl Done {
-    fn of(restored: &Restored, began: Instant) -> Self {
+impl RestoreSummary {
+    fn new(restored: &RestoredBackupState, start: Instant) -> Self {
         for warning in &restored.warnings {
             output::warn(&format!("warning: {warning}"));
         }
@@ -170,24 +172,24 @@ impl Done {
             at: restored.at,
             devices: restored.groups.iter().map(|group| group.devices).sum(),
             rows: restored.rows_bytes,
-            began,
+            start,
             access: restored.access.clone(),
             warnings: restored.warnings.clone(),
         }
     }
 
-    fn tell(&self, output: Output, dir: &Path, next: &str) {
-        let (at, secs) = (stamp::text(self.at), self.began.elapsed().as_secs_f64());
+    fn print(&self, output: OutputMode, dir: &Path, next: &str) {
+        let (at, secs) = (rfc3339::text(self.at), self.start.elapsed().as_secs_f64());
         match output {
-            Output::Json => output::json(&json!({
+            OutputMode::Json => output::json(&json!({
                 "dir": dir, "restored_to": at, "devices": self.devices, "rows_bytes": self.rows, "seconds": secs,
                 "paused": true, "access": pause::access_json(&self.access), "warnings": self.warnings,
             })),
-            Output::Table => output::line(&format!(
+            OutputMode::Table => output::line(&format!(
                 "{} devices as of {at}, {} of rows in {secs:.0} s\n{}\n{next}",
                 self.devices,
                 mib(self.rows),
-                pause::notice(&self.access)
+                pause::post_restore_message(&self.access)
             )),
         }
     }

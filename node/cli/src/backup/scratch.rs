@@ -13,10 +13,10 @@ use node_base::config::NodeConfig;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::api::Client;
+use crate::api::ApiClient;
 use crate::cluster::{log_tail, NodeEntry};
 use crate::environment;
-use crate::failure::{Exit, Failure};
+use crate::failure::{CliError, Exit};
 
 /// Hidden, because a node ignores hidden entries of its data directory.
 const PREFIX_IN_DATA: &str = ".holdfast-scratch-";
@@ -36,14 +36,14 @@ impl ScratchDir {
     ///
     /// # Errors
     /// The directory cannot be created (74).
-    pub fn create(parent: Option<&Path>, node: Option<&NodeConfig>) -> Result<Self, Failure> {
+    pub fn create(parent: Option<&Path>, node: Option<&NodeConfig>) -> Result<Self, CliError> {
         let data_dir = node.map(|config| config.node.data_dir.as_path());
         let created = match (parent, data_dir.filter(|dir| dir.is_dir())) {
             (Some(parent), _) => fs::create_dir_all(parent).and_then(|()| Self::inside(parent, PREFIX)),
             (None, Some(data_dir)) => Self::near(data_dir),
             (None, None) => Self::inside(&std::env::temp_dir(), PREFIX),
         };
-        created.map_err(|error| Failure::disk("failed to create the scratch directory", &error))
+        created.map_err(|error| CliError::disk("failed to create the scratch directory", &error))
     }
 
     pub fn path(&self) -> &Path {
@@ -99,10 +99,10 @@ pub struct ScratchNode {
 impl ScratchNode {
     /// # Errors
     /// The program or the log cannot be opened (74).
-    pub fn spawn(entry: &NodeEntry) -> Result<Self, Failure> {
-        let failed = |error: io::Error| Failure::disk("failed to start the scratch node", &error);
+    pub fn spawn(entry: &NodeEntry) -> Result<Self, CliError> {
+        let failed = |error: io::Error| CliError::disk("failed to start the scratch node", &error);
         let log = File::create(&entry.log).map_err(failed)?;
-        let mut command = Command::new(node_base::program::this());
+        let mut command = Command::new(node_base::program::current_binary());
         for name in environment::ignored_by_scratch_node() {
             command.env_remove(name);
         }
@@ -123,14 +123,14 @@ impl ScratchNode {
     ///
     /// # Errors
     /// The node exited, or did not become ready in time (69).
-    pub async fn wait_ready(&mut self, client: &Client, shards: u16) -> Result<(), Failure> {
+    pub async fn wait_ready(&mut self, client: &ApiClient, shards: u16) -> Result<(), CliError> {
         let deadline = Instant::now() + START_TIMEOUT;
-        let what = loop {
+        let summary = loop {
             if let Ok(Some(status)) = self.child.try_wait() {
                 break format!("the scratch node exited ({status})");
             }
-            let view = crate::cluster::view::ask(client).await;
-            if view.is_some_and(|view| crate::cluster::view::all_led(&view, usize::from(shards))) {
+            let view = crate::cluster::view::fetch(client).await;
+            if view.is_some_and(|view| crate::cluster::view::all_have_leaders(&view, usize::from(shards))) {
                 return Ok(());
             }
             if Instant::now() >= deadline {
@@ -138,7 +138,7 @@ impl ScratchNode {
             }
             tokio::time::sleep(POLL).await;
         };
-        Err(Failure::new(Exit::Unavailable, what).because(log_tail(&self.entry.log)))
+        Err(CliError::new(Exit::Unavailable, summary).because(log_tail(&self.entry.log)))
     }
 
     /// Returns when the process is gone. Its data is of no further use, so it is not stopped gracefully.

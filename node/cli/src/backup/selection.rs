@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 
 use actors::time::Timestamp;
-use node_backup::library::{histories, survey, Scope};
+use node_backup::inventory::{histories, survey, BackupScanScope};
 use node_backup::lineage::{are_related, Lineage};
-use node_backup::{current_name, reached, Depot, History};
+use node_backup::{current_name, progress_file, BackupHistory, BlobStore};
 use node_base::config::NodeConfig;
 
-use super::depot::failed;
-use crate::failure::{Exit, Failure};
+use super::store::store_failure;
+use crate::failure::{CliError, Exit};
 use crate::output;
 
 /// What the command line and the node's configuration say about the backup that is meant.
-pub struct Selection<'a> {
+pub struct BackupSelector<'a> {
     pub name: Option<&'a str>,
     pub to: Option<Timestamp>,
     pub node: Option<&'a NodeConfig>,
@@ -25,14 +25,14 @@ pub struct Selection<'a> {
     pub is_drill: bool,
 }
 
-impl Selection<'_> {
+impl BackupSelector<'_> {
     /// # Errors
     /// There is no such backup (65), or several fit (64).
-    pub async fn select(&self, depot: &Depot) -> Result<History, Failure> {
-        let all = histories(depot, None).await.map_err(failed)?;
+    pub async fn select(&self, store: &BlobStore) -> Result<BackupHistory, CliError> {
+        let all = histories(store, None).await.map_err(store_failure)?;
         let named = |name: &str| all.iter().find(|history| history.folder == name).cloned();
         if let Some(name) = self.name {
-            return named(name).ok_or_else(|| not_found(&format!("backup {name}"), depot));
+            return named(name).ok_or_else(|| not_found(&format!("backup {name}"), store));
         }
         let configured = self.node.and_then(|node| current_name::read(&node.node.data_dir));
         let current = configured.or_else(|| Some(named(self.running?)?.folder));
@@ -40,21 +40,22 @@ impl Selection<'_> {
             match named(name) {
                 Some(history) => return Ok(history),
                 None if self.is_configured && self.is_drill => {
-                    return Err(not_found(&format!("backup {name} of this node's cluster"), depot))
+                    return Err(not_found(&format!("backup {name} of this node's cluster"), store))
                 }
                 None => {}
             }
         }
         match &all[..] {
-            [] => return Err(not_found("backup", depot)),
+            [] => return Err(not_found("backup", store)),
             [only] => return Ok(only.clone()),
             _ => {}
         }
-        let is_own = |history: &History| {
-            Some(&history.folder) == current.as_ref() || self.node.is_some_and(|node| history.is_of(&node.cluster.id))
+        let is_own = |history: &BackupHistory| {
+            Some(&history.folder) == current.as_ref()
+                || self.node.is_some_and(|node| history.belongs_to(&node.cluster.id))
         };
-        let (own, others): (Vec<History>, Vec<History>) = all.iter().cloned().partition(is_own);
-        let mut candidates = self.covering(depot, own).await?;
+        let (own, others): (Vec<BackupHistory>, Vec<BackupHistory>) = all.iter().cloned().partition(is_own);
+        let mut candidates = self.covering(store, own).await?;
         if let Some(history) = candidates
             .iter()
             .find(|history| Some(&history.folder) == current.as_ref())
@@ -62,25 +63,25 @@ impl Selection<'_> {
             return Ok(history.clone());
         }
         if candidates.len() > 1 && self.is_drill {
-            return last_written(depot, candidates).await;
+            return last_written(store, candidates).await;
         }
         // A cluster that is initialized again for a restore has another id than its backup.
         if candidates.is_empty() && current.is_none() && is_one_cluster(&others) {
-            candidates = self.covering(depot, others).await?;
+            candidates = self.covering(store, others).await?;
         } else if candidates.is_empty() && self.to.is_some() {
             // A time before the last restore is in the backup of an ancestor.
-            let related = related(depot, current.as_deref(), others).await;
-            candidates = self.covering(depot, related).await?;
+            let related = related(store, current.as_deref(), others).await;
+            candidates = self.covering(store, related).await?;
             if let [only] = &candidates[..] {
                 output::warn(&format!("using backup {}, which contains that time", only.folder));
             }
         }
-        match <[History; 1]>::try_from(candidates) {
+        match <[BackupHistory; 1]>::try_from(candidates) {
             Ok([only]) => Ok(only),
             Err(_) => {
                 let names: Vec<&str> = all.iter().map(|history| history.folder.as_str()).collect();
                 Err(
-                    Failure::new(Exit::Usage, format!("{} has several backups", depot.place()))
+                    CliError::new(Exit::Usage, format!("{} has several backups", store.location()))
                         .because(names.join(", "))
                         .advise("select one with --name; `holdfast backup list` shows their times"),
                 )
@@ -89,13 +90,15 @@ impl Selection<'_> {
     }
 
     /// The backups from which the requested time can be restored; all of them if none is requested.
-    async fn covering(&self, depot: &Depot, backups: Vec<History>) -> Result<Vec<History>, Failure> {
+    async fn covering(&self, store: &BlobStore, backups: Vec<BackupHistory>) -> Result<Vec<BackupHistory>, CliError> {
         if self.to.is_none() {
             return Ok(backups);
         }
         let mut covering = Vec::new();
         for history in backups {
-            let survey = survey(depot, &history, Scope::Moment(self.to)).await.map_err(failed)?;
+            let survey = survey(store, &history, BackupScanScope::RestorePoint(self.to))
+                .await
+                .map_err(store_failure)?;
             if survey.plan(self.to).is_ok() {
                 covering.push(history);
             }
@@ -105,16 +108,16 @@ impl Selection<'_> {
 }
 
 /// The backups that are related to `current`. Without it: all of them if they are of one lineage, otherwise none.
-async fn related(depot: &Depot, current: Option<&str>, backups: Vec<History>) -> Vec<History> {
-    let Some(reference) = current.map(History::named).or_else(|| backups.first().cloned()) else {
+async fn related(store: &BlobStore, current: Option<&str>, backups: Vec<BackupHistory>) -> Vec<BackupHistory> {
+    let Some(reference) = current.map(BackupHistory::named).or_else(|| backups.first().cloned()) else {
         return Vec::new();
     };
     // A backup whose lineage cannot be read counts as unrelated, and must be selected by name.
-    let of_reference = Lineage::read(depot, &reference).await.unwrap_or_default();
+    let reference_lineage = Lineage::read(store, &reference).await.unwrap_or_default();
     let mut related = Vec::new();
     for backup in backups {
-        let lineage = Lineage::read(depot, &backup).await.unwrap_or_default();
-        if backup == reference || are_related((&reference, &of_reference), (&backup, &lineage)) {
+        let lineage = Lineage::read(store, &backup).await.unwrap_or_default();
+        if backup == reference || are_related((&reference, &reference_lineage), (&backup, &lineage)) {
             related.push(backup);
         } else if current.is_none() {
             return Vec::new();
@@ -124,26 +127,29 @@ async fn related(depot: &Depot, current: Option<&str>, backups: Vec<History>) ->
 }
 
 /// When a node last reported progress to this backup.
-pub async fn written_at(depot: &Depot, history: &History) -> Result<Option<Timestamp>, Failure> {
-    let progress = reached::read_all(depot, history).await.map_err(failed)?;
+pub async fn written_at(store: &BlobStore, history: &BackupHistory) -> Result<Option<Timestamp>, CliError> {
+    let progress = progress_file::read_all(store, history).await.map_err(store_failure)?;
     Ok(progress.iter().map(|node| node.written).max())
 }
 
-async fn last_written(depot: &Depot, backups: Vec<History>) -> Result<History, Failure> {
+async fn last_written(store: &BlobStore, backups: Vec<BackupHistory>) -> Result<BackupHistory, CliError> {
     let mut dated = Vec::new();
     for history in backups {
-        dated.push((written_at(depot, &history).await?, history));
+        dated.push((written_at(store, &history).await?, history));
     }
     let newest = dated.into_iter().max().map(|(_, history)| history);
-    newest.ok_or_else(|| not_found("backup", depot))
+    newest.ok_or_else(|| not_found("backup", store))
 }
 
-fn is_one_cluster(backups: &[History]) -> bool {
+fn is_one_cluster(backups: &[BackupHistory]) -> bool {
     let clusters = backups.iter().filter_map(|history| history.folder.rsplit_once('-'));
     clusters.map(|(cluster, _)| cluster).collect::<BTreeSet<_>>().len() == 1
 }
 
-fn not_found(what: &str, depot: &Depot) -> Failure {
-    Failure::new(Exit::BadInput, format!("there is no {what} in {}", depot.place()))
-        .advise("see `holdfast backup list`, or name another location with --from")
+fn not_found(description: &str, store: &BlobStore) -> CliError {
+    CliError::new(
+        Exit::BadInput,
+        format!("there is no {description} in {}", store.location()),
+    )
+    .advise("see `holdfast backup list`, or name another location with --from")
 }

@@ -9,24 +9,24 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use actors::time::Timestamp;
-use cluster::backup::{Founding, NewNode};
-use cluster::storage::identity::{is_of_the_volume, UNFINISHED};
+use cluster::backup::{RestoredCluster, RestoredNode};
+use cluster::storage::identity::{is_volume_metadata, RESTORE_IN_PROGRESS};
 use cluster::storage::restore_marker::RestoreMarker;
 use node_backup::current_name;
-use node_backup::restore::{Order, Restored};
+use node_backup::restore::{BackupRestoreRequest, RestoredBackupState};
 use node_base::config::NodeConfig;
 use node_base::lock::{self, DataLock, LockError};
 
-use super::anew::{clear_marker, remove};
-use super::generation::Generation;
+use super::generation::RestoreGeneration;
 use super::ownership::FileOwner;
-use crate::failure::{Exit, Failure};
+use super::restore_target::{clear_marker, remove};
+use crate::failure::{CliError, Exit};
 
 /// What a restore writes. It deletes them when it repeats an interrupted run.
 const RESTORED: [&str; 3] = ["identity", "log", "state"];
 const LOCKS: [&str; 2] = [lock::NAME, "lock"];
 
-pub struct ThisNode {
+pub struct NodeRestore {
     config: NodeConfig,
     /// The node's user, if root runs the restore.
     owner: Option<FileOwner>,
@@ -34,23 +34,23 @@ pub struct ThisNode {
     _lock: DataLock,
 }
 
-impl ThisNode {
+impl NodeRestore {
     /// Locks and marks the data directory. `is_relative`: the time was given as a distance from now.
     ///
     /// # Errors
     /// The directory is in use or holds data, or the configuration names no founders.
-    pub fn begin(config: NodeConfig, order: &Order, is_relative: bool) -> Result<Self, Failure> {
+    pub fn prepare(config: NodeConfig, request: &BackupRestoreRequest, is_relative: bool) -> Result<Self, CliError> {
         let dir = config.node.data_dir.clone();
-        let disk = |error: io::Error| Failure::disk(format!("cannot write into {}", dir.display()), &error);
+        let disk = |error: io::Error| CliError::disk(format!("cannot write into {}", dir.display()), &error);
         if config.cluster.members.is_empty() {
             return Err(
-                Failure::new(Exit::BadInput, "this node joins others, and has nothing to restore")
+                CliError::new(Exit::BadInput, "this node joins others, and has nothing to restore")
                     .because(format!("{} has no cluster.members", config.file.display()))
                     .advise("restore the nodes that are listed there; then start this one with an empty directory"),
             );
         }
-        if config.cluster.members.len() > 1 && (order.to.is_none() || is_relative) {
-            return Err(Failure::new(Exit::Usage, "the moment is missing, or relative")
+        if config.cluster.members.len() > 1 && (request.to.is_none() || is_relative) {
+            return Err(CliError::new(Exit::Usage, "the moment is missing, or relative")
                 .because("all machines have to return to the same one")
                 .advise("write the same absolute --to TIME everywhere; `holdfast backup list` shows which there are"));
         }
@@ -59,12 +59,12 @@ impl ThisNode {
             .mode(0o700)
             .create(&dir)
             .map_err(disk)?;
-        let lock = lock::take(&dir).map_err(|error| match error {
+        let lock = lock::acquire(&dir).map_err(|error| match error {
             LockError::Held { pid } => in_use(&dir, pid),
             LockError::Disk(error) => disk(error),
         })?;
         // Again: a node may have run since the first check.
-        refuse_data(&dir)?;
+        ensure_no_data(&dir)?;
         let node = Self {
             owner: FileOwner::of(&dir),
             config,
@@ -82,40 +82,42 @@ impl ThisNode {
         &self.config
     }
 
-    pub fn work(&self) -> PathBuf {
-        self.config.node.data_dir.join(UNFINISHED)
+    pub fn work_dir(&self) -> PathBuf {
+        self.config.node.data_dir.join(RESTORE_IN_PROGRESS)
     }
 
     /// # Errors
     /// The disk refuses, or the configuration does not fit the backup.
     pub fn finish(
         self,
-        restored: Restored,
-        generation: Generation,
-        (keeps_root, now): (bool, Timestamp),
-    ) -> Result<PathBuf, Failure> {
+        restored: RestoredBackupState,
+        generation: RestoreGeneration,
+        (has_root_key, now): (bool, Timestamp),
+    ) -> Result<PathBuf, CliError> {
         let (section, dir) = (&self.config.cluster, self.config.node.data_dir.clone());
         if section.shards != restored.shard_count {
-            let what = format!("the backup has {} shards", restored.shard_count);
-            return Err(Failure::new(Exit::BadInput, what)
+            let summary = format!("the backup has {} shards", restored.shard_count);
+            return Err(CliError::new(Exit::BadInput, summary)
                 .because(format!("{} says {}", self.config.file.display(), section.shards))
                 .advise(format!("write cluster.shards = {} on every node", restored.shard_count)));
         }
         let own = |id: u64| (self.config.node.id == Some(id)).then(|| dir.clone());
-        let nodes = section.members.iter().map(|member| NewNode {
+        let nodes = section.members.iter().map(|member| RestoredNode {
             data_dir: own(member.id),
             member: member.clone(),
         });
-        let founding = Founding {
+        let new_cluster = RestoredCluster {
             cluster_id: section.id.clone(),
             shards: section.shards,
             nodes: nodes.collect(),
             now,
             salt: generation.salt,
-            keeps_root,
+            has_root_key,
         };
-        let disk = |error: io::Error| Failure::disk("the node's data cannot be written".to_owned(), &error);
-        founding.found(restored.restoration, &restored.groups).map_err(disk)?;
+        let disk = |error: io::Error| CliError::disk("the node's data cannot be written".to_owned(), &error);
+        new_cluster
+            .create_data_dirs(restored.restoration, &restored.groups)
+            .map_err(disk)?;
         self.assign_files().map_err(disk)?;
         Ok(dir)
     }
@@ -123,14 +125,14 @@ impl ThisNode {
     fn assign_files(&self) -> io::Result<()> {
         let Some(owner) = self.owner else { return Ok(()) };
         let dir = self.config.node.data_dir.canonicalize()?;
-        for name in RESTORED.iter().chain(&LOCKS).chain(&[UNFINISHED]) {
+        for name in RESTORED.iter().chain(&LOCKS).chain(&[RESTORE_IN_PROGRESS]) {
             owner.assign_all(&dir.join(name))?;
         }
         owner.assign(&dir)
     }
 }
 
-impl Drop for ThisNode {
+impl Drop for NodeRestore {
     fn drop(&mut self) {
         // After a failure, so that the node's user can repeat the restore. The failure itself is reported.
         let _ = self.assign_files();
@@ -141,8 +143,8 @@ impl Drop for ThisNode {
 ///
 /// # Errors
 /// The directory holds anything but the files of an interrupted restore (65).
-fn refuse_data(dir: &Path) -> Result<(), Failure> {
-    let disk = |error: io::Error| Failure::disk(format!("cannot read {}", dir.display()), &error);
+fn ensure_no_data(dir: &Path) -> Result<(), CliError> {
+    let disk = |error: io::Error| CliError::disk(format!("cannot read {}", dir.display()), &error);
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(disk)?,
@@ -151,13 +153,13 @@ fn refuse_data(dir: &Path) -> Result<(), Failure> {
     for entry in entries {
         let entry = entry.map_err(disk)?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_harmless = is_of_the_volume(&entry.file_name())
+        let is_harmless = is_volume_metadata(&entry.file_name())
             || LOCKS.contains(&name.as_str())
             || [".tmp", ".toml", ".log"].iter().any(|suffix| name.ends_with(suffix));
         let is_leftover = is_interrupted && RESTORED.contains(&name.as_str());
         if !is_harmless && !is_leftover {
             return Err(
-                Failure::new(Exit::BadInput, format!("{} holds data already", dir.display()))
+                CliError::new(Exit::BadInput, format!("{} holds data already", dir.display()))
                     .because(format!("there is {}", entry.path().display()))
                     .advise("a restore never overwrites data: start the node with it, or move all of it away first"),
             );
@@ -166,9 +168,9 @@ fn refuse_data(dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn in_use(dir: &Path, pid: Option<u32>) -> Failure {
+fn in_use(dir: &Path, pid: Option<u32>) -> CliError {
     let holder = pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"));
-    Failure::new(Exit::BadInput, format!("{} is in use by {holder}", dir.display()))
+    CliError::new(Exit::BadInput, format!("{} is in use by {holder}", dir.display()))
         .because("a restore never overwrites the data of a running node")
         .advise("to replace that data, stop the node and move the directory away first")
 }
@@ -177,15 +179,15 @@ fn in_use(dir: &Path, pid: Option<u32>) -> Failure {
 ///
 /// # Errors
 /// There is none, it is refused, or its data directory is in use or holds data.
-pub fn config(file: Option<&Path>) -> Result<NodeConfig, Failure> {
+pub fn config(file: Option<&Path>) -> Result<NodeConfig, CliError> {
     let file = file.ok_or_else(|| {
-        Failure::new(Exit::Usage, "no node is named").advise("write --config FILE, the configuration of this node")
+        CliError::new(Exit::Usage, "no node is named").advise("write --config FILE, the configuration of this node")
     })?;
     let config = crate::systemd::load_config(file).map_err(crate::check::bad_config)?;
     let dir = &config.node.data_dir;
     if let Some(pid) = lock::holder(dir) {
         return Err(in_use(dir, Some(pid)));
     }
-    refuse_data(dir)?;
+    ensure_no_data(dir)?;
     Ok(config)
 }

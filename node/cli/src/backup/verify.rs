@@ -5,21 +5,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use node_backup::library::{histories, verify, Checked};
-use node_backup::History;
+use node_backup::inventory::{histories, verify, BackupVerification};
+use node_backup::BackupHistory;
 use node_base::keys::Keyring;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde_json::{json, Value};
 
-use super::depot::{failed, Access};
 use super::mib;
-use crate::device::Target;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
-use crate::typed;
+use super::store::{store_failure, BackupStoreArgs};
+use crate::device::ClusterTarget;
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
+use crate::value_parsers;
 
 /// What a person has to keep elsewhere, or does without after a restore.
-const NOT_IN_IT: &[&str] = &[
+const NOT_INCLUDED: &[&str] = &[
     "the root key, without which no device's keys can be read",
     "configuration files of the nodes, their certificates and the cluster's CA",
     "open connections: devices connect anew, to the sessions that they had",
@@ -28,60 +28,62 @@ const NOT_IN_IT: &[&str] = &[
 ];
 
 #[derive(Args, Clone, Debug)]
-pub struct VerifyArgs {
+pub struct BackupVerifyArgs {
     /// Directory or s3://BUCKET/PREFIX [default: that of the configuration]
     #[arg(long, value_name = "LOCATION", aliases = ["depot", "to"])]
     from: Option<String>,
     /// Only this backup, by its name in `backup list`
-    #[arg(long, value_name = "NAME", value_parser = typed::word)]
+    #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
     name: Option<String>,
     /// The root key that a restored cluster would have [default: that of the configuration]
-    #[arg(long, value_name = "FILE", value_parser = typed::path())]
+    #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     root_key_file: Option<PathBuf>,
     #[command(flatten)]
-    access: Access,
+    access: BackupStoreArgs,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 /// What is wrong with one backup, one a line.
-struct Judged {
+struct BackupVerifyResult {
     name: String,
-    checked: Checked,
+    checked: BackupVerification,
     problems: Vec<String>,
 }
 
-pub async fn run(args: VerifyArgs, output: Output) -> Result<(), Failure> {
+pub async fn run(args: BackupVerifyArgs, output: OutputMode) -> Result<(), CliError> {
     let opened = args.access.open(args.from.as_deref(), Some(&args.target.dir))?;
     let keyring = match &args.root_key_file {
         Some(file) => Some(Arc::new(read_keyring(file)?)),
         None => opened.keyring.clone(),
     };
-    let all = histories(&opened.depot, None).await.map_err(failed)?;
-    let chosen: Vec<History> = all
+    let all = histories(&opened.store, None).await.map_err(store_failure)?;
+    let chosen: Vec<BackupHistory> = all
         .into_iter()
         .filter(|history| args.name.as_ref().is_none_or(|name| *name == history.folder))
         .collect();
     if chosen.is_empty() {
-        let what = match &args.name {
-            Some(name) => format!("{} holds no backup {name}", opened.depot.place()),
-            None => format!("{} holds no backup", opened.depot.place()),
+        let summary = match &args.name {
+            Some(name) => format!("{} holds no backup {name}", opened.store.location()),
+            None => format!("{} holds no backup", opened.store.location()),
         };
         return Err(
-            Failure::new(Exit::Violation, what).advise("see `holdfast backup list`, and whether this is the depot")
+            CliError::new(Exit::Violation, summary).advise("see `holdfast backup list`, and whether this is the depot")
         );
     }
-    let mut progress = Progress::new();
-    let mut judged = Vec::new();
+    let mut progress = ProgressLine::new();
+    let mut verified = Vec::new();
     for history in chosen {
-        let mut told = |read: node_backup::library::Progress| {
+        let mut on_progress = |read: node_backup::inventory::BackupVerifyProgress| {
             // In steps, for those who keep what is printed.
             let percent = read.bytes * 10 / read.bytes_total.max(1) * 10;
-            progress.say(&format!("{}: {percent} % of {}", history.folder, mib(read.bytes_total)));
+            progress.set_status(&format!("{}: {percent} % of {}", history.folder, mib(read.bytes_total)));
         };
-        let checked = verify(&opened.depot, &history, &mut told).await.map_err(failed)?;
+        let checked = verify(&opened.store, &history, &mut on_progress)
+            .await
+            .map_err(store_failure)?;
         let problems = problems(&checked, keyring.as_deref());
-        judged.push(Judged {
+        verified.push(BackupVerifyResult {
             name: history.folder,
             checked,
             problems,
@@ -89,30 +91,30 @@ pub async fn run(args: VerifyArgs, output: Output) -> Result<(), Failure> {
     }
     drop(progress);
     match output {
-        Output::Json => output::json(&json!({
-            "depot": opened.depot.place(),
-            "backups": judged.iter().map(document).collect::<Vec<_>>(),
-            "not_in_it": NOT_IN_IT,
+        OutputMode::Json => output::json(&json!({
+            "depot": opened.store.location(),
+            "backups": verified.iter().map(document).collect::<Vec<_>>(),
+            "not_in_it": NOT_INCLUDED,
         })),
-        Output::Table => judged.iter().for_each(|judged| show(judged, keyring.is_some())),
+        OutputMode::Table => verified.iter().for_each(|verified| show(verified, keyring.is_some())),
     }
-    let wrong: Vec<&str> = judged
+    let failing: Vec<&str> = verified
         .iter()
-        .filter(|judged| !judged.problems.is_empty())
-        .map(|judged| judged.name.as_str())
+        .filter(|verified| !verified.problems.is_empty())
+        .map(|verified| verified.name.as_str())
         .collect();
-    if wrong.is_empty() {
+    if failing.is_empty() {
         return Ok(());
     }
-    Err(Failure::new(
+    Err(CliError::new(
         Exit::Violation,
-        format!("not everything is whole in {}", wrong.join(", ")),
+        format!("not everything is whole in {}", failing.join(", ")),
     )
     .because("each problem is named above")
     .advise("make a new backup with `holdfast backup create`, and keep this one until that is done"))
 }
 
-fn problems(checked: &Checked, keyring: Option<&Keyring>) -> Vec<String> {
+fn problems(checked: &BackupVerification, keyring: Option<&Keyring>) -> Vec<String> {
     let mut problems: Vec<String> = checked.damaged.iter().map(ToString::to_string).collect();
     problems.extend(checked.holes.iter().map(|hole| {
         let (first, last) = (hole.first, hole.last);
@@ -126,8 +128,8 @@ fn problems(checked: &Checked, keyring: Option<&Keyring>) -> Vec<String> {
         (None, _) => problems.push("no moment can be restored".to_owned()),
         (Some(newest), Some(reported)) if newest < reported => problems.push(format!(
             "the backup was written until {}, but changes after {} cannot be restored",
-            stamp::text(reported),
-            stamp::text(newest)
+            rfc3339::text(reported),
+            rfc3339::text(newest)
         )),
         _ => {}
     }
@@ -142,24 +144,24 @@ fn problems(checked: &Checked, keyring: Option<&Keyring>) -> Vec<String> {
     problems
 }
 
-fn document(judged: &Judged) -> Value {
-    let checked = &judged.checked;
-    let moments = checked.windows.iter();
-    let moments = moments.map(|window| json!({ "from": stamp::text(window.from), "to": stamp::text(window.to) }));
+fn document(verified: &BackupVerifyResult) -> Value {
+    let checked = &verified.checked;
+    let ranges = checked.windows.iter();
+    let ranges = ranges.map(|window| json!({ "from": rfc3339::text(window.from), "to": rfc3339::text(window.to) }));
     json!({
-        "name": judged.name, "whole": judged.problems.is_empty(), "problems": judged.problems,
+        "name": verified.name, "whole": verified.problems.is_empty(), "problems": verified.problems,
         "objects": checked.read.objects, "bytes": checked.read.bytes, "rows": checked.rows, "entries": checked.entries,
-        "moments": moments.collect::<Vec<_>>(),
+        "moments": ranges.collect::<Vec<_>>(),
         "root_keys": checked.roots.iter().map(ToString::to_string).collect::<Vec<_>>(),
     })
 }
 
-fn show(judged: &Judged, has_keyring: bool) {
-    let Judged {
+fn show(verified: &BackupVerifyResult, has_keyring: bool) {
+    let BackupVerifyResult {
         name,
         checked,
         problems,
-    } = judged;
+    } = verified;
     output::line(&format!(
         "{name}: {} objects, {}, {} rows and {} log entries were read",
         checked.read.objects,
@@ -168,7 +170,7 @@ fn show(judged: &Judged, has_keyring: bool) {
         checked.entries
     ));
     for window in &checked.windows {
-        let (from, to) = (stamp::text(window.from), stamp::text(window.to));
+        let (from, to) = (rfc3339::text(window.from), rfc3339::text(window.to));
         output::line(&format!("  any moment from {from} to {to} can be restored"));
     }
     for problem in problems {
@@ -184,12 +186,15 @@ fn show(judged: &Judged, has_keyring: bool) {
         )),
     }
     output::line("  not in it, keep it elsewhere or do without:");
-    NOT_IN_IT.iter().for_each(|thing| output::line(&format!("    {thing}")));
+    NOT_INCLUDED
+        .iter()
+        .for_each(|item| output::line(&format!("    {item}")));
 }
 
-fn read_keyring(file: &std::path::Path) -> Result<Keyring, Failure> {
+fn read_keyring(file: &std::path::Path) -> Result<Keyring, CliError> {
     let text = std::fs::read_to_string(file)
-        .map_err(|error| Failure::disk(format!("{} cannot be read", file.display()), &error))?;
-    Keyring::parse(&text)
-        .map_err(|why| Failure::new(Exit::BadInput, format!("{} holds no root key", file.display())).because(why))
+        .map_err(|error| CliError::disk(format!("{} cannot be read", file.display()), &error))?;
+    Keyring::parse(&text).map_err(|reason| {
+        CliError::new(Exit::BadInput, format!("{} holds no root key", file.display())).because(reason)
+    })
 }

@@ -5,12 +5,12 @@
 
 use std::time::{Duration, Instant};
 
-use chaos::process::Process;
+use chaos::process::ProcessHandle;
 
-use super::consumer::{Begin, Consumer};
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::kafka_consumer::{BenchConsumer, ConsumerStart};
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const WINDOW: u16 = 32;
@@ -18,7 +18,7 @@ const DRAIN: Duration = Duration::from_secs(10);
 /// For a consumer to begin, and for its going to be forgotten.
 const SETTLE: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The targets.
 const CPU_RATIO_MAX: f64 = 1.3;
 const CATCH_UP_MIN: f64 = 5.0;
@@ -27,7 +27,7 @@ const P99_RATIO_MAX: f64 = 1.5;
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let spec = |run, load| FleetSpec {
@@ -36,91 +36,104 @@ pub fn measure(
         threads: args.threads,
         ..FleetSpec::new(cluster.mqtt(), "bench", args.devices, load)
     };
-    note("consumers: how much the cluster takes");
-    let fleet = Fleet::start(&spec(1, Load::Closed { window: WINDOW }))?;
+    log_progress("consumers: how much the cluster takes");
+    let fleet = BenchFleet::start(&spec(1, BenchLoad::Closed { window: WINDOW }))?;
     fleet.wait_publishing(interrupt)?;
     interrupt.sleep(args.warm_up)?;
     let from_us = fleet.now_us();
     interrupt.sleep(args.time)?;
     let to_us = fleet.now_us();
-    let acked = fleet.finish(DRAIN)?.stretch(from_us, to_us)?.acked;
+    let acked = fleet.finish(DRAIN)?.interval(from_us, to_us)?.acked;
     let per_second = acked as f64 * 1e6 / (to_us - from_us).max(1) as f64 / 2.0;
 
-    note(&format!("consumers: {per_second:.0} messages a second"));
-    let load = Load::Open {
+    log_progress(&format!("consumers: {per_second:.0} messages a second"));
+    let load = BenchLoad::Open {
         per_second,
         window: WINDOW,
     };
-    let fleet = Fleet::start(&spec(2, load))?;
+    let fleet = BenchFleet::start(&spec(2, load))?;
     fleet.wait_publishing(interrupt)?;
     interrupt.sleep(args.warm_up)?;
     let processes = cluster.processes()?;
-    let cpu = || -> Duration { processes.iter().filter_map(Process::cpu_time).sum() };
-    let stretch = || {
+    let cpu = || -> Duration { processes.iter().filter_map(ProcessHandle::cpu_time).sum() };
+    let interval = || {
         let (from_us, before) = (fleet.now_us(), cpu());
         interrupt.sleep(args.time)?;
         Ok::<_, HarnessError>((from_us, fleet.now_us(), cpu().saturating_sub(before)))
     };
     let (mut without, mut with, mut read) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..args.repetitions {
-        without.push(stretch()?);
-        let consumer = Consumer::start(cluster, Begin::End)?;
+        without.push(interval()?);
+        let consumer = BenchConsumer::start(cluster, ConsumerStart::End)?;
         interrupt.sleep(SETTLE)?;
         let before = consumer.records();
-        with.push(stretch()?);
+        with.push(interval()?);
         read.push(consumer.records() - before);
         consumer.stop()?;
         interrupt.sleep(SETTLE)?;
     }
-    let consumer = Consumer::start(cluster, Begin::Oldest)?;
-    let (from_us, began) = (fleet.now_us(), Instant::now());
-    while !consumer.is_at_the_end() && began.elapsed() < CATCH_UP_MAX {
-        interrupt.sleep(LOOK)?;
+    let consumer = BenchConsumer::start(cluster, ConsumerStart::Oldest)?;
+    let (from_us, start) = (fleet.now_us(), Instant::now());
+    while !consumer.is_caught_up() && start.elapsed() < CATCH_UP_MAX {
+        interrupt.sleep(POLL_INTERVAL)?;
     }
-    let (to_us, took, backlog) = (fleet.now_us(), began.elapsed(), consumer.records());
+    let (to_us, elapsed, backlog) = (fleet.now_us(), start.elapsed(), consumer.records());
     consumer.stop()?;
 
     let recorded = fleet.finish(DRAIN)?;
-    let figures = |marks: &[(u64, u64, Duration)]| {
-        let mut figures = (Vec::new(), Vec::new(), Vec::new());
+    let results = |marks: &[(u64, u64, Duration)]| {
+        let mut results = (Vec::new(), Vec::new(), Vec::new());
         for (from_us, to_us, cpu) in marks {
-            let stretch = recorded.stretch(*from_us, *to_us)?;
-            figures.0.push(cpu.as_secs_f64() * 1e6 / stretch.acked.max(1) as f64);
-            figures.1.push(stretch.p50_p99_ms().1);
-            figures.2.push(stretch.acked as f64);
+            let interval = recorded.interval(*from_us, *to_us)?;
+            results.0.push(cpu.as_secs_f64() * 1e6 / interval.acked.max(1) as f64);
+            results.1.push(interval.p50_p99_ms().1);
+            results.2.push(interval.acked as f64);
         }
-        Ok::<_, HarnessError>(figures)
+        Ok::<_, HarnessError>(results)
     };
-    let (alone, alone_p99, _) = figures(&without)?;
-    let (beside, beside_p99, sent) = figures(&with)?;
+    let (baseline_cpu, baseline_p99, _) = results(&without)?;
+    let (consumer_cpu, consumer_p99, sent) = results(&with)?;
     let read: Vec<f64> = read.into_iter().map(|read| read as f64).collect();
     let name = format!("consumer of {per_second:.0} msg/s");
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         format!("{name}: server CPU without"),
         "ms/1k msg",
-        &alone,
+        &baseline_cpu,
     );
-    report.add(Who::Holdfast, format!("{name}: server CPU with"), "ms/1k msg", &beside);
+    report.add(
+        MeasuredSystem::Holdfast,
+        format!("{name}: server CPU with"),
+        "ms/1k msg",
+        &consumer_cpu,
+    );
     report
-        .add_ratio(format!("{name}: server CPU, with to without"), &beside, &alone)
+        .add_ratio(
+            format!("{name}: server CPU, with to without"),
+            &consumer_cpu,
+            &baseline_cpu,
+        )
         .at_most(CPU_RATIO_MAX);
     report.add_ratio(format!("{name}: read, of what was sent"), &read, &sent);
-    report.add_ratio(format!("{name}: ingest p99, with to without"), &beside_p99, &alone_p99);
+    report.add_ratio(
+        format!("{name}: ingest p99, with to without"),
+        &consumer_p99,
+        &baseline_p99,
+    );
 
-    let rate = backlog as f64 / took.as_secs_f64().max(f64::EPSILON);
+    let rate = backlog as f64 / elapsed.as_secs_f64().max(f64::EPSILON);
     let name = format!("consumer {backlog} messages behind");
     report
         .add(
-            Who::Holdfast,
+            MeasuredSystem::Holdfast,
             format!("{name}: catches up, of ingest"),
             "times",
             &[rate / per_second],
         )
         .at_least(CATCH_UP_MIN);
-    let p99 = recorded.stretch(from_us, to_us)?.p50_p99_ms().1;
+    let p99 = recorded.interval(from_us, to_us)?.p50_p99_ms().1;
     report
-        .add_ratio(format!("{name}: ingest p99, with to without"), &[p99], &alone_p99)
+        .add_ratio(format!("{name}: ingest p99, with to without"), &[p99], &baseline_p99)
         .at_most(P99_RATIO_MAX);
     Ok(())
 }

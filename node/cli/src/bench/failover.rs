@@ -7,14 +7,14 @@
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use chaos::process::{Fault, ProcessPause};
-use simulator::audit::{audit, Claims, Fact, HttpSource};
+use chaos::process::{ProcessFault, ProcessPause};
+use simulator::audit::{audit, AuditInput, AuditInvariant, HttpAuditSource};
 use simulator::drive::Endpoints;
 
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::recorded::Recorded;
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::recorded::FleetRecording;
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const DEVICES: u32 = 300;
@@ -22,20 +22,20 @@ const READ_DEADLINE: Duration = Duration::from_secs(30);
 /// Load before a fault, so that every shard has acknowledged lately.
 const SETTLE: Duration = Duration::from_secs(2);
 /// How long the silence is watched; also how long a stopped node is stopped.
-const WATCH: Duration = Duration::from_secs(5);
+const OBSERVATION_TIME: Duration = Duration::from_secs(5);
 /// How long a returned node may take to lead again.
 const REBALANCE_DEADLINE: Duration = Duration::from_secs(15);
 const DRAIN: Duration = Duration::from_secs(20);
 
 /// Gaps in milliseconds.
 #[derive(Default)]
-struct Gaps {
+struct WriteGaps {
     affected: Vec<f64>,
     others: Vec<f64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Break {
+enum LeaderFault {
     Kill,
     Stop,
 }
@@ -43,55 +43,55 @@ enum Break {
 pub fn measure(
     args: &BenchArgs,
     cluster: &mut LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    let fleet = Fleet::start(&FleetSpec {
+    let fleet = BenchFleet::start(&FleetSpec {
         payload_bytes: args.payload,
         message_ids: true,
         ack_timeout: Duration::from_millis(1_500),
         connect_timeout: Duration::from_secs(1),
-        ..FleetSpec::new(cluster.mqtt(), "failover", DEVICES, Load::Closed { window: 1 })
+        ..FleetSpec::new(cluster.mqtt(), "failover", DEVICES, BenchLoad::Closed { window: 1 })
     })?;
     fleet.wait_publishing(interrupt)?;
     let mut faults = Vec::new();
     for (kind, name) in [
-        (Break::Kill, "kill -9 of a leader"),
-        (Break::Stop, "SIGSTOP of a leader"),
+        (LeaderFault::Kill, "kill -9 of a leader"),
+        (LeaderFault::Stop, "SIGSTOP of a leader"),
     ] {
         for repetition in 1..=args.failover_repetitions {
-            note(&format!("{name} {repetition}/{}", args.failover_repetitions));
-            faults.push(once(kind, cluster, &fleet, interrupt)?);
+            log_progress(&format!("{name} {repetition}/{}", args.failover_repetitions));
+            faults.push(inject_and_observe(kind, cluster, &fleet, interrupt)?);
         }
     }
     let recorded = fleet.finish(DRAIN)?;
     let times = recorded.acknowledged_us(cluster.file.shards)?;
     for (kind, name) in [
-        (Break::Kill, "kill -9 of a leader"),
-        (Break::Stop, "SIGSTOP of a leader"),
+        (LeaderFault::Kill, "kill -9 of a leader"),
+        (LeaderFault::Stop, "SIGSTOP of a leader"),
     ] {
-        let mut gaps = Gaps::default();
+        let mut gaps = WriteGaps::default();
         let of_kind = faults.iter().filter(|fault| fault.kind == kind);
         of_kind.for_each(|fault| gaps.add(fault, &times));
-        let named = |whose: &str| format!("{name}: write gap per {whose} shard");
-        report.add(Who::Holdfast, named("affected"), "ms", &gaps.affected);
-        report.add(Who::Holdfast, named("other"), "ms", &gaps.others);
+        let named = |category: &str| format!("{name}: write gap per {category} shard");
+        report.add(MeasuredSystem::Holdfast, named("affected"), "ms", &gaps.affected);
+        report.add(MeasuredSystem::Holdfast, named("other"), "ms", &gaps.others);
     }
-    judge(cluster, &recorded, report)
+    verify_acknowledged(cluster, &recorded, report)
 }
 
 /// One fault, and when it was watched. Real µs since the fleet began.
-struct Watched {
-    kind: Break,
+struct ObservedFailover {
+    kind: LeaderFault,
     victim: u64,
     leaders: Vec<u64>,
     from_us: u64,
     to_us: u64,
 }
 
-impl Gaps {
+impl WriteGaps {
     /// `times`: when each shard acknowledged something, sorted.
-    fn add(&mut self, fault: &Watched, times: &[Vec<u64>]) {
+    fn add(&mut self, fault: &ObservedFailover, times: &[Vec<u64>]) {
         for (shard, times) in times.iter().enumerate() {
             let Some(gap) = longest_gap_us(times, fault.from_us, fault.to_us) else {
                 continue;
@@ -117,12 +117,12 @@ fn longest_gap_us(times: &[u64], from_us: u64, to_us: u64) -> Option<u64> {
     Some(longest.max(to_us - last))
 }
 
-fn once(
-    kind: Break,
+fn inject_and_observe(
+    kind: LeaderFault,
     cluster: &mut LocalCluster,
-    fleet: &Fleet,
+    fleet: &BenchFleet,
     interrupt: &Interrupt,
-) -> Result<Watched, HarnessError> {
+) -> Result<ObservedFailover, HarnessError> {
     interrupt.sleep(SETTLE)?;
     let (victim, _) = cluster.busiest_leader()?;
     let leaders = cluster.leaders()?;
@@ -131,17 +131,17 @@ fn once(
     let mut pause = ProcessPause::new(process);
     let from_us = fleet.now_us();
     match kind {
-        Break::Kill => process.kill().map_err(failed)?,
-        Break::Stop => pause.inject().map_err(failed)?,
+        LeaderFault::Kill => process.kill().map_err(failed)?,
+        LeaderFault::Stop => pause.inject().map_err(failed)?,
     }
-    interrupt.sleep(WATCH)?;
+    interrupt.sleep(OBSERVATION_TIME)?;
     let to_us = fleet.now_us();
     match kind {
-        Break::Kill => cluster.start(victim)?,
-        Break::Stop => pause.heal().map_err(failed)?,
+        LeaderFault::Kill => cluster.start(victim)?,
+        LeaderFault::Stop => pause.heal().map_err(failed)?,
     }
     wait_leading(cluster, victim, interrupt)?;
-    Ok(Watched {
+    Ok(ObservedFailover {
         kind,
         victim,
         leaders,
@@ -162,24 +162,28 @@ fn wait_leading(cluster: &LocalCluster, node: u64, interrupt: &Interrupt) -> Res
             return Ok(());
         }
     }
-    note(&format!(
+    log_progress(&format!(
         "node {node} leads nothing {} s after its return",
         REBALANCE_DEADLINE.as_secs()
     ));
     Ok(())
 }
 
-fn judge(cluster: &LocalCluster, recorded: &Recorded, report: &mut Report) -> Result<(), HarnessError> {
-    note("reading back what was acknowledged");
+fn verify_acknowledged(
+    cluster: &LocalCluster,
+    recorded: &FleetRecording,
+    report: &mut BenchReport,
+) -> Result<(), HarnessError> {
+    log_progress("reading back what was acknowledged");
     let failed = |e: &dyn std::fmt::Display| HarnessError::new("reading back", e);
     let endpoints = Endpoints {
         http: cluster.http().into_iter().map(Into::into).collect(),
         token: Some(cluster.file.token.clone()),
         ..Endpoints::default()
     };
-    let source = HttpSource::new(&endpoints, READ_DEADLINE).map_err(|e| failed(&e))?;
+    let source = HttpAuditSource::new(&endpoints, READ_DEADLINE).map_err(|e| failed(&e))?;
     let (history, read) = (recorded.history(), AtomicU64::new(0));
-    let claims = Claims {
+    let claims = AuditInput {
         plan: &recorded.plan,
         history: &history,
         runs: &[1],
@@ -190,19 +194,22 @@ fn judge(cluster: &LocalCluster, recorded: &Recorded, report: &mut Report) -> Re
     };
     let audited = cluster.runtime().block_on(audit(&claims, &source));
     let findings = audited.map_err(|e| failed(&e))?;
-    for (what, count) in [
+    for (label, count) in [
         ("failover: acknowledged", findings.acked),
-        ("failover: acknowledged and lost", findings.count(Fact::AckedSurvive)),
-        ("failover: stored twice", findings.count(Fact::StoredOnce)),
+        (
+            "failover: acknowledged and lost",
+            findings.count(AuditInvariant::AckedSurvive),
+        ),
+        ("failover: stored twice", findings.count(AuditInvariant::StoredOnce)),
     ] {
-        report.add(Who::Holdfast, what, "msg", &[count as f64]);
+        report.add(MeasuredSystem::Holdfast, label, "msg", &[count as f64]);
     }
     for (fact, count) in &findings.counts {
         let example = findings.violations.iter().find(|violation| violation.fact == *fact);
         let example = example.map_or_else(String::new, |violation| format!(", e.g. {violation}"));
         report.note(format!("failover: {fact} broken {count} times{example}"));
     }
-    report.lost(findings.count(Fact::AckedSurvive));
+    report.add_lost(findings.count(AuditInvariant::AckedSurvive));
     Ok(())
 }
 
@@ -212,7 +219,7 @@ mod tests {
 
     /// Rows: when the shard acknowledged, the watched stretch, its longest silence.
     #[test]
-    fn gaps_begin_with_the_last_acknowledgement_before_the_fault() {
+    fn gap_starts_at_last_ack_before_fault() {
         let rows: [(&[u64], _, _, _); 5] = [
             (&[10, 20, 30, 40], 25, 45, Some(10)),
             (&[10, 20, 90, 95], 25, 100, Some(70)), // began before the fault

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use simulator::drive::clock::unix_us;
-use simulator::drive::sources::Sources;
-use simulator::drive::tally::{Counts, Tally};
-use simulator::drive::{preflight, Clock, Endpoints, Mode, Worker, WorkerSpec};
-use simulator::plan::Plan;
+use simulator::drive::sources::SourceAddresses;
+use simulator::drive::stats::{LoadCounters, LoadStats};
+use simulator::drive::{preflight, DriveMode, Endpoints, FleetWorker, RunClock, WorkerSpec};
+use simulator::plan::LoadPlan;
 use simulator::scenario;
 use tempfile::TempDir;
 
-use super::note;
-use super::recorded::{first_acknowledged_us, Recorded};
+use super::log_progress;
+use super::recorded::{first_acknowledged_us, FleetRecording};
 use crate::local::{HarnessError, Interrupt};
 
 /// Connections opened a second, unless the fleet says otherwise.
@@ -27,11 +27,11 @@ const CONNECT_RATE: u32 = 1_000;
 const CONNECT_MARGIN: Duration = Duration::from_secs(2);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(60);
 /// The scenario's end is never reached: the fleet is stopped by hand.
-const LONGEST: &str = "12h";
+const SCENARIO_DURATION: &str = "12h";
 
 /// How the devices publish.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Load {
+pub enum BenchLoad {
     /// Connected, publishing nothing.
     Idle,
     /// Each device keeps `window` publishes outstanding: capacity, not latency.
@@ -52,7 +52,7 @@ pub enum Load {
 
 /// How a fleet speaks TLS.
 #[derive(Clone, Debug)]
-pub struct Secure {
+pub struct FleetTlsSettings {
     pub roots: PathBuf,
     /// Devices resume their sessions.
     pub resume: bool,
@@ -62,14 +62,14 @@ pub struct Secure {
 pub struct FleetSpec {
     pub endpoints: Vec<SocketAddr>,
     /// `None`: without TLS.
-    pub secure: Option<Secure>,
+    pub secure: Option<FleetTlsSettings>,
     /// Whether they belong to a Holdfast; any other broker gets telemetry only.
     pub is_holdfast: bool,
     pub devices: u32,
     /// Device i is named `{prefix}-{i}`, from 1.
     pub prefix: String,
     pub run: u32,
-    pub load: Load,
+    pub load: BenchLoad,
     pub payload_bytes: u32,
     pub threads: u32,
     pub message_ids: bool,
@@ -86,7 +86,7 @@ pub struct FleetSpec {
 }
 
 impl FleetSpec {
-    pub fn new(endpoints: Vec<SocketAddr>, prefix: &str, devices: u32, load: Load) -> Self {
+    pub fn new(endpoints: Vec<SocketAddr>, prefix: &str, devices: u32, load: BenchLoad) -> Self {
         Self {
             endpoints,
             secure: None,
@@ -116,10 +116,10 @@ impl FleetSpec {
         let kind = if self.is_holdfast { "holdfast" } else { "mqtt" };
         let endpoints: Vec<String> = self.endpoints.iter().map(|e| format!("\"{e}\"")).collect();
         let (mode, window, more) = match self.load {
-            Load::Idle | Load::Churn => ("open", 1, String::new()),
-            Load::Closed { window } => ("closed", window, String::new()),
-            Load::Open { per_second, window } => ("open", window, format!("rate = {per_second:.3}\n")),
-            Load::Shed {
+            BenchLoad::Idle | BenchLoad::Churn => ("open", 1, String::new()),
+            BenchLoad::Closed { window } => ("closed", window, String::new()),
+            BenchLoad::Open { per_second, window } => ("open", window, format!("rate = {per_second:.3}\n")),
+            BenchLoad::Shed {
                 per_second,
                 window,
                 stale_ms,
@@ -143,7 +143,7 @@ impl FleetSpec {
             "name = \"bench\"\nseed = {}\n[target]\nkind = \"{kind}\"\nmqtt = [{}]\n{tls}[run]\nloop = \"{mode}\"\nthreads = {}\n\
              connect_rate = {}\nconnect_timeout = \"{}ms\"\nack_timeout = \"{}ms\"\nbackoff = \"20ms\"\nbackoff_max = \"1s\"\n\
              [[fleet]]\nname = \"{}\"\nprofile = \"bench\"\ncount = {}\nprotocols = {{ mqtt5 = 1, mqtt311 = 1 }}\nwindow = {window}\npayload_bytes = {}\nsession_expiry = \"1h\"\n{more}\
-             [[phase]]\nkind = \"drain\"\nname = \"connect\"\nduration = \"{}ms\"\n[[phase]]\nkind = \"steady\"\nduration = \"{LONGEST}\"\n\
+             [[phase]]\nkind = \"drain\"\nname = \"connect\"\nduration = \"{}ms\"\n[[phase]]\nkind = \"steady\"\nduration = \"{SCENARIO_DURATION}\"\n\
              [profile.bench]\ntitle = \"bench\"\nmessage_ids = {}\n",
             self.run,
             endpoints.join(", "),
@@ -157,9 +157,9 @@ impl FleetSpec {
             hold.as_millis().max(1),
             self.message_ids,
         );
-        if self.load == Load::Churn {
+        if self.load == BenchLoad::Churn {
             text += "[profile.bench.misbehave]\nflapping = 1.0\nflap_every = \"10ms\"\n";
-        } else if self.load != Load::Idle {
+        } else if self.load != BenchLoad::Idle {
             text += "[[profile.bench.stream]]\ninterval = \"1s\"\npayload = '{\"d\":\"${device}\",\"n\":${n},\"v\":${v:3},\"p\":\"${pad}\"}'\n\
                      [profile.bench.var.v]\nkind = \"walk\"\nstart = 50\nspread = 25\nstep = 1\n";
         }
@@ -174,17 +174,17 @@ impl FleetSpec {
 }
 
 /// A running fleet. Dropping it ends the devices.
-pub struct Fleet {
-    worker: Worker,
-    clock: Clock,
+pub struct BenchFleet {
+    worker: FleetWorker,
+    clock: RunClock,
     devices: u32,
     publish_us: u64,
-    total: RefCell<Tally>,
-    plan: Plan,
+    total: RefCell<LoadStats>,
+    plan: LoadPlan,
     dir: TempDir,
 }
 
-impl Fleet {
+impl BenchFleet {
     /// Starts the threads; devices connect.
     ///
     /// # Errors
@@ -198,8 +198,8 @@ impl Fleet {
         let text = spec.scenario(hold);
         let loaded = scenario::parse(&PathBuf::from("bench.toml"), text).map_err(|e| failed(&e))?;
         let endpoints = Endpoints::resolve(&loaded).map_err(|e| failed(&e))?;
-        let plan = Plan::new(Arc::new(loaded));
-        preflight::check(&plan, &endpoints, &Sources::default()).map_err(|e| failed(&e))?;
+        let plan = LoadPlan::new(Arc::new(loaded));
+        preflight::check(&plan, &endpoints, &SourceAddresses::default()).map_err(|e| failed(&e))?;
         let dir = tempfile::tempdir().map_err(|e| failed(&e))?;
         let begin_unix_us = unix_us();
         let worker = WorkerSpec {
@@ -213,11 +213,11 @@ impl Fleet {
             part: "bench".into(),
         };
         Ok(Self {
-            worker: Worker::start(&plan, &worker).map_err(|e| failed(&e))?,
-            clock: Clock::new(begin_unix_us, 1.0),
+            worker: FleetWorker::start(&plan, &worker).map_err(|e| failed(&e))?,
+            clock: RunClock::new(begin_unix_us, 1.0),
             devices: spec.devices,
             publish_us: u64::try_from(hold.as_micros()).unwrap_or(u64::MAX),
-            total: RefCell::new(Tally::default()),
+            total: RefCell::new(LoadStats::default()),
             plan,
             dir,
         })
@@ -229,7 +229,7 @@ impl Fleet {
     }
 
     /// What was counted so far, a fifth of a second late.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> LoadCounters {
         let mut total = self.total.borrow_mut();
         self.worker.take(&mut total);
         total.counts
@@ -240,7 +240,7 @@ impl Fleet {
     /// # Errors
     /// Not every one could in time, or the user interrupted.
     pub fn wait_connected(&self, interrupt: &Interrupt) -> Result<(), HarnessError> {
-        let end = Instant::now() + self.hold_left() + CONNECT_DEADLINE;
+        let end = Instant::now() + self.time_until_publish() + CONNECT_DEADLINE;
         loop {
             interrupt.sleep(Duration::from_millis(20))?;
             let connected = self.worker.take(&mut self.total.borrow_mut()).states.connected;
@@ -262,13 +262,13 @@ impl Fleet {
     /// As [`Self::wait_connected`].
     pub fn wait_publishing(&self, interrupt: &Interrupt) -> Result<(), HarnessError> {
         self.wait_connected(interrupt)?;
-        if self.hold_left().is_zero() {
-            note("connecting took longer than planned; what was due meanwhile is sent first");
+        if self.time_until_publish().is_zero() {
+            log_progress("connecting took longer than planned; what was due meanwhile is sent first");
         }
-        interrupt.sleep(self.hold_left())
+        interrupt.sleep(self.time_until_publish())
     }
 
-    fn hold_left(&self) -> Duration {
+    fn time_until_publish(&self) -> Duration {
         Duration::from_micros(self.publish_us.saturating_sub(self.now_us()))
     }
 
@@ -276,17 +276,17 @@ impl Fleet {
     ///
     /// # Errors
     /// A thread of the fleet failed; the record would be incomplete, so there is none.
-    pub fn finish(self, drain: Duration) -> Result<Recorded, HarnessError> {
+    pub fn finish(self, drain: Duration) -> Result<FleetRecording, HarnessError> {
         let ended_us = self.now_us();
-        self.worker.set_mode(Mode::Stop);
+        self.worker.set_mode(DriveMode::Stop);
         let end = Instant::now() + drain;
-        while Instant::now() < end && !self.worker.take(&mut self.total.borrow_mut()).is_over {
+        while Instant::now() < end && !self.worker.take(&mut self.total.borrow_mut()).is_finished {
             std::thread::sleep(Duration::from_millis(5));
         }
-        self.worker.set_mode(Mode::Abort);
+        self.worker.set_mode(DriveMode::Abort);
         let Self { worker, plan, dir, .. } = self;
         worker.join().map_err(|e| HarnessError::new("the fleet", e))?;
-        Ok(Recorded::new(ended_us, plan, dir))
+        Ok(FleetRecording::new(ended_us, plan, dir))
     }
 
     /// When the last of `shards` shards first acknowledged something, if all have. Real µs since the

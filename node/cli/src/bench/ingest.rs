@@ -6,13 +6,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chaos::process::Process;
+use chaos::process::ProcessHandle;
 
-use super::beside::{compare, TARGETS};
-use super::fleet::{Fleet, FleetSpec, Load, Secure};
-use super::mosquitto::Mosquitto;
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::comparison::{compare, TARGETS};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
+use super::mosquitto::MosquittoBroker;
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const DRAIN: Duration = Duration::from_secs(10);
@@ -21,19 +21,19 @@ const P99_AT_HALF: &str = "latency p99 from intended send";
 /// The target of that, at half of our own maximum.
 const P99_MS_MAX: f64 = 25.0;
 
-pub(super) struct Server<'a> {
-    pub who: Who,
+pub(super) struct BenchServer<'a> {
+    pub system: MeasuredSystem,
     pub endpoints: Vec<SocketAddr>,
-    pub secure: Option<Secure>,
-    pub processes: Vec<Process>,
+    pub secure: Option<FleetTlsSettings>,
+    pub processes: Vec<ProcessHandle>,
     pub cluster: Option<&'a LocalCluster>,
 }
 
-impl<'a> Server<'a> {
+impl<'a> BenchServer<'a> {
     /// Without TLS.
-    pub fn of(cluster: &'a LocalCluster) -> Result<Self, HarnessError> {
+    pub fn for_cluster(cluster: &'a LocalCluster) -> Result<Self, HarnessError> {
         Ok(Self {
-            who: Who::Holdfast,
+            system: MeasuredSystem::Holdfast,
             endpoints: cluster.mqtt(),
             secure: None,
             processes: cluster.processes()?,
@@ -42,7 +42,7 @@ impl<'a> Server<'a> {
     }
 
     pub fn cpu_time(&self) -> Duration {
-        self.processes.iter().filter_map(Process::cpu_time).sum()
+        self.processes.iter().filter_map(ProcessHandle::cpu_time).sum()
     }
 
     fn fsyncs(&self) -> Option<f64> {
@@ -52,7 +52,7 @@ impl<'a> Server<'a> {
 
 /// One measurement; NaN where there is nothing to tell.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
+pub(super) struct IngestSample {
     pub rate: f64,
     pub cpu_ms_per_1k: f64,
     pub fsyncs_per_1k: f64,
@@ -62,9 +62,9 @@ pub(super) struct Sample {
 }
 
 /// A named figure of a sample.
-pub(super) type Figure = (&'static str, &'static str, fn(&Sample) -> f64);
+pub(super) type IngestMetric = (&'static str, &'static str, fn(&IngestSample) -> f64);
 
-pub(super) const CLOSED: [Figure; 5] = [
+pub(super) const CLOSED: [IngestMetric; 5] = [
     ("throughput", "msg/s", |s| s.rate),
     ("server CPU", "ms/1k msg", |s| s.cpu_ms_per_1k),
     ("fsyncs, all nodes", "per 1k msg", |s| s.fsyncs_per_1k),
@@ -72,7 +72,7 @@ pub(super) const CLOSED: [Figure; 5] = [
     ("latency p99 (queueing)", "ms", |s| s.p99_ms),
 ];
 
-const OPEN: [Figure; 6] = [
+const OPEN: [IngestMetric; 6] = [
     ("throughput", "msg/s", |s| s.rate),
     ("server CPU", "ms/1k msg", |s| s.cpu_ms_per_1k),
     ("fsyncs, all nodes", "per 1k msg", |s| s.fsyncs_per_1k),
@@ -84,103 +84,117 @@ const OPEN: [Figure; 6] = [
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    let mosquitto = match Mosquitto::is_installed() {
-        true => Some(Mosquitto::start(interrupt)?),
+    let mosquitto = match MosquittoBroker::is_installed() {
+        true => Some(MosquittoBroker::start(interrupt)?),
         false => {
             report.note("Mosquitto is not installed (apt-get install mosquitto), so there is no comparison");
             None
         }
     };
-    let mut servers = vec![Server::of(cluster)?];
-    servers.extend(mosquitto.as_ref().map(|mosquitto| Server {
-        who: Who::Mosquitto,
+    let mut servers = vec![BenchServer::for_cluster(cluster)?];
+    servers.extend(mosquitto.as_ref().map(|mosquitto| BenchServer {
+        system: MeasuredSystem::Mosquitto,
         endpoints: vec![mosquitto.address],
         secure: None,
         processes: vec![mosquitto.process],
         cluster: None,
     }));
-    let mut runs = Runs {
+    let mut runs = IngestRunner {
         args,
         interrupt,
         run: 1,
     };
     for targets in TARGETS {
         let window = targets.window;
-        let most = format!("QoS 1, {} devices, window {window}", args.devices);
+        let max_name = format!("QoS 1, {} devices, window {window}", args.devices);
         // Half of a maximum at window 16, whose packets travel together, is sent one by one: the
         // generator alone may take a core then. The maximum at window 1 is one of single packets.
-        let half = format!("half of window {window}'s rate, open loop");
-        let (mut at_most, mut at_half) = (vec![Vec::new(); servers.len()], vec![Vec::new(); servers.len()]);
+        let half_name = format!("half of window {window}'s rate, open loop");
+        let (mut max_samples, mut half_samples) = (vec![Vec::new(); servers.len()], vec![Vec::new(); servers.len()]);
         // Each maximum is followed by its own half: a shared machine is twice as fast at times.
         for repetition in 1..=args.repetitions {
-            let samples = runs.turn(&servers, &most, repetition, Load::Closed { window })?;
+            let samples = runs.sample_each(&servers, &max_name, repetition, BenchLoad::Closed { window })?;
             let per_second = samples[0].rate / 2.0;
-            keep(&mut at_most, samples);
+            append_samples(&mut max_samples, samples);
             if per_second < 1.0 {
                 report.note("nothing was acknowledged, so there is no half load");
                 continue;
             }
-            let load = Load::Open { per_second, window: 32 };
-            keep(&mut at_half, runs.turn(&servers, &half, repetition, load)?);
+            let load = BenchLoad::Open { per_second, window: 32 };
+            append_samples(
+                &mut half_samples,
+                runs.sample_each(&servers, &half_name, repetition, load)?,
+            );
         }
-        add(report, &servers, &most, &CLOSED, &at_most);
-        compare(report, &most, &at_most, targets);
-        add(report, &servers, &half, &OPEN, &at_half);
+        add(report, &servers, &max_name, &CLOSED, &max_samples);
+        compare(report, &max_name, &max_samples, targets);
+        add(report, &servers, &half_name, &OPEN, &half_samples);
     }
     Ok(())
 }
 
-fn keep(kept: &mut [Vec<Sample>], samples: Vec<Sample>) {
-    for (kept, sample) in kept.iter_mut().zip(samples) {
-        kept.push(sample);
+fn append_samples(collected: &mut [Vec<IngestSample>], samples: Vec<IngestSample>) {
+    for (collected, sample) in collected.iter_mut().zip(samples) {
+        collected.push(sample);
     }
 }
 
-fn add(report: &mut Report, servers: &[Server<'_>], name: &str, figures: &[Figure], samples: &[Vec<Sample>]) {
-    for (figure, unit, value) in figures {
+fn add(
+    report: &mut BenchReport,
+    servers: &[BenchServer<'_>],
+    name: &str,
+    metrics: &[IngestMetric],
+    samples: &[Vec<IngestSample>],
+) {
+    for (metric, unit, value) in metrics {
         for (server, samples) in servers.iter().zip(samples) {
             let values: Vec<f64> = samples.iter().map(value).collect();
-            let added = report.add(server.who, format!("{name}: {figure}"), unit, &values);
-            if server.who == Who::Holdfast && *figure == P99_AT_HALF {
+            let added = report.add(server.system, format!("{name}: {metric}"), unit, &values);
+            if server.system == MeasuredSystem::Holdfast && *metric == P99_AT_HALF {
                 added.at_most(P99_MS_MAX);
             }
         }
     }
 }
 
-pub(super) struct Runs<'a> {
+pub(super) struct IngestRunner<'a> {
     pub args: &'a BenchArgs,
     pub interrupt: &'a Interrupt,
     pub run: u32,
 }
 
-impl Runs<'_> {
+impl IngestRunner<'_> {
     /// Samples per server, taken in turns.
-    pub fn repeat(&mut self, servers: &[Server<'_>], name: &str, load: Load) -> Result<Vec<Vec<Sample>>, HarnessError> {
+    pub fn repeat(
+        &mut self,
+        servers: &[BenchServer<'_>],
+        name: &str,
+        load: BenchLoad,
+    ) -> Result<Vec<Vec<IngestSample>>, HarnessError> {
         let mut samples = vec![Vec::new(); servers.len()];
         for repetition in 1..=self.args.repetitions {
-            keep(&mut samples, self.turn(servers, name, repetition, load)?);
+            append_samples(&mut samples, self.sample_each(servers, name, repetition, load)?);
         }
         Ok(samples)
     }
 
     /// One sample of each server.
-    fn turn(
+    fn sample_each(
         &mut self,
-        servers: &[Server<'_>],
+        servers: &[BenchServer<'_>],
         name: &str,
         repetition: u32,
-        load: Load,
-    ) -> Result<Vec<Sample>, HarnessError> {
+        load: BenchLoad,
+    ) -> Result<Vec<IngestSample>, HarnessError> {
         let mut samples = Vec::new();
         for server in servers {
-            let sample = self.once(server, load)?;
-            note(&format!(
+            let sample = self.sample_one(server, load)?;
+            log_progress(&format!(
                 "{name}: {:?}{} {repetition}/{}: {:.0} msg/s, {:.1} ms/1k, p50 {:.2} ms, p99 {:.2} ms",
-                server.who,
+                server.system,
                 if server.secure.is_some() { " over TLS" } else { "" },
                 self.args.repetitions,
                 sample.rate,
@@ -193,9 +207,9 @@ impl Runs<'_> {
         Ok(samples)
     }
 
-    fn once(&mut self, server: &Server<'_>, load: Load) -> Result<Sample, HarnessError> {
+    fn sample_one(&mut self, server: &BenchServer<'_>, load: BenchLoad) -> Result<IngestSample, HarnessError> {
         self.run += 1;
-        let fleet = Fleet::start(&FleetSpec {
+        let fleet = BenchFleet::start(&FleetSpec {
             is_holdfast: server.cluster.is_some(),
             secure: server.secure.clone(),
             run: self.run,
@@ -208,17 +222,19 @@ impl Runs<'_> {
         let marks = self.window(server, &fleet)?;
         let recorded = fleet.finish(DRAIN)?;
         let (unknown, _) = recorded.unknown_and_acked()?;
-        let measured = recorded.stretch(marks.from_us, marks.to_us)?;
-        let around = recorded.stretch(marks.fsyncs_from_us, marks.fsyncs_to_us)?;
+        let measured = recorded.interval(marks.from_us, marks.to_us)?;
+        let fsync_interval = recorded.interval(marks.fsyncs_from_us, marks.fsyncs_to_us)?;
         let per_1k = |amount: f64, count: u64| match count {
             0 => f64::NAN,
             count => amount * 1_000.0 / count as f64,
         };
         let (p50_ms, p99_ms) = measured.p50_p99_ms();
-        Ok(Sample {
+        Ok(IngestSample {
             rate: measured.acked as f64 * 1e6 / (marks.to_us - marks.from_us).max(1) as f64,
             cpu_ms_per_1k: per_1k(marks.cpu.as_secs_f64() * 1_000.0, measured.acked),
-            fsyncs_per_1k: marks.fsyncs.map_or(f64::NAN, |fsyncs| per_1k(fsyncs, around.acked)),
+            fsyncs_per_1k: marks
+                .fsyncs
+                .map_or(f64::NAN, |fsyncs| per_1k(fsyncs, fsync_interval.acked)),
             p50_ms,
             p99_ms,
             unanswered: unknown as f64,
@@ -227,13 +243,13 @@ impl Runs<'_> {
 
     /// The measured time; the fsync counter is read outside the CPU's window because answering for
     /// it costs CPU as well.
-    fn window(&self, server: &Server<'_>, fleet: &Fleet) -> Result<Marks, HarnessError> {
+    fn window(&self, server: &BenchServer<'_>, fleet: &BenchFleet) -> Result<MeasuredWindow, HarnessError> {
         let (fsyncs, fsyncs_from_us) = (server.fsyncs(), fleet.now_us());
         let (from_us, cpu) = (fleet.now_us(), server.cpu_time());
         self.interrupt.sleep(self.args.time)?;
         let (to_us, cpu) = (fleet.now_us(), server.cpu_time().saturating_sub(cpu));
         let fsyncs = server.fsyncs().zip(fsyncs).map(|(after, before)| after - before);
-        Ok(Marks {
+        Ok(MeasuredWindow {
             from_us,
             to_us,
             cpu,
@@ -245,7 +261,7 @@ impl Runs<'_> {
 }
 
 /// What was measured of the server meanwhile, and when. Real µs since the fleet began.
-struct Marks {
+struct MeasuredWindow {
     from_us: u64,
     to_us: u64,
     cpu: Duration,
@@ -262,7 +278,7 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCommandLine {
         #[command(flatten)]
         args: BenchArgs,
     }
@@ -270,7 +286,7 @@ mod tests {
     /// A measurement of a server that is not ours yields its rate, its CPU and its latencies.
     #[test]
     fn measures_what_a_broker_acknowledges() {
-        let line = Line::parse_from([
+        let line = TestCommandLine::parse_from([
             "bench",
             "--devices",
             "20",
@@ -282,20 +298,20 @@ mod tests {
             "1",
         ]);
         let interrupt = Interrupt::default();
-        let broker = Mosquitto::start(&interrupt).unwrap();
-        let server = Server {
-            who: Who::Mosquitto,
+        let broker = MosquittoBroker::start(&interrupt).unwrap();
+        let server = BenchServer {
+            system: MeasuredSystem::Mosquitto,
             endpoints: vec![broker.address],
             secure: None,
             processes: vec![broker.process],
             cluster: None,
         };
-        let mut runs = Runs {
+        let mut runs = IngestRunner {
             args: &line.args,
             interrupt: &interrupt,
             run: 1,
         };
-        let samples = runs.repeat(&[server], "test", Load::Closed { window: 4 }).unwrap();
+        let samples = runs.repeat(&[server], "test", BenchLoad::Closed { window: 4 }).unwrap();
         let sample = samples[0][0];
         assert!(sample.rate > 0.0 && sample.cpu_ms_per_1k > 0.0, "{sample:?}");
         assert!(sample.p99_ms >= sample.p50_ms && sample.p50_ms > 0.0, "{sample:?}");

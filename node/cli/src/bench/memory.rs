@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::quiet::SETTLING;
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::idle::SETTLING;
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 /// Requests in flight while registering.
-const REGISTRARS: usize = 128;
+const CONCURRENT_REQUESTS: usize = 128;
 /// Attempts per device; a 429 or 503 means that nothing was done.
 const ATTEMPTS_MAX: u32 = 20;
 const ACTIVE_GAUGE: &str = "holdfast_devices_active";
@@ -26,42 +26,47 @@ const WARM_UP_DEVICES: u32 = 100;
 /// The target of an idle connection: session, actor and buffers.
 const CONNECTION_BYTES_MAX: f64 = 8_000.0;
 
-pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> Result<(), HarnessError> {
-    note(&format!("memory: {} idle connections", args.idle_connections));
+pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
+    log_progress(&format!("memory: {} idle connections", args.idle_connections));
     let cluster = LocalCluster::up(args.plan(), interrupt)?;
     let connection = per_connection(args, &cluster, interrupt)?;
     report
-        .add(Who::Holdfast, "memory per idle connection", "bytes", &[connection])
+        .add(
+            MeasuredSystem::Holdfast,
+            "memory per idle connection",
+            "bytes",
+            &[connection],
+        )
         .at_most(CONNECTION_BYTES_MAX);
     drop(cluster);
     let active = per_device(args, "1h", interrupt)?;
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         "memory per registered device, active",
         "bytes",
         &[active.bytes],
     );
     let passive = per_device(args, "1s", interrupt)?;
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         "memory per registered device, passive",
         "bytes",
         &[passive.bytes],
     );
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         "devices in memory after passivation",
         "devices",
         &[passive.active],
     );
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         "memory that being active costs",
         "bytes",
         &[active.bytes - passive.bytes],
     );
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         "registration over HTTP",
         "devices/s",
         &[active.rate, passive.rate],
@@ -71,7 +76,7 @@ pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> 
 
 fn per_connection(args: &BenchArgs, cluster: &LocalCluster, interrupt: &Interrupt) -> Result<f64, HarnessError> {
     let hold = |devices: u32, prefix: &str| {
-        let fleet = Fleet::start(&FleetSpec::new(cluster.mqtt(), prefix, devices, Load::Idle))?;
+        let fleet = BenchFleet::start(&FleetSpec::new(cluster.mqtt(), prefix, devices, BenchLoad::Idle))?;
         fleet.wait_connected(interrupt).map(|()| fleet)
     };
     let _warm = hold(WARM_UP_DEVICES, "warm")?;
@@ -84,15 +89,15 @@ fn per_connection(args: &BenchArgs, cluster: &LocalCluster, interrupt: &Interrup
     Ok(after.saturating_sub(before) as f64 / f64::from(devices))
 }
 
-struct PerDevice {
+struct PerDeviceMemory {
     bytes: f64,
     /// How many are in memory at the reading; NaN when no node tells.
     active: f64,
     rate: f64,
 }
 
-fn per_device(args: &BenchArgs, passivate_after: &str, interrupt: &Interrupt) -> Result<PerDevice, HarnessError> {
-    note(&format!(
+fn per_device(args: &BenchArgs, passivate_after: &str, interrupt: &Interrupt) -> Result<PerDeviceMemory, HarnessError> {
+    log_progress(&format!(
         "memory: {} devices, passivated after {passivate_after}",
         args.registered_devices
     ));
@@ -110,7 +115,7 @@ fn per_device(args: &BenchArgs, passivate_after: &str, interrupt: &Interrupt) ->
         _ => cluster.counter(ACTIVE_GAUGE),
     };
     let after = cluster.resident_bytes()?;
-    Ok(PerDevice {
+    Ok(PerDeviceMemory {
         bytes: after.saturating_sub(before) as f64 / f64::from(args.registered_devices),
         active: active.unwrap_or(f64::NAN),
         rate,
@@ -154,7 +159,7 @@ pub fn send_each(
     let next = Arc::new(AtomicU32::new(1));
     cluster.runtime().block_on(async {
         let mut senders = tokio::task::JoinSet::new();
-        for sender in 0..REGISTRARS {
+        for sender in 0..CONCURRENT_REQUESTS {
             let (next, nodes, client) = (next.clone(), cluster.http(), cluster.client().clone());
             let (token, interrupt, request) = (cluster.file.token.clone(), interrupt.clone(), request.clone());
             senders.spawn(async move {
@@ -169,8 +174,8 @@ pub fn send_each(
                     for attempt in 0..ATTEMPTS_MAX {
                         let node = nodes[(sender + attempt as usize) % nodes.len()];
                         match request(&client, node, number).bearer_auth(&token).send().await {
-                            Ok(answer) if answer.status().is_success() => done = true,
-                            Ok(answer) => last = answer.status().to_string(),
+                            Ok(response) if response.status().is_success() => done = true,
+                            Ok(response) => last = response.status().to_string(),
                             Err(error) => last = error.to_string(),
                         }
                         if done {
@@ -184,8 +189,8 @@ pub fn send_each(
                 }
             });
         }
-        while let Some(ended) = senders.join_next().await {
-            ended.map_err(|e| HarnessError::new("sending requests", e))??;
+        while let Some(result) = senders.join_next().await {
+            result.map_err(|e| HarnessError::new("sending requests", e))??;
         }
         Ok(())
     })

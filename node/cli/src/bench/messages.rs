@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_util::codec::Framed;
 
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 /// Devices, each with at most one message on its way.
@@ -24,10 +24,10 @@ const DEVICES: usize = 16;
 const MESSAGES: usize = 1_000;
 const DEADLINE: Duration = Duration::from_secs(10);
 
-type Link = Framed<TcpStream, Codec>;
+type MqttFramed = Framed<TcpStream, Codec>;
 
 /// What one message took, in milliseconds from the request.
-struct Sample {
+struct MessageLatency {
     answered: f64,
     delivered: f64,
 }
@@ -35,26 +35,29 @@ struct Sample {
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    for at_once in [1, DEVICES] {
-        note(&format!("messages to devices, {at_once} at a time"));
+    for concurrency in [1, DEVICES] {
+        log_progress(&format!("messages to devices, {concurrency} at a time"));
         interrupt.sleep(Duration::ZERO)?;
-        let samples = cluster.runtime().block_on(run(args, cluster, at_once))?;
-        let named = |what| format!("message, {at_once} at a time: request to {what}");
-        for (what, of) in [("answer", answered as fn(&Sample) -> f64), ("device", delivered)] {
-            let mut times: Vec<f64> = samples.iter().map(of).collect();
+        let samples = cluster.runtime().block_on(run(args, cluster, concurrency))?;
+        let named = |label| format!("message, {concurrency} at a time: request to {label}");
+        for (label, latency) in [
+            ("answer", answered as fn(&MessageLatency) -> f64),
+            ("device", delivered),
+        ] {
+            let mut times: Vec<f64> = samples.iter().map(latency).collect();
             times.sort_by(f64::total_cmp);
             report.add(
-                Who::Holdfast,
-                format!("{} (p50)", named(what)),
+                MeasuredSystem::Holdfast,
+                format!("{} (p50)", named(label)),
                 "ms",
                 &[at(&times, 0.5)],
             );
             report.add(
-                Who::Holdfast,
-                format!("{} (p99)", named(what)),
+                MeasuredSystem::Holdfast,
+                format!("{} (p99)", named(label)),
                 "ms",
                 &[at(&times, 0.99)],
             );
@@ -63,61 +66,65 @@ pub fn measure(
     Ok(())
 }
 
-fn answered(sample: &Sample) -> f64 {
+fn answered(sample: &MessageLatency) -> f64 {
     sample.answered
 }
 
-fn delivered(sample: &Sample) -> f64 {
+fn delivered(sample: &MessageLatency) -> f64 {
     sample.delivered
 }
 
-fn at(sorted: &[f64], part: f64) -> f64 {
-    let index = (sorted.len() as f64 * part) as usize;
+fn at(sorted: &[f64], quantile: f64) -> f64 {
+    let index = (sorted.len() as f64 * quantile) as usize;
     sorted[index.min(sorted.len() - 1)]
 }
 
-async fn run(args: &BenchArgs, cluster: &LocalCluster, at_once: usize) -> Result<Vec<Sample>, HarnessError> {
+async fn run(
+    args: &BenchArgs,
+    cluster: &LocalCluster,
+    concurrency: usize,
+) -> Result<Vec<MessageLatency>, HarnessError> {
     let (mqtt, http) = (cluster.mqtt(), cluster.http());
-    let lanes = (0..at_once).map(|lane| {
-        let id = format!("messages-{at_once}-{lane}");
+    let workers = (0..concurrency).map(|worker| {
+        let id = format!("messages-{concurrency}-{worker}");
         // In by one node, out by the next.
-        let (gateway, edge) = (mqtt[lane % mqtt.len()], http[(lane + 1) % http.len()]);
+        let (gateway, http_node) = (mqtt[worker % mqtt.len()], http[(worker + 1) % http.len()]);
         let token = cluster.file.token.clone();
         let payload = "x".repeat(args.payload as usize);
         async move {
-            let mut device = Device::connect(gateway, &id).await?;
-            let url = format!("http://{edge}/api/v1/devices/{id}/messages");
-            lane_of(&mut device, &url, (&token, &payload), MESSAGES / at_once).await
+            let mut device = ReceivingDevice::connect(gateway, &id).await?;
+            let url = format!("http://{http_node}/api/v1/devices/{id}/messages");
+            run_worker(&mut device, &url, (&token, &payload), MESSAGES / concurrency).await
         }
     });
-    let samples = futures::future::try_join_all(lanes).await?;
+    let samples = futures::future::try_join_all(workers).await?;
     Ok(samples.into_iter().flatten().collect())
 }
 
-async fn lane_of(
-    device: &mut Device,
+async fn run_worker(
+    device: &mut ReceivingDevice,
     url: &str,
     (token, payload): (&str, &str),
     count: usize,
-) -> Result<Vec<Sample>, HarnessError> {
+) -> Result<Vec<MessageLatency>, HarnessError> {
     let http = reqwest::Client::new();
-    let failed = |what: String| HarnessError::new("a message", what);
+    let failed = |label: String| HarnessError::new("a message", label);
     let mut samples = Vec::with_capacity(count);
     for number in 0..count {
         let id = format!("m{number}");
         let body = serde_json::json!({ "payload": payload, "message_id": id }).to_string();
         let request = http.post(url).bearer_auth(token).body(body);
         let started = Instant::now();
-        let answer = request.send().await.map_err(|e| failed(e.to_string()))?;
+        let response = request.send().await.map_err(|e| failed(e.to_string()))?;
         let answered = started.elapsed();
-        if answer.status().as_u16() != 201 {
-            return Err(failed(format!("answered with {}", answer.status())));
+        if response.status().as_u16() != 201 {
+            return Err(failed(format!("answered with {}", response.status())));
         }
         let arrived = device
             .arrival_of(&id)
             .await
             .ok_or_else(|| failed("never arrived".into()))?;
-        samples.push(Sample {
+        samples.push(MessageLatency {
             answered: answered.as_secs_f64() * 1e3,
             delivered: arrived.duration_since(started).as_secs_f64() * 1e3,
         });
@@ -126,14 +133,14 @@ async fn lane_of(
 }
 
 /// A connected device that notes when messages arrive, and acknowledges them.
-struct Device {
+struct ReceivingDevice {
     arrivals: mpsc::UnboundedReceiver<(String, Instant)>,
     early: BTreeMap<String, Instant>,
 }
 
-impl Device {
+impl ReceivingDevice {
     async fn connect(node: SocketAddr, id: &str) -> Result<Self, HarnessError> {
-        let failed = |what: &str| HarnessError::new(format!("device {id}"), what);
+        let failed = |label: &str| HarnessError::new(format!("device {id}"), label);
         let stream = TcpStream::connect(node).await.map_err(|e| failed(&e.to_string()))?;
         let _ = stream.set_nodelay(true);
         let mut link = Framed::new(stream, Codec::new(1 << 20));
@@ -148,12 +155,12 @@ impl Device {
             packet_id: NonZeroU16::MIN,
             topic_filters: vec![(filter, QoS::AtLeastOnce)],
         };
-        for (packet, wanted) in [(Packet::Connect(Box::new(connect)), "CONNACK"), (subscribe, "SUBACK")] {
+        for (packet, expected) in [(Packet::Connect(Box::new(connect)), "CONNACK"), (subscribe, "SUBACK")] {
             link.send(packet).await.map_err(|e| failed(&e.to_string()))?;
-            let answer = tokio::time::timeout(DEADLINE, link.next()).await;
-            match answer {
+            let response = tokio::time::timeout(DEADLINE, link.next()).await;
+            match response {
                 Ok(Some(Ok((Packet::ConnectAck(_) | Packet::SubscribeAck { .. }, _)))) => {}
-                _ => return Err(failed(&format!("no {wanted}"))),
+                _ => return Err(failed(&format!("no {expected}"))),
             }
         }
         let (tx, arrivals) = mpsc::unbounded_channel();
@@ -179,7 +186,7 @@ impl Device {
 }
 
 /// Ends with the connection, or when nobody listens any more.
-async fn receive(mut link: Link, arrivals: mpsc::UnboundedSender<(String, Instant)>) {
+async fn receive(mut link: MqttFramed, arrivals: mpsc::UnboundedSender<(String, Instant)>) {
     while let Some(Ok((packet, _))) = link.next().await {
         let Packet::Publish(publish) = packet else { continue };
         let id = publish.topic.rsplit('/').next().unwrap_or_default().to_owned();

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const DEVICES: usize = 100;
@@ -22,7 +22,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 
 /// Whom the callers ask.
 #[derive(Clone)]
-struct Target {
+struct MethodCaller {
     client: reqwest::Client,
     bases: Arc<Vec<String>>,
     token: String,
@@ -33,16 +33,16 @@ struct Target {
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    note("method round trips");
-    let fleet = Fleet::start(&FleetSpec {
+    log_progress("method round trips");
+    let fleet = BenchFleet::start(&FleetSpec {
         methods: true,
-        ..FleetSpec::new(cluster.mqtt(), PREFIX, DEVICES as u32, Load::Idle)
+        ..FleetSpec::new(cluster.mqtt(), PREFIX, DEVICES as u32, BenchLoad::Idle)
     })?;
     fleet.wait_connected(interrupt)?;
-    let target = Target {
+    let target = MethodCaller {
         client: cluster.client().clone(),
         bases: Arc::new(cluster.http().iter().map(|http| format!("http://{http}")).collect()),
         token: cluster.file.token.clone(),
@@ -54,20 +54,20 @@ pub fn measure(
         // A device's subscription may still be on its way.
         let _ = runtime.block_on(target.call());
     }
-    for (callers, what) in [(1, "one caller"), (CALLERS, "16 callers")] {
+    for (callers, label) in [(1, "one caller"), (CALLERS, "16 callers")] {
         let round = runtime.block_on(round(&target, callers, args.time))?;
         interrupt.check()?;
-        let name = |figure| format!("method round trip, {what}: {figure}");
-        report.add(Who::Holdfast, name("p50"), "ms", &[percentile(&round, 0.50)]);
-        report.add(Who::Holdfast, name("p99"), "ms", &[percentile(&round, 0.99)]);
+        let name = |metric| format!("method round trip, {label}: {metric}");
+        report.add(MeasuredSystem::Holdfast, name("p50"), "ms", &[percentile(&round, 0.50)]);
+        report.add(MeasuredSystem::Holdfast, name("p99"), "ms", &[percentile(&round, 0.99)]);
         let rate = round.len() as f64 / args.time.as_secs_f64();
-        report.add(Who::Holdfast, name("calls"), "1/s", &[rate]);
+        report.add(MeasuredSystem::Holdfast, name("calls"), "1/s", &[rate]);
     }
     fleet.finish(DRAIN).map(drop)
 }
 
 /// Calls one after another from each of `callers`, and returns the sorted times in milliseconds.
-async fn round(target: &Target, callers: usize, time: Duration) -> Result<Vec<f64>, HarnessError> {
+async fn round(target: &MethodCaller, callers: usize, time: Duration) -> Result<Vec<f64>, HarnessError> {
     let end = Instant::now() + time;
     let caller = || async {
         let mut times = Vec::new();
@@ -85,12 +85,12 @@ async fn round(target: &Target, callers: usize, time: Duration) -> Result<Vec<f6
 }
 
 /// Of sorted times; not a number when there are none.
-fn percentile(sorted: &[f64], share: f64) -> f64 {
-    let rank = ((sorted.len() as f64 * share).ceil() as usize).max(1);
+fn percentile(sorted: &[f64], quantile: f64) -> f64 {
+    let rank = ((sorted.len() as f64 * quantile).ceil() as usize).max(1);
     sorted.get(rank - 1).copied().unwrap_or(f64::NAN)
 }
 
-impl Target {
+impl MethodCaller {
     async fn call(&self) -> Result<(), HarnessError> {
         let count = self.next.fetch_add(1, Ordering::Relaxed) as usize;
         let (base, device) = (&self.bases[count % self.bases.len()], count % DEVICES + 1);
@@ -101,7 +101,7 @@ impl Target {
             .bearer_auth(&self.token)
             .json(&serde_json::json!({ "payload": { "n": count } }));
         let failed = |e: reqwest::Error| HarnessError::new("a method call", e);
-        let answer: serde_json::Value = call
+        let response: serde_json::Value = call
             .send()
             .await
             .and_then(reqwest::Response::error_for_status)
@@ -109,9 +109,11 @@ impl Target {
             .json()
             .await
             .map_err(failed)?;
-        match answer["payload"]["n"] == count {
+        match response["payload"]["n"] == count {
             true => Ok(()),
-            false => Err(HarnessError::Failed(format!("call {count} was answered with {answer}"))),
+            false => Err(HarnessError::Failed(format!(
+                "call {count} was answered with {response}"
+            ))),
         }
     }
 }
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_what_was_measured() {
+    fn percentiles_are_measured_values() {
         let times: Vec<f64> = (1..=100).map(f64::from).collect();
         assert_eq!((percentile(&times, 0.50), percentile(&times, 0.99)), (50.0, 99.0));
         assert_eq!(percentile(&[7.0], 0.99), 7.0);

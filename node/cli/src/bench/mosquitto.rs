@@ -5,26 +5,26 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use chaos::process::Process;
+use chaos::process::ProcessHandle;
 use tempfile::TempDir;
 
 use crate::local::{HarnessError, Interrupt};
 
-const PROGRAM: &str = "/usr/sbin/mosquitto";
+const BINARY: &str = "/usr/sbin/mosquitto";
 const START_DEADLINE: Duration = Duration::from_secs(10);
 
-pub struct Mosquitto {
+pub struct MosquittoBroker {
     pub address: SocketAddr,
     /// Over TLS, where it was started with a certificate.
     pub secure: Option<SocketAddr>,
-    pub process: Process,
+    pub process: ProcessHandle,
     child: Child,
     _dir: TempDir,
 }
 
-impl Mosquitto {
+impl MosquittoBroker {
     pub fn is_installed() -> bool {
-        Path::new(PROGRAM).exists()
+        Path::new(BINARY).exists()
     }
 
     /// # Errors
@@ -63,7 +63,7 @@ impl Mosquitto {
             );
         }
         std::fs::write(&config, text).map_err(failed)?;
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(BINARY);
         command
             .arg("-c")
             .arg(&config)
@@ -72,7 +72,9 @@ impl Mosquitto {
             .stderr(Stdio::null());
         let mut child = command.spawn().map_err(failed)?;
         let listening = wait_listening(secure.unwrap_or(address), interrupt);
-        match listening.and_then(|()| Process::of(child.id()).map_err(|e| HarnessError::new("mosquitto", e))) {
+        match listening
+            .and_then(|()| ProcessHandle::from_pid(child.id()).map_err(|e| HarnessError::new("mosquitto", e)))
+        {
             Ok(process) => Ok(Self {
                 address,
                 secure,
@@ -109,7 +111,7 @@ fn wait_listening(address: SocketAddr, interrupt: &Interrupt) -> Result<(), Harn
     Ok(())
 }
 
-impl Drop for Mosquitto {
+impl Drop for MosquittoBroker {
     fn drop(&mut self) {
         // Its own child, not reaped: the pid is still its own.
         let _ = self.child.kill();

@@ -13,13 +13,13 @@
 
 use std::time::{Duration, Instant};
 
-use chaos::process::Process;
-use simulator::drive::tally::Counts;
+use chaos::process::ProcessHandle;
+use simulator::drive::stats::LoadCounters;
 
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::recorded::Stretch;
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::recorded::IntervalStats;
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 /// Publishes one device may have unacknowledged; what the server allows.
@@ -39,7 +39,7 @@ const DRAIN: Duration = Duration::from_secs(20);
 
 /// One measurement under one load.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sample {
+struct OverloadSample {
     offered: f64,
     goodput: f64,
     refused: f64,
@@ -54,9 +54,9 @@ struct Sample {
     node_cores: f64,
 }
 
-type Figure = (&'static str, &'static str, fn(&Sample) -> f64);
+type OverloadMetric = (&'static str, &'static str, fn(&OverloadSample) -> f64);
 
-const FIGURES: [Figure; 10] = [
+const METRICS: [OverloadMetric; 10] = [
     ("offered", "msg/s", |s| s.offered),
     ("goodput", "msg/s", |s| s.goodput),
     ("refused", "msg/s", |s| s.refused),
@@ -72,19 +72,19 @@ const FIGURES: [Figure; 10] = [
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    let mut runs = Runs {
+    let mut runs = OverloadRunner {
         args,
         cluster,
         interrupt,
         run: 0,
     };
-    let (mut most, mut twice, mut fivefold) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut baseline, mut twice, mut fivefold) = (Vec::new(), Vec::new(), Vec::new());
     for repetition in 1..=args.repetitions {
         let max = runs.maximum()?;
-        note(&format!(
+        log_progress(&format!(
             "overload {repetition}/{}: the maximum is {:.0} msg/s",
             args.repetitions, max.goodput
         ));
@@ -93,17 +93,17 @@ pub fn measure(
             return Ok(());
         }
         for (factor, samples) in [(2.0, &mut twice), (5.0, &mut fivefold)] {
-            let sample = runs.beyond(factor, max.goodput)?;
-            note(&format!(
+            let sample = runs.overload(factor, max.goodput)?;
+            log_progress(&format!(
                 "overload {repetition}/{}: {factor} times: {:.0} of {:.0} msg/s, p99 {:.0} ms",
                 args.repetitions, sample.goodput, sample.offered, sample.p99_ms
             ));
-            samples.push((sample, Kept::of(&sample, &max)));
+            samples.push((sample, RelativeGoodput::of(&sample, &max)));
         }
-        most.push((max, Kept::of(&max, &max)));
+        baseline.push((max, RelativeGoodput::of(&max, &max)));
     }
     for (name, samples) in [
-        ("maximum, window 16", &most),
+        ("maximum, window 16", &baseline),
         ("2 times that", &twice),
         ("5 times that", &fivefold),
     ] {
@@ -114,15 +114,15 @@ pub fn measure(
 
 /// What is left of the maximum.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct RelativeGoodput {
     goodput: f64,
     /// Per processor second that the nodes got.
     efficiency: f64,
 }
 
-impl Kept {
-    fn of(sample: &Sample, max: &Sample) -> Self {
-        let per_core = |s: &Sample| s.goodput / s.node_cores.max(f64::MIN_POSITIVE);
+impl RelativeGoodput {
+    fn of(sample: &OverloadSample, max: &OverloadSample) -> Self {
+        let per_core = |s: &OverloadSample| s.goodput / s.node_cores.max(f64::MIN_POSITIVE);
         Self {
             goodput: sample.goodput / max.goodput,
             efficiency: per_core(sample) / per_core(max),
@@ -130,42 +130,47 @@ impl Kept {
     }
 }
 
-fn add(report: &mut Report, name: &str, samples: &[(Sample, Kept)]) {
-    for (figure, unit, value) in &FIGURES {
+fn add(report: &mut BenchReport, name: &str, samples: &[(OverloadSample, RelativeGoodput)]) {
+    for (metric, unit, value) in &METRICS {
         let values: Vec<f64> = samples.iter().map(|(sample, _)| value(sample)).collect();
-        report.add(Who::Holdfast, format!("{name}: {figure}"), unit, &values);
+        report.add(MeasuredSystem::Holdfast, format!("{name}: {metric}"), unit, &values);
     }
     if !samples.iter().any(|(sample, _)| sample.recovery_ms > 0.0) {
         return; // the maximum itself
     }
-    let of_all = |value: fn(&Kept) -> f64| samples.iter().map(|(_, kept)| value(kept)).collect::<Vec<f64>>();
-    let kept = [
-        (of_all(|kept| kept.goodput), "goodput, of the maximum"),
+    let collect_ratios = |value: fn(&RelativeGoodput) -> f64| {
+        samples
+            .iter()
+            .map(|(_, relative)| value(relative))
+            .collect::<Vec<f64>>()
+    };
+    let relative = [
+        (collect_ratios(|relative| relative.goodput), "goodput, of the maximum"),
         (
-            of_all(|kept| kept.efficiency),
+            collect_ratios(|relative| relative.efficiency),
             "goodput per CPU time of the nodes, of the maximum's",
         ),
     ];
-    for (values, figure) in kept {
+    for (values, metric) in relative {
         report
-            .add(Who::Holdfast, format!("{name}: {figure}"), "", &values)
+            .add(MeasuredSystem::Holdfast, format!("{name}: {metric}"), "", &values)
             .at_least(GOODPUT_MIN);
     }
     let recovery: Vec<f64> = samples.iter().map(|(sample, _)| sample.recovery_ms).collect();
     report
-        .add(Who::Holdfast, format!("{name}: recovery"), "ms", &recovery)
+        .add(MeasuredSystem::Holdfast, format!("{name}: recovery"), "ms", &recovery)
         .at_most(RECOVERY_MS_MAX);
 }
 
-struct Runs<'a> {
+struct OverloadRunner<'a> {
     args: &'a BenchArgs,
     cluster: &'a LocalCluster,
     interrupt: &'a Interrupt,
     run: u32,
 }
 
-impl Runs<'_> {
-    fn spec(&mut self, prefix: &str, devices: u32, load: Load) -> FleetSpec {
+impl OverloadRunner<'_> {
+    fn spec(&mut self, prefix: &str, devices: u32, load: BenchLoad) -> FleetSpec {
         self.run += 1;
         FleetSpec {
             run: self.run,
@@ -176,62 +181,69 @@ impl Runs<'_> {
         }
     }
 
-    fn maximum(&mut self) -> Result<Sample, HarnessError> {
-        let spec = self.spec("over", self.args.devices, Load::Closed { window: 16 });
-        let fleet = Fleet::start(&spec)?;
+    fn maximum(&mut self) -> Result<OverloadSample, HarnessError> {
+        let spec = self.spec("over", self.args.devices, BenchLoad::Closed { window: 16 });
+        let fleet = BenchFleet::start(&spec)?;
         fleet.wait_publishing(self.interrupt)?;
         self.interrupt.sleep(self.args.warm_up)?;
-        let seen = self.watch(&fleet)?;
-        let stretch = fleet.finish(DRAIN)?.stretch(seen.from_us, seen.to_us)?;
-        Ok(sample(&stretch, &seen))
+        let observed = self.observe(&fleet)?;
+        let interval = fleet.finish(DRAIN)?.interval(observed.from_us, observed.to_us)?;
+        Ok(sample(&interval, &observed))
     }
 
     /// Three fleets connect together: the load, devices that send little meanwhile, and the calm
     /// that follows when the load ends.
-    fn beyond(&mut self, factor: f64, max: f64) -> Result<Sample, HarnessError> {
+    fn overload(&mut self, factor: f64, max: f64) -> Result<OverloadSample, HarnessError> {
         let devices = self.args.devices;
-        let shed = |per_second: f64, window, stale_ms| Load::Shed {
+        let shed = |per_second: f64, window, stale_ms| BenchLoad::Shed {
             per_second,
             window,
             stale_ms,
         };
         let mut quiet = self.spec("quiet", QUIET_DEVICES, shed(f64::from(QUIET_DEVICES), 1, 0));
-        let mut calm = self.spec("calm", devices, shed(max / 2.0, WINDOW, STALE_MS));
+        let mut recovery_fleet = self.spec("calm", devices, shed(max / 2.0, WINDOW, STALE_MS));
         let mut load = self.spec("over", devices, shed(max * factor, WINDOW, STALE_MS));
-        let begins = Instant::now() + load.connect_time() * 2;
-        let ends = begins + self.args.warm_up + self.args.time;
-        (quiet.publish_at, load.publish_at, calm.publish_at) = (Some(begins), Some(begins), Some(ends));
-        let (quiet, calm, fleet) = (Fleet::start(&quiet)?, Fleet::start(&calm)?, Fleet::start(&load)?);
-        calm.wait_connected(self.interrupt)?;
+        let starts_at = Instant::now() + load.connect_time() * 2;
+        let ends_at = starts_at + self.args.warm_up + self.args.time;
+        (quiet.publish_at, load.publish_at, recovery_fleet.publish_at) =
+            (Some(starts_at), Some(starts_at), Some(ends_at));
+        let (quiet, recovery_fleet, fleet) = (
+            BenchFleet::start(&quiet)?,
+            BenchFleet::start(&recovery_fleet)?,
+            BenchFleet::start(&load)?,
+        );
+        recovery_fleet.wait_connected(self.interrupt)?;
         fleet.wait_connected(self.interrupt)?;
         quiet.wait_publishing(self.interrupt)?;
         let terms = self.cluster.terms()?;
         self.interrupt.sleep(self.args.warm_up)?;
         let quiet_from_us = quiet.now_us();
-        let seen = self.watch(&fleet)?;
+        let observed = self.observe(&fleet)?;
         let quiet_to_us = quiet.now_us();
         let ended = Instant::now();
-        let stretch = fleet.finish(Duration::ZERO)?.stretch(seen.from_us, seen.to_us)?;
-        let recovery_ms = self.recovered(&calm, ended)?.as_secs_f64() * 1_000.0;
-        calm.finish(DRAIN)?;
-        let quiet = quiet.finish(DRAIN)?.stretch(quiet_from_us, quiet_to_us)?;
-        Ok(Sample {
+        let interval = fleet
+            .finish(Duration::ZERO)?
+            .interval(observed.from_us, observed.to_us)?;
+        let recovery_ms = self.recovery_time(&recovery_fleet, ended)?.as_secs_f64() * 1_000.0;
+        recovery_fleet.finish(DRAIN)?;
+        let quiet = quiet.finish(DRAIN)?.interval(quiet_from_us, quiet_to_us)?;
+        Ok(OverloadSample {
             quiet_p99_ms: quiet.p50_p99_ms().1,
             elections: self.cluster.terms()?.saturating_sub(terms) as f64,
             recovery_ms,
-            ..sample(&stretch, &seen)
+            ..sample(&interval, &observed)
         })
     }
 
-    fn watch(&self, fleet: &Fleet) -> Result<Seen, HarnessError> {
+    fn observe(&self, fleet: &BenchFleet) -> Result<OverloadWindow, HarnessError> {
         let nodes = self.cluster.processes()?;
-        let cpu = || -> Duration { nodes.iter().filter_map(Process::cpu_time).sum() };
+        let cpu = || -> Duration { nodes.iter().filter_map(ProcessHandle::cpu_time).sum() };
         let (from_us, started, cpu_before, mut resident) = (fleet.now_us(), Instant::now(), cpu(), 0);
         while started.elapsed() < self.args.time {
             self.interrupt.sleep(Duration::from_millis(200))?;
             resident = resident.max(self.cluster.resident_bytes()?);
         }
-        Ok(Seen {
+        Ok(OverloadWindow {
             from_us,
             to_us: fleet.now_us(),
             resident,
@@ -240,17 +252,17 @@ impl Runs<'_> {
     }
 
     /// From the end of the overload to the end of the first calm slice.
-    fn recovered(&self, calm: &Fleet, ended: Instant) -> Result<Duration, HarnessError> {
+    fn recovery_time(&self, recovery_fleet: &BenchFleet, ended: Instant) -> Result<Duration, HarnessError> {
         loop {
-            let before = calm.counts();
+            let before = recovery_fleet.counts();
             self.interrupt.sleep(SLICE)?;
-            let slice = since(&calm.counts(), &before);
+            let slice = delta(&recovery_fleet.counts(), &before);
             let served = slice.acked * 100 >= slice.sent * 95;
             if slice.sent > 0 && served && slice.refused + slice.dropped == 0 {
                 return Ok(ended.elapsed());
             }
             if ended.elapsed() > RECOVERY_DEADLINE {
-                note("the cluster has not recovered; its time is given as that of the wait");
+                log_progress("the cluster has not recovered; its time is given as that of the wait");
                 return Ok(RECOVERY_DEADLINE);
             }
         }
@@ -258,7 +270,7 @@ impl Runs<'_> {
 }
 
 /// The measured time in a fleet's µs, and what the nodes took meanwhile.
-struct Seen {
+struct OverloadWindow {
     from_us: u64,
     to_us: u64,
     /// The most that all nodes together held in memory.
@@ -266,29 +278,29 @@ struct Seen {
     node_cpu: Duration,
 }
 
-fn sample(stretch: &Stretch, seen: &Seen) -> Sample {
-    let long_us = seen.to_us - seen.from_us;
-    let per_second = |count: u64| count as f64 * 1e6 / long_us.max(1) as f64;
-    let (p50_ms, p99_ms) = stretch.p50_p99_ms();
-    Sample {
-        offered: per_second(stretch.sent + stretch.dropped),
-        goodput: per_second(stretch.acked),
-        refused: per_second(stretch.refused),
-        held_back: per_second(stretch.dropped),
+fn sample(interval: &IntervalStats, observed: &OverloadWindow) -> OverloadSample {
+    let duration_us = observed.to_us - observed.from_us;
+    let per_second = |count: u64| count as f64 * 1e6 / duration_us.max(1) as f64;
+    let (p50_ms, p99_ms) = interval.p50_p99_ms();
+    OverloadSample {
+        offered: per_second(interval.sent + interval.dropped),
+        goodput: per_second(interval.acked),
+        refused: per_second(interval.refused),
+        held_back: per_second(interval.dropped),
         p50_ms,
         p99_ms,
-        resident_mb: seen.resident as f64 / 1e6,
-        node_cores: seen.node_cpu.as_secs_f64() * 1e6 / long_us.max(1) as f64,
-        ..Sample::default()
+        resident_mb: observed.resident as f64 / 1e6,
+        node_cores: observed.node_cpu.as_secs_f64() * 1e6 / duration_us.max(1) as f64,
+        ..OverloadSample::default()
     }
 }
 
-fn since(now: &Counts, before: &Counts) -> Counts {
-    Counts {
+fn delta(now: &LoadCounters, before: &LoadCounters) -> LoadCounters {
+    LoadCounters {
         sent: now.sent - before.sent,
         acked: now.acked - before.acked,
         refused: now.refused - before.refused,
         dropped: now.dropped - before.dropped,
-        ..Counts::default()
+        ..LoadCounters::default()
     }
 }

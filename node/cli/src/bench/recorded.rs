@@ -4,34 +4,36 @@
 use std::path::{Path, PathBuf};
 
 use actors::id::{DeviceId, DeviceKey, TenantId};
-use simulator::drive::tally::histogram;
-use simulator::history::{self, Kind, NoteKind, Op, Outcome, Record, HOW_RESUMED};
-use simulator::plan::Plan;
-use simulator::report::numbers::Latency;
+use simulator::drive::stats::histogram;
+use simulator::history::{
+    self, ConnectionEventKind, HistoryOp, HistoryRecord, SimOpKind, SimOpOutcome, HANDSHAKE_RESUMED,
+};
+use simulator::plan::LoadPlan;
+use simulator::report::numbers::LatencyPercentiles;
 use tempfile::TempDir;
 
 use crate::local::HarnessError;
 
 /// What a fleet saw, in its directory; gone when this is dropped.
-pub struct Recorded {
+pub struct FleetRecording {
     /// When it was told to stop. Real µs since it began.
     pub ended_us: u64,
-    pub plan: Plan,
+    pub plan: LoadPlan,
     dir: TempDir,
 }
 
 /// Counts of a stretch of time.
-pub struct Stretch {
+pub struct IntervalStats {
     pub sent: u64,
     pub acked: u64,
     pub refused: u64,
     /// Due in it and never sent.
     pub dropped: u64,
     /// Of what was acknowledged in it, from the intended time.
-    pub latency: Latency,
+    pub latency: LatencyPercentiles,
 }
 
-impl Stretch {
+impl IntervalStats {
     /// p50 and p99 in milliseconds; NaN when nothing was acknowledged.
     pub fn p50_p99_ms(&self) -> (f64, f64) {
         match self.latency.count {
@@ -41,8 +43,8 @@ impl Stretch {
     }
 }
 
-impl Recorded {
-    pub fn new(ended_us: u64, plan: Plan, dir: TempDir) -> Self {
+impl FleetRecording {
+    pub fn new(ended_us: u64, plan: LoadPlan, dir: TempDir) -> Self {
         Self { ended_us, plan, dir }
     }
 
@@ -54,33 +56,33 @@ impl Recorded {
     ///
     /// # Errors
     /// The history cannot be read.
-    pub fn stretch(&self, from_us: u64, to_us: u64) -> Result<Stretch, HarnessError> {
+    pub fn interval(&self, from_us: u64, to_us: u64) -> Result<IntervalStats, HarnessError> {
         let inside = |at_us: u64| (from_us..to_us).contains(&at_us);
         let mut latency = histogram();
-        let mut found = Stretch {
+        let mut stats = IntervalStats {
             sent: 0,
             acked: 0,
             refused: 0,
             dropped: 0,
-            latency: Latency::default(),
+            latency: LatencyPercentiles::default(),
         };
-        each(self.dir.path(), |op| {
-            if op.kind != Kind::Telemetry {
+        for_each_op(self.dir.path(), |op| {
+            if op.kind != SimOpKind::Telemetry {
                 return;
             }
-            found.sent += u64::from(op.sends > 0 && inside(op.sent_us));
+            stats.sent += u64::from(op.sends > 0 && inside(op.sent_us));
             match op.outcome {
-                Outcome::Ok if inside(op.done_us) => {
-                    found.acked += 1;
+                SimOpOutcome::Ok if inside(op.done_us) => {
+                    stats.acked += 1;
                     latency.saturating_record(op.latency_us().max(1));
                 }
-                Outcome::Refused(_) => found.refused += u64::from(inside(op.done_us)),
-                Outcome::Dropped => found.dropped += u64::from(inside(op.intended_us)),
+                SimOpOutcome::Refused(_) => stats.refused += u64::from(inside(op.done_us)),
+                SimOpOutcome::Dropped => stats.dropped += u64::from(inside(op.intended_us)),
                 _ => {}
             }
         })?;
-        found.latency = Latency::from(&latency);
-        Ok(found)
+        stats.latency = LatencyPercentiles::from(&latency);
+        Ok(stats)
     }
 
     /// Acknowledged twin reports from `from_us` up to `to_us`.
@@ -89,8 +91,8 @@ impl Recorded {
     /// The history cannot be read.
     pub fn reports(&self, from_us: u64, to_us: u64) -> Result<u64, HarnessError> {
         let mut count = 0;
-        each(self.dir.path(), |op| {
-            let counts = op.kind == Kind::Report && op.outcome == Outcome::Ok;
+        for_each_op(self.dir.path(), |op| {
+            let counts = op.kind == SimOpKind::Report && op.outcome == SimOpOutcome::Ok;
             count += u64::from(counts && (from_us..to_us).contains(&op.done_us));
         })?;
         Ok(count)
@@ -103,9 +105,11 @@ impl Recorded {
     pub fn connects(&self, from_us: u64, to_us: u64) -> Result<(u64, u64), HarnessError> {
         let (mut opened, mut resumed) = (0, 0);
         let read = history::read(self.dir.path(), |record| match record {
-            Record::Note(note) if note.kind == NoteKind::Connected && (from_us..to_us).contains(&note.at_us) => {
+            HistoryRecord::ConnectionEventRecord(note)
+                if note.kind == ConnectionEventKind::Connected && (from_us..to_us).contains(&note.at_us) =>
+            {
                 opened += 1;
-                resumed += u64::from(note.code == HOW_RESUMED);
+                resumed += u64::from(note.code == HANDSHAKE_RESUMED);
             }
             _ => {}
         });
@@ -119,10 +123,10 @@ impl Recorded {
     /// The history cannot be read.
     pub fn unknown_and_acked(&self) -> Result<(u64, u64), HarnessError> {
         let (mut unknown, mut acked) = (0, 0);
-        each(self.dir.path(), |op| {
-            if op.kind == Kind::Telemetry {
-                unknown += u64::from(op.outcome == Outcome::Unknown);
-                acked += u64::from(op.outcome == Outcome::Ok);
+        for_each_op(self.dir.path(), |op| {
+            if op.kind == SimOpKind::Telemetry {
+                unknown += u64::from(op.outcome == SimOpOutcome::Unknown);
+                acked += u64::from(op.outcome == SimOpOutcome::Ok);
             }
         })?;
         Ok((unknown, acked))
@@ -134,8 +138,8 @@ impl Recorded {
     /// The history cannot be read.
     pub fn acknowledged_us(&self, shards: u16) -> Result<Vec<Vec<u64>>, HarnessError> {
         let mut times = vec![Vec::new(); usize::from(shards)];
-        each(self.dir.path(), |op| {
-            if let (Kind::Telemetry, Outcome::Ok) = (op.kind, op.outcome) {
+        for_each_op(self.dir.path(), |op| {
+            if let (SimOpKind::Telemetry, SimOpOutcome::Ok) = (op.kind, op.outcome) {
                 times[shard_of(&self.plan, op.subject, shards)].push(op.done_us);
             }
         })?;
@@ -148,30 +152,30 @@ impl Recorded {
 ///
 /// # Errors
 /// It cannot be read.
-pub fn first_acknowledged_us(dir: &Path, plan: &Plan, shards: u16) -> Result<Vec<Option<u64>>, HarnessError> {
+pub fn first_acknowledged_us(dir: &Path, plan: &LoadPlan, shards: u16) -> Result<Vec<Option<u64>>, HarnessError> {
     let mut first: Vec<Option<u64>> = vec![None; usize::from(shards)];
     if history::parts(dir).is_err() {
         return Ok(first); // nothing is written yet
     }
-    each(dir, |op| {
-        if let (Kind::Telemetry, Outcome::Ok) = (op.kind, op.outcome) {
-            let place = &mut first[shard_of(plan, op.subject, shards)];
-            *place = Some(place.map_or(op.done_us, |at| at.min(op.done_us)));
+    for_each_op(dir, |op| {
+        if let (SimOpKind::Telemetry, SimOpOutcome::Ok) = (op.kind, op.outcome) {
+            let slot = &mut first[shard_of(plan, op.subject, shards)];
+            *slot = Some(slot.map_or(op.done_us, |at| at.min(op.done_us)));
         }
     })?;
     Ok(first)
 }
 
-fn each(dir: &Path, mut take: impl FnMut(&Op)) -> Result<(), HarnessError> {
+fn for_each_op(dir: &Path, mut visit: impl FnMut(&HistoryOp)) -> Result<(), HarnessError> {
     let read = history::read(dir, |record| {
-        if let Record::Op(op) = record {
-            take(&op);
+        if let HistoryRecord::HistoryOp(op) = record {
+            visit(&op);
         }
     });
     read.map(drop).map_err(|e| HarnessError::new("the fleet's history", e))
 }
 
-fn shard_of(plan: &Plan, subject: u32, shards: u16) -> usize {
+fn shard_of(plan: &LoadPlan, subject: u32, shards: u16) -> usize {
     let (id, _) = plan.roster.subject_id(&plan.loaded, subject);
     let id = DeviceId::parse(&id).expect("names of a checked scenario are device ids");
     usize::from(DeviceKey::new(TenantId::DEFAULT, id).shard(shards).0)

@@ -8,7 +8,7 @@ use crate::local::HarnessError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Who {
+pub enum MeasuredSystem {
     Machine,
     Holdfast,
     Mosquitto,
@@ -16,16 +16,16 @@ pub enum Who {
 
 /// Several samples of one figure.
 #[derive(Clone, Debug, Serialize)]
-pub struct Spread {
+pub struct SampleSummary {
     pub median: f64,
     pub min: f64,
     pub max: f64,
     pub samples: usize,
 }
 
-impl Spread {
+impl SampleSummary {
     /// `None` without a sample.
-    pub fn of(samples: &[f64]) -> Option<Spread> {
+    pub fn of(samples: &[f64]) -> Option<SampleSummary> {
         let mut sorted: Vec<f64> = samples.iter().copied().filter(|value| value.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
         let (min, max) = (*sorted.first()?, *sorted.last()?);
@@ -35,7 +35,7 @@ impl Spread {
         } else {
             (sorted[middle - 1] + sorted[middle]) / 2.0
         };
-        Some(Spread {
+        Some(SampleSummary {
             median,
             min,
             max,
@@ -45,78 +45,88 @@ impl Spread {
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Measure {
+struct BenchMetric {
     name: String,
     unit: &'static str,
-    who: Who,
+    who: MeasuredSystem,
     #[serde(flatten)]
-    spread: Spread,
+    spread: SampleSummary,
     /// What the median shall be, and whether it is: `at least 0.4: met`.
     #[serde(skip_serializing_if = "Option::is_none")]
     target: Option<String>,
 }
 
 /// A figure that was just added; none when there was no sample. Its target is told, and fails nothing.
-pub struct Added<'a>(Option<&'a mut Measure>);
+pub struct AddedMetric<'a>(Option<&'a mut BenchMetric>);
 
-impl Added<'_> {
+impl AddedMetric<'_> {
     pub fn at_least(self, limit: f64) {
-        self.shall_be("at least", limit, |median| median >= limit);
+        self.set_target("at least", limit, |median| median >= limit);
     }
 
     pub fn at_most(self, limit: f64) {
-        self.shall_be("at most", limit, |median| median <= limit);
+        self.set_target("at most", limit, |median| median <= limit);
     }
 
-    fn shall_be(self, how: &str, limit: f64, is_met: impl Fn(f64) -> bool) {
+    fn set_target(self, comparison: &str, limit: f64, is_met: impl Fn(f64) -> bool) {
         if let Some(measure) = self.0 {
             let met = if is_met(measure.spread.median) {
                 "met"
             } else {
                 "not met"
             };
-            measure.target = Some(format!("{how} {limit}: {met}"));
+            measure.target = Some(format!("{comparison} {limit}: {met}"));
         }
     }
 }
 
 /// Figures in the order in which they were measured.
 #[derive(Debug, Default, Serialize)]
-pub struct Report {
-    measures: Vec<Measure>,
+pub struct BenchReport {
+    measures: Vec<BenchMetric>,
     notes: Vec<String>,
     /// Acknowledged messages that could not be read back. Must stay 0.
     acknowledged_lost: u64,
 }
 
-impl Report {
+impl BenchReport {
     /// Adds a figure; nothing when there is no sample.
-    pub fn add(&mut self, who: Who, name: impl Into<String>, unit: &'static str, samples: &[f64]) -> Added<'_> {
-        let Some(spread) = Spread::of(samples) else {
-            return Added(None);
+    pub fn add(
+        &mut self,
+        who: MeasuredSystem,
+        name: impl Into<String>,
+        unit: &'static str,
+        samples: &[f64],
+    ) -> AddedMetric<'_> {
+        let Some(spread) = SampleSummary::of(samples) else {
+            return AddedMetric(None);
         };
-        self.measures.push(Measure {
+        self.measures.push(BenchMetric {
             name: name.into(),
             unit,
             who,
             spread,
             target: None,
         });
-        Added(self.measures.last_mut())
+        AddedMetric(self.measures.last_mut())
     }
 
     /// Adds the ratio of two figures, each repetition for itself: a shared machine is twice as fast
     /// at times.
-    pub fn add_ratio(&mut self, name: impl Into<String>, of: &[f64], to: &[f64]) -> Added<'_> {
-        let ratios: Vec<f64> = of.iter().zip(to).map(|(of, to)| of / to).collect();
-        self.add(Who::Holdfast, name, "ratio", &ratios)
+    pub fn add_ratio(&mut self, name: impl Into<String>, numerator: &[f64], denominator: &[f64]) -> AddedMetric<'_> {
+        let ratios: Vec<f64> = numerator
+            .iter()
+            .zip(denominator)
+            .map(|(numerator, denominator)| numerator / denominator)
+            .collect();
+        self.add(MeasuredSystem::Holdfast, name, "ratio", &ratios)
     }
 
     pub fn note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }
 
-    pub fn lost(&mut self, count: u64) {
+    pub fn add_lost(&mut self, count: u64) {
         self.acknowledged_lost += count;
     }
 
@@ -176,7 +186,7 @@ impl Report {
     }
 }
 
-fn text(spread: &Spread) -> String {
+fn text(spread: &SampleSummary) -> String {
     match spread.samples {
         1 => number(spread.median),
         _ => format!(
@@ -205,21 +215,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spread_is_the_median_and_the_ends() {
-        let spread = Spread::of(&[3.0, 1.0, f64::NAN, 2.0]).unwrap();
+    fn summary_has_median_min_and_max() {
+        let spread = SampleSummary::of(&[3.0, 1.0, f64::NAN, 2.0]).unwrap();
         assert_eq!(
             (spread.median, spread.min, spread.max, spread.samples),
             (2.0, 1.0, 3.0, 3)
         );
-        assert_eq!(Spread::of(&[1.0, 2.0]).unwrap().median, 1.5);
-        assert!(Spread::of(&[]).is_none());
+        assert_eq!(SampleSummary::of(&[1.0, 2.0]).unwrap().median, 1.5);
+        assert!(SampleSummary::of(&[]).is_none());
     }
 
     /// Rows: samples, the target, what stands beside the figure.
     #[test]
-    fn a_target_is_told_beside_the_median() {
-        type Judge = fn(Added<'_>);
-        let rows: [(&[f64], Judge, Option<&str>); 5] = [
+    fn target_is_reported_with_the_median() {
+        type TargetSetter = fn(AddedMetric<'_>);
+        let rows: [(&[f64], TargetSetter, Option<&str>); 5] = [
             (&[0.1, 0.4, 0.9], |added| added.at_least(0.4), Some("at least 0.4: met")),
             (
                 &[0.1, 0.3, 9.0],
@@ -230,20 +240,24 @@ mod tests {
             (&[26.0], |added| added.at_most(25.0), Some("at most 25: not met")),
             (&[1.0], |_| {}, None),
         ];
-        let mut report = Report::default();
-        for (samples, judge, told) in rows {
-            judge(report.add(Who::Holdfast, "figure", "ratio", samples));
-            assert_eq!(report.measures.last().unwrap().target.as_deref(), told, "{samples:?}");
+        let mut report = BenchReport::default();
+        for (samples, set, expected) in rows {
+            set(report.add(MeasuredSystem::Holdfast, "figure", "ratio", samples));
+            assert_eq!(
+                report.measures.last().unwrap().target.as_deref(),
+                expected,
+                "{samples:?}"
+            );
         }
         report
-            .add(Who::Holdfast, "not measured", "ratio", &[f64::NAN])
+            .add(MeasuredSystem::Holdfast, "not measured", "ratio", &[f64::NAN])
             .at_least(1.0);
         assert_eq!(report.measures.len(), 5, "nothing is claimed of what was not measured");
         assert_eq!(report.exit_code(), 0, "a target that is not met fails nothing");
     }
 
     #[test]
-    fn numbers_show_what_matters() {
+    fn numbers_have_three_significant_digits() {
         let shown = [0.0, 0.123, 12.34, 412.4, 61_204.0, -1_200.0].map(number);
         assert_eq!(
             shown,

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use simulator::report::numbers::grouped;
 
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::report::{Report, Who};
-use super::{memory, note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, memory, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 /// Large messages fill a disk with little CPU. Unit: bytes.
@@ -19,15 +19,15 @@ const FILL_SECS_MIN: u64 = 60;
 const WRITE_DEADLINE: Duration = Duration::from_secs(120);
 const DRAIN: Duration = Duration::from_secs(20);
 
-pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> Result<(), HarnessError> {
-    note(&format!(
+pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
+    log_progress(&format!(
         "restart: registering {} devices, storing {} bytes",
         args.restart_devices, args.restart_bytes
     ));
     let mut cluster = LocalCluster::up(args.plan(), interrupt)?;
     memory::register(&cluster, "reg", args.restart_devices, interrupt)?;
     let stored = fill(&cluster, args.restart_bytes, interrupt)?;
-    note(&format!("restart: kill -9 of all nodes with {stored} messages stored"));
+    log_progress(&format!("restart: kill -9 of all nodes with {stored} messages stored"));
     for process in cluster.processes()? {
         process.kill().map_err(|e| HarnessError::new("the kill", e))?;
     }
@@ -35,15 +35,20 @@ pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> 
     cluster.start_all()?;
     let led = started.elapsed().as_secs_f64();
     let wrote = first_writes(&cluster, started, interrupt)?;
-    let what = format!(
+    let label = format!(
         "restart with {} devices and {} MB of telemetry",
         grouped(args.restart_devices.into()),
         grouped(stored * u64::from(FILL_PAYLOAD) / 1_000_000)
     );
-    report.add(Who::Holdfast, format!("{what}: every shard led"), "s", &[led]);
     report.add(
-        Who::Holdfast,
-        format!("{what}: a write acknowledged in every shard"),
+        MeasuredSystem::Holdfast,
+        format!("{label}: every shard led"),
+        "s",
+        &[led],
+    );
+    report.add(
+        MeasuredSystem::Holdfast,
+        format!("{label}: a write acknowledged in every shard"),
         "s",
         &[wrote],
     );
@@ -53,10 +58,10 @@ pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> 
 /// Returns how many messages were acknowledged: so many bytes of them, and what was on its way.
 fn fill(cluster: &LocalCluster, bytes: u64, interrupt: &Interrupt) -> Result<u64, HarnessError> {
     let total = bytes.div_ceil(u64::from(FILL_PAYLOAD));
-    let fleet = Fleet::start(&spec(cluster, FILL_DEVICES, "fill", FILL_PAYLOAD))?;
+    let fleet = BenchFleet::start(&spec(cluster, FILL_DEVICES, "fill", FILL_PAYLOAD))?;
     fleet.wait_publishing(interrupt)?;
     let end = Instant::now() + Duration::from_secs(FILL_SECS_MIN + bytes / FILL_BYTES_PER_SEC_MIN);
-    let mut told = Instant::now();
+    let mut last_report = Instant::now();
     loop {
         let counts = fleet.counts();
         let done = counts.acked + counts.refused;
@@ -68,9 +73,9 @@ fn fill(cluster: &LocalCluster, bytes: u64, interrupt: &Interrupt) -> Result<u64
                 "only {done} of {total} messages were stored in time"
             )));
         }
-        if told.elapsed() > Duration::from_secs(10) {
-            told = Instant::now();
-            note(&format!("restart: {done} of {total} messages stored"));
+        if last_report.elapsed() > Duration::from_secs(10) {
+            last_report = Instant::now();
+            log_progress(&format!("restart: {done} of {total} messages stored"));
         }
         interrupt.sleep(Duration::from_millis(20))?;
     }
@@ -89,12 +94,12 @@ fn first_writes(cluster: &LocalCluster, started: Instant, interrupt: &Interrupt)
         publish_at: Some(Instant::now()),
         ..spec(cluster, devices, "probe", 256)
     };
-    let began = started.elapsed();
-    let fleet = Fleet::start(&spec)?;
+    let fleet_offset = started.elapsed();
+    let fleet = BenchFleet::start(&spec)?;
     loop {
         if let Some(last_us) = fleet.every_shard_acknowledged_us(shards)? {
             fleet.finish(DRAIN)?;
-            return Ok((began + Duration::from_micros(last_us)).as_secs_f64());
+            return Ok((fleet_offset + Duration::from_micros(last_us)).as_secs_f64());
         }
         if started.elapsed() > WRITE_DEADLINE {
             return Err(HarnessError::Failed(
@@ -108,6 +113,6 @@ fn first_writes(cluster: &LocalCluster, started: Instant, interrupt: &Interrupt)
 fn spec(cluster: &LocalCluster, devices: u32, prefix: &str, payload_bytes: u32) -> FleetSpec {
     FleetSpec {
         payload_bytes,
-        ..FleetSpec::new(cluster.mqtt(), prefix, devices, Load::Closed { window: 8 })
+        ..FleetSpec::new(cluster.mqtt(), prefix, devices, BenchLoad::Closed { window: 8 })
     }
 }

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use chaos::process::Process;
+use chaos::process::ProcessHandle;
 use serde_json::{json, Value};
 
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const WINDOW: u16 = 32;
@@ -23,7 +23,7 @@ const OTHERS_MAX: f64 = 1.2;
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let threshold = ("bench-threshold".to_owned(), json!({ "raise": "body.v > 1000000000" }));
@@ -32,38 +32,48 @@ pub fn measure(
         (format!("bench-{number}"), rule)
     });
     let sets: [Vec<(String, Value)>; 3] = [Vec::new(), vec![threshold], others.collect()];
-    note("rules: as much as the cluster takes");
-    let fleet = Fleet::start(&FleetSpec {
+    log_progress("rules: as much as the cluster takes");
+    let fleet = BenchFleet::start(&FleetSpec {
         payload_bytes: args.payload,
         threads: args.threads,
-        ..FleetSpec::new(cluster.mqtt(), "bench", args.devices, Load::Closed { window: WINDOW })
+        ..FleetSpec::new(
+            cluster.mqtt(),
+            "bench",
+            args.devices,
+            BenchLoad::Closed { window: WINDOW },
+        )
     })?;
     fleet.wait_publishing(interrupt)?;
     interrupt.sleep(args.warm_up)?;
     let processes = cluster.processes()?;
-    let cpu = || -> Duration { processes.iter().filter_map(Process::cpu_time).sum() };
+    let cpu = || -> Duration { processes.iter().filter_map(ProcessHandle::cpu_time).sum() };
     let mut marks = [Vec::new(), Vec::new(), Vec::new()];
     for _ in 0..args.repetitions {
         for (set, marks) in sets.iter().zip(&mut marks) {
-            change(cluster, set, true)?;
+            set_rules(cluster, set, true)?;
             interrupt.sleep(SETTLE)?;
             let (from_us, before) = (fleet.now_us(), cpu());
             interrupt.sleep(args.time)?;
             marks.push((from_us, fleet.now_us(), cpu().saturating_sub(before)));
-            change(cluster, set, false)?;
+            set_rules(cluster, set, false)?;
         }
     }
     let recorded = fleet.finish(DRAIN)?;
     let costs = marks.map(|marks| {
         let costs = marks.into_iter().map(|(from_us, to_us, cpu)| {
-            let acked = recorded.stretch(from_us, to_us)?.acked;
+            let acked = recorded.interval(from_us, to_us)?.acked;
             Ok(cpu.as_secs_f64() * 1e6 / acked.max(1) as f64)
         });
         costs.collect::<Result<Vec<f64>, HarnessError>>()
     });
     let [none, threshold, others] = costs;
     let (none, threshold, others) = (none?, threshold?, others?);
-    report.add(Who::Holdfast, "rules: server CPU without any", "ms/1k msg", &none);
+    report.add(
+        MeasuredSystem::Holdfast,
+        "rules: server CPU without any",
+        "ms/1k msg",
+        &none,
+    );
     report
         .add_ratio("rules: server CPU with a threshold, to without", &threshold, &none)
         .at_most(THRESHOLD_MAX);
@@ -73,19 +83,19 @@ pub fn measure(
 }
 
 /// Makes the rules, or takes them away.
-fn change(cluster: &LocalCluster, rules: &[(String, Value)], is_there: bool) -> Result<(), HarnessError> {
+fn set_rules(cluster: &LocalCluster, rules: &[(String, Value)], is_present: bool) -> Result<(), HarnessError> {
     for (name, rule) in rules {
         let url = format!("http://{}/api/v1/rules/{name}", cluster.http()[0]);
         let client = cluster.client();
-        let request = match is_there {
+        let request = match is_present {
             true => client.put(url).json(rule),
             false => client.delete(url),
         };
         let request = request.bearer_auth(&cluster.file.token);
-        let answered = cluster
+        let response = cluster
             .runtime()
             .block_on(async { request.send().await?.error_for_status() });
-        answered.map_err(|error| HarnessError::new("a rule is not changed", error))?;
+        response.map_err(|error| HarnessError::new("a rule is not changed", error))?;
     }
     Ok(())
 }

@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::report::{Report, Who};
-use super::{memory, note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, memory, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 /// Registered in the cluster that is compared with.
@@ -17,39 +17,39 @@ const WINDOW: u16 = 32;
 const COST_RATIO_MAX: f64 = 1.2;
 const RESTART_SECS_MAX: f64 = 10.0;
 
-pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> Result<(), HarnessError> {
+pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
     let few = {
         let cluster = LocalCluster::up(args.plan(), interrupt)?;
         samples(args, &cluster, FEW, interrupt)?
     };
     let rate = f64::from(args.scale_rate);
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         format!("{rate:.0} msg/s with {FEW} registered and connected: server CPU"),
         "ms/1k msg",
         &few,
     );
     let mut cluster = LocalCluster::up(args.plan(), interrupt)?;
-    note(&format!("scale: registering {} devices", args.scale_devices));
+    log_progress(&format!("scale: registering {} devices", args.scale_devices));
     let started = Instant::now();
     memory::register(&cluster, "reg", args.scale_devices, interrupt)?;
     let registered = f64::from(args.scale_devices) / started.elapsed().as_secs_f64();
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         "scale: registration over HTTP",
         "devices/s",
         &[registered],
     );
     let resident = cluster.resident_bytes()? as f64;
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         "scale: resident memory of all nodes",
         "bytes",
         &[resident],
     );
     let many = samples(args, &cluster, args.scale_connected, interrupt)?;
     report.add(
-        Who::Holdfast,
+        MeasuredSystem::Holdfast,
         format!(
             "{rate:.0} msg/s with {} registered, {} connected: server CPU",
             args.scale_devices, args.scale_connected
@@ -60,7 +60,7 @@ pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> 
     report
         .add_ratio("scale: cost per message, many to few", &many, &few)
         .at_most(COST_RATIO_MAX);
-    note("scale: kill -9 of all nodes");
+    log_progress("scale: kill -9 of all nodes");
     for process in cluster.processes()? {
         process.kill().map_err(|e| HarnessError::new("the kill", e))?;
     }
@@ -68,7 +68,7 @@ pub fn measure(args: &BenchArgs, report: &mut Report, interrupt: &Interrupt) -> 
     cluster.start_all()?;
     let name = format!("scale: restart with {} registered, every shard led", args.scale_devices);
     report
-        .add(Who::Holdfast, name, "s", &[started.elapsed().as_secs_f64()])
+        .add(MeasuredSystem::Holdfast, name, "s", &[started.elapsed().as_secs_f64()])
         .at_most(RESTART_SECS_MAX);
     Ok(())
 }
@@ -81,11 +81,11 @@ fn samples(
     connected: u32,
     interrupt: &Interrupt,
 ) -> Result<Vec<f64>, HarnessError> {
-    let load = Load::Open {
+    let load = BenchLoad::Open {
         per_second: f64::from(args.scale_rate),
         window: WINDOW,
     };
-    let fleet = Fleet::start(&FleetSpec {
+    let fleet = BenchFleet::start(&FleetSpec {
         payload_bytes: args.payload,
         threads: args.threads,
         ..FleetSpec::new(cluster.mqtt(), "reg", connected, load)
@@ -93,7 +93,12 @@ fn samples(
     fleet.wait_publishing(interrupt)?;
     interrupt.sleep(args.warm_up)?;
     let processes = cluster.processes()?;
-    let cpu = || -> Duration { processes.iter().filter_map(chaos::process::Process::cpu_time).sum() };
+    let cpu = || -> Duration {
+        processes
+            .iter()
+            .filter_map(chaos::process::ProcessHandle::cpu_time)
+            .sum()
+    };
     let mut marks = Vec::new();
     for _ in 0..args.repetitions {
         let (from_us, used) = (fleet.now_us(), cpu());
@@ -103,9 +108,9 @@ fn samples(
     let recorded = fleet.finish(DRAIN)?;
     let mut costs = Vec::new();
     for (run, (from_us, to_us, used)) in marks.into_iter().enumerate() {
-        let count = recorded.stretch(from_us, to_us)?.acked as f64;
+        let count = recorded.interval(from_us, to_us)?.acked as f64;
         let cost = used.as_secs_f64() * 1_000_000.0 / count.max(1.0);
-        note(&format!(
+        log_progress(&format!(
             "scale: {connected} connected, {}/{}: {:.0} msg/s, {cost:.1} ms/1k",
             run + 1,
             args.repetitions,

@@ -7,27 +7,27 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::fleet::{Fleet, FleetSpec, Load, Secure};
-use super::ingest::{Runs, Server, CLOSED};
-use super::mosquitto::Mosquitto;
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
+use super::ingest::{BenchServer, IngestRunner, CLOSED};
+use super::mosquitto::MosquittoBroker;
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 /// Devices that connect again and again. Few enough to be one burst at no listener's pace.
-const CHURNING: u32 = 64;
+const CHURN_DEVICES: u32 = 64;
 const DRAIN: Duration = Duration::from_secs(10);
 
 /// How connections are opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum HandshakeMode {
     Plain,
     Full,
     Resumed,
 }
 
-impl Way {
-    const ALL: [Way; 3] = [Way::Plain, Way::Full, Way::Resumed];
+impl HandshakeMode {
+    const ALL: [HandshakeMode; 3] = [HandshakeMode::Plain, HandshakeMode::Full, HandshakeMode::Resumed];
 
     fn name(self) -> &'static str {
         match self {
@@ -40,25 +40,25 @@ impl Way {
 
 /// One measurement of connects.
 #[derive(Clone, Copy, Debug)]
-struct Connects {
+struct ConnectSample {
     per_second: f64,
     cpu_ms: f64,
-    resumed_share: f64,
+    resumed_fraction: f64,
 }
 
 /// A named figure of a sample.
-type Figure = (&'static str, &'static str, fn(&Connects) -> f64);
+type ConnectMetric = (&'static str, &'static str, fn(&ConnectSample) -> f64);
 
-const FIGURES: [Figure; 3] = [
+const METRICS: [ConnectMetric; 3] = [
     ("connects", "connects/s", |s| s.per_second),
     ("server CPU", "ms/connect", |s| s.cpu_ms),
-    ("resumed", "share", |s| s.resumed_share),
+    ("resumed", "share", |s| s.resumed_fraction),
 ];
 
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let roots = cluster.file.ca.clone();
@@ -71,108 +71,119 @@ fn connects(
     args: &BenchArgs,
     cluster: &LocalCluster,
     roots: &Path,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let (certificate, key) = certificate(cluster)?;
-    let mosquitto = match Mosquitto::is_installed() {
-        true => Some(Mosquitto::start_with(Some((&certificate, &key)), interrupt)?),
+    let mosquitto = match MosquittoBroker::is_installed() {
+        true => Some(MosquittoBroker::start_with(Some((&certificate, &key)), interrupt)?),
         false => {
             report.note("Mosquitto is not installed (apt-get install mosquitto), so there is no comparison");
             None
         }
     };
-    let secure = |way| {
+    let secure = |mode| {
         let roots = roots.to_owned();
-        (way != Way::Plain).then_some(Secure {
+        (mode != HandshakeMode::Plain).then_some(FleetTlsSettings {
             roots,
-            resume: way == Way::Resumed,
+            resume: mode == HandshakeMode::Resumed,
         })
     };
     let mut servers = Vec::new();
-    for way in Way::ALL {
+    for mode in HandshakeMode::ALL {
         servers.push((
-            way,
-            Server {
-                who: Who::Holdfast,
-                endpoints: if way == Way::Plain {
+            mode,
+            BenchServer {
+                system: MeasuredSystem::Holdfast,
+                endpoints: if mode == HandshakeMode::Plain {
                     cluster.mqtt()
                 } else {
                     cluster.mqtts()
                 },
-                secure: secure(way),
+                secure: secure(mode),
                 processes: cluster.processes()?,
                 cluster: Some(cluster),
             },
         ));
         servers.extend(mosquitto.as_ref().map(|mosquitto| {
-            let address = match way {
-                Way::Plain => Some(mosquitto.address),
+            let address = match mode {
+                HandshakeMode::Plain => Some(mosquitto.address),
                 _ => mosquitto.secure,
             };
-            let server = Server {
-                who: Who::Mosquitto,
+            let server = BenchServer {
+                system: MeasuredSystem::Mosquitto,
                 endpoints: address.into_iter().collect(),
-                secure: secure(way),
+                secure: secure(mode),
                 processes: vec![mosquitto.process],
                 cluster: None,
             };
-            (way, server)
+            (mode, server)
         }));
     }
     let mut samples = vec![Vec::new(); servers.len()];
     for repetition in 1..=args.repetitions {
-        for ((way, server), samples) in servers.iter().zip(&mut samples) {
+        for ((mode, server), samples) in servers.iter().zip(&mut samples) {
             let sample = churn(args, server, interrupt)?;
-            note(&format!(
+            log_progress(&format!(
                 "connects, {}: {:?} {repetition}/{}: {:.0}/s, {:.2} ms of CPU each, {:.0} % resumed",
-                way.name(),
-                server.who,
+                mode.name(),
+                server.system,
                 args.repetitions,
                 sample.per_second,
                 sample.cpu_ms,
-                sample.resumed_share * 100.0
+                sample.resumed_fraction * 100.0
             ));
             samples.push(sample);
         }
     }
-    tell_connects(&servers, &samples, report);
+    report_connects(&servers, &samples, report);
     Ok(())
 }
 
-fn tell_connects(servers: &[(Way, Server<'_>)], samples: &[Vec<Connects>], report: &mut Report) {
-    for way in Way::ALL {
-        for (figure, unit, value) in FIGURES {
-            if way == Way::Plain && figure == "resumed" {
+fn report_connects(
+    servers: &[(HandshakeMode, BenchServer<'_>)],
+    samples: &[Vec<ConnectSample>],
+    report: &mut BenchReport,
+) {
+    for mode in HandshakeMode::ALL {
+        for (metric, unit, value) in METRICS {
+            if mode == HandshakeMode::Plain && metric == "resumed" {
                 continue;
             }
             for ((of, server), samples) in servers.iter().zip(samples) {
-                if *of == way {
+                if *of == mode {
                     let values: Vec<f64> = samples.iter().map(value).collect();
-                    report.add(server.who, format!("connects, {}: {figure}", way.name()), unit, &values);
+                    report.add(
+                        server.system,
+                        format!("connects, {}: {metric}", mode.name()),
+                        unit,
+                        &values,
+                    );
                 }
             }
         }
     }
-    for who in [Who::Holdfast, Who::Mosquitto] {
-        let of = |way| {
+    for system in [MeasuredSystem::Holdfast, MeasuredSystem::Mosquitto] {
+        let of = |mode| {
             let found = servers
                 .iter()
                 .zip(samples)
-                .find(|((is, server), _)| *is == way && server.who == who);
+                .find(|((is, server), _)| *is == mode && server.system == system);
             found.map(|(_, samples)| samples)
         };
-        let Some(plain) = of(Way::Plain) else { continue };
-        for way in [Way::Full, Way::Resumed] {
-            let added: Vec<f64> = of(way)
+        let Some(plain) = of(HandshakeMode::Plain) else {
+            continue;
+        };
+        for mode in [HandshakeMode::Full, HandshakeMode::Resumed] {
+            let added: Vec<f64> = of(mode)
                 .into_iter()
                 .flatten()
                 .zip(plain)
                 .map(|(with, without)| with.cpu_ms - without.cpu_ms)
                 .collect();
             report.add(
-                who,
-                format!("connects, {}: what TLS adds", way.name()),
+                system,
+                format!("connects, {}: what TLS adds", mode.name()),
                 "ms/connect",
                 &added,
             );
@@ -181,12 +192,12 @@ fn tell_connects(servers: &[(Way, Server<'_>)], samples: &[Vec<Connects>], repor
 }
 
 /// Devices hang up and come again, for the measured time.
-fn churn(args: &BenchArgs, server: &Server<'_>, interrupt: &Interrupt) -> Result<Connects, HarnessError> {
-    let fleet = Fleet::start(&FleetSpec {
+fn churn(args: &BenchArgs, server: &BenchServer<'_>, interrupt: &Interrupt) -> Result<ConnectSample, HarnessError> {
+    let fleet = BenchFleet::start(&FleetSpec {
         is_holdfast: server.cluster.is_some(),
         secure: server.secure.clone(),
         threads: args.threads,
-        ..FleetSpec::new(server.endpoints.clone(), "churn", CHURNING, Load::Churn)
+        ..FleetSpec::new(server.endpoints.clone(), "churn", CHURN_DEVICES, BenchLoad::Churn)
     })?;
     interrupt.sleep(args.warm_up)?;
     let (from_us, cpu) = (fleet.now_us(), server.cpu_time());
@@ -197,10 +208,10 @@ fn churn(args: &BenchArgs, server: &Server<'_>, interrupt: &Interrupt) -> Result
         return Err(HarnessError::Failed("no connection was opened".into()));
     }
     let count = opened as f64;
-    Ok(Connects {
+    Ok(ConnectSample {
         per_second: count * 1e6 / (to_us - from_us).max(1) as f64,
         cpu_ms: cpu.as_secs_f64() * 1_000.0 / count,
-        resumed_share: resumed as f64 / count,
+        resumed_fraction: resumed as f64 / count,
     })
 }
 
@@ -208,37 +219,47 @@ fn messages(
     args: &BenchArgs,
     cluster: &LocalCluster,
     roots: &Path,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let server = |endpoints, secure| {
-        cluster.processes().map(|processes| Server {
-            who: Who::Holdfast,
+        cluster.processes().map(|processes| BenchServer {
+            system: MeasuredSystem::Holdfast,
             endpoints,
             secure,
             processes,
             cluster: Some(cluster),
         })
     };
-    let secure = Secure {
+    let secure = FleetTlsSettings {
         roots: roots.to_owned(),
         resume: true,
     };
     let servers = [server(cluster.mqtt(), None)?, server(cluster.mqtts(), Some(secure))?];
-    let mut runs = Runs {
+    let mut runs = IngestRunner {
         args,
         interrupt,
         run: 1,
     };
     for window in [1, 16] {
         let name = format!("QoS 1, {} devices, window {window}", args.devices);
-        let samples = runs.repeat(&servers, &name, Load::Closed { window })?;
-        for (figure, unit, value) in &CLOSED[..2] {
+        let samples = runs.repeat(&servers, &name, BenchLoad::Closed { window })?;
+        for (metric, unit, value) in &CLOSED[..2] {
             let values = |at: usize| -> Vec<f64> { samples[at].iter().map(value).collect() };
             let (plain, secure) = (values(0), values(1));
-            report.add(Who::Holdfast, format!("{name}, plain: {figure}"), unit, &plain);
-            report.add(Who::Holdfast, format!("{name}, over TLS: {figure}"), unit, &secure);
-            report.add_ratio(format!("{name}, TLS of plain: {figure}"), &secure, &plain);
+            report.add(
+                MeasuredSystem::Holdfast,
+                format!("{name}, plain: {metric}"),
+                unit,
+                &plain,
+            );
+            report.add(
+                MeasuredSystem::Holdfast,
+                format!("{name}, over TLS: {metric}"),
+                unit,
+                &secure,
+            );
+            report.add_ratio(format!("{name}, TLS of plain: {metric}"), &secure, &plain);
         }
     }
     Ok(())

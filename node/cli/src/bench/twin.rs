@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::fleet::{Fleet, FleetSpec, Load};
-use super::report::{Report, Who};
-use super::{note, BenchArgs};
+use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const DRAIN: Duration = Duration::from_secs(10);
@@ -15,13 +15,13 @@ const CPU_MS_PER_1K_MAX: f64 = 60.0;
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
-    report: &mut Report,
+    report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let (mut rates, mut costs) = (Vec::new(), Vec::new());
     for run in 1..=args.repetitions {
-        let (rate, cost) = once(args, cluster, run, interrupt)?;
-        note(&format!(
+        let (rate, cost) = measure_once(args, cluster, run, interrupt)?;
+        log_progress(&format!(
             "twin reports, {} devices, {run}/{}: {rate:.0} patches/s, {cost:.1} ms/1k",
             args.devices, args.repetitions
         ));
@@ -29,25 +29,45 @@ pub fn measure(
         costs.push(cost);
     }
     let name = format!("twin reports, {} devices", args.devices);
-    report.add(Who::Holdfast, format!("{name}: throughput"), "patches/s", &rates);
+    report.add(
+        MeasuredSystem::Holdfast,
+        format!("{name}: throughput"),
+        "patches/s",
+        &rates,
+    );
     report
-        .add(Who::Holdfast, format!("{name}: server CPU"), "ms/1k patches", &costs)
+        .add(
+            MeasuredSystem::Holdfast,
+            format!("{name}: server CPU"),
+            "ms/1k patches",
+            &costs,
+        )
         .at_most(CPU_MS_PER_1K_MAX);
     Ok(())
 }
 
 /// Patches a second, and CPU milliseconds of all nodes per 1,000 of them.
-fn once(args: &BenchArgs, cluster: &LocalCluster, run: u32, interrupt: &Interrupt) -> Result<(f64, f64), HarnessError> {
-    let fleet = Fleet::start(&FleetSpec {
+fn measure_once(
+    args: &BenchArgs,
+    cluster: &LocalCluster,
+    run: u32,
+    interrupt: &Interrupt,
+) -> Result<(f64, f64), HarnessError> {
+    let fleet = BenchFleet::start(&FleetSpec {
         run,
         threads: args.threads,
         reports: true,
-        ..FleetSpec::new(cluster.mqtt(), "twin", args.devices, Load::Idle)
+        ..FleetSpec::new(cluster.mqtt(), "twin", args.devices, BenchLoad::Idle)
     })?;
     fleet.wait_publishing(interrupt)?;
     interrupt.sleep(args.warm_up)?;
     let processes = cluster.processes()?;
-    let cpu = || -> Duration { processes.iter().filter_map(chaos::process::Process::cpu_time).sum() };
+    let cpu = || -> Duration {
+        processes
+            .iter()
+            .filter_map(chaos::process::ProcessHandle::cpu_time)
+            .sum()
+    };
     let (from_us, cpu_before) = (fleet.now_us(), cpu());
     interrupt.sleep(args.time)?;
     let (to_us, used) = (fleet.now_us(), cpu().saturating_sub(cpu_before));

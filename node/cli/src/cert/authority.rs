@@ -9,46 +9,46 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use node_base::tls::ca::{CaError, Issued, Root, Validity, Whom};
-use node_base::tls::{certificates, is_private, Facts};
+use node_base::tls::ca::{CaError, CertificateSubject, IssuedCertificate, RootCa, Validity};
+use node_base::tls::{certificates, check_private, CertificateInfo};
 use rustls::pki_types::CertificateDer;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::{CliError, Exit};
 
 /// The root that signs, and its key. Nobody but its owner may read it.
 const ROOT: &str = "root-key.pem";
 /// Every root that is trusted; for clients and nodes.
 const BUNDLE: &str = "ca.pem";
 
-pub struct Authority {
+pub struct CaDirectory {
     dir: PathBuf,
-    root: Root,
+    root: RootCa,
 }
 
 /// Where a certificate and its key were written.
-pub struct Written {
+pub struct IssuedCertFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
-    pub facts: Facts,
+    pub facts: CertificateInfo,
 }
 
-impl Authority {
+impl CaDirectory {
     /// Makes a CA for the cluster of this name.
     ///
     /// # Errors
     /// There is one already, or something else that is called like it (65); the disk refuses (74).
-    pub fn init(dir: &Path, cluster: &str, life: Duration) -> Result<Self, Failure> {
+    pub fn init(dir: &Path, cluster: &str, validity: Duration) -> Result<Self, CliError> {
         for name in [ROOT, BUNDLE] {
             let file = dir.join(name);
             if file.exists() {
-                let what = format!("{} is there already", file.display());
-                return Err(Failure::new(Exit::BadInput, what)
+                let summary = format!("{} is there already", file.display());
+                return Err(CliError::new(Exit::BadInput, summary)
                     .because("what it signed would be trusted no longer")
                     .advise("name another --dir, or make a new root with `holdfast cert rotate`"));
             }
         }
-        let root = Root::new(cluster, from_now(life)).map_err(refused)?;
-        crate::cluster::make_directory(dir)?;
+        let root = RootCa::new(cluster, from_now(validity)).map_err(ca_failure)?;
+        crate::cluster::create_private_dir(dir)?;
         write(&dir.join(BUNDLE), root.certificate_pem(), 0o644)?;
         write(&dir.join(ROOT), &root.pem(), 0o600)?;
         Ok(Self {
@@ -59,28 +59,28 @@ impl Authority {
 
     /// # Errors
     /// There is none (69), or its root is damaged or open to others (65).
-    pub fn open(dir: &Path) -> Result<Self, Failure> {
+    pub fn open(dir: &Path) -> Result<Self, CliError> {
         let file = dir.join(ROOT);
         let pem = match fs::read_to_string(&file) {
             Ok(pem) => pem,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let what = format!("there is no CA in {}", dir.display());
-                return Err(Failure::new(Exit::Unavailable, what)
+                let summary = format!("there is no CA in {}", dir.display());
+                return Err(CliError::new(Exit::Unavailable, summary)
                     .because(format!("it holds no {ROOT}"))
                     .advise("name its directory with --dir, or make one with `holdfast cert init`"));
             }
-            Err(error) => return Err(Failure::disk(format!("cannot read {}", file.display()), &error)),
+            Err(error) => return Err(CliError::disk(format!("cannot read {}", file.display()), &error)),
         };
-        is_private(&file, 0o077).map_err(|reason| {
-            Failure::new(Exit::BadInput, "the root is refused")
+        check_private(&file, 0o077).map_err(|reason| {
+            CliError::new(Exit::BadInput, "the root is refused")
                 .because(reason)
                 .advise(format!(
                     "`chmod 600 {}`; if somebody may have read it, `holdfast cert rotate` makes a new root",
                     file.display()
                 ))
         })?;
-        let root = Root::parse(&pem).map_err(|error| {
-            Failure::new(Exit::BadInput, format!("{} holds no root", file.display()))
+        let root = RootCa::parse(&pem).map_err(|error| {
+            CliError::new(Exit::BadInput, format!("{} holds no root", file.display()))
                 .because(error)
                 .advise("restore the file")
         })?;
@@ -94,12 +94,12 @@ impl Authority {
     ///
     /// # Errors
     /// The disk refuses (74).
-    pub fn copy_to(&self, dir: &Path) -> Result<Self, Failure> {
-        crate::cluster::make_directory(dir)?;
+    pub fn copy_to(&self, dir: &Path) -> Result<Self, CliError> {
+        crate::cluster::create_private_dir(dir)?;
         for (name, mode) in [(BUNDLE, 0o644), (ROOT, 0o600)] {
             let file = self.dir.join(name);
             let text = fs::read_to_string(&file);
-            let text = text.map_err(|error| Failure::disk(format!("cannot read {}", file.display()), &error))?;
+            let text = text.map_err(|error| CliError::disk(format!("cannot read {}", file.display()), &error))?;
             write(&dir.join(name), &text, mode)?;
         }
         Self::open(dir)
@@ -113,7 +113,7 @@ impl Authority {
         self.dir.join(ROOT)
     }
 
-    pub fn root(&self) -> &Root {
+    pub fn root(&self) -> &RootCa {
         &self.root
     }
 
@@ -122,16 +122,22 @@ impl Authority {
     ///
     /// # Errors
     /// A name is refused (65), or the disk (74).
-    pub fn issue(&self, whom: Whom<'_>, life: Duration, out: &Path, stem: &str) -> Result<Written, Failure> {
-        let Issued {
+    pub fn issue(
+        &self,
+        subject: CertificateSubject<'_>,
+        validity: Duration,
+        out: &Path,
+        stem: &str,
+    ) -> Result<IssuedCertFiles, CliError> {
+        let IssuedCertificate {
             certificate_pem,
             key_pem,
             facts,
-        } = self.root.issue(whom, from_now(life)).map_err(refused)?;
+        } = self.root.issue(subject, from_now(validity)).map_err(ca_failure)?;
         let (certificate, key) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
         write(&key, &key_pem, 0o600)?;
         write(&certificate, &certificate_pem, 0o644)?;
-        Ok(Written {
+        Ok(IssuedCertFiles {
             certificate,
             key,
             facts,
@@ -142,22 +148,22 @@ impl Authority {
     ///
     /// # Errors
     /// The bundle is damaged (65).
-    pub fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    pub fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, CliError> {
         certificates(&self.bundle())
-            .map_err(|reason| Failure::new(Exit::BadInput, reason).advise("restore the bundle of trusted roots"))
+            .map_err(|reason| CliError::new(Exit::BadInput, reason).advise("restore the bundle of trusted roots"))
     }
 
     /// A new root signs from now on; the former one stays trusted, and its key is gone.
     ///
     /// # Errors
     /// Two roots are trusted already (65); the disk refuses (74).
-    pub fn rotate(&mut self, life: Duration) -> Result<(), Failure> {
+    pub fn rotate(&mut self, validity: Duration) -> Result<(), CliError> {
         if self.trusted()?.len() > 1 {
-            return Err(Failure::new(Exit::BadInput, "a rotation is under way")
+            return Err(CliError::new(Exit::BadInput, "a rotation is under way")
                 .because(format!("{} holds more than one root", self.bundle().display()))
                 .advise("issue every certificate anew and hand the bundle out, then `holdfast cert rotate --finish`"));
         }
-        let new = Root::new(self.root.cluster(), from_now(life)).map_err(refused)?;
+        let new = RootCa::new(self.root.cluster(), from_now(validity)).map_err(ca_failure)?;
         let both = format!("{}{}", new.certificate_pem(), self.root.certificate_pem());
         write(&self.bundle(), &both, 0o644)?;
         write(&self.root_file(), &new.pem(), 0o600)?;
@@ -169,21 +175,21 @@ impl Authority {
     ///
     /// # Errors
     /// The disk refuses (74).
-    pub fn finish(&mut self) -> Result<usize, Failure> {
+    pub fn finish_rotation(&mut self) -> Result<usize, CliError> {
         let before = self.trusted()?.len();
         write(&self.bundle(), self.root.certificate_pem(), 0o644)?;
         Ok(before.saturating_sub(1))
     }
 }
 
-fn from_now(life: Duration) -> Validity {
+fn from_now(validity: Duration) -> Validity {
     Validity {
         start: SystemTime::now(),
-        life,
+        lifetime: validity,
     }
 }
 
-fn refused(error: CaError) -> Failure {
+fn ca_failure(error: CaError) -> CliError {
     let (exit, advice) = match &error {
         CaError::BadName(_) => (
             Exit::BadInput,
@@ -193,16 +199,16 @@ fn refused(error: CaError) -> Failure {
             Exit::BadInput,
             "give fewer --days, or make a new root with `holdfast cert rotate`",
         ),
-        CaError::NoRoot(_) => (Exit::BadInput, "restore the root"),
+        CaError::InvalidRoot(_) => (Exit::BadInput, "restore the root"),
         CaError::Crypto(_) => (Exit::Internal, ""),
     };
-    Failure::new(exit, "no certificate was made")
+    CliError::new(exit, "no certificate was made")
         .because(error)
         .advise(advice)
 }
 
 /// Writes beside, syncs, then renames.
-fn write(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+fn write(file: &Path, text: &str, mode: u32) -> Result<(), CliError> {
     let mut new = file.as_os_str().to_owned();
     new.push(".new");
     let new = PathBuf::from(new);
@@ -221,5 +227,5 @@ fn write(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
         opened.sync_all()?;
         fs::rename(&new, file)
     };
-    write().map_err(|error| Failure::disk(format!("cannot write {}", file.display()), &error))
+    write().map_err(|error| CliError::disk(format!("cannot write {}", file.display()), &error))
 }

@@ -11,12 +11,12 @@ use clap::{Args, Subcommand};
 use cluster::catalog::tenants;
 use serde_json::{json, Value};
 
-pub use authority::Authority;
+pub use authority::CaDirectory;
 
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
-use node_base::tls::ca::Whom;
-use node_base::tls::{certificates, Facts};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
+use node_base::tls::ca::CertificateSubject;
+use node_base::tls::{certificates, CertificateInfo};
 
 const DAY: Duration = Duration::from_secs(86_400);
 pub const ROOT_DAYS: u32 = 3_650;
@@ -30,22 +30,22 @@ pub enum CertCommand {
     #[command(
         after_help = "Example:\n  holdfast cert init --dir ca --cluster plant-7\n\nca/ca.pem is for everybody; ca/root-key.pem signs, and belongs to its owner only."
     )]
-    Init(InitArgs),
+    Init(CertInitArgs),
     /// Issue a certificate and its key for a node or a device
     #[command(
         after_help = "Examples:\n  holdfast cert issue --dir ca --node 1 --name node1.example.com --ip 10.0.0.1\n  holdfast cert issue --dir ca --device lamp-1\n  holdfast cert issue --dir ca --device lamp-1 --tenant acme"
     )]
-    Issue(IssueArgs),
+    Issue(CertIssueArgs),
     /// Show the certificates in a file: subject, names, thumbprints, days left
     #[command(
         after_help = "Example:\n  holdfast cert show ca/node-1.pem\n  holdfast cert show --dir ca --output json | jq '.certificates[].sha256'"
     )]
-    Show(ShowArgs),
+    Show(CertShowArgs),
     /// Create a new root and trust both; later, stop trusting the old root
     #[command(
         after_help = "Example:\n  holdfast cert rotate --dir ca                 a new root signs, both are trusted\n  (hand out ca/ca.pem, issue every certificate anew, `holdfast cluster reload`)\n  holdfast cert rotate --dir ca --finish        the former root is trusted no longer"
     )]
-    Rotate(RotateArgs),
+    Rotate(CertRotateArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -56,7 +56,7 @@ pub struct CaArg {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct InitArgs {
+pub struct CertInitArgs {
     /// The cluster's name, as cluster.id says it; 1 to 64 letters, digits, - _ .
     #[arg(long, value_name = "NAME")]
     cluster: String,
@@ -69,7 +69,7 @@ pub struct InitArgs {
 
 #[derive(Args, Clone, Debug)]
 #[group(id = "whom", required = true, multiple = false, args = ["node", "device"])]
-pub struct IssueArgs {
+pub struct CertIssueArgs {
     /// For the node of this number; needs a --name or an --ip
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..=u64::from(u32::MAX)))]
     node: Option<u64>,
@@ -96,7 +96,7 @@ pub struct IssueArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct ShowArgs {
+pub struct CertShowArgs {
     /// A PEM file with certificates [default: the roots that the CA trusts]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -105,7 +105,7 @@ pub struct ShowArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct RotateArgs {
+pub struct CertRotateArgs {
     /// Stop trusting every root but the one that signs
     #[arg(long)]
     finish: bool,
@@ -118,7 +118,7 @@ pub struct RotateArgs {
 
 /// # Errors
 /// 64, 65, 69 or 74; see each command.
-pub fn run(command: CertCommand, output: Output) -> Result<(), Failure> {
+pub fn run(command: CertCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         CertCommand::Init(args) => init(&args, output),
         CertCommand::Issue(args) => issue(&args, output),
@@ -127,62 +127,62 @@ pub fn run(command: CertCommand, output: Output) -> Result<(), Failure> {
     }
 }
 
-fn init(args: &InitArgs, output: Output) -> Result<(), Failure> {
+fn init(args: &CertInitArgs, output: OutputMode) -> Result<(), CliError> {
     let name = &args.cluster;
     let is_name = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if name.is_empty() || name.len() > 64 || !name.chars().all(is_name) {
-        return Err(Failure::new(Exit::Usage, format!("{name:?} is no name of a cluster"))
+        return Err(CliError::new(Exit::Usage, format!("{name:?} is no name of a cluster"))
             .advise("write what cluster.id says: 1 to 64 letters, digits, - _ ."));
     }
-    let authority = Authority::init(&args.ca.dir, name, DAY * args.days)?;
+    let authority = CaDirectory::init(&args.ca.dir, name, DAY * args.days)?;
     let text = format!(
         "a CA for cluster {name}\n\x20 trust      {}   give it to clients and nodes\n\x20 root       {}   signs; keep it to yourself\nnext\n\x20 holdfast cert issue --dir {} --node 1 --name DNS --ip IP",
         authority.bundle().display(),
         authority.root_file().display(),
         args.ca.dir.display(),
     );
-    say(output, &text, authority.root().facts(), |document| {
+    print_result(output, &text, authority.root().facts(), |document| {
         document["ca"] = json!(authority.bundle());
         document["root"] = json!(authority.root_file());
     });
     Ok(())
 }
 
-fn issue(args: &IssueArgs, output: Output) -> Result<(), Failure> {
-    let (whom, stem) = match (args.node, &args.device) {
+fn issue(args: &CertIssueArgs, output: OutputMode) -> Result<(), CliError> {
+    let (subject, stem) = match (args.node, &args.device) {
         (Some(id), _) => {
             if args.name.is_empty() && args.ip.is_empty() {
                 return Err(
-                    Failure::new(Exit::Usage, "a node's certificate needs a --name or an --ip")
+                    CliError::new(Exit::Usage, "a node's certificate needs a --name or an --ip")
                         .because("clients compare what they dialled with what the certificate says"),
                 );
             }
-            let whom = Whom::Node {
+            let subject = CertificateSubject::Node {
                 id,
                 names: &args.name,
                 addresses: &args.ip,
             };
-            (whom, format!("node-{id}"))
+            (subject, format!("node-{id}"))
         }
         (None, Some(id)) => {
-            device_id(id)?;
+            check_device_id(id)?;
             match args.tenant.as_deref() {
-                None | Some(tenants::DEFAULT) => (Whom::Device(id), format!("device-{id}")),
+                None | Some(tenants::DEFAULT) => (CertificateSubject::Device(id), format!("device-{id}")),
                 Some(tenant) => {
-                    tenant_name(tenant)?;
-                    let whom = Whom::TenantsDevice { tenant, device: id };
-                    (whom, format!("device-{tenant}@{id}"))
+                    check_tenant_name(tenant)?;
+                    let subject = CertificateSubject::TenantDevice { tenant, device: id };
+                    (subject, format!("device-{tenant}@{id}"))
                 }
             }
         }
-        (None, None) => return Err(Failure::new(Exit::Usage, "name a --node or a --device")),
+        (None, None) => return Err(CliError::new(Exit::Usage, "name a --node or a --device")),
     };
-    let authority = Authority::open(&args.ca.dir)?;
+    let authority = CaDirectory::open(&args.ca.dir)?;
     if let Some(out) = &args.out {
-        super::cluster::make_directory(out)?;
+        super::cluster::create_private_dir(out)?;
     }
     let out = args.out.as_ref().unwrap_or(&args.ca.dir);
-    let written = authority.issue(whom, DAY * args.days, out, &stem)?;
+    let written = authority.issue(subject, DAY * args.days, out, &stem)?;
     let text = format!(
         "valid until {}\n\x20 certificate  {}\n\x20 key          {}\n\x20 sha256       {}",
         written.facts.not_after_text(),
@@ -190,7 +190,7 @@ fn issue(args: &IssueArgs, output: Output) -> Result<(), Failure> {
         written.key.display(),
         written.facts.sha256,
     );
-    say(output, &text, &written.facts, |document| {
+    print_result(output, &text, &written.facts, |document| {
         document["cert_file"] = json!(written.certificate);
         document["key_file"] = json!(written.key);
         document["ca"] = json!(authority.bundle());
@@ -198,59 +198,62 @@ fn issue(args: &IssueArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn device_id(id: &str) -> Result<(), Failure> {
-    let no = |why: String| {
-        Err(Failure::new(Exit::Usage, format!("no certificate can be made for device {id:?}")).because(why))
+fn check_device_id(id: &str) -> Result<(), CliError> {
+    let invalid = |reason: String| {
+        Err(CliError::new(Exit::Usage, format!("no certificate can be made for device {id:?}")).because(reason))
     };
     match DeviceId::parse(id) {
-        Err(error) => no(format!("it is no device id: {error}")),
-        Ok(_) if id.len() > COMMON_NAME_MAX => no(format!(
+        Err(error) => invalid(format!("it is no device id: {error}")),
+        Ok(_) if id.len() > COMMON_NAME_MAX => invalid(format!(
             "it becomes the common name, which holds at most {COMMON_NAME_MAX} characters"
         )),
         Ok(_) => Ok(()),
     }
 }
 
-fn tenant_name(name: &str) -> Result<(), Failure> {
-    if tenants::is_name(name) {
+fn check_tenant_name(name: &str) -> Result<(), CliError> {
+    if tenants::is_valid_name(name) {
         return Ok(());
     }
-    Err(Failure::new(Exit::Usage, format!("{name:?} is no tenant's name"))
+    Err(CliError::new(Exit::Usage, format!("{name:?} is no tenant's name"))
         .because("it has 1 to 32 of the characters a-z, 0-9 and -, and begins with a letter"))
 }
 
-fn show(args: &ShowArgs, output: Output) -> Result<(), Failure> {
+fn show(args: &CertShowArgs, output: OutputMode) -> Result<(), CliError> {
     let file = match &args.file {
         Some(file) => file.clone(),
-        None => Authority::open(&args.ca.dir)?.bundle(),
+        None => CaDirectory::open(&args.ca.dir)?.bundle(),
     };
     let facts = read(&file)?;
     let now = SystemTime::now();
     match output {
-        Output::Json => {
+        OutputMode::Json => {
             let all: Vec<Value> = facts.iter().map(|facts| facts.json(now)).collect();
             output::json(&json!({ "file": file, "certificates": all }));
         }
-        Output::Table => {
+        OutputMode::Table => {
             for facts in &facts {
-                output::line(&described(facts, now));
+                output::line(&describe(facts, now));
             }
         }
     }
     Ok(())
 }
 
-fn read(file: &Path) -> Result<Vec<Facts>, Failure> {
-    let refused = |reason: String| {
-        Failure::new(Exit::BadInput, format!("{} is refused", file.display()))
+fn read(file: &Path) -> Result<Vec<CertificateInfo>, CliError> {
+    let invalid = |reason: String| {
+        CliError::new(Exit::BadInput, format!("{} is refused", file.display()))
             .because(reason)
             .advise("name a file with certificates in PEM form (-----BEGIN CERTIFICATE-----)")
     };
-    let found = certificates(file).map_err(refused)?;
-    found.iter().map(|one| Facts::read(one).map_err(refused)).collect()
+    let found = certificates(file).map_err(invalid)?;
+    found
+        .iter()
+        .map(|one| CertificateInfo::read(one).map_err(invalid))
+        .collect()
 }
 
-fn described(facts: &Facts, now: SystemTime) -> String {
+fn describe(facts: &CertificateInfo, now: SystemTime) -> String {
     let days = facts.days_left(now);
     let left = if days <= 0.0 {
         format!("EXPIRED {:.0} days ago", -days.floor())
@@ -273,10 +276,10 @@ fn described(facts: &Facts, now: SystemTime) -> String {
     )
 }
 
-fn rotate(args: &RotateArgs, output: Output) -> Result<(), Failure> {
-    let mut authority = Authority::open(&args.ca.dir)?;
+fn rotate(args: &CertRotateArgs, output: OutputMode) -> Result<(), CliError> {
+    let mut authority = CaDirectory::open(&args.ca.dir)?;
     let text = if args.finish {
-        let dropped = authority.finish()?;
+        let dropped = authority.finish_rotation()?;
         format!("{dropped} former roots are trusted no longer; hand out the bundle, then `holdfast cluster reload`")
     } else {
         authority.rotate(DAY * args.days)?;
@@ -285,7 +288,7 @@ fn rotate(args: &RotateArgs, output: Output) -> Result<(), Failure> {
     };
     let trusted = authority.trusted()?.len();
     let text = format!("{text}\n\x20 trust      {}", authority.bundle().display());
-    say(output, &text, authority.root().facts(), |document| {
+    print_result(output, &text, authority.root().facts(), |document| {
         document["ca"] = json!(authority.bundle());
         document["trusted"] = json!(trusted);
     });
@@ -293,12 +296,12 @@ fn rotate(args: &RotateArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// The text for people, or the certificate's facts with `more` for programs.
-fn say(output: Output, text: &str, facts: &Facts, more: impl FnOnce(&mut Value)) {
+fn print_result(output: OutputMode, text: &str, facts: &CertificateInfo, extend: impl FnOnce(&mut Value)) {
     match output {
-        Output::Table => output::line(text),
-        Output::Json => {
+        OutputMode::Table => output::line(text),
+        OutputMode::Json => {
             let mut document = facts.json(SystemTime::now());
-            more(&mut document);
+            extend(&mut document);
             output::json(&document);
         }
     }

@@ -3,78 +3,78 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use chaos::process::Process;
-use chaos::site::{Http, HttpError, Site};
-use chaos::warden::{finish, leftovers, state_dir, Leftover};
+use chaos::agent::{finish, pending_cleanups, state_dir, PendingCleanup};
+use chaos::process::ProcessHandle;
+use chaos::site::{HttpError, NodeHttpClient, TargetCluster};
 use clap::Args;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use super::{environment, Reach};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use super::{environment, DrillTargetArgs};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 /// How long a living warden may take to undo everything.
-const WARDEN: Duration = Duration::from_secs(600);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long a node may take to end its leases; they end by themselves soon.
-const LEASE: Duration = Duration::from_secs(5);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct HealArgs {
     #[command(flatten)]
-    reach: Reach,
+    reach: DrillTargetArgs,
 }
 
-pub fn heal(args: &HealArgs, output: Output) -> Result<u8, Failure> {
+pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
     let (mut healed, mut problems) = (Vec::new(), Vec::new());
-    let named = named(&args.reach);
+    let target_site = selected_site(&args.reach);
     // Wardens of other clusters than the one that is named go on.
-    let is_meant = |left: &Leftover| named.as_ref().is_none_or(|site| site.is_same(&left.site));
-    for left in journals()? {
-        if let Some(warden) = left.warden.filter(|_| is_meant(&left)) {
-            told(warden);
+    let is_selected = |leftover: &PendingCleanup| target_site.as_ref().is_none_or(|site| site.is_same(&leftover.site));
+    for leftover in journals()? {
+        if let Some(agent) = leftover.agent.filter(|_| is_selected(&leftover)) {
+            stop_agent(agent);
         }
-        if left.warden.is_none() || is_meant(&left) {
-            healed.extend(left.open.keys().cloned());
+        if leftover.agent.is_none() || is_selected(&leftover) {
+            healed.extend(leftover.open.keys().cloned());
         }
     }
     // What wardens have undone meanwhile is no longer in their journals.
-    for left in journals()? {
-        match left.warden {
-            Some(_) if !is_meant(&left) => {}
+    for leftover in journals()? {
+        match leftover.agent {
+            Some(_) if !is_selected(&leftover) => {}
             // Two that undo the same things would undo what the other has just found.
-            Some(warden) => problems.extend(left.open.keys().map(|fault| {
-                let why = format!("its warden (pid {}) has not ended; it is still undoing", warden.pid);
-                (fault.clone(), why)
+            Some(agent) => problems.extend(leftover.open.keys().map(|fault| {
+                let reason = format!("its warden (pid {}) has not ended; it is still undoing", agent.pid);
+                (fault.clone(), reason)
             })),
-            None => match finish(&left.journal, true) {
+            None => match finish(&leftover.journal, true) {
                 Ok(all) => problems.extend(all.into_iter().filter_map(|one| Some((one.fault, one.problem?)))),
-                Err(error) => problems.push((left.journal.display().to_string(), error.to_string())),
+                Err(error) => problems.push((leftover.journal.display().to_string(), error.to_string())),
             },
         }
     }
     healed.retain(|fault| !problems.iter().any(|(name, _)| name == fault));
     // What was undone is told, also when the cluster cannot be asked.
-    let asked = leases(&args.reach, &mut healed, &mut problems);
-    tell(output, &healed, &problems);
-    asked?;
+    let lease_result = heal_leases(&args.reach, &mut healed, &mut problems);
+    print_result(output, &healed, &problems);
+    lease_result?;
     match problems.first() {
         None => Ok(Exit::Success as u8),
-        Some((fault, why)) => Err(Failure::new(Exit::Harness, format!("{fault} could not be undone"))
-            .because(why)
+        Some((fault, reason)) => Err(CliError::new(Exit::Harness, format!("{fault} could not be undone"))
+            .because(reason)
             .advise("fix what it names, then run `holdfast chaos heal` again; journals are kept, and leases end by themselves within ten minutes")),
     }
 }
 
 /// The cluster that is named, whether it answers or not; one that cannot be told from others is like none
 /// of them.
-fn named(reach: &Reach) -> Option<Site> {
+fn selected_site(reach: &DrillTargetArgs) -> Option<TargetCluster> {
     let site = match &reach.dir {
-        Some(dir) => Site::local(Path::new("holdfast"), dir, Vec::new()).ok(),
+        Some(dir) => TargetCluster::local(Path::new("holdfast"), dir, Vec::new()).ok(),
         None => environment::site(reach).ok().flatten(),
     };
-    let unknown = || Site {
+    let unknown = || TargetCluster {
         program: PathBuf::new(),
         former: None,
         dir: reach.dir.clone(),
@@ -88,70 +88,70 @@ fn named(reach: &Reach) -> Option<Site> {
         has_network: false,
         cluster: String::new(),
     };
-    let is_named = reach.dir.is_some() || reach.url.is_some();
-    is_named.then(|| site.unwrap_or_else(unknown))
+    let has_target = reach.dir.is_some() || reach.url.is_some();
+    has_target.then(|| site.unwrap_or_else(unknown))
 }
 
-type Problems = Vec<(String, String)>;
+type HealProblems = Vec<(String, String)>;
 
-fn leases(reach: &Reach, healed: &mut Vec<String>, problems: &mut Problems) -> Result<(), Failure> {
+fn heal_leases(reach: &DrillTargetArgs, healed: &mut Vec<String>, problems: &mut HealProblems) -> Result<(), CliError> {
     let Some(site) = environment::site(reach)? else {
         return Ok(());
     };
     let http = environment::http(&site)?;
-    for node in site.current() {
+    for node in site.current_nodes() {
         let name = || format!("leases on node {}", node.id);
         match delete_leases(&http, &node.http) {
             Ok(true) => healed.push(name()),
             Ok(false) => {}
-            Err(why) => problems.push((name(), why)),
+            Err(reason) => problems.push((name(), reason)),
         }
     }
     Ok(())
 }
 
-fn tell(output: Output, healed: &[String], problems: &[(String, String)]) {
+fn print_result(output: OutputMode, healed: &[String], problems: &[(String, String)]) {
     match output {
-        Output::Json => output::json(&json!({
-            "healed": healed, "problems": problems.iter().map(|(fault, why)| json!({ "fault": fault, "why": why })).collect::<Vec<_>>(),
+        OutputMode::Json => output::json(&json!({
+            "healed": healed, "problems": problems.iter().map(|(fault, reason)| json!({ "fault": fault, "why": reason })).collect::<Vec<_>>(),
         })),
-        Output::Table if healed.is_empty() && problems.is_empty() => output::line("nothing was left behind"),
-        Output::Table => healed
+        OutputMode::Table if healed.is_empty() && problems.is_empty() => output::line("nothing was left behind"),
+        OutputMode::Table => healed
             .iter()
             .for_each(|fault| output::line(&format!("{fault}: undone"))),
     }
 }
 
 /// Whether there were any. A node that does not run, allows no drills or does not know leases has none.
-fn delete_leases(http: &Http, node: &str) -> Result<bool, String> {
+fn delete_leases(http: &NodeHttpClient, node: &str) -> Result<bool, String> {
     const LEASES: &str = "/api/v1/chaos/leases";
-    let none = |error: &HttpError| matches!(error, HttpError::Closed(_) | HttpError::Status(403 | 404, _));
-    let before = match http.call("GET", node, LEASES, None, LEASE) {
-        Ok(told) => told["leases"].as_array().map_or(0, Vec::len),
-        Err(error) if none(&error) => return Ok(false),
+    let has_no_leases = |error: &HttpError| matches!(error, HttpError::Closed(_) | HttpError::Status(403 | 404, _));
+    let before = match http.call("GET", node, LEASES, None, LEASE_TIMEOUT) {
+        Ok(response) => response["leases"].as_array().map_or(0, Vec::len),
+        Err(error) if has_no_leases(&error) => return Ok(false),
         Err(error) => return Err(error.to_string()),
     };
-    match http.call("DELETE", node, LEASES, None, LEASE) {
+    match http.call("DELETE", node, LEASES, None, LEASE_TIMEOUT) {
         Ok(_) => Ok(before > 0),
-        Err(error) if none(&error) => Ok(false),
+        Err(error) if has_no_leases(&error) => Ok(false),
         Err(error) => Err(error.to_string()),
     }
 }
 
-fn journals() -> Result<Vec<Leftover>, Failure> {
+fn journals() -> Result<Vec<PendingCleanup>, CliError> {
     let dir = state_dir();
-    leftovers(&dir).map_err(|error| Failure::disk(format!("cannot read {}", dir.display()), &error))
+    pending_cleanups(&dir).map_err(|error| CliError::disk(format!("cannot read {}", dir.display()), &error))
 }
 
 /// Asks a warden to undo everything, and waits for its end.
-fn told(warden: Process) {
+fn stop_agent(agent: ProcessHandle) {
     output::warn(&format!(
         "a drill is under way; its warden (pid {}) undoes everything and ends",
-        warden.pid
+        agent.pid
     ));
-    let _ = warden.signal(Signal::SIGTERM);
-    let end = Instant::now() + WARDEN;
-    while warden.is_alive() && Instant::now() < end {
+    let _ = agent.signal(Signal::SIGTERM);
+    let end = Instant::now() + AGENT_TIMEOUT;
+    while agent.is_alive() && Instant::now() < end {
         std::thread::sleep(Duration::from_millis(50));
     }
 }

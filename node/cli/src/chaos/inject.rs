@@ -3,17 +3,17 @@
 
 use std::time::{Duration, Instant};
 
-use chaos::deed::Outcome;
-use chaos::drill::{aim, predict, single};
+use chaos::agent::{remote, AgentHandle, FaultOwner, HealReport, InjectionRequest};
+use chaos::drill::{predict, resolve_targets, single};
+use chaos::fault_step::InjectionOutcome;
 use chaos::run::observe_each;
-use chaos::warden::{elsewhere, Handle, Healed, Order, Who};
 use clap::Args;
 use serde_json::json;
 
-use super::{environment, Reach};
+use super::{environment, DrillTargetArgs};
 use crate::demo::duration;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 use crate::sim::screen::Signals;
 
 #[derive(Args, Clone, Debug)]
@@ -31,119 +31,128 @@ pub struct InjectArgs {
     #[arg(long = "with", value_name = "KEY=VALUE")]
     with: Vec<String>,
     #[command(flatten)]
-    reach: Reach,
+    reach: DrillTargetArgs,
 }
 
-pub fn inject(args: &InjectArgs, output: Output) -> Result<u8, Failure> {
+pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
     let with = parameters(&args.with)?;
     let planned = single(&args.fault, &args.on, args.length, &with).map_err(|problems| {
-        let why: Vec<String> = problems.into_iter().map(|(key, why)| format!("{key}: {why}")).collect();
-        Failure::new(Exit::BadInput, "the fault is refused")
-            .because(why.join("\n"))
+        let reason: Vec<String> = problems
+            .into_iter()
+            .map(|(key, reason)| format!("{key}: {reason}"))
+            .collect();
+        CliError::new(Exit::BadInput, "the fault is refused")
+            .because(reason.join("\n"))
             .advise("see `holdfast chaos list`")
     })?;
     let site = environment::site(&args.reach)?.ok_or_else(|| {
-        Failure::new(Exit::Usage, "no cluster is named").advise("give --dir of a local cluster, or --url and --token")
+        CliError::new(Exit::Usage, "no cluster is named").advise("give --dir of a local cluster, or --url and --token")
     })?;
     let view = observe_each(&environment::http(&site)?, &site.nodes)
-        .ok_or_else(|| Failure::new(Exit::Unavailable, "no node of the cluster answers"))?;
-    let aimed =
-        aim(&planned, &view).map_err(|why| Failure::new(Exit::BadInput, "the fault has no target").because(why))?;
+        .ok_or_else(|| CliError::new(Exit::Unavailable, "no node of the cluster answers"))?;
+    let targeted = resolve_targets(&planned, &view)
+        .map_err(|reason| CliError::new(Exit::BadInput, "the fault has no target").because(reason))?;
     if planned.entry.family == "load" {
-        return Err(Failure::new(Exit::Unavailable, format!("{} is skipped", planned.kind))
+        return Err(CliError::new(Exit::Unavailable, format!("{} is skipped", planned.kind))
             .because("devices do it, and only a drill has devices")
             .advise("run a drill that has it: holdfast chaos run reconnect-storm --dir …"));
     }
-    let signals = Signals::follow()?;
+    let signals = Signals::install()?;
     let log = std::env::temp_dir().join(format!("holdfast-warden-{}.log", std::process::id()));
-    if !predict(&aimed, &view, &|_| 0).majority_survives {
-        let worries = view.worries();
-        let now = if worries.is_empty() {
+    if !predict(&targeted, &view, &|_| 0).majority_survives {
+        let health_issues = view.health_issues();
+        let current_issues = if health_issues.is_empty() {
             String::new()
         } else {
-            format!(" ({})", worries.join("; "))
+            format!(" ({})", health_issues.join("; "))
         };
-        output::warn(&format!("no majority of some shard is left while this lasts{now}"));
+        output::warn(&format!(
+            "no majority of some shard is left while this lasts{current_issues}"
+        ));
     }
-    let who = Who::here(format!("fault {}", planned.kind), false);
-    let mut warden = environment::warden(&site, &log, &who)?;
-    environment::free(&site, &elsewhere::mark(&who), false)?;
-    let gone = |error| {
-        Failure::new(Exit::Harness, "the warden is gone")
+    let owner = FaultOwner::current(format!("fault {}", planned.kind), false);
+    let mut agent = environment::start_agent(&site, &log, &owner)?;
+    environment::ensure_no_remote_drill(&site, &remote::marker(&owner), false)?;
+    let agent_exited = |error| {
+        CliError::new(Exit::Harness, "the warden is gone")
             .because(error)
             .advise("holdfast chaos heal")
     };
-    let order = Order {
+    let order = InjectionRequest {
         fault: planned.id.clone(),
-        deeds: aimed.deeds,
+        deeds: targeted.steps,
         ttl_ms: args.length.as_millis() as u64,
         stays: false,
     };
-    warden.inject(&order).map_err(gone)?;
-    let outcome = warden.await_outcome(&planned.id).map_err(gone)?;
-    if let Outcome::Installed(what) = &outcome {
+    agent.inject(&order).map_err(agent_exited)?;
+    let outcome = agent.await_outcome(&planned.id).map_err(agent_exited)?;
+    if let InjectionOutcome::Installed(description) = &outcome {
         output::warn(&format!(
-            "{}: {what}; for {:?}, Ctrl-C heals it at once",
+            "{}: {description}; for {:?}, Ctrl-C heals it at once",
             planned.kind, args.length
         ));
         let end = Instant::now() + args.length;
-        while Instant::now() < end && signals.asked() == 0 && warden.gone().is_none() {
+        while Instant::now() < end && signals.received() == 0 && agent.exit_reason().is_none() {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    if let Some(why) = warden.gone() {
-        return without_warden(&planned.id, &why, &warden);
+    if let Some(reason) = agent.exit_reason() {
+        return heal_from_journal(&planned.id, &reason, &agent);
     }
-    warden.heal_all().map_err(gone)?;
-    let healed = warden.healed().into_iter().find(|healed| healed.fault == planned.id);
-    warden.end().map_err(gone)?;
+    agent.heal_all().map_err(agent_exited)?;
+    let healed = agent.healed().into_iter().find(|healed| healed.fault == planned.id);
+    agent.shutdown().map_err(agent_exited)?;
     let _ = std::fs::remove_file(&log);
-    told(&planned.id, &aimed.nodes, &outcome, healed.as_ref(), output);
+    print_result(&planned.id, &targeted.nodes, &outcome, healed.as_ref(), output);
     match (outcome, healed.and_then(|healed| healed.problem)) {
-        (_, Some(why)) => Err(Failure::new(Exit::Harness, "the fault could not be undone")
-            .because(why)
+        (_, Some(reason)) => Err(CliError::new(Exit::Harness, "the fault could not be undone")
+            .because(reason)
             .advise("fix what it names, then: holdfast chaos heal")),
-        (Outcome::Installed(_), None) => Ok(Exit::Success as u8),
-        (Outcome::Skipped(why), None) => Err(Failure::new(Exit::Unavailable, "the fault was skipped").because(why)),
-        (Outcome::Indeterminate(why), None) => {
-            Err(Failure::new(Exit::Harness, "whether the fault was there is not known").because(why))
+        (InjectionOutcome::Installed(_), None) => Ok(Exit::Success as u8),
+        (InjectionOutcome::Skipped(reason), None) => {
+            Err(CliError::new(Exit::Unavailable, "the fault was skipped").because(reason))
+        }
+        (InjectionOutcome::Indeterminate(reason), None) => {
+            Err(CliError::new(Exit::Harness, "whether the fault was there is not known").because(reason))
         }
     }
 }
 
 /// Somebody has killed it. What it has broken is undone from its journal.
-fn without_warden(id: &str, why: &str, warden: &Handle) -> Result<u8, Failure> {
-    output::warn(&format!("{why}; what it has broken is undone from its journal"));
-    match warden.finish(true).into_iter().next() {
-        None => Err(Failure::new(Exit::Harness, format!("{id} was healed before its time")).because(why)),
-        Some((_, problem)) => Err(Failure::new(Exit::Harness, format!("{id} could not be undone"))
+fn heal_from_journal(id: &str, reason: &str, agent: &AgentHandle) -> Result<u8, CliError> {
+    output::warn(&format!("{reason}; what it has broken is undone from its journal"));
+    match agent.finish(true).into_iter().next() {
+        None => Err(CliError::new(Exit::Harness, format!("{id} was healed before its time")).because(reason)),
+        Some((_, problem)) => Err(CliError::new(Exit::Harness, format!("{id} could not be undone"))
             .because(problem)
             .advise("fix what it names, then: holdfast chaos heal")),
     }
 }
 
-fn told(id: &str, nodes: &[u64], outcome: &Outcome, healed: Option<&Healed>, output: Output) {
+fn print_result(id: &str, nodes: &[u64], outcome: &InjectionOutcome, healed: Option<&HealReport>, output: OutputMode) {
     let problem = healed.and_then(|healed| healed.problem.as_deref());
     let hits = healed.and_then(|healed| healed.hits);
     if hits == Some(0) {
         output::warn(&format!("{id} never acted, so it has shown nothing"));
     }
     match output {
-        Output::Json => output::json(&json!({
-            "fault": id, "nodes": nodes, "outcome": outcome.word(), "why": outcome.why(), "hits": hits,
+        OutputMode::Json => output::json(&json!({
+            "fault": id, "nodes": nodes, "outcome": outcome.label(), "why": outcome.detail(), "hits": hits,
             "healed": problem.is_none(), "problem": problem,
         })),
-        Output::Table if matches!(outcome, Outcome::Installed(_)) && problem.is_none() => output::line("healed"),
-        Output::Table => {}
+        OutputMode::Table if matches!(outcome, InjectionOutcome::Installed(_)) && problem.is_none() => {
+            output::line("healed")
+        }
+        OutputMode::Table => {}
     }
 }
 
 /// `key=value` as TOML; what is no TOML value is a word.
-fn parameters(given: &[String]) -> Result<toml::Table, Failure> {
+fn parameters(pairs: &[String]) -> Result<toml::Table, CliError> {
     let mut table = toml::Table::new();
-    for pair in given {
+    for pair in pairs {
         let Some((key, value)) = pair.split_once('=') else {
-            return Err(Failure::new(Exit::Usage, format!("{pair:?} is no KEY=VALUE")));
+            return Err(CliError::new(Exit::Usage, format!("{pair:?} is no KEY=VALUE")));
         };
         let parsed = toml::from_str::<toml::Table>(&format!("v = {value}"))
             .ok()

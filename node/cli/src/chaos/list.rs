@@ -1,35 +1,35 @@
 //! `chaos list`: the catalogue of faults, and the drills that ship.
 
-use chaos::catalogue::{self, Entry, Mechanism, Sort};
-use chaos::drill::model::ClusterWish;
-use chaos::drill::{parse, plan, shipped, Drill};
+use chaos::catalogue::{self, FaultSpec, Mechanism, ParamType};
+use chaos::drill::model::DrillClusterSpec;
+use chaos::drill::{builtin, parse, plan, Drill};
 use clap::Args;
 use node_base::drills::ShippedDrill;
 use serde_json::json;
 
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
-pub struct ListArgs {
+pub struct ChaosListArgs {
     /// `faults`, `drills`, or the name of a fault or a drill to see all of it [default: both lists]
     #[arg(value_name = "WHAT")]
     what: Option<String>,
 }
 
-pub fn list(args: &ListArgs, output: Output) -> Result<u8, Failure> {
+pub fn list(args: &ChaosListArgs, output: OutputMode) -> Result<u8, CliError> {
     match args.what.as_deref() {
-        None => both(true, true, output),
-        Some("faults") => both(true, false, output),
-        Some("drills") => both(false, true, output),
-        Some(name) => return one(name, output),
+        None => print_lists(true, true, output),
+        Some("faults") => print_lists(true, false, output),
+        Some("drills") => print_lists(false, true, output),
+        Some(name) => return print_details(name, output),
     }
     Ok(Exit::Success as u8)
 }
 
-fn both(with_faults: bool, with_drills: bool, output: Output) {
-    if output == Output::Json {
-        let faults: Vec<_> = catalogue::all().filter(|_| with_faults).map(fault).collect();
+fn print_lists(with_faults: bool, with_drills: bool, output: OutputMode) {
+    if output == OutputMode::Json {
+        let faults: Vec<_> = catalogue::all().filter(|_| with_faults).map(fault_json).collect();
         let drills: Vec<_> = drills().into_iter().filter(|_| with_drills).collect();
         output::json(&json!({ "faults": faults, "drills": drills }));
         return;
@@ -52,7 +52,7 @@ fn both(with_faults: bool, with_drills: bool, output: Output) {
 }
 
 fn drills() -> Vec<ShippedDrill> {
-    let told = |(name, text): &(&str, &str)| {
+    let describe = |(name, text): &(&str, &str)| {
         let drill = parse(std::path::Path::new(name), (*text).to_owned()).ok()?.drill;
         Some(ShippedDrill {
             name: (*name).to_owned(),
@@ -61,55 +61,55 @@ fn drills() -> Vec<ShippedDrill> {
             teaches: drill.teaches,
         })
     };
-    shipped::ALL.iter().filter_map(told).collect()
+    builtin::ALL.iter().filter_map(describe).collect()
 }
 
 /// Whether any local cluster will do, and has the same files, certificates and members afterwards.
 fn runs_anywhere(drill: &Drill) -> bool {
     use Mechanism::{Fleet, Lease, Proxy, Signal};
     let is_any_cluster = drill.cluster
-        == ClusterWish {
+        == DrillClusterSpec {
             env: drill.cluster.env.clone(),
-            ..ClusterWish::default()
+            ..DrillClusterSpec::default()
         };
     let mut faults = plan(drill, drill.seed).into_iter();
-    is_any_cluster && faults.all(|fault| matches!(fault.entry.mechanism, Signal | Lease | Proxy | Fleet))
+    is_any_cluster && faults.all(|planned| matches!(planned.entry.mechanism, Signal | Lease | Proxy | Fleet))
 }
 
-fn fault(entry: &'static Entry) -> serde_json::Value {
+fn fault_json(entry: &'static FaultSpec) -> serde_json::Value {
     json!({
         "id": entry.id, "family": entry.family, "does": entry.does, "mechanism": entry.mechanism, "scope": entry.scope,
         "needs": entry.needs, "heals": entry.heals, "proof": entry.proof,
         "params": entry.params.iter().map(|param| json!({
-            "name": param.name, "takes": takes(param.sort), "default": param.fallback(), "about": param.about,
+            "name": param.name, "takes": allowed_values(param.sort), "default": param.default_value(), "about": param.about,
         })).collect::<Vec<_>>(),
     })
 }
 
-fn takes(sort: Sort) -> String {
+fn allowed_values(sort: ParamType) -> String {
     match sort {
-        Sort::Number(low, high) => format!("{low}..={high}"),
-        Sort::Share => "0..=1".into(),
-        Sort::Word(words) => words.join(" | "),
-        Sort::Peer => "a node's id, or \"*\"".into(),
-        Sort::End => "a node's id, \"*\" or \"clients\"".into(),
+        ParamType::Number(low, high) => format!("{low}..={high}"),
+        ParamType::Share => "0..=1".into(),
+        ParamType::Word(words) => words.join(" | "),
+        ParamType::Peer => "a node's id, or \"*\"".into(),
+        ParamType::End => "a node's id, \"*\" or \"clients\"".into(),
     }
 }
 
-fn one(name: &str, output: Output) -> Result<u8, Failure> {
-    if let Some(text) = shipped::source(name) {
+fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
+    if let Some(text) = builtin::source(name) {
         output::text(text);
         return Ok(Exit::Success as u8);
     }
     let Some(entry) = catalogue::find(name) else {
         let near = catalogue::nearest(name).unwrap_or("process.kill");
         return Err(
-            Failure::new(Exit::BadInput, format!("there is no fault and no drill {name:?}"))
+            CliError::new(Exit::BadInput, format!("there is no fault and no drill {name:?}"))
                 .advise(format!("did you mean {near}? `holdfast chaos list` has all of them")),
         );
     };
-    if output == Output::Json {
-        output::json(&fault(entry));
+    if output == OutputMode::Json {
+        output::json(&fault_json(entry));
         return Ok(Exit::Success as u8);
     }
     output::line(&format!("{}: {}", entry.id, entry.does));
@@ -125,7 +125,7 @@ fn one(name: &str, output: Output) -> Result<u8, Failure> {
         let default = param.default.unwrap_or("must be given");
         vec![
             param.name.to_owned(),
-            takes(param.sort),
+            allowed_values(param.sort),
             default.to_owned(),
             param.about.to_owned(),
         ]

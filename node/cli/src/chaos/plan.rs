@@ -4,18 +4,20 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use chaos::deed::Deed;
-use chaos::drill::{self, aim, plan, predict, shipped, Impact, Loaded, Planned, View};
+use chaos::drill::{
+    self, builtin, plan, predict, resolve_targets, FaultImpact, LoadedDrill, ObservedCluster, PlannedFault,
+};
+use chaos::fault_step::FaultStep;
 use clap::Args;
 use serde_json::json;
-use simulator::report::numbers::stretch;
+use simulator::report::numbers::format_duration;
 
 use super::verdict;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
-pub struct CheckArgs {
+pub struct ChaosCheckArgs {
     /// The drill: a file, or the name of one that ships. Or the directory of a verdict or a
     /// simulator's run, to judge its history anew without a cluster
     #[arg(value_name = "DRILL")]
@@ -23,7 +25,7 @@ pub struct CheckArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct InitArgs {
+pub struct ChaosInitArgs {
     /// Where to write it; `-` is standard output
     #[arg(value_name = "FILE", default_value = "drill.toml")]
     file: PathBuf,
@@ -34,32 +36,32 @@ pub struct InitArgs {
 
 /// # Errors
 /// It makes no sense (65).
-pub fn load(path: &Path) -> Result<Loaded, Failure> {
+pub fn load(path: &Path) -> Result<LoadedDrill, CliError> {
     drill::load(path).map_err(|error| {
         let advice = match error {
-            drill::LoadError::Unreadable { .. } => "name a file, or a drill of `holdfast chaos list`",
-            drill::LoadError::Refused { .. } => {
+            drill::DrillLoadError::Unreadable { .. } => "name a file, or a drill of `holdfast chaos list`",
+            drill::DrillLoadError::Invalid { .. } => {
                 "fix these lines; `holdfast chaos list` tells every fault and its parameters"
             }
         };
-        Failure::new(Exit::BadInput, "the drill is refused")
+        CliError::new(Exit::BadInput, "the drill is refused")
             .because(error)
             .advise(advice)
     })
 }
 
-pub fn check(args: &CheckArgs, output: Output) -> Result<u8, Failure> {
+pub fn check(args: &ChaosCheckArgs, output: OutputMode) -> Result<u8, CliError> {
     if args.drill.is_dir() {
-        return verdict::history(&args.drill, output);
+        return verdict::check_history(&args.drill, output);
     }
     let loaded = load(&args.drill)?;
     let drill = &loaded.drill;
     let planned = plan(drill, drill.seed);
     match output {
-        Output::Json => output::json(&json!({
+        OutputMode::Json => output::json(&json!({
             "drill": drill.name, "title": drill.title, "seed": drill.seed, "faults": planned.len(),
         })),
-        Output::Table => output::line(&format!(
+        OutputMode::Table => output::line(&format!(
             "{} is sound: {:?}, {} faults with seed {}",
             args.drill.display(),
             drill.title,
@@ -70,11 +72,11 @@ pub fn check(args: &CheckArgs, output: Output) -> Result<u8, Failure> {
     Ok(Exit::Success as u8)
 }
 
-pub fn init(args: &InitArgs, output: Output) -> Result<u8, Failure> {
-    let Some(text) = shipped::source(&args.drill) else {
-        let known: Vec<&str> = shipped::ALL.iter().map(|(name, _)| *name).collect();
+pub fn init(args: &ChaosInitArgs, output: OutputMode) -> Result<u8, CliError> {
+    let Some(text) = builtin::source(&args.drill) else {
+        let known: Vec<&str> = builtin::ALL.iter().map(|(name, _)| *name).collect();
         return Err(
-            Failure::new(Exit::BadInput, format!("there is no drill {:?}", args.drill))
+            CliError::new(Exit::BadInput, format!("there is no drill {:?}", args.drill))
                 .advise(format!("there are {}", known.join(", "))),
         );
     };
@@ -82,79 +84,79 @@ pub fn init(args: &InitArgs, output: Output) -> Result<u8, Failure> {
         output::text(text);
         return Ok(Exit::Success as u8);
     }
-    let shown = args.file.display();
-    let made = File::options().write(true).create_new(true).open(&args.file);
-    let written = made.and_then(|mut file| file.write_all(text.as_bytes()));
+    let path_text = args.file.display();
+    let created = File::options().write(true).create_new(true).open(&args.file);
+    let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => Failure::new(Exit::BadInput, format!("{shown} exists already"))
+        std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{path_text} exists already"))
             .advise("choose another name; nothing was overwritten"),
-        _ => Failure::disk(format!("cannot write {shown}"), &error),
+        _ => CliError::disk(format!("cannot write {path_text}"), &error),
     })?;
     match output {
-        Output::Json => output::json(&json!({ "file": args.file })),
-        Output::Table => output::line(&format!(
-            "{shown} is written; look at it, then: holdfast chaos run {shown} --dry-run"
+        OutputMode::Json => output::json(&json!({ "file": args.file })),
+        OutputMode::Table => output::line(&format!(
+            "{path_text} is written; look at it, then: holdfast chaos run {path_text} --dry-run"
         )),
     }
     Ok(Exit::Success as u8)
 }
 
 /// The plan and what it will do to a cluster like this one. Whoever leads by then may be another.
-pub fn dry_run(loaded: &Loaded, seed: u64, view: &View, devices: u32, output: Output) {
+pub fn dry_run(loaded: &LoadedDrill, seed: u64, view: &ObservedCluster, devices: u32, output: OutputMode) {
     let drill = &loaded.drill;
     let planned = plan(drill, seed);
     let per_node = devices / (view.nodes.len().max(1) as u32);
-    let aimed: Vec<(&Planned, String, Impact)> = planned
+    let targeted: Vec<(&PlannedFault, String, FaultImpact)> = planned
         .iter()
-        .map(|planned| match aim(planned, view) {
-            Ok(aimed) => {
-                let nodes: Vec<String> = aimed.nodes.iter().map(u64::to_string).collect();
-                let whom = match &aimed.deeds[..] {
-                    [Deed::Impossible { why }] => why.clone(),
+        .map(|planned| match resolve_targets(planned, view) {
+            Ok(targeted) => {
+                let nodes: Vec<String> = targeted.nodes.iter().map(u64::to_string).collect();
+                let targets = match &targeted.steps[..] {
+                    [FaultStep::Impossible { why }] => why.clone(),
                     _ => nodes.join(", "),
                 };
-                (planned, whom, predict(&aimed, view, &|_| per_node))
+                (planned, targets, predict(&targeted, view, &|_| per_node))
             }
             Err(why) => (
                 planned,
                 why,
-                Impact {
+                FaultImpact {
                     majority_survives: true,
                     ..Default::default()
                 },
             ),
         })
         .collect();
-    let none = Impact {
+    let none = FaultImpact {
         majority_survives: true,
         ..Default::default()
     };
-    let worries = view.worries();
-    let worst = aimed.iter().fold(none, |worst, (_, _, impact)| worst.worst(*impact));
+    let health_issues = view.health_issues();
+    let worst = targeted.iter().fold(none, |worst, (_, _, impact)| worst.worst(*impact));
     match output {
-        Output::Json => output::json(&json!({
-            "drill": drill.name, "seed": seed, "devices": devices, "predicted": worst, "now": worries, "expected": drill.expect.text,
+        OutputMode::Json => output::json(&json!({
+            "drill": drill.name, "seed": seed, "devices": devices, "predicted": worst, "now": health_issues, "expected": drill.expect.text,
             "phases": { "ramp": drill.phases.ramp, "steady": drill.phases.steady, "faults": drill.phases.faults, "settle": drill.phases.settle },
-            "faults": aimed.iter().map(|(planned, nodes, impact)| json!({
+            "faults": targeted.iter().map(|(planned, nodes, impact)| json!({
                 "id": planned.id, "kind": planned.kind, "on": planned.on, "nodes": nodes, "at_ms": planned.at.as_millis() as u64,
                 "for_ms": planned.length.as_millis() as u64, "mechanism": planned.entry.mechanism.name(),
                 "with": planned.with, "predicted": impact,
             })).collect::<Vec<_>>(),
         })),
-        Output::Table => {
+        OutputMode::Table => {
             output::line(&format!("{}: {} (seed {seed})", drill.name, drill.title));
             output::line(&format!(
                 "set-up {}, steady {}, faults {}, then heal all, liveness within {}, audit, verdict",
                 drill.phases.ramp, drill.phases.steady, drill.phases.faults, drill.phases.settle
             ));
-            for worry in &worries {
-                output::line(&format!("as the cluster is now: {worry}"));
+            for issue in &health_issues {
+                output::line(&format!("as the cluster is now: {issue}"));
             }
             let yes = |is: bool| if is { "yes" } else { "no" };
-            let rows = aimed.iter().map(|(planned, nodes, impact)| {
+            let rows = targeted.iter().map(|(planned, nodes, impact)| {
                 vec![
-                    stretch(planned.at.as_micros() as u64),
-                    stretch(planned.length.as_micros() as u64),
+                    format_duration(planned.at.as_micros() as u64),
+                    format_duration(planned.length.as_micros() as u64),
                     planned.kind.to_owned(),
                     format!("{} → {nodes}", planned.on),
                     planned.entry.mechanism.name().to_owned(),
@@ -173,7 +175,7 @@ pub fn dry_run(loaded: &Loaded, seed: u64, view: &View, devices: u32, output: Ou
                 "devices reconnect",
                 "majority survives",
             ];
-            output::folded(&header, rows.collect());
+            output::wrapped_table(&header, rows.collect());
             output::line(&format!(
                 "predicted at worst: {} of {} shards without a leader for a moment, {} of {devices} devices reconnect, a majority of every shard {}",
                 worst.shards_leaderless,

@@ -4,32 +4,34 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use chaos::drill::{Loaded, View};
-use chaos::run::{observe_each, scale, tells_drill, Environment, Options, Receiver, Screen};
-use chaos::site::Site;
-use chaos::warden::{elsewhere, Who};
+use chaos::agent::{remote, FaultOwner};
+use chaos::drill::{LoadedDrill, ObservedCluster};
+use chaos::run::{
+    notifies_drill, observe_each, scale, DrillEnvironment, DrillReporter, DrillRunOptions, WebhookReceiver,
+};
+use chaos::site::TargetCluster;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use simulator::drive::clock::unix_us;
 
-use super::{environment, network, plan, verdict, Reach};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use super::{environment, network, plan, verdict, DrillTargetArgs};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 use crate::sim::screen::Signals;
-use crate::typed;
+use crate::value_parsers;
 
 /// Holds the operator's token for the load, so that it stands in no file.
 const TOKEN_ENV: &str = "HOLDFAST_DRILL_TOKEN";
 /// How long a cluster may take to be well: shards elect, nodes have only just started.
-const WELL: Duration = Duration::from_secs(10);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug)]
-pub struct RunArgs {
+pub struct ChaosRunArgs {
     /// The drill: a file, or the name of one that ships
     #[arg(value_name = "DRILL")]
     drill: PathBuf,
     #[command(flatten)]
-    reach: Reach,
+    reach: DrillTargetArgs,
     /// Print the plan and the predicted impact; start and break nothing
     #[arg(long)]
     dry_run: bool,
@@ -49,58 +51,58 @@ pub struct RunArgs {
     #[arg(long, value_name = "P", conflicts_with_all = ["dir", "url"])]
     base_port: Option<u16>,
     /// An older version of the program, with which the drill's own cluster begins, for `operator.upgrade`
-    #[arg(long = "old-binary", alias = "former", value_name = "FILE", value_parser = typed::path(), conflicts_with_all = ["dir", "url"])]
+    #[arg(long = "old-binary", alias = "former", value_name = "FILE", value_parser = value_parsers::path(), conflicts_with_all = ["dir", "url"])]
     former: Option<PathBuf>,
 }
 
-pub fn run(args: &RunArgs, output: Output) -> Result<u8, Failure> {
+pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     let mut loaded = plan::load(&args.drill)?;
     if args.brief {
-        loaded.drill.brief();
+        loaded.drill.shorten();
     }
     if let Some(devices) = args.devices {
         scale(&mut loaded.drill, devices);
     }
     if let Some(former) = args.former.as_ref().filter(|former| !former.is_file()) {
-        let what = format!("there is no program {}", former.display());
-        return Err(Failure::new(Exit::BadInput, what).advise("name the file of the former version with --former"));
+        let summary = format!("there is no program {}", former.display());
+        return Err(CliError::new(Exit::BadInput, summary).advise("name the file of the former version with --former"));
     }
     let seed = args.seed.unwrap_or(loaded.drill.seed);
     let site = environment::site(&args.reach)?;
-    let wish = &loaded.drill.cluster;
+    let spec = &loaded.drill.cluster;
     if args.dry_run {
         let view = match &site {
             Some(site) => observe_each(&environment::http(site)?, &site.nodes).unwrap_or_default(),
-            None => View::imagined(wish.nodes, wish.shards, wish.zones),
+            None => ObservedCluster::synthetic(spec.nodes, spec.shards, spec.zones),
         };
         plan::dry_run(&loaded, seed, &view, devices(&loaded), output);
         return Ok(Exit::Success as u8);
     }
-    let who = Who::here(format!("drill {}", loaded.drill.name), true);
+    let owner = FaultOwner::current(format!("drill {}", loaded.drill.name), true);
     if let Some(site) = &site {
-        environment::first(site, &who)?;
-        environment::settle(site)?;
-        well(site, &who)?;
+        environment::ensure_no_local_drill(site, &owner)?;
+        environment::heal_leftovers(site)?;
+        wait_until_healthy(site, &owner)?;
     }
-    let without = match wish.network && site.is_none() && !network::is_own() {
+    let network_note = match spec.network && site.is_none() && !network::is_isolated() {
         true => Some(network::enter()?),
         false => None,
     };
     let out = out(args, &loaded)?;
-    let screen = Bench::new(Signals::follow()?, output);
+    let screen = DrillProgressDisplay::new(Signals::install()?, output);
     let log = out.join("warden.log");
     let mut environment = match site {
-        Some(site) => environment::existing(site, &log, &who)?,
+        Some(site) => environment::existing(site, &log, &owner)?,
         None => {
-            screen.say(&format!("starting {} nodes with {} shards", wish.nodes, wish.shards));
-            environment::own(wish, (args.base_port, args.former.as_deref()), &log, &who)?
+            screen.event(&format!("starting {} nodes with {} shards", spec.nodes, spec.shards));
+            environment::temporary(spec, (args.base_port, args.former.as_deref()), &log, &owner)?
         }
     };
-    environment.notes.extend(without);
-    let ended = drill(args, &loaded, seed, &out, &mut environment, &screen);
+    environment.notes.extend(network_note);
+    let outcome = drill(args, &loaded, seed, &out, &mut environment, &screen);
     screen.clear();
-    environment::leave(environment);
-    let result = ended?;
+    environment::tear_down(environment);
+    let result = outcome?;
     verdict::print(&result, &out, output);
     Ok(result.verdict.exit_code())
 }
@@ -109,21 +111,24 @@ pub fn run(args: &RunArgs, output: Output) -> Result<u8, Failure> {
 ///
 /// # Errors
 /// The cluster is not well (75).
-fn well(site: &Site, who: &Who) -> Result<(), Failure> {
+fn wait_until_healthy(site: &TargetCluster, owner: &FaultOwner) -> Result<(), CliError> {
     let http = environment::http(site)?;
-    let end = Instant::now() + WELL;
+    let end = Instant::now() + HEALTHY_TIMEOUT;
     loop {
         let view = observe_each(&http, &site.nodes).unwrap_or_default();
-        if view.is_whole() {
+        if view.is_healthy() {
             return Ok(());
         }
         if Instant::now() >= end {
             return Err(
-                Failure::new(Exit::Harness, "the cluster is not well, so there would be no verdict")
+                CliError::new(Exit::Harness, "the cluster is not well, so there would be no verdict")
                     .because(
-                        [view.worries(), elsewhere::others(site, &elsewhere::mark(who), true)]
-                            .concat()
-                            .join("\n"),
+                        [
+                            view.health_issues(),
+                            remote::other_users(site, &remote::marker(owner), true),
+                        ]
+                        .concat()
+                        .join("\n"),
                     )
                     .advise("fix that first; `--dry-run` says what the drill would do to the cluster as it is"),
             );
@@ -133,26 +138,26 @@ fn well(site: &Site, who: &Who) -> Result<(), Failure> {
 }
 
 fn drill(
-    args: &RunArgs,
-    loaded: &Loaded,
+    args: &ChaosRunArgs,
+    loaded: &LoadedDrill,
     seed: u64,
     out: &Path,
-    environment: &mut Environment,
-    screen: &Bench,
-) -> Result<chaos::run::DrillResult, Failure> {
-    if loaded.drill.rule.as_ref().is_some_and(tells_drill) {
+    environment: &mut DrillEnvironment,
+    screen: &DrillProgressDisplay,
+) -> Result<chaos::run::DrillResult, CliError> {
+    if loaded.drill.rule.as_ref().is_some_and(notifies_drill) {
         if args.reach.dir.is_some() || args.reach.url.is_some() {
             let note = "notices are not judged: only a cluster of the drill's own is given a destination for them";
             environment.notes.push(note.to_owned());
         } else {
-            let receiver = Receiver::of(&environment.site);
-            let failed = |error| Failure::new(Exit::Harness, "nobody would take the drill's notices").because(error);
+            let receiver = WebhookReceiver::start_for(&environment.site);
+            let failed = |error| CliError::new(Exit::Harness, "nobody would take the drill's notices").because(error);
             environment.receiver = Some(receiver.map_err(failed)?);
         }
     }
     std::env::set_var(TOKEN_ENV, &environment.site.token);
     let run = u32::try_from(unix_us() / 1_000_000 - 1_704_067_200).unwrap_or(u32::MAX);
-    let options = Options {
+    let options = DrillRunOptions {
         out: out.to_owned(),
         seed,
         version: format!("holdfast {}", env!("CARGO_PKG_VERSION")),
@@ -162,11 +167,11 @@ fn drill(
         token_env: TOKEN_ENV.into(),
     };
     chaos::run::run(&loaded.drill, &options, environment, screen)
-        .map_err(|error| Failure::new(Exit::Harness, "the drill could not begin").because(error))
+        .map_err(|error| CliError::new(Exit::Harness, "the drill could not begin").because(error))
 }
 
 /// The command that does the same again.
-fn rerun(args: &RunArgs, seed: u64) -> String {
+fn rerun(args: &ChaosRunArgs, seed: u64) -> String {
     let mut words = vec![
         "holdfast chaos run".to_owned(),
         args.drill.display().to_string(),
@@ -179,14 +184,14 @@ fn rerun(args: &RunArgs, seed: u64) -> String {
     words.join(" ")
 }
 
-fn devices(loaded: &Loaded) -> u32 {
+fn devices(loaded: &LoadedDrill) -> u32 {
     let fleets = loaded.drill.workload.get("fleet").and_then(toml::Value::as_array);
     let count = |fleet: &toml::Value| fleet.get("count").and_then(toml::Value::as_integer).unwrap_or(0);
     fleets.map_or(0, |fleets| fleets.iter().map(count).sum::<i64>() as u32)
 }
 
 /// Makes the verdict's directory.
-fn out(args: &RunArgs, loaded: &Loaded) -> Result<PathBuf, Failure> {
+fn out(args: &ChaosRunArgs, loaded: &LoadedDrill) -> Result<PathBuf, CliError> {
     let out = match &args.out {
         Some(out) => out.clone(),
         None => {
@@ -197,23 +202,23 @@ fn out(args: &RunArgs, loaded: &Loaded) -> Result<PathBuf, Failure> {
     };
     if out.join("result.json").exists() || out.join("run").exists() {
         return Err(
-            Failure::new(Exit::BadInput, format!("{} holds a verdict already", out.display()))
+            CliError::new(Exit::BadInput, format!("{} holds a verdict already", out.display()))
                 .advise("name another directory with --out; nothing was overwritten"),
         );
     }
-    std::fs::create_dir_all(&out).map_err(|error| Failure::disk(format!("cannot make {}", out.display()), &error))?;
+    std::fs::create_dir_all(&out).map_err(|error| CliError::disk(format!("cannot make {}", out.display()), &error))?;
     Ok(out)
 }
 
 /// A spinner on a terminal, a line now and then elsewhere.
-pub struct Bench {
+pub struct DrillProgressDisplay {
     signals: Signals,
     bar: Option<ProgressBar>,
 }
 
-impl Bench {
-    pub fn new(signals: Signals, output: Output) -> Self {
-        let terminal = std::io::stderr().is_terminal() && output == Output::Table;
+impl DrillProgressDisplay {
+    pub fn new(signals: Signals, output: OutputMode) -> Self {
+        let terminal = std::io::stderr().is_terminal() && output == OutputMode::Table;
         let bar = terminal.then(|| {
             let bar = ProgressBar::new_spinner();
             bar.set_style(
@@ -232,8 +237,8 @@ impl Bench {
     }
 }
 
-impl Screen for Bench {
-    fn say(&self, text: &str) {
+impl DrillReporter for DrillProgressDisplay {
+    fn event(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.println(text),
             None => output::warn(text),
@@ -248,6 +253,6 @@ impl Screen for Bench {
     }
 
     fn is_interrupted(&self) -> bool {
-        self.signals.asked() > 0
+        self.signals.received() > 0
     }
 }

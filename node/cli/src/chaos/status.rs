@@ -1,48 +1,48 @@
 //! `chaos status`: who is at work on which cluster, what was left behind, and what was healed when nobody
 //! was there any more to be told.
 
-use chaos::warden::{leftovers, records, state_dir, Leftover, Record};
+use chaos::agent::{pending_cleanups, records, state_dir, HealRecord, PendingCleanup};
 use serde_json::{json, Value};
 
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 /// Of what was healed, the newest.
-const TOLD: usize = 20;
+const HEALED_SHOWN_MAX: usize = 20;
 
-fn journals() -> Vec<Leftover> {
-    leftovers(&state_dir()).unwrap_or_default()
+fn journals() -> Vec<PendingCleanup> {
+    pending_cleanups(&state_dir()).unwrap_or_default()
 }
 
-pub fn status(output: Output) -> Result<u8, Failure> {
-    let (at_work, left): (Vec<_>, Vec<_>) = journals().into_iter().partition(|journal| journal.warden.is_some());
+pub fn status(output: OutputMode) -> Result<u8, CliError> {
+    let (active, left): (Vec<_>, Vec<_>) = journals().into_iter().partition(|journal| journal.agent.is_some());
     let all = records(&state_dir());
-    let healed = &all[all.len().saturating_sub(TOLD)..];
-    if output == Output::Json {
+    let healed = &all[all.len().saturating_sub(HEALED_SHOWN_MAX)..];
+    if output == OutputMode::Json {
         output::json(&json!({
-            "at_work": at_work.iter().map(journal).collect::<Vec<_>>(),
+            "at_work": active.iter().map(journal).collect::<Vec<_>>(),
             "left": left.iter().map(journal).collect::<Vec<_>>(),
             "healed": healed,
         }));
         return Ok(Exit::Success as u8);
     }
-    for other in &at_work {
+    for other in &active {
         output::line(&format!(
             "at work: {} on {}: {}",
-            other.who,
-            other.site.place(),
+            other.owner,
+            other.site.location(),
             faults(other)
         ));
     }
-    left.iter().for_each(|left| output::line(&told(left)));
-    if at_work.is_empty() && left.is_empty() {
+    left.iter().for_each(|left| output::line(&leftover_line(left)));
+    if active.is_empty() && left.is_empty() {
         output::line("nobody breaks anything, and nothing was left behind");
     }
     healed.iter().for_each(|record| output::line(&healed_line(record)));
     Ok(Exit::Success as u8)
 }
 
-fn faults(journal: &Leftover) -> String {
+fn faults(journal: &PendingCleanup) -> String {
     let open = journal.open.iter().filter(|(_, open)| !open.stays);
     let names: Vec<&str> = open.map(|(name, _)| name.as_str()).collect();
     match names.is_empty() {
@@ -51,25 +51,25 @@ fn faults(journal: &Leftover) -> String {
     }
 }
 
-fn journal(journal: &Leftover) -> Value {
+fn journal(journal: &PendingCleanup) -> Value {
     json!({
-        "who": journal.who.what, "pid": journal.who.injector.0, "since_unix": journal.who.since_unix,
-        "cluster": journal.site.place(), "warden": journal.warden.map(|warden| warden.pid),
+        "who": journal.owner.what, "pid": journal.owner.injector.0, "since_unix": journal.owner.since_unix,
+        "cluster": journal.site.location(), "warden": journal.agent.map(|warden| warden.pid),
         "faults": journal.open.iter().filter(|(_, open)| !open.stays).map(|(name, _)| name).collect::<Vec<_>>(),
     })
 }
 
-fn told(left: &Leftover) -> String {
+fn leftover_line(left: &PendingCleanup) -> String {
     let names: Vec<&str> = left.open.keys().map(String::as_str).collect();
     format!(
         "left behind by {} on {}: {}; undo it with `holdfast chaos heal`",
-        left.who,
-        left.site.place(),
+        left.owner,
+        left.site.location(),
         names.join(", ")
     )
 }
 
-fn healed_line(record: &Record) -> String {
+fn healed_line(record: &HealRecord) -> String {
     let at = time::OffsetDateTime::from_unix_timestamp(record.healed_unix as i64);
     let at = at.map_or(String::new(), |at| {
         let (date, time) = (at.date(), at.time());
@@ -80,24 +80,24 @@ fn healed_line(record: &Record) -> String {
             time.second()
         )
     });
-    let came = match &record.healed.problem {
+    let outcome = match &record.healed.problem {
         None => "healed".to_owned(),
-        Some(why) => format!("not healed: {why}"),
+        Some(reason) => format!("not healed: {reason}"),
     };
     format!(
-        "{at}  {} on {}, by {}: {came}",
+        "{at}  {} on {}, by {}: {outcome}",
         record.healed.fault, record.cluster, record.who
     )
 }
 
 /// On standard error: what somebody should undo.
-pub fn remind() {
+pub fn warn_about_leftovers() {
     for left in journals()
         .iter()
-        .filter(|left| left.warden.is_none() && !left.open.is_empty())
+        .filter(|left| left.agent.is_none() && !left.open.is_empty())
     {
-        if !left.is_being_undone() {
-            output::warn(&told(left));
+        if !left.is_locked() {
+            output::warn(&leftover_line(left));
         }
     }
 }

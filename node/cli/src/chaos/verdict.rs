@@ -2,32 +2,32 @@
 
 use std::path::{Path, PathBuf};
 
-use chaos::check::{Holds, Ruling};
+use chaos::check::{InvariantResult, InvariantStatus};
 use chaos::run::DrillResult;
 use clap::Args;
 use serde_json::json;
 use simulator::report::numbers::{grouped, millis};
 
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 /// Breaches printed of each invariant; the report has more.
-const TOLD: usize = 5;
+const VIOLATIONS_SHOWN_MAX: usize = 5;
 
 #[derive(Args, Clone, Debug)]
-pub struct ReportArgs {
+pub struct ChaosReportArgs {
     /// The directory of a drill, or a file in it
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
 
-pub fn report(args: &ReportArgs, output: Output) -> Result<u8, Failure> {
+pub fn report(args: &ChaosReportArgs, output: OutputMode) -> Result<u8, CliError> {
     let dir = match args.dir.is_file() {
         true => args.dir.parent().unwrap_or(Path::new(".")),
         false => &args.dir,
     };
-    let result = chaos::report::again(dir).map_err(|error| {
-        Failure::new(Exit::Disk, format!("{} holds no verdict", dir.display()))
+    let result = chaos::report::regenerate(dir).map_err(|error| {
+        CliError::new(Exit::Disk, format!("{} holds no verdict", dir.display()))
             .because(error)
             .advise("name the directory that `holdfast chaos run` left")
     })?;
@@ -36,32 +36,32 @@ pub fn report(args: &ReportArgs, output: Output) -> Result<u8, Failure> {
 }
 
 /// What a recorded history says by itself, with whatever an audit and the observers left beside it.
-pub fn history(dir: &Path, output: Output) -> Result<u8, Failure> {
+pub fn check_history(dir: &Path, output: OutputMode) -> Result<u8, CliError> {
     let evidence = chaos::report::evidence(dir).map_err(|error| {
-        Failure::new(Exit::BadInput, format!("{} holds no history", dir.display()))
+        CliError::new(Exit::BadInput, format!("{} holds no history", dir.display()))
             .because(error)
             .advise("name the directory that `holdfast chaos run` or `holdfast sim run` left")
     })?;
-    let rulings = chaos::check::judge(&evidence, &[]);
-    let is_broken = rulings.iter().any(|ruling| ruling.holds == Holds::No);
+    let results = chaos::check::check_all(&evidence, &[]);
+    let is_broken = results.iter().any(|invariant| invariant.holds == InvariantStatus::No);
     match output {
-        Output::Json => output::json(&json!({ "rulings": rulings, "broken": is_broken })),
-        Output::Table => {
-            table(&rulings);
-            rulings.iter().for_each(|ruling| breaches(ruling, dir));
+        OutputMode::Json => output::json(&json!({ "rulings": results, "broken": is_broken })),
+        OutputMode::Table => {
+            table(&results);
+            results.iter().for_each(|invariant| print_violations(invariant, dir));
         }
     }
     Ok(if is_broken { Exit::Violation } else { Exit::Success } as u8)
 }
 
-pub fn print(result: &DrillResult, dir: &Path, output: Output) {
-    if output == Output::Json {
+pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
+    if output == OutputMode::Json {
         output::json(&json!(result));
         return;
     }
     faults(result);
     table(&result.rulings);
-    result.broken().for_each(|ruling| breaches(ruling, dir));
+    result.violated().for_each(|invariant| print_violations(invariant, dir));
     result
         .notes
         .iter()
@@ -94,29 +94,29 @@ pub fn print(result: &DrillResult, dir: &Path, output: Output) {
     output::line(&format!("verdict: {}: {}", result.verdict, result.reasons.join("; ")));
 }
 
-fn table(rulings: &[Ruling]) {
-    let rows = rulings.iter().map(|ruling| {
-        let word = match ruling.holds {
-            Holds::Yes => "holds",
-            Holds::No => "BROKEN",
-            Holds::NotJudged => "not judged",
+fn table(results: &[InvariantResult]) {
+    let rows = results.iter().map(|invariant| {
+        let word = match invariant.holds {
+            InvariantStatus::Yes => "holds",
+            InvariantStatus::No => "BROKEN",
+            InvariantStatus::NotJudged => "not judged",
         };
-        vec![ruling.invariant.clone(), word.to_owned(), ruling.evidence.clone()]
+        vec![invariant.invariant.clone(), word.to_owned(), invariant.evidence.clone()]
     });
-    output::folded(&["invariant", "", "judged from"], rows.collect());
+    output::wrapped_table(&["invariant", "", "judged from"], rows.collect());
 }
 
-fn breaches(ruling: &Ruling, dir: &Path) {
-    for breach in ruling.breaches.iter().take(TOLD) {
+fn print_violations(invariant: &InvariantResult, dir: &Path) {
+    for violation in invariant.breaches.iter().take(VIOLATIONS_SHOWN_MAX) {
         let part =
             |name: &str, text: &Option<String>| text.as_ref().map_or(String::new(), |text| format!(", {name} {text}"));
         output::line(&format!(
             "BROKEN {}: {}{}{}; look at {}",
-            ruling.invariant,
-            breach.what,
-            part("receipt", &breach.receipt),
-            part("active:", &breach.during),
-            dir.join(&breach.file).display()
+            invariant.invariant,
+            violation.what,
+            part("receipt", &violation.receipt),
+            part("active:", &violation.during),
+            dir.join(&violation.file).display()
         ));
     }
 }
@@ -139,7 +139,7 @@ fn faults(result: &DrillResult) {
             span(measured.recover_us),
         ]
     });
-    output::folded(
+    output::wrapped_table(
         &["at", "fault", "nodes", "outcome", "detect", "elect", "recover"],
         rows.collect(),
     );

@@ -2,46 +2,46 @@
 
 use std::time::Duration;
 
-use node_base::health::Worry;
+use node_base::health::HealthIssue;
 use serde::{Deserialize, Serialize};
 
-use crate::device::{client, Target};
+use crate::device::{client, ClusterTarget};
 
 /// How long the depot may take to say it.
-const PATIENCE: Duration = Duration::from_secs(6);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(6);
 /// As the alert `HoldfastBackupOld` has it.
-const AGE_WORRY: f64 = 300.0;
+const AGE_THRESHOLD_SECS: f64 = 300.0;
 
 /// `GET /api/v1/backups`, read leniently.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct BackupSeen {
+pub struct BackupStatusSummary {
     pub depot: Option<String>,
     pub restorable: Option<String>,
     pub age_seconds: Option<f64>,
-    pub trouble: Option<TroubleSeen>,
+    pub trouble: Option<BackupErrorSummary>,
     #[serde(default)]
-    pub problems: Vec<BackupProblem>,
-    pub last_passed: Option<DrillSeen>,
-    pub last_drill: Option<DrillSeen>,
+    pub problems: Vec<BackupProblemEntry>,
+    pub last_passed: Option<RestoreDrillSummary>,
+    pub last_drill: Option<RestoreDrillSummary>,
     #[serde(default)]
     pub drill_overdue: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct BackupProblem {
+pub struct BackupProblemEntry {
     pub kind: String,
     pub message: String,
     pub advice: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct TroubleSeen {
+pub struct BackupErrorSummary {
     pub since: String,
     pub error: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct DrillSeen {
+pub struct RestoreDrillSummary {
     pub at: String,
     #[serde(default)]
     pub passed: bool,
@@ -51,7 +51,7 @@ pub struct DrillSeen {
     pub problems: Vec<String>,
 }
 
-impl DrillSeen {
+impl RestoreDrillSummary {
     /// The first problem on one line, after a colon.
     fn cause(&self) -> String {
         let printable = |problem: &String| problem.replace(char::is_control, " ");
@@ -61,15 +61,15 @@ impl DrillSeen {
 }
 
 /// `None`: no node tells, or the token does not permit to ask.
-pub async fn look(target: &Target) -> Option<BackupSeen> {
-    let client = client(target).ok()?.with_deadline(PATIENCE);
-    let answer = client.get("/api/v1/backups").await.ok()?;
-    serde_json::from_value(answer.body).ok()
+pub async fn fetch_status(target: &ClusterTarget) -> Option<BackupStatusSummary> {
+    let client = client(target).ok()?.with_deadline(STATUS_TIMEOUT);
+    let response = client.get("/api/v1/backups").await.ok()?;
+    serde_json::from_value(response.body).ok()
 }
 
-impl BackupSeen {
+impl BackupStatusSummary {
     pub fn line(&self) -> String {
-        let Some(depot) = &self.depot else {
+        let Some(location) = &self.depot else {
             return "backup: none is made".to_owned();
         };
         let newest = match &self.restorable {
@@ -83,55 +83,55 @@ impl BackupSeen {
             ),
             None => "never tried: `holdfast backup drill`".to_owned(),
         };
-        format!("backup: {newest} · {drill} · {depot}")
+        format!("backup: {newest} · {drill} · {location}")
     }
 
-    pub fn worries(&self) -> Vec<Worry> {
-        let mut worries = Vec::new();
+    pub fn health_issues(&self) -> Vec<HealthIssue> {
+        let mut health_issues = Vec::new();
         if self.depot.is_none() {
-            return worries;
+            return health_issues;
         }
         let cause = self.trouble.as_ref().map(|trouble| trouble.error.clone());
-        let is_old = self.age_seconds.is_some_and(|age| age > AGE_WORRY);
+        let is_old = self.age_seconds.is_some_and(|age| age > AGE_THRESHOLD_SECS);
         if is_old || cause.is_some() {
             let newest = self.restorable.as_deref().unwrap_or("never");
-            worries.push(Worry {
+            health_issues.push(HealthIssue {
                 serious: false,
                 what: format!("what was written since {newest} is in no backup"),
                 advice: match cause {
                     Some(cause) => format!("{cause}; the nodes try again by themselves"),
                     None => "see the logs of the nodes, and whether all of them reach the depot".to_owned(),
                 },
-                ..Worry::default()
+                ..HealthIssue::default()
             });
         }
         // A store that fails is reported once.
         let problems = self.problems.iter();
         let problems = problems.filter(|problem| problem.kind != "store" || self.trouble.is_none());
-        worries.extend(problems.map(|problem| Worry {
+        health_issues.extend(problems.map(|problem| HealthIssue {
             serious: problem.kind == "unrestored",
             what: problem.message.clone(),
             advice: problem.advice.clone(),
-            ..Worry::default()
+            ..HealthIssue::default()
         }));
         if let Some(drill) = self.last_drill.as_ref().filter(|drill| !drill.passed) {
-            worries.push(Worry {
+            health_issues.push(HealthIssue {
                 serious: true,
                 what: format!("the restore drill of {} failed{}", drill.at, drill.cause()),
                 advice: "run `holdfast backup verify`, then `holdfast backup drill`".to_owned(),
-                ..Worry::default()
+                ..HealthIssue::default()
             });
         }
         if self.drill_overdue {
             let since = self.last_passed.as_ref().map_or("the backup began", |drill| &drill.at);
-            worries.push(Worry {
+            health_issues.push(HealthIssue {
                 serious: true,
                 what: format!("the restore drill is overdue: none has passed since {since}"),
                 advice: "run `holdfast backup drill --config FILE` on a node".to_owned(),
-                ..Worry::default()
+                ..HealthIssue::default()
             });
         }
-        worries
+        health_issues
     }
 }
 
@@ -139,12 +139,12 @@ impl BackupSeen {
 mod tests {
     use super::*;
 
-    fn seen(text: &str) -> BackupSeen {
+    fn parse(text: &str) -> BackupStatusSummary {
         serde_json::from_str(text).expect("as the API says it")
     }
 
     #[test]
-    fn an_old_backup_is_something_to_worry_about() {
+    fn old_backup_is_a_health_issue() {
         let fresh = r#"{"depot":"/b","restorable":"2026-12-23T12:00:00.000Z","age_seconds":11.0,"trouble":null}"#;
         let old = fresh.replace("11.0", "301.0");
         let stuck = r#"{"depot":"/b","trouble":{"since":"x","error":"the depot is full"}}"#;
@@ -165,14 +165,16 @@ mod tests {
             ),
             (r#"{"depot":null}"#, 0, ""),
         ] {
-            let worries = seen(text).worries();
-            assert_eq!(worries.len(), count, "{text}: {worries:?}");
+            let health_issues = parse(text).health_issues();
+            assert_eq!(health_issues.len(), count, "{text}: {health_issues:?}");
             assert!(
-                worries.iter().all(|worry| worry.what.contains(part) && !worry.serious),
-                "{worries:?}"
+                health_issues
+                    .iter()
+                    .all(|issue| issue.what.contains(part) && !issue.serious),
+                "{health_issues:?}"
             );
         }
-        assert!(seen(stuck).worries()[0].advice.contains("the depot is full"));
+        assert!(parse(stuck).health_issues()[0].advice.contains("the depot is full"));
     }
 
     #[test]
@@ -185,23 +187,23 @@ mod tests {
                 "not restored",
             ),
         ] {
-            let worries = seen(&format!(r#"{{"depot":"/b","restorable":"x",{fields}}}"#)).worries();
+            let health_issues = parse(&format!(r#"{{"depot":"/b","restorable":"x",{fields}}}"#)).health_issues();
             assert!(
-                matches!(&worries[..], [worry] if worry.serious && worry.what.contains(part)),
-                "{worries:?}"
+                matches!(&health_issues[..], [issue] if issue.serious && issue.what.contains(part)),
+                "{health_issues:?}"
             );
         }
     }
 
     #[test]
-    fn one_line_says_how_new_it_is_and_whether_it_was_tried() {
-        let never = seen(r#"{"depot":"s3://fleet","restorable":"noon"}"#).line();
+    fn summary_shows_restore_point_and_last_drill() {
+        let never = parse(r#"{"depot":"s3://fleet","restorable":"noon"}"#).line();
         assert_eq!(
             never,
             "backup: restorable until noon · never tried: `holdfast backup drill` · s3://fleet"
         );
-        let tried =
+        let drilled =
             r#"{"depot":"/b","restorable":"noon","last_passed":{"at":"monday","passed":true,"seconds_to_answer":7.2}}"#;
-        assert!(seen(tried).line().contains("last tried with success monday, in 7 s"));
+        assert!(parse(drilled).line().contains("last tried with success monday, in 7 s"));
     }
 }

@@ -10,18 +10,18 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use actors::device::NoChance;
+use actors::device::RandomUnavailableError;
 pub(super) use actors::wire::cluster::FILE;
-pub use actors::wire::cluster::{ClusterFile, NodeEntry, TlsEntry};
+pub use actors::wire::cluster::{LocalClusterFile, NodeEntry, TlsEntry};
 use base64::Engine as _;
-use cluster::storage::identity::{is_of_the_volume, UNFINISHED};
-use node_base::chance;
-use node_base::tls::ca::Whom;
-use node_base::tls::{certificates, Facts};
+use cluster::storage::identity::{is_volume_metadata, RESTORE_IN_PROGRESS};
+use node_base::random;
+use node_base::tls::ca::CertificateSubject;
+use node_base::tls::{certificates, CertificateInfo};
 
-use super::place::{self, Former, Own};
-use crate::cert::{Authority, NODE_DAYS, ROOT_DAYS};
-use crate::failure::{Exit, Failure};
+use super::location::{self, NodeFileSettings, PreviousLocation};
+use crate::cert::{CaDirectory, NODE_DAYS, ROOT_DAYS};
+use crate::failure::{CliError, Exit};
 
 /// Ports of one node: MQTT +0, HTTP +1, peers +2, MQTT over WebSocket +3; over TLS MQTT +4, HTTP +5,
 /// MQTT over WebSocket +6; the rest reserved.
@@ -30,13 +30,13 @@ pub const DEFAULT_BASE_PORT: u16 = 18830;
 pub const NODES_MAX: u16 = 64;
 
 /// Begins the directories of nodes that `cluster invite` prepared.
-pub(super) const INVITED: &str = "invited-";
+pub(super) const INVITED_PREFIX: &str = "invited-";
 const FILE_NEW: &str = ".cluster.json.new";
 const LOCK: &str = "cluster.lock";
 /// What wraps the keys of its devices.
 const ROOT_KEY: &str = "root_key";
 /// Lets a founder begin the cluster; beside its configuration.
-const BEGIN: &str = "begin";
+const BOOTSTRAP_FILE: &str = "begin";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// What makes a node take fault leases.
@@ -44,11 +44,11 @@ pub const ALLOW_DRILLS: (&str, &str) = ("HOLDFAST_CHAOS_ALLOW_DRILLS", "true");
 
 /// What a new local cluster looks like.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct LocalClusterPlan {
     pub nodes: u16,
     pub base_port: u16,
     pub shards: u16,
-    /// As in [`ClusterFile::own_addresses`].
+    /// As in [`LocalClusterFile::own_addresses`].
     pub own_addresses: bool,
     /// How many zones the nodes are dealt to in turn; one each by default.
     pub zones: Option<u16>,
@@ -56,30 +56,30 @@ pub struct Plan {
 
 /// An opened cluster directory.
 #[derive(Clone, Debug)]
-pub struct Directory {
+pub struct ClusterDirectory {
     /// Absolute.
     pub path: PathBuf,
-    pub file: ClusterFile,
+    pub file: LocalClusterFile,
     /// Where it lay when `cluster.json` was written, if elsewhere.
-    pub former: Option<Former>,
+    pub previous_location: Option<PreviousLocation>,
     /// What `cluster.json` has as the token, where the nodes' own file says another one: it holds until they
     /// have read that.
-    pub former_token: Option<String>,
+    pub previous_token: Option<String>,
     /// What nodes are started with, if not with this program.
-    pub program: Option<PathBuf>,
+    pub binary: Option<PathBuf>,
 }
 
 /// Held while processes are started or `cluster.json` is changed; released on drop.
 pub struct DirectoryLock(#[allow(dead_code)] File);
 
-impl Directory {
+impl ClusterDirectory {
     /// # Errors
     /// There is none (69), it cannot be read (74), or its file is damaged (65).
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    pub fn open(path: &Path) -> Result<Self, CliError> {
         let path = absolute(path)?;
         match read_file(&path)? {
-            Some(file) => Ok(Self::found(path, file)),
-            None if is_production(&path) => Err(Failure::new(
+            Some(file) => Ok(Self::reconcile(path, file)),
+            None if is_production(&path) => Err(CliError::new(
                 Exit::Unavailable,
                 format!(
                     "{} holds the files of a production cluster, not a local cluster",
@@ -88,7 +88,7 @@ impl Directory {
             )
             .advise("name one of its nodes with --url, --ca and --token (docs/production.md)")),
             None => Err(
-                Failure::new(Exit::Unavailable, format!("there is no cluster in {}", path.display()))
+                CliError::new(Exit::Unavailable, format!("there is no cluster in {}", path.display()))
                     .because(format!("it holds no {FILE}"))
                     .advise("name the directory with --dir or HOLDFAST_DIR, or make one with `holdfast cluster up`"),
             ),
@@ -96,25 +96,26 @@ impl Directory {
     }
 
     /// As things are now, whatever `cluster.json` remembers.
-    fn found(path: PathBuf, mut file: ClusterFile) -> Self {
-        let former = place::settle(&path, &mut file);
-        let (mut token, began) = (None, base_port(&file));
+    fn reconcile(path: PathBuf, mut file: LocalClusterFile) -> Self {
+        let previous_location = location::relocate(&path, &mut file);
+        let (mut token, recorded_port) = (None, base_port(&file));
         for node in &mut file.nodes {
-            let own = Own::read(&node.config);
-            own.correct(node);
-            let is_the_originals = |data: &PathBuf| is_a_copy(&former) && !data.starts_with(&path);
-            node.data = own.data_dir.filter(|data| !is_the_originals(data));
+            let own = NodeFileSettings::read(&node.config);
+            own.apply_addresses(node);
+            let belongs_to_original = |data: &PathBuf| is_a_copy(&previous_location) && !data.starts_with(&path);
+            node.data = own.data_dir.filter(|data| !belongs_to_original(data));
             token = token.or(own.token);
         }
-        file.base_port = Some(began).filter(|began| *began != base_port(&file) || file.base_port.is_some());
+        file.base_port =
+            Some(recorded_port).filter(|recorded_port| *recorded_port != base_port(&file) || file.base_port.is_some());
         let token = token.filter(|token| *token != file.token);
-        let former_token = token.map(|token| std::mem::replace(&mut file.token, token));
+        let previous_token = token.map(|token| std::mem::replace(&mut file.token, token));
         Self {
             path,
             file,
-            former,
-            former_token,
-            program: None,
+            previous_location,
+            previous_token,
+            binary: None,
         }
     }
 
@@ -122,17 +123,17 @@ impl Directory {
     ///
     /// # Errors
     /// Such a node would work on what belongs to the cluster that was copied (65).
-    pub fn refuse_data_of_the_original(&self) -> Result<(), Failure> {
-        let Some(former) = self.former.as_ref().filter(|former| former.is_there) else {
+    pub fn ensure_own_data(&self) -> Result<(), CliError> {
+        let Some(former) = self.previous_location.as_ref().filter(|former| former.still_exists) else {
             return Ok(());
         };
         for node in &self.file.nodes {
-            let data = Own::read(&node.config).data_dir;
+            let data = NodeFileSettings::read(&node.config).data_dir;
             let Some(data) = data.filter(|data| !data.starts_with(&self.path)) else {
                 continue;
             };
-            let what = format!("node {} of this copy would work on the data of the original", node.id);
-            return Err(Failure::new(Exit::BadInput, what)
+            let summary = format!("node {} of this copy would work on the data of the original", node.id);
+            return Err(CliError::new(Exit::BadInput, summary)
                 .because(format!(
                     "{} names {}, and {} still holds the cluster that was copied",
                     node.config.display(),
@@ -148,26 +149,26 @@ impl Directory {
     ///
     /// # Errors
     /// As [`Self::open`]; a directory that holds something else is refused (65).
-    pub fn find(path: &Path) -> Result<Option<Self>, Failure> {
+    pub fn find(path: &Path) -> Result<Option<Self>, CliError> {
         let path = absolute(path)?;
         if let Some(file) = read_file(&path)? {
-            return Ok(Some(Self::found(path, file)));
+            return Ok(Some(Self::reconcile(path, file)));
         }
-        if path.join(UNFINISHED).exists() {
-            let what = format!("{} holds an unfinished restore", path.display());
-            return Err(Failure::new(Exit::BadInput, what).advise("run `holdfast backup restore` again"));
+        if path.join(RESTORE_IN_PROGRESS).exists() {
+            let summary = format!("{} holds an unfinished restore", path.display());
+            return Err(CliError::new(Exit::BadInput, summary).advise("run `holdfast backup restore` again"));
         }
         let entries = match fs::read_dir(&path) {
             Ok(entries) => entries,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Failure::disk(format!("cannot look into {}", path.display()), &error)),
+            Err(error) => return Err(CliError::disk(format!("cannot look into {}", path.display()), &error)),
         };
         for entry in entries {
-            let entry = entry.map_err(|e| Failure::disk(format!("cannot look into {}", path.display()), &e))?;
+            let entry = entry.map_err(|e| CliError::disk(format!("cannot look into {}", path.display()), &e))?;
             let name = entry.file_name();
-            if name != LOCK && name != FILE_NEW && !is_of_the_volume(&name) {
+            if name != LOCK && name != FILE_NEW && !is_volume_metadata(&name) {
                 return Err(
-                    Failure::new(Exit::BadInput, format!("{} is no cluster directory", path.display()))
+                    CliError::new(Exit::BadInput, format!("{} is no cluster directory", path.display()))
                         .because(format!("it holds {:?} but no {FILE}", name.to_string_lossy()))
                         .advise("name an empty or a new directory with --dir"),
                 );
@@ -181,11 +182,13 @@ impl Directory {
     ///
     /// # Errors
     /// The path cannot be resolved, or the system gives no random bytes.
-    pub fn design(path: &Path, plan: Plan) -> Result<Self, Failure> {
+    pub fn plan_new(path: &Path, plan: LocalClusterPlan) -> Result<Self, CliError> {
         let path = absolute(path)?;
         Ok(Self {
-            file: ClusterFile {
-                nodes: (1..=plan.nodes).map(|number| founder(&path, &plan, number)).collect(),
+            file: LocalClusterFile {
+                nodes: (1..=plan.nodes)
+                    .map(|number| initial_member(&path, &plan, number))
+                    .collect(),
                 token: random_hex(24)?,
                 shards: plan.shards,
                 replication: replication(plan.nodes),
@@ -197,9 +200,9 @@ impl Directory {
                 base_port: None,
             },
             path,
-            former: None,
-            former_token: None,
-            program: None,
+            previous_location: None,
+            previous_token: None,
+            binary: None,
         })
     }
 
@@ -207,21 +210,21 @@ impl Directory {
     ///
     /// # Errors
     /// Another command works on this cluster (69), or the disk refuses (74).
-    pub fn lock(path: &Path) -> Result<DirectoryLock, Failure> {
+    pub fn lock(path: &Path) -> Result<DirectoryLock, CliError> {
         let path = absolute(path)?;
-        make_directory(&path)?;
+        create_private_dir(&path)?;
         let file = path.join(LOCK);
         let opened = fs::OpenOptions::new().create(true).append(true).mode(0o600).open(&file);
-        let opened = opened.map_err(|e| Failure::disk(format!("cannot open {}", file.display()), &e))?;
+        let opened = opened.map_err(|e| CliError::disk(format!("cannot open {}", file.display()), &e))?;
         match opened.try_lock() {
             Ok(()) => Ok(DirectoryLock(opened)),
-            Err(fs::TryLockError::WouldBlock) => Err(Failure::new(
+            Err(fs::TryLockError::WouldBlock) => Err(CliError::new(
                 Exit::Unavailable,
                 format!("{} is being worked on", path.display()),
             )
             .because("another holdfast command holds its lock")
             .advise("wait until that command has ended, then try again")),
-            Err(fs::TryLockError::Error(e)) => Err(Failure::disk(format!("cannot lock {}", file.display()), &e)),
+            Err(fs::TryLockError::Error(e)) => Err(CliError::disk(format!("cannot lock {}", file.display()), &e)),
         }
     }
 
@@ -229,9 +232,9 @@ impl Directory {
     ///
     /// # Errors
     /// The disk refuses (74).
-    pub fn save(&self) -> Result<(), Failure> {
+    pub fn save(&self) -> Result<(), CliError> {
         let mut file = self.file.clone();
-        file.token = self.former_token.clone().unwrap_or(file.token);
+        file.token = self.previous_token.clone().unwrap_or(file.token);
         let text = serde_json::to_string_pretty(&file).expect("plain data becomes JSON");
         replace(&self.path.join(FILE), &self.path.join(FILE_NEW), text.as_bytes())
     }
@@ -241,13 +244,13 @@ impl Directory {
     ///
     /// # Errors
     /// The disk refuses (74), or a secret of an existing cluster is gone (65).
-    pub fn write_node_files(&self) -> Result<(), Failure> {
+    pub fn write_node_files(&self) -> Result<(), CliError> {
         let started_before = self.file.nodes.iter().any(|node| node.data_dir().exists());
         let secret = self.path.join("secret");
         if !secret.exists() {
             if started_before {
-                let what = format!("{} is gone", secret.display());
-                return Err(Failure::new(Exit::BadInput, what)
+                let summary = format!("{} is gone", secret.display());
+                return Err(CliError::new(Exit::BadInput, summary)
                     .because("the nodes of this cluster know each other by it")
                     .advise("restore the file, or make a new cluster in another directory"));
             }
@@ -263,9 +266,9 @@ impl Directory {
             write_private(&root_key, random_base64(32)?.as_bytes())?;
         }
         for node in &self.file.nodes {
-            make_directory(&node.dir)?;
+            create_private_dir(&node.dir)?;
             if node.tls.is_some() && !has_certificate(node) {
-                certify(&self.authority()?, node)?;
+                issue_certificate(&self.authority()?, node)?;
             }
             if !node.config.exists() {
                 write_private(&node.config, self.node_toml(node).as_bytes())?;
@@ -278,8 +281,8 @@ impl Directory {
     ///
     /// # Errors
     /// The disk refuses (74).
-    pub fn write_root_key(&self, text: &str) -> Result<(), Failure> {
-        make_directory(&self.path)?;
+    pub fn write_root_key(&self, text: &str) -> Result<(), CliError> {
+        create_private_dir(&self.path)?;
         write_private(&self.path.join(ROOT_KEY), text.as_bytes())
     }
 
@@ -288,21 +291,21 @@ impl Directory {
     ///
     /// # Errors
     /// The disk refuses (74).
-    pub fn permit_one_beginning(&self) -> Result<(), Failure> {
+    pub fn allow_bootstrap_once(&self) -> Result<(), CliError> {
         for node in &self.file.nodes {
-            make_directory(&node.dir)?;
+            create_private_dir(&node.dir)?;
             let text = "Lets this node begin its cluster, once. The node removes it.\n";
-            write_private(&node.dir.join(BEGIN), text.as_bytes())?;
+            write_private(&node.dir.join(BOOTSTRAP_FILE), text.as_bytes())?;
         }
         Ok(())
     }
 
     /// The throw-away CA of this directory, made the first time.
-    pub(super) fn authority(&self) -> Result<Authority, Failure> {
+    pub(super) fn authority(&self) -> Result<CaDirectory, CliError> {
         let dir = self.path.join("ca");
         match dir.exists() {
-            true => Authority::open(&dir),
-            false => Authority::init(&dir, &self.file.cluster_id, DAY * ROOT_DAYS),
+            true => CaDirectory::open(&dir),
+            false => CaDirectory::init(&dir, &self.file.cluster_id, DAY * ROOT_DAYS),
         }
     }
 
@@ -311,7 +314,7 @@ impl Directory {
     pub fn invited(&self) -> Vec<(u64, SocketAddr)> {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let address = |entry: fs::DirEntry| -> Option<(u64, SocketAddr)> {
-            let id = entry.file_name().to_str()?.strip_prefix(INVITED)?.parse().ok()?;
+            let id = entry.file_name().to_str()?.strip_prefix(INVITED_PREFIX)?.parse().ok()?;
             let text = fs::read_to_string(entry.path().join("node.toml")).ok()?;
             let document: toml_edit::DocumentMut = text.parse().ok()?;
             Some((id, document.get("listen")?.get("http")?.as_str()?.parse().ok()?))
@@ -324,29 +327,29 @@ impl Directory {
 
     /// Whom to ask, the nodes of `cluster.json` first; all but `leaving`.
     pub fn reachable(&self, leaving: Option<u64>) -> Vec<NodeEntry> {
-        let like = self.file.nodes.first();
+        let template = self.file.nodes.first();
         let invited = self.invited().into_iter().filter_map(|(id, http)| {
-            let dir = self.path.join(format!("{INVITED}{id}"));
+            let dir = self.path.join(format!("{INVITED_PREFIX}{id}"));
             let config = dir.join("node.toml");
             Some(NodeEntry {
                 id,
                 http,
-                data: Own::read(&config).data_dir,
+                data: NodeFileSettings::read(&config).data_dir,
                 config,
                 dir,
                 pid: None,
                 pid_started: None,
-                ..like?.clone()
+                ..template?.clone()
             })
         });
         let all = self.file.nodes.iter().cloned().chain(invited);
         all.filter(|node| Some(node.id) != leaving).collect()
     }
 
-    pub fn node(&self, id: u64) -> Result<&NodeEntry, Failure> {
+    pub fn node(&self, id: u64) -> Result<&NodeEntry, CliError> {
         self.file.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
             let known: Vec<String> = self.file.nodes.iter().map(|node| node.id.to_string()).collect();
-            Failure::new(Exit::Usage, format!("there is no node {id} in {}", self.path.display()))
+            CliError::new(Exit::Usage, format!("there is no node {id} in {}", self.path.display()))
                 .advise(format!("name one of {}", known.join(", ")))
         })
     }
@@ -355,7 +358,7 @@ impl Directory {
     ///
     /// # Errors
     /// The disk refuses (74).
-    pub fn record_process(&mut self, id: u64, process: Option<(u32, u64)>) -> Result<(), Failure> {
+    pub fn record_process(&mut self, id: u64, process: Option<(u32, u64)>) -> Result<(), CliError> {
         for node in self.file.nodes.iter_mut().filter(|node| node.id == id) {
             node.pid = process.map(|(pid, _)| pid);
             node.pid_started = process.map(|(_, started)| started);
@@ -372,14 +375,14 @@ impl Directory {
     ///
     /// # Errors
     /// There are no ports for it (65).
-    pub fn newcomer(&self, id: u64, zone: Option<&str>) -> Result<NodeEntry, Failure> {
+    pub fn plan_joining_node(&self, id: u64, zone: Option<&str>) -> Result<NodeEntry, CliError> {
         let number = u16::try_from(id).ok().filter(|number| {
             let last = u32::from(self.base_port()) + u32::from(PORTS_PER_NODE) * u32::from(*number);
             last <= u32::from(u16::MAX)
         });
         let Some(number) = number else {
             return Err(
-                Failure::new(Exit::BadInput, format!("there are no ports for node {id}"))
+                CliError::new(Exit::BadInput, format!("there are no ports for node {id}"))
                     .because(format!("its ports begin at {} + 10 x {}", self.base_port(), id - 1))
                     .advise("a local cluster cannot replace that many nodes; make a new one on another --base-port"),
             );
@@ -422,8 +425,8 @@ impl Directory {
         if node.joined {
             return self.joining_toml(node);
         }
-        let founders = self.file.nodes.iter().filter(|node| !node.joined);
-        let members: Vec<String> = founders.map(member_toml).collect();
+        let initial_members = self.file.nodes.iter().filter(|node| !node.joined);
+        let members: Vec<String> = initial_members.map(member_toml).collect();
         format!(
             "# Written by `holdfast cluster up`; edit what you like, `cluster up` leaves it alone.\n\
              # Every key is explained in deploy/config/node.toml.\n\n\
@@ -441,13 +444,13 @@ impl Directory {
             self.file.replication,
             members.join("\n"),
             listen_toml(node, self.file.peer_tls),
-            begin = begin_toml(node),
+            begin = bootstrap_toml(node),
             root_key = self.root_key_toml(),
         )
     }
 }
 
-fn base_port(file: &ClusterFile) -> u16 {
+fn base_port(file: &LocalClusterFile) -> u16 {
     let from = |node: &NodeEntry| {
         let before = u16::try_from(node.id.checked_sub(1)?)
             .ok()?
@@ -466,26 +469,26 @@ pub(super) fn is_production(path: &Path) -> bool {
         && path.join("ca").is_dir()
 }
 
-fn is_a_copy(former: &Option<Former>) -> bool {
-    former.as_ref().is_some_and(|former| former.is_there)
+fn is_a_copy(former: &Option<PreviousLocation>) -> bool {
+    former.as_ref().is_some_and(|former| former.still_exists)
 }
 
 /// Whether it has one that does not expire soon.
 fn has_certificate(node: &NodeEntry) -> bool {
     let file = node.dir.join(format!("{}.pem", stem(node)));
     let found = certificates(&file).ok();
-    let facts = found.and_then(|found| Facts::read(found.first()?).ok());
+    let facts = found.and_then(|found| CertificateInfo::read(found.first()?).ok());
     facts.is_some_and(|facts| facts.days_left(SystemTime::now()) > RENEW_DAYS)
 }
 
-pub(super) fn certify(authority: &Authority, node: &NodeEntry) -> Result<(), Failure> {
-    let whom = Whom::Node {
+pub(super) fn issue_certificate(authority: &CaDirectory, node: &NodeEntry) -> Result<(), CliError> {
+    let subject = CertificateSubject::Node {
         id: node.id,
         names: &["localhost".to_owned()],
         addresses: &[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into(), node.mqtt.ip()],
     };
     authority
-        .issue(whom, DAY * NODE_DAYS, &node.dir, &stem(node))
+        .issue(subject, DAY * NODE_DAYS, &node.dir, &stem(node))
         .map(|_| ())
 }
 
@@ -524,8 +527,8 @@ fn listen_toml(node: &NodeEntry, peer_tls: bool) -> String {
 
 /// Azure's SDKs speak no AMQP without TLS: that has the next port.
 pub(super) fn amqps(node: &NodeEntry) -> Option<SocketAddr> {
-    let is_there = node.amqp.filter(|_| node.tls.is_some());
-    is_there.map(|at| SocketAddr::new(at.ip(), at.port() + 1))
+    let plain = node.amqp.filter(|_| node.tls.is_some());
+    plain.map(|at| SocketAddr::new(at.ip(), at.port() + 1))
 }
 
 /// The nodes of a local cluster share one machine. More threads than cores cost CPU per message:
@@ -536,9 +539,9 @@ fn workers(nodes: usize) -> usize {
 }
 
 /// Uses the former name of `cluster.bootstrap_file`, which released versions can read too.
-fn begin_toml(node: &NodeEntry) -> String {
-    match node.dir.join(BEGIN).exists() {
-        true => format!("begin_file = \"{BEGIN}\"\n"),
+fn bootstrap_toml(node: &NodeEntry) -> String {
+    match node.dir.join(BOOTSTRAP_FILE).exists() {
+        true => format!("begin_file = \"{BOOTSTRAP_FILE}\"\n"),
         false => String::new(),
     }
 }
@@ -550,7 +553,7 @@ fn member_toml(node: &NodeEntry) -> String {
     )
 }
 
-fn founder(path: &Path, plan: &Plan, number: u16) -> NodeEntry {
+fn initial_member(path: &Path, plan: &LocalClusterPlan, number: u16) -> NodeEntry {
     let mut node = entry(path, plan.base_port, number, plan.own_addresses);
     if let Some(zones) = plan.zones {
         node.zone = format!("zone-{}", (number - 1) % zones.max(1) + 1);
@@ -602,11 +605,11 @@ pub fn replication(nodes: u16) -> u8 {
     }
 }
 
-fn absolute(path: &Path) -> Result<PathBuf, Failure> {
-    std::path::absolute(path).map_err(|e| Failure::disk(format!("cannot resolve {}", path.display()), &e))
+fn absolute(path: &Path) -> Result<PathBuf, CliError> {
+    std::path::absolute(path).map_err(|e| CliError::disk(format!("cannot resolve {}", path.display()), &e))
 }
 
-fn read_file(path: &Path) -> Result<Option<ClusterFile>, Failure> {
+fn read_file(path: &Path) -> Result<Option<LocalClusterFile>, CliError> {
     let file = path.join(FILE);
     let mut text = String::new();
     match File::open(&file) {
@@ -614,23 +617,23 @@ fn read_file(path: &Path) -> Result<Option<ClusterFile>, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => Err(error),
     }
-    .map_err(|e| Failure::disk(format!("cannot read {}", file.display()), &e))?;
-    let damaged = |reason: String| {
-        Failure::new(Exit::BadInput, format!("{} describes no cluster", file.display()))
+    .map_err(|e| CliError::disk(format!("cannot read {}", file.display()), &e))?;
+    let corrupt = |reason: String| {
+        CliError::new(Exit::BadInput, format!("{} describes no cluster", file.display()))
             .because(reason)
             .advise("restore the file, or make a new cluster in another directory")
     };
-    let read: ClusterFile = serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
+    let read: LocalClusterFile = serde_json::from_str(&text).map_err(|error| corrupt(error.to_string()))?;
     if read.nodes.is_empty() {
-        return Err(damaged("it names no node".to_owned()));
+        return Err(corrupt("it names no node".to_owned()));
     }
     Ok(Some(read))
 }
 
-pub fn make_directory(path: &Path) -> Result<(), Failure> {
+pub fn create_private_dir(path: &Path) -> Result<(), CliError> {
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-        Err(error) => Err(Failure::disk(
+        Err(error) => Err(CliError::disk(
             format!("cannot make the directory {}", path.display()),
             &error,
         )),
@@ -638,14 +641,14 @@ pub fn make_directory(path: &Path) -> Result<(), Failure> {
     }
 }
 
-pub(super) fn write_private(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
+pub(super) fn write_private(file: &Path, bytes: &[u8]) -> Result<(), CliError> {
     let mut new = file.as_os_str().to_owned();
     new.push(".new");
     replace(file, Path::new(&new), bytes)
 }
 
 /// Writes beside, syncs, then renames: a reader sees the old file or the new one.
-fn replace(file: &Path, new: &Path, bytes: &[u8]) -> Result<(), Failure> {
+fn replace(file: &Path, new: &Path, bytes: &[u8]) -> Result<(), CliError> {
     let write = || {
         let mut opened = fs::OpenOptions::new()
             .write(true)
@@ -657,19 +660,19 @@ fn replace(file: &Path, new: &Path, bytes: &[u8]) -> Result<(), Failure> {
         opened.sync_all()?;
         fs::rename(new, file)
     };
-    write().map_err(|e| Failure::disk(format!("cannot write {}", file.display()), &e))
+    write().map_err(|e| CliError::disk(format!("cannot write {}", file.display()), &e))
 }
 
 /// `bytes` random bytes as hexadecimal text.
-pub(super) fn random_hex(bytes: usize) -> Result<String, Failure> {
-    chance::hex(bytes).map_err(no_chance)
+pub(super) fn random_hex(bytes: usize) -> Result<String, CliError> {
+    random::hex(bytes).map_err(random_failure)
 }
 
-pub(super) fn random_base64(bytes: usize) -> Result<String, Failure> {
-    let bytes = chance::bytes(bytes).map_err(no_chance)?;
+pub(super) fn random_base64(bytes: usize) -> Result<String, CliError> {
+    let bytes = random::bytes(bytes).map_err(random_failure)?;
     Ok(base64::engine::general_purpose::STANDARD.encode(bytes))
 }
 
-fn no_chance(error: NoChance) -> Failure {
-    Failure::new(Exit::Internal, error.to_string())
+fn random_failure(error: RandomUnavailableError) -> CliError {
+    CliError::new(Exit::Internal, error.to_string())
 }

@@ -6,17 +6,17 @@ use clap::Args;
 use reqwest::Method;
 use serde_json::json;
 
-use super::directory::Directory;
-use super::survey::Survey;
+use super::directory::ClusterDirectory;
+use super::survey::ClusterSurvey;
 use super::view;
-use crate::api::{Client, Request};
-use crate::device::{self, Target};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
+use crate::api::{ApiClient, ApiRequest};
+use crate::device::{self, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
 
 /// How long the leaderships of a node may take to move.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(60);
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Clone, Debug)]
 pub struct DrainArgs {
@@ -24,14 +24,14 @@ pub struct DrainArgs {
     #[arg(value_name = "ID")]
     pub id: u64,
     #[command(flatten)]
-    pub target: Target,
+    pub target: ClusterTarget,
     /// Retry for this long while the cluster is unavailable, such as 30s or 5m
     #[arg(long, value_name = "TIME", value_parser = actors::wire::duration::parse)]
     pub wait: Option<Duration>,
 }
 
 impl DrainArgs {
-    fn of(target: &Target, id: u64) -> Self {
+    fn for_node(target: &ClusterTarget, id: u64) -> Self {
         Self {
             id,
             target: target.clone(),
@@ -40,11 +40,11 @@ impl DrainArgs {
     }
 
     /// One client per node, so that each can be asked for its own view; by URL the one there.
-    fn clients(&self) -> Result<Vec<Client>, Failure> {
+    fn clients(&self) -> Result<Vec<ApiClient>, CliError> {
         if self.target.url.is_some() {
             return Ok(vec![device::client(&self.target)?]);
         }
-        let directory = Directory::open(&self.target.dir)?;
+        let directory = ClusterDirectory::open(&self.target.dir)?;
         if directory.invited().iter().all(|(id, _)| *id != self.id) {
             directory.node(self.id)?;
         }
@@ -54,8 +54,8 @@ impl DrainArgs {
 }
 
 /// Whether the node is drained, or being drained.
-pub(super) async fn is_marked(target: &Target, id: u64) -> Result<bool, Failure> {
-    let survey = Survey::take(target).await?;
+pub(super) async fn is_draining(target: &ClusterTarget, id: u64) -> Result<bool, CliError> {
+    let survey = ClusterSurvey::collect(target).await?;
     let rows = survey.node_rows(&[]);
     Ok(rows.iter().any(|row| row.id == id && row.state.starts_with("drain")))
 }
@@ -64,19 +64,19 @@ pub(super) async fn is_marked(target: &Target, id: u64) -> Result<bool, Failure>
 ///
 /// # Errors
 /// As `cluster drain`.
-pub(super) async fn until_drained(target: &Target, id: u64) -> Result<(), Failure> {
-    wait_drained(&DrainArgs::of(target, id)).await
+pub(super) async fn drain_node(target: &ClusterTarget, id: u64) -> Result<(), CliError> {
+    wait_drained(&DrainArgs::for_node(target, id)).await
 }
 
 /// # Errors
 /// As `cluster undrain`.
-pub(super) async fn serve_again(target: &Target, id: u64) -> Result<(), Failure> {
-    ask_patiently(&DrainArgs::of(target, id), "undrain").await
+pub(super) async fn undrain_node(target: &ClusterTarget, id: u64) -> Result<(), CliError> {
+    send_with_retry(&DrainArgs::for_node(target, id), "undrain").await
 }
 
-pub async fn drain(args: DrainArgs, output: Output) -> Result<(), Failure> {
+pub async fn drain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> {
     wait_drained(&args).await?;
-    say(
+    print_result(
         output,
         args.id,
         "drained",
@@ -85,39 +85,39 @@ pub async fn drain(args: DrainArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn wait_drained(args: &DrainArgs) -> Result<(), Failure> {
+async fn wait_drained(args: &DrainArgs) -> Result<(), CliError> {
     let clients = args.clients()?;
-    ask_patiently(args, "drain").await?;
-    let mut progress = Progress::new();
+    send_with_retry(args, "drain").await?;
+    let mut progress = ProgressLine::new();
     let deadline = Instant::now() + DRAIN_DEADLINE;
     loop {
         let leads = leads(&clients, args.id).await;
         if leads == Some(0) {
             return Ok(());
         }
-        progress.say(&match leads {
+        progress.set_status(&match leads {
             Some(leads) => format!("draining node {}: it still leads {leads} shards", args.id),
             None => "no node answers; trying again".to_owned(),
         });
         if Instant::now() >= deadline {
-            let what = format!(
+            let summary = format!(
                 "node {} still leads shards after {} s",
                 args.id,
                 DRAIN_DEADLINE.as_secs()
             );
-            return Err(Failure::new(Exit::Unavailable, what)
+            return Err(CliError::new(Exit::Unavailable, summary)
                 .because("no other replica is caught up enough to take over")
                 .advise(
                     "the drain goes on; see `holdfast cluster status`, or take it back with `holdfast cluster undrain`",
                 ));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-pub async fn undrain(args: DrainArgs, output: Output) -> Result<(), Failure> {
-    ask_patiently(&args, "undrain").await?;
-    say(
+pub async fn undrain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> {
+    send_with_retry(&args, "undrain").await?;
+    print_result(
         output,
         args.id,
         "up",
@@ -126,35 +126,35 @@ pub async fn undrain(args: DrainArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn say(output: Output, id: u64, state: &str, text: &str) {
+fn print_result(output: OutputMode, id: u64, state: &str, text: &str) {
     match output {
-        Output::Table => output::line(&format!("node {id} {text}")),
-        Output::Json => output::json(&json!({ "node": id, "state": state })),
+        OutputMode::Table => output::line(&format!("node {id} {text}")),
+        OutputMode::Json => output::json(&json!({ "node": id, "state": state })),
     }
 }
 
 /// Either may be asked for again: it says how things shall be.
-async fn ask_patiently(args: &DrainArgs, verb: &str) -> Result<(), Failure> {
+async fn send_with_retry(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
     let until = Instant::now() + args.wait.unwrap_or_default();
     loop {
-        match ask(args, verb).await {
+        match send_request(args, verb).await {
             Err(failure) if failure.exit == Exit::Unavailable && Instant::now() < until => {
-                tokio::time::sleep(ASK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            done => return done,
+            result => return result,
         }
     }
 }
 
 /// Any node will do.
-async fn ask(args: &DrainArgs, verb: &str) -> Result<(), Failure> {
+async fn send_request(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
     if args.target.url.is_none() {
-        Directory::open(&args.target.dir)?.node(args.id)?;
+        ClusterDirectory::open(&args.target.dir)?.node(args.id)?;
     }
     let path = format!("/api/v1/cluster/nodes/{}/{verb}", args.id);
-    let request = Request {
+    let request = ApiRequest {
         path: &path,
-        ..Request::default()
+        ..ApiRequest::default()
     };
     let client = device::client(&args.target)?;
     client.send(Method::POST, request).await.map(|_| ())
@@ -162,9 +162,9 @@ async fn ask(args: &DrainArgs, verb: &str) -> Result<(), Failure> {
 
 /// How many groups the node leads, the catalog included; `None` when nobody answers. The most
 /// that any node says: one may not have heard of a new leader yet.
-async fn leads(clients: &[Client], id: u64) -> Option<usize> {
-    let views = futures::future::join_all(clients.iter().map(view::ask)).await;
-    let count = |view: &view::View| {
+async fn leads(clients: &[ApiClient], id: u64) -> Option<usize> {
+    let views = futures::future::join_all(clients.iter().map(view::fetch)).await;
+    let count = |view: &view::ClusterResponse| {
         view.shards
             .iter()
             .chain(&view.catalog)

@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use super::directory::{Directory, Plan, DEFAULT_BASE_PORT};
+use super::directory::{ClusterDirectory, LocalClusterPlan, DEFAULT_BASE_PORT};
 use super::{production, DirArg};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
-use crate::typed;
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
+use crate::value_parsers;
 
 const SHARDS_DEFAULT: u16 = 64;
 
 #[derive(Args, Clone, Debug)]
-pub struct InitArgs {
+pub struct ClusterInitArgs {
     /// For machines of their own, with TLS and security.mode = "production": one directory per --node, to be
     /// taken there
     #[arg(long, requires = "nodes")]
@@ -26,13 +26,13 @@ pub struct InitArgs {
     #[arg(long = "name", value_name = "DNS", requires = "production")]
     names: Vec<String>,
     /// Reuse the CA in this directory, and its cluster id, so that existing clients trust the new nodes
-    #[arg(long, value_name = "DIR", visible_alias = "ca-dir", requires = "production", value_parser = typed::path())]
+    #[arg(long, value_name = "DIR", visible_alias = "ca-dir", requires = "production", value_parser = value_parsers::path())]
     ca: Option<PathBuf>,
     /// Reuse the root key in this file, which a restore of the former cluster needs
-    #[arg(long, value_name = "FILE", requires = "production", value_parser = typed::path())]
+    #[arg(long, value_name = "FILE", requires = "production", value_parser = value_parsers::path())]
     root_key_file: Option<PathBuf>,
     /// Reuse the operator token in this file
-    #[arg(long, value_name = "FILE", requires = "production", value_parser = typed::path())]
+    #[arg(long, value_name = "FILE", requires = "production", value_parser = value_parsers::path())]
     token_file: Option<PathBuf>,
     /// The nodes will be restored from a backup: they refuse to start with an empty data directory
     #[arg(long, requires = "production")]
@@ -48,11 +48,11 @@ pub struct InitArgs {
     dir: DirArg,
 }
 
-pub fn init(args: &InitArgs, output: Output) -> Result<(), Failure> {
+pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> {
     let path = &args.dir.dir;
     let shards = args.shards.unwrap_or(SHARDS_DEFAULT);
     if args.production {
-        let plan = production::Plan {
+        let plan = production::ProductionPlan {
             dir: path,
             hosts: &args.nodes,
             names: &args.names,
@@ -67,17 +67,17 @@ pub fn init(args: &InitArgs, output: Output) -> Result<(), Failure> {
         };
         return production::init(&plan, output);
     }
-    let _lock = Directory::lock(path)?;
-    if let Some(found) = Directory::find(path)? {
-        return Err(Failure::new(
+    let _lock = ClusterDirectory::lock(path)?;
+    if let Some(found) = ClusterDirectory::find(path)? {
+        return Err(CliError::new(
             Exit::BadInput,
             format!("there is a cluster in {} already", found.path.display()),
         )
         .advise("start it with `holdfast cluster up`, or name another --dir"));
     }
-    let directory = Directory::design(
+    let directory = ClusterDirectory::plan_new(
         path,
-        Plan {
+        LocalClusterPlan {
             nodes: 1,
             base_port: args.base_port.unwrap_or(DEFAULT_BASE_PORT),
             shards,
@@ -86,10 +86,10 @@ pub fn init(args: &InitArgs, output: Output) -> Result<(), Failure> {
         },
     )?;
     directory.save()?;
-    directory.permit_one_beginning()?;
+    directory.allow_bootstrap_once()?;
     directory.write_node_files()?;
     let (file, node) = (&directory.file, &directory.file.nodes[0]);
-    if output == Output::Json {
+    if output == OutputMode::Json {
         output::json(&json!({
             "cluster_id": file.cluster_id, "token": file.token, "config": node.config, "http": node.http,
             "secret_file": directory.path.join("secret"), "shards": file.shards,

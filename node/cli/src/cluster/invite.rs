@@ -6,25 +6,26 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use node_base::config::{self, Seed};
+use node_base::config::{self, SeedNode};
 use serde_json::json;
 use toml_edit::{value, DocumentMut, Item};
 
 use super::add::any_node;
 use super::directory::{
-    amqps, certify, is_production, make_directory, stem, write_private, Directory, NodeEntry, INVITED,
+    amqps, create_private_dir, is_production, issue_certificate, stem, write_private, ClusterDirectory, NodeEntry,
+    INVITED_PREFIX,
 };
 use super::{invite_production, rebalance, rejoin, token, DirArg};
-use crate::api::Client;
+use crate::api::ApiClient;
 use crate::check::bad_config;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
-use crate::{environment, typed};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
+use crate::{environment, value_parsers};
 
 /// How long the node may take to join.
-pub(super) const TOKEN_LIFE: Duration = Duration::from_secs(3_600);
+pub(super) const TOKEN_TTL: Duration = Duration::from_secs(3_600);
 /// Files that are the same on every node: copied, so that nothing outside the directory is needed.
-const SHARED: [(&str, &str); 6] = [
+const SHARED_FILES: [(&str, &str); 6] = [
     ("cluster", "secret_file"),
     ("cluster", "join_ca_file"),
     ("tls", "peer_ca_file"),
@@ -33,7 +34,7 @@ const SHARED: [(&str, &str); 6] = [
     ("security", "root_key_file"),
 ];
 /// What holds for the node alone whose configuration is taken.
-const ITS_OWN: [(&str, &str); 4] = [
+const NODE_SPECIFIC_KEYS: [(&str, &str); 4] = [
     ("cluster", "advertised_host"),
     ("cluster", "announce"),
     ("tls", "peer_cert_file"),
@@ -46,49 +47,49 @@ pub struct InviteArgs {
     #[arg(long = "node", value_name = "HOST")]
     host: Option<String>,
     /// API token for such a cluster [default: the operator token in DIR]
-    #[arg(long, value_name = "TOKEN", requires = "host", value_parser = typed::token)]
+    #[arg(long, value_name = "TOKEN", requires = "host", value_parser = value_parsers::token)]
     token: Option<String>,
     #[command(flatten)]
     dir: DirArg,
 }
 
-pub async fn run(args: &InviteArgs, output: Output) -> Result<(), Failure> {
+pub async fn run(args: &InviteArgs, output: OutputMode) -> Result<(), CliError> {
     let dir = &args.dir.dir;
     match (is_production(dir), &args.host) {
         (true, Some(host)) => invite_production::invite(dir, host, args.token.as_deref(), output).await,
-        (true, None) => Err(Failure::new(Exit::Usage, "the new machine is not named")
+        (true, None) => Err(CliError::new(Exit::Usage, "the new machine is not named")
             .because(format!("{} holds the files of a production cluster", dir.display()))
             .advise("add --node HOST (docs/grow.md)")),
-        (false, Some(_)) => Err(Failure::new(Exit::Usage, "--node needs a production cluster")
+        (false, Some(_)) => Err(CliError::new(Exit::Usage, "--node needs a production cluster")
             .because(format!("`cluster init --production` did not write {}", dir.display()))
             .advise("name that directory with --dir, or leave --node out")),
         (false, None) => invite(dir, output).await,
     }
 }
 
-async fn invite(dir: &Path, output: Output) -> Result<(), Failure> {
-    let directory = Directory::open(dir)?;
+async fn invite(dir: &Path, output: OutputMode) -> Result<(), CliError> {
+    let directory = ClusterDirectory::open(dir)?;
     let client = any_node(&directory)?;
     // First: whoever can make one knows the next id as well.
-    let token = token::make(&client, TOKEN_LIFE).await?;
+    let token = token::create_token(&client, TOKEN_TTL).await?;
     let text = |key: &str| token[key].as_str().unwrap_or_default();
     let invited = invite_next(&directory, &client, text("token")).await;
     if invited.is_err() {
         // Nobody was given it.
         let _ = token::revoke(&client, text("id")).await;
     }
-    say(&directory, &invited?, text("expires_at"), output);
+    print_result(&directory, &invited?, text("expires_at"), output);
     Ok(())
 }
 
-async fn invite_next(directory: &Directory, client: &Client, token: &str) -> Result<NodeEntry, Failure> {
-    let view = rebalance::look(client).await?;
+async fn invite_next(directory: &ClusterDirectory, client: &ApiClient, token: &str) -> Result<NodeEntry, CliError> {
+    let view = rebalance::fetch_view(client).await?;
     if view.next_node == 0 {
-        let what = "the cluster has only just begun";
-        return Err(Failure::new(Exit::Unavailable, what).advise("try again in a moment"));
+        let summary = "the cluster has only just begun";
+        return Err(CliError::new(Exit::Unavailable, summary).advise("try again in a moment"));
     }
-    let node = guest(directory, view.next_node)?;
-    let join: Vec<Seed> = view.nodes.iter().filter_map(|known| known.http.parse().ok()).collect();
+    let node = plan_invited_node(directory, view.next_node)?;
+    let join: Vec<SeedNode> = view.nodes.iter().filter_map(|known| known.http.parse().ok()).collect();
     prepare(directory, &node, &join, token)?;
     Ok(node)
 }
@@ -97,33 +98,33 @@ async fn invite_next(directory: &Directory, client: &Client, token: &str) -> Res
 ///
 /// # Errors
 /// It is invited already (65), or there are no ports for it.
-fn guest(directory: &Directory, id: u64) -> Result<NodeEntry, Failure> {
-    let dir = directory.path.join(format!("{INVITED}{id}"));
+fn plan_invited_node(directory: &ClusterDirectory, id: u64) -> Result<NodeEntry, CliError> {
+    let dir = directory.path.join(format!("{INVITED_PREFIX}{id}"));
     let config = dir.join("node.toml");
     if config.exists() {
-        let what = format!("node {id} is invited and has not joined");
-        return Err(Failure::new(Exit::BadInput, what)
+        let summary = format!("node {id} is invited and has not joined");
+        return Err(CliError::new(Exit::BadInput, summary)
             .because("until it has, the next node would be given the same id")
             .advise(format!("start it first, or remove {} to invite it anew", dir.display())));
     }
     Ok(NodeEntry {
         config,
         dir,
-        ..directory.newcomer(id, None)?
+        ..directory.plan_joining_node(id, None)?
     })
 }
 
-fn prepare(directory: &Directory, node: &NodeEntry, join: &[Seed], token: &str) -> Result<(), Failure> {
-    make_directory(&node.dir)?;
+fn prepare(directory: &ClusterDirectory, node: &NodeEntry, join: &[SeedNode], token: &str) -> Result<(), CliError> {
+    create_private_dir(&node.dir)?;
     write_private(&node.dir.join(rejoin::TOKEN_FILE), token.as_bytes())?;
     if node.tls.is_some() {
-        certify(&directory.authority()?, node)?;
+        issue_certificate(&directory.authority()?, node)?;
     }
     configure(&directory.file.nodes[0], node, join)
 }
 
-fn say(directory: &Directory, node: &NodeEntry, until: &str, output: Output) {
-    if output == Output::Json {
+fn print_result(directory: &ClusterDirectory, node: &NodeEntry, until: &str, output: OutputMode) {
+    if output == OutputMode::Json {
         return output::json(&json!({
             "node": node.id, "dir": node.dir, "config": node.config, "http": node.http, "expires_at": until,
         }));
@@ -144,23 +145,23 @@ fn say(directory: &Directory, node: &NodeEntry, until: &str, output: Output) {
 ///
 /// # Errors
 /// The file of `like` or one that it names cannot be read, or a node would refuse what comes of it.
-fn configure(like: &NodeEntry, node: &NodeEntry, join: &[Seed]) -> Result<(), Failure> {
-    let text = config::read_text(&like.config).map_err(bad_config)?;
-    let mut document = rejoin::joining(&text, join, true)?;
-    for (section, key) in ITS_OWN {
+fn configure(template: &NodeEntry, node: &NodeEntry, join: &[SeedNode]) -> Result<(), CliError> {
+    let text = config::read_text(&template.config).map_err(bad_config)?;
+    let mut document = rejoin::to_join_config(&text, join, true)?;
+    for (section, key) in NODE_SPECIFIC_KEYS {
         if let Some(section) = document.get_mut(section).and_then(Item::as_table_like_mut) {
             section.remove(key);
         }
     }
-    for (section, key) in SHARED {
-        if let Some(file) = named(&document, section, key).map(|file| like.dir.join(file)) {
+    for (section, key) in SHARED_FILES {
+        if let Some(file) = string_value(&document, section, key).map(|file| template.dir.join(file)) {
             let name = key.trim_end_matches("_file");
             write_private(&node.dir.join(name), &fs::read(&file).map_err(unreadable(&file))?)?;
             document[section][key] = value(name);
         }
     }
-    for (section, key, text) in own(node) {
-        if named(&document, section, key).is_some() {
+    for (section, key, text) in node_settings(node) {
+        if string_value(&document, section, key).is_some() {
             document[section][key] = value(text);
         }
     }
@@ -175,12 +176,12 @@ fn configure(like: &NodeEntry, node: &NodeEntry, join: &[Seed]) -> Result<(), Fa
     })
 }
 
-fn named<'a>(document: &'a DocumentMut, section: &str, key: &str) -> Option<&'a str> {
+fn string_value<'a>(document: &'a DocumentMut, section: &str, key: &str) -> Option<&'a str> {
     document.get(section)?.get(key)?.as_str()
 }
 
 /// Its addresses and its certificate.
-fn own(node: &NodeEntry) -> Vec<(&'static str, &'static str, String)> {
+fn node_settings(node: &NodeEntry) -> Vec<(&'static str, &'static str, String)> {
     let mut listen = vec![
         ("mqtt", node.mqtt),
         ("http", node.http),
@@ -199,27 +200,27 @@ fn own(node: &NodeEntry) -> Vec<(&'static str, &'static str, String)> {
     listen.chain(certificate).collect()
 }
 
-fn unreadable(file: &Path) -> impl FnOnce(std::io::Error) -> Failure + '_ {
-    move |error| Failure::disk(format!("cannot read {}", file.display()), &error)
+fn unreadable(file: &Path) -> impl FnOnce(std::io::Error) -> CliError + '_ {
+    move |error| CliError::disk(format!("cannot read {}", file.display()), &error)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Plan;
+    use crate::cluster::LocalClusterPlan;
 
     /// As `cluster init` makes it, but for what is changed in the first node's file.
-    fn begun(place: &Path, changes: &[(&str, &str)]) -> Directory {
-        let plan = Plan {
+    fn init_cluster(temp: &Path, changes: &[(&str, &str)]) -> ClusterDirectory {
+        let plan = LocalClusterPlan {
             nodes: 1,
             base_port: 20_000,
             shards: 4,
             own_addresses: false,
             zones: None,
         };
-        let directory = Directory::design(&place.join("c"), plan).expect("a design");
-        make_directory(&directory.path).expect("made");
-        directory.permit_one_beginning().expect("written");
+        let directory = ClusterDirectory::plan_new(&temp.join("c"), plan).expect("a design");
+        create_private_dir(&directory.path).expect("made");
+        directory.allow_bootstrap_once().expect("written");
         directory.write_node_files().expect("written");
         change(&directory.file.nodes[0].config, changes);
         directory
@@ -235,19 +236,19 @@ mod tests {
         config::load(file).expect("a file that a node accepts");
     }
 
-    fn invited(directory: &Directory) -> NodeEntry {
-        let node = guest(directory, 2).expect("there are ports");
-        let join: [Seed; 1] = ["127.0.0.1:20001".parse().expect("an address")];
+    fn invited(directory: &ClusterDirectory) -> NodeEntry {
+        let node = plan_invited_node(directory, 2).expect("there are ports");
+        let join: [SeedNode; 1] = ["127.0.0.1:20001".parse().expect("an address")];
         prepare(directory, &node, &join, "hfj-1-2-0123456789abcdef").expect("prepared");
         node
     }
 
     #[test]
-    fn the_directory_holds_all_that_a_node_needs_on_another_host() {
-        let place = tempfile::tempdir().expect("a directory");
-        let directory = begun(place.path(), &[("data_dir = \"data\"", "data_dir = \"/first\"")]);
+    fn invited_directory_is_self_contained() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let directory = init_cluster(temp.path(), &[("data_dir = \"data\"", "data_dir = \"/first\"")]);
         let node = invited(&directory);
-        let elsewhere = place.path().join("elsewhere");
+        let elsewhere = temp.path().join("elsewhere");
         fs::rename(&node.dir, &elsewhere).expect("moved");
         fs::remove_dir_all(&directory.path).expect("removed");
         let config = config::load(&elsewhere.join("node.toml")).expect("a file that a node accepts");
@@ -261,29 +262,29 @@ mod tests {
 
     #[test]
     fn a_node_that_has_not_joined_is_not_invited_again() {
-        let place = tempfile::tempdir().expect("a directory");
-        let directory = begun(place.path(), &[]);
+        let temp = tempfile::tempdir().expect("a directory");
+        let directory = init_cluster(temp.path(), &[]);
         let node = invited(&directory);
-        let refused = guest(&directory, node.id).expect_err("it would lose its files");
-        assert_eq!(refused.exit, Exit::BadInput);
+        let error = plan_invited_node(&directory, node.id).expect_err("it would lose its files");
+        assert_eq!(error.exit, Exit::BadInput);
         fs::remove_dir_all(&node.dir).expect("removed");
         invited(&directory);
     }
 
     /// What docs/grow.md says to change where the two are on different machines.
     #[test]
-    fn nodes_on_two_machines_accept_what_is_documented() {
-        let place = tempfile::tempdir().expect("a directory");
+    fn documented_two_machine_setup_is_valid() {
+        let temp = tempfile::tempdir().expect("a directory");
         let reachable = [
             ("127.0.0.1:20002", "10.0.0.1:20002"),
             ("https = \"127.0.0.1:20005\"", "https = \"10.0.0.1:20005\""),
             ("[listen]\n", "[listen]\nremote = \"tls\"\n"),
         ];
-        let node = invited(&begun(place.path(), &reachable));
-        let there = [
+        let node = invited(&init_cluster(temp.path(), &reachable));
+        let remote = [
             ("127.0.0.1:20012", "10.0.0.2:20012"),
             ("\"127.0.0.1:20001\"", "\"https://node-1.example:20005\""),
         ];
-        change(&node.config, &there);
+        change(&node.config, &remote);
     }
 }

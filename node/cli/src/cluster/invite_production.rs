@@ -6,58 +6,58 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use cluster::Address;
-use node_base::config::{self, NodeConfig, Seed};
-use node_base::tls::{certificates, Facts};
+use cluster::NodeAddress;
+use node_base::config::{self, NodeConfig, SeedNode};
+use node_base::tls::{certificates, CertificateInfo};
 use serde_json::json;
 use toml_edit::{value, DocumentMut, Item};
 
-use super::directory::{make_directory, write_private};
-use super::invite::TOKEN_LIFE;
+use super::directory::{create_private_dir, write_private};
+use super::invite::TOKEN_TTL;
 use super::{production, rebalance, rejoin, token};
-use crate::api::Client;
-use crate::cert::Authority;
+use crate::api::ApiClient;
+use crate::cert::CaDirectory;
 use crate::check::bad_config;
 use crate::environment;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 /// The founder whose files are copied.
-struct Template {
+struct NodeFilesTemplate {
     dir: PathBuf,
     config: NodeConfig,
     /// The stem of its certificate's and its key's file.
     stem: String,
 }
 
-pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: Output) -> Result<(), Failure> {
-    production::judge(&[host.to_owned()])?;
-    let authority = Authority::open(&dir.join("ca"))?;
-    let template = Template::find(dir)?;
+pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: OutputMode) -> Result<(), CliError> {
+    production::validate_hosts(&[host.to_owned()])?;
+    let authority = CaDirectory::open(&dir.join("ca"))?;
+    let template = NodeFilesTemplate::find(dir)?;
     let seeds = template.seeds()?;
     let api_token = match api_token {
         Some(token) => token.to_owned(),
         None => production::read_text(&dir.join("token"))?,
     };
-    let client = Client::trusting(
-        seeds.iter().map(Seed::url).collect(),
+    let client = ApiClient::with_ca(
+        seeds.iter().map(SeedNode::url).collect(),
         &api_token,
         Some(&authority.bundle()),
     )?;
-    let id = rebalance::look(&client).await?.next_node;
+    let id = rebalance::fetch_view(&client).await?.next_node;
     if id == 0 {
-        return Err(Failure::new(Exit::Unavailable, "the cluster is still starting").advise("try again in a moment"));
+        return Err(CliError::new(Exit::Unavailable, "the cluster is still starting").advise("try again in a moment"));
     }
     let node_dir = dir.join(format!("node-{id}"));
     if node_dir.exists() {
         return Err(
-            Failure::new(Exit::BadInput, format!("node {id} is invited and has not joined")).advise(format!(
+            CliError::new(Exit::BadInput, format!("node {id} is invited and has not joined")).advise(format!(
                 "start it first, or remove {} to invite it again",
                 node_dir.display()
             )),
         );
     }
-    let join_token = token::make(&client, TOKEN_LIFE).await?;
+    let join_token = token::create_token(&client, TOKEN_TTL).await?;
     let field = |key: &str| join_token[key].as_str().unwrap_or_default();
     if let Err(failure) = template.write(&authority, (id, host), &node_dir, (&seeds, field("token"))) {
         // The first failure is the one to report.
@@ -67,10 +67,10 @@ pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: Out
     }
     let until = field("expires_at");
     match output {
-        Output::Json => output::json(&json!({
+        OutputMode::Json => output::json(&json!({
             "node": id, "host": host, "dir": node_dir, "config": node_dir.join("node.toml"), "expires_at": until,
         })),
-        Output::Table => output::line(&format!(
+        OutputMode::Table => output::line(&format!(
             "node {id} may join until {until}\n\
              \x20 copy        {} to {host}, and start the node there (docs/production.md)\n\
              \x20 then        holdfast cluster rebalance",
@@ -80,12 +80,12 @@ pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: Out
     Ok(())
 }
 
-impl Template {
-    fn find(dir: &Path) -> Result<Self, Failure> {
-        let entries = fs::read_dir(dir).map_err(|e| Failure::disk(format!("cannot read {}", dir.display()), &e))?;
+impl NodeFilesTemplate {
+    fn find(dir: &Path) -> Result<Self, CliError> {
+        let entries = fs::read_dir(dir).map_err(|e| CliError::disk(format!("cannot read {}", dir.display()), &e))?;
         let mut dirs: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
         dirs.sort();
-        let mut failure = Failure::new(Exit::BadInput, format!("{} holds no founder's files", dir.display()))
+        let mut failure = CliError::new(Exit::BadInput, format!("{} holds no founder's files", dir.display()))
             .advise("copy /etc/holdfast of a founding node N into its subdirectory node-N");
         for dir in dirs.into_iter().filter(|dir| dir.join("node.toml").is_file()) {
             match environment::load_generated(&dir.join("node.toml")) {
@@ -101,16 +101,16 @@ impl Template {
     }
 
     /// The HTTPS addresses of the founders.
-    fn seeds(&self) -> Result<Vec<Seed>, Failure> {
+    fn seeds(&self) -> Result<Vec<SeedNode>, CliError> {
         let https = self.config.listen.https.ok_or_else(|| {
-            Failure::new(
+            CliError::new(
                 Exit::BadInput,
                 format!("{} has no listen.https", self.config.file.display()),
             )
             .advise("add the machine by hand (docs/grow.md)")
         })?;
-        let seed = |host: String| Seed {
-            address: Address::new(&host, https.port()),
+        let seed = |host: String| SeedNode {
+            address: NodeAddress::new(&host, https.port()),
             tls: true,
         };
         Ok(self
@@ -124,13 +124,13 @@ impl Template {
 
     fn write(
         &self,
-        authority: &Authority,
+        authority: &CaDirectory,
         (id, host): (u64, &str),
         dir: &Path,
-        (seeds, join_token): (&[Seed], &str),
-    ) -> Result<(), Failure> {
-        let unreadable = |error| Failure::disk(format!("cannot read {}", self.dir.display()), &error);
-        make_directory(dir)?;
+        (seeds, join_token): (&[SeedNode], &str),
+    ) -> Result<(), CliError> {
+        let unreadable = |error| CliError::disk(format!("cannot read {}", self.dir.display()), &error);
+        create_private_dir(dir)?;
         for entry in fs::read_dir(&self.dir).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -139,9 +139,9 @@ impl Template {
             }
         }
         write_private(&dir.join(rejoin::TOKEN_FILE), join_token.as_bytes())?;
-        production::certify(authority, (id, host), &self.shared_names(), dir)?;
+        production::issue_node_certificate(authority, (id, host), &self.shared_names(), dir)?;
         let text = config::read_text(&self.config.file).map_err(bad_config)?;
-        let mut document = rejoin::joining(&text, seeds, true)?;
+        let mut document = rejoin::to_join_config(&text, seeds, true)?;
         document["node"]["id"] = value(i64::try_from(id).unwrap_or(i64::MAX));
         document["node"]["zone"] = value(format!("zone-{id}"));
         // The former name of the key, so that the node can still be rolled back with the rest of the cluster.
@@ -160,7 +160,9 @@ impl Template {
     /// The DNS names in the template's certificate that are no node's own, such as a load balancer's.
     fn shared_names(&self) -> Vec<String> {
         let chain = certificates(&self.dir.join(format!("{}.pem", self.stem))).unwrap_or_default();
-        let facts = chain.first().and_then(|certificate| Facts::read(certificate).ok());
+        let facts = chain
+            .first()
+            .and_then(|certificate| CertificateInfo::read(certificate).ok());
         let names = facts.map(|facts| facts.names).unwrap_or_default();
         let members = &self.config.cluster.members;
         let is_own =

@@ -7,7 +7,8 @@ mod drain;
 mod init;
 mod invite;
 mod invite_production;
-mod place;
+mod listener_check;
+mod location;
 mod process;
 mod production;
 mod rebalance;
@@ -27,31 +28,30 @@ mod token;
 mod up;
 mod upgrade;
 pub(crate) mod view;
-mod whose;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
 pub use directory::{
-    make_directory, ClusterFile, Directory, DirectoryLock, NodeEntry, Plan, ALLOW_DRILLS, DEFAULT_BASE_PORT,
-    PORTS_PER_NODE,
+    create_private_dir, ClusterDirectory, DirectoryLock, LocalClusterFile, LocalClusterPlan, NodeEntry, ALLOW_DRILLS,
+    DEFAULT_BASE_PORT, PORTS_PER_NODE,
 };
-pub use process::{check_ports, log_tail, look, running, Running};
+pub use listener_check::{client, verify_cluster};
+pub use process::{check_ports, find_by_pid, log_tail, running, RunningNodeProcess};
 pub use status_args::StatusArgs;
 #[cfg(test)]
-pub use view::{led_shards, View};
-pub use whose::{client, vouch};
+pub use view::{shards_with_leader, ClusterResponse};
 
-use super::failure::Failure;
-use super::output::Output;
-use super::typed;
+use super::failure::CliError;
+use super::output::OutputMode;
+use super::value_parsers;
 
 /// Where a local cluster lives.
 #[derive(Args, Clone, Debug)]
 pub struct DirArg {
     /// Directory of the local cluster
-    #[arg(long, env = "HOLDFAST_DIR", default_value = "./holdfast-cluster", value_name = "DIR", value_parser = typed::path())]
+    #[arg(long, env = "HOLDFAST_DIR", default_value = "./holdfast-cluster", value_name = "DIR", value_parser = value_parsers::path())]
     pub dir: PathBuf,
 }
 
@@ -100,7 +100,7 @@ pub enum ClusterCommand {
         after_help = "Example:\n  holdfast cluster reload --dir /tmp/hf",
         after_long_help = "Examples:\n  holdfast cluster reload --dir /tmp/hf\n  holdfast cluster reload --dir /tmp/hf --node 2\n  holdfast cluster reload --url http://127.0.0.1:8080 --token \"$TOKEN\"\n\n`holdfast config check FILE --show-effective` says which keys can be reloaded.\n\nExit codes: 0 taken; 65 a file is refused; 69 a node does not answer."
     )]
-    Reload(crate::nodes::Reach),
+    Reload(crate::nodes::NodeSelection),
     /// Read all stored data of one or every node, to find disk corruption
     #[command(
         after_help = "Example:\n  holdfast cluster scrub 2 --dir /tmp/hf\n\nRuns beside other work, and by itself every storage.scrub_interval. Damaged state is\nrebuilt automatically; a node with a damaged log is quarantined."
@@ -120,7 +120,7 @@ pub enum ClusterCommand {
     #[command(
         after_help = "Example:\n  holdfast cluster init --dir /var/lib/holdfast\n  holdfast node --config /var/lib/holdfast/node-1/node.toml\n  holdfast cluster invite --dir /var/lib/holdfast     once it runs: what the next node needs"
     )]
-    Init(init::InitArgs),
+    Init(init::ClusterInitArgs),
     /// Write a directory with which one more node joins, on this machine or another
     ///
     /// It is configured as the first node in DIR/cluster.json is, with an id, addresses, a certificate
@@ -135,7 +135,7 @@ pub enum ClusterCommand {
     #[command(
         after_help = "Example:\n  holdfast cluster add --nodes 2 --dir /tmp/hf\n\nIt goes on by itself when this command is interrupted; `holdfast cluster rebalance` shows how far it is.\nA cluster of one grows to three replicas with its third node."
     )]
-    Add(add::AddArgs),
+    Add(add::ClusterAddArgs),
     /// Move all replicas off a node and remove the node permanently
     #[command(
         after_help = "Example:\n  holdfast cluster remove 2 --dir /tmp/hf\n  holdfast cluster remove 3 --dead --dir /tmp/hf      it is gone: make its replicas anew\n\nRefused when fewer nodes would be left than a shard has replicas: add one first."
@@ -171,7 +171,7 @@ pub enum ClusterCommand {
         subcommand,
         after_help = "Example:\n  holdfast cluster token create --ttl 2h --url http://127.0.0.1:8080 --token \"$TOKEN\""
     )]
-    Token(token::TokenCommand),
+    Token(token::JoinTokenCommand),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -191,7 +191,7 @@ pub struct DownArgs {
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: ClusterCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: ClusterCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ClusterCommand::Up(args) => up::up(args, output).await,
         ClusterCommand::Start(args) => up::start(args, output).await,

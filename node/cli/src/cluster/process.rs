@@ -11,21 +11,21 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use chaos::process::Process;
+use chaos::process::ProcessHandle;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 use node_base::lock;
 
 use super::directory::{NodeEntry, ALLOW_DRILLS};
-use crate::failure::{Exit, Failure};
+use crate::failure::{CliError, Exit};
 use crate::{environment, output};
 
 /// How often a waiting command looks again.
 pub const POLL: Duration = Duration::from_millis(50);
 /// How long a killed process may take to end, and to give its ports back.
-const DYING_PATIENCE: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often it is looked at meanwhile.
-const DYING_POLL: Duration = Duration::from_millis(2);
+const EXIT_POLL: Duration = Duration::from_millis(2);
 /// Lines of a log that are shown when its node does not start.
 pub const LOG_TAIL_LINES: usize = 12;
 /// Bytes of a log that are read for them.
@@ -33,59 +33,60 @@ const LOG_TAIL_BYTES: u64 = 16 * 1024;
 
 /// A process that runs a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Running {
+pub struct RunningNodeProcess {
     pub pid: u32,
     /// Clock ticks since boot.
     pub started: u64,
 }
 
 /// The process that runs this node now, also when `cluster.json` does not know of it.
-pub fn running(node: &NodeEntry) -> Option<Running> {
+pub fn running(node: &NodeEntry) -> Option<RunningNodeProcess> {
     let recorded = node
         .pid
-        .and_then(look)
+        .and_then(find_by_pid)
         .filter(|found| node.pid_started.is_none_or(|at| at == found.started));
     recorded
         .filter(|found| node.pid_started.is_some() || runs_config(found.pid, &node.config))
-        .or_else(|| lock::holder(&node.data_dir()).and_then(look))
-        .filter(|found| !is_gone_soon(*found))
+        .or_else(|| lock::holder(&node.data_dir()).and_then(find_by_pid))
+        .filter(|found| !wait_if_exiting(*found))
 }
 
 /// Waits for one that was killed: whoever starts its node again must not take it for running.
-fn is_gone_soon(process: Running) -> bool {
-    let process = Process::known(process.pid, process.started);
-    let deadline = std::time::Instant::now() + DYING_PATIENCE;
-    while process.is_ending() && std::time::Instant::now() < deadline {
-        std::thread::sleep(DYING_POLL);
+fn wait_if_exiting(process: RunningNodeProcess) -> bool {
+    let process = ProcessHandle::from_parts(process.pid, process.started);
+    let deadline = std::time::Instant::now() + EXIT_TIMEOUT;
+    while process.is_exiting() && std::time::Instant::now() < deadline {
+        std::thread::sleep(EXIT_POLL);
     }
     !process.is_alive()
 }
 
 /// Whether this very process is still there.
-pub fn alive(process: Running) -> bool {
-    Process::known(process.pid, process.started).is_alive()
+pub fn alive(process: RunningNodeProcess) -> bool {
+    ProcessHandle::from_parts(process.pid, process.started).is_alive()
 }
 
 /// A living process, by pid.
-pub fn look(pid: u32) -> Option<Running> {
-    let process = Process::of(pid).ok().filter(Process::is_alive)?;
-    Some(Running {
+pub fn find_by_pid(pid: u32) -> Option<RunningNodeProcess> {
+    let process = ProcessHandle::from_pid(pid).ok().filter(ProcessHandle::is_alive)?;
+    Some(RunningNodeProcess {
         pid,
         started: process.started_ticks(),
     })
 }
 
 fn runs_config(pid: u32, config: &Path) -> bool {
-    let wanted = config.as_os_str().as_encoded_bytes();
-    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.split(|byte| *byte == 0).any(|word| word == wanted))
+    let expected = config.as_os_str().as_encoded_bytes();
+    fs::read(format!("/proc/{pid}/cmdline"))
+        .is_ok_and(|line| line.split(|byte| *byte == 0).any(|word| word == expected))
 }
 
 /// # Errors
 /// Says which port of which node is taken (69).
-pub fn check_ports(node: &NodeEntry) -> Result<(), Failure> {
-    for (what, address) in node.addresses() {
+pub fn check_ports(node: &NodeEntry) -> Result<(), CliError> {
+    for (listener, address) in node.addresses() {
         if let Err(error) = TcpListener::bind(address) {
-            return Err(port_taken(node.id, what, address, &error));
+            return Err(port_taken(node.id, listener, address, &error));
         }
     }
     Ok(())
@@ -96,8 +97,8 @@ pub fn check_ports(node: &NodeEntry) -> Result<(), Failure> {
 ///
 /// # Errors
 /// As [`check_ports`].
-pub async fn await_ports(node: &NodeEntry) -> Result<(), Failure> {
-    let deadline = std::time::Instant::now() + DYING_PATIENCE;
+pub async fn await_ports(node: &NodeEntry) -> Result<(), CliError> {
+    let deadline = std::time::Instant::now() + EXIT_TIMEOUT;
     // By its log: its data may have been taken away meanwhile.
     let ran_before = node.log.exists();
     loop {
@@ -110,10 +111,10 @@ pub async fn await_ports(node: &NodeEntry) -> Result<(), Failure> {
     }
 }
 
-fn port_taken(id: u64, what: &str, address: SocketAddr, error: &std::io::Error) -> Failure {
-    Failure::new(
+fn port_taken(id: u64, listener: &str, address: SocketAddr, error: &std::io::Error) -> CliError {
+    CliError::new(
         Exit::Unavailable,
-        format!("node {id} cannot listen on {address} ({what}); nothing was started"),
+        format!("node {id} cannot listen on {address} ({listener}); nothing was started"),
     )
     .because(error)
     .advise(format!(
@@ -128,14 +129,18 @@ fn port_taken(id: u64, what: &str, address: SocketAddr, error: &std::io::Error) 
 ///
 /// # Errors
 /// The program or the log cannot be opened (74).
-pub fn spawn(node: &NodeEntry, program: Option<&Path>, allow_drills: bool) -> Result<(Child, Running), Failure> {
+pub fn spawn(
+    node: &NodeEntry,
+    binary: Option<&Path>,
+    allow_drills: bool,
+) -> Result<(Child, RunningNodeProcess), CliError> {
     let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&node.log);
-    let log = log.map_err(|e| Failure::disk(format!("cannot open {}", node.log.display()), &e))?;
+    let log = log.map_err(|e| CliError::disk(format!("cannot open {}", node.log.display()), &e))?;
     let errors = log
         .try_clone()
-        .map_err(|e| Failure::disk(format!("cannot open {}", node.log.display()), &e))?;
-    let program = program.map_or_else(node_base::program::this, Path::to_owned);
-    let mut command = Command::new(&program);
+        .map_err(|e| CliError::disk(format!("cannot open {}", node.log.display()), &e))?;
+    let binary = binary.map_or_else(node_base::program::current_binary, Path::to_owned);
+    let mut command = Command::new(&binary);
     for name in environment::ignored_by_local_node(&node.config) {
         output::warn(&format!("{name} describes another node; node {} ignores it", node.id));
         command.env_remove(name);
@@ -150,13 +155,13 @@ pub fn spawn(node: &NodeEntry, program: Option<&Path>, allow_drills: bool) -> Re
         .stderr(errors)
         .process_group(0)
         .spawn()
-        .map_err(|e| Failure::disk(format!("cannot start {}", program.display()), &e))?;
-    match look(child.id()) {
+        .map_err(|e| CliError::disk(format!("cannot start {}", binary.display()), &e))?;
+    match find_by_pid(child.id()) {
         Some(process) => Ok((child, process)),
         None => {
             let status = child.wait().map(|status| status.to_string()).unwrap_or_default();
             Err(
-                Failure::new(Exit::Unavailable, format!("node {} ended at once ({status})", node.id))
+                CliError::new(Exit::Unavailable, format!("node {} ended at once ({status})", node.id))
                     .because(log_tail(&node.log))
                     .advise("fix what the log names, then try again"),
             )
@@ -165,16 +170,16 @@ pub fn spawn(node: &NodeEntry, program: Option<&Path>, allow_drills: bool) -> Re
 }
 
 /// Asks a process to stop gracefully, also one that is paused.
-pub fn terminate(process: Running) {
+pub fn terminate(process: RunningNodeProcess) {
     signal(process, Signal::SIGTERM);
     signal(process, Signal::SIGCONT);
 }
 
-pub fn kill_now(process: Running) {
+pub fn kill_now(process: RunningNodeProcess) {
     signal(process, Signal::SIGKILL);
 }
 
-fn signal(process: Running, signal: Signal) {
+fn signal(process: RunningNodeProcess, signal: Signal) {
     if let (true, Ok(pid)) = (alive(process), i32::try_from(process.pid)) {
         // It may have ended since: then there is nothing left to ask.
         let _ = kill(Pid::from_raw(pid), signal);
@@ -182,7 +187,7 @@ fn signal(process: Running, signal: Signal) {
 }
 
 /// Waits until the process is gone; `false` after `deadline`.
-pub async fn wait_gone(process: Running, deadline: Duration) -> bool {
+pub async fn wait_for_exit(process: RunningNodeProcess, deadline: Duration) -> bool {
     let gone = async {
         while alive(process) {
             tokio::time::sleep(POLL).await;
@@ -217,25 +222,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_alive_and_a_later_one_with_its_pid_is_not() {
-        let me = look(std::process::id()).expect("this process runs");
+    fn reused_pid_is_not_the_same_process() {
+        let me = find_by_pid(std::process::id()).expect("this process runs");
         assert!(alive(me));
-        assert!(!alive(Running {
+        assert!(!alive(RunningNodeProcess {
             started: me.started + 1,
             ..me
         }));
     }
 
     #[test]
-    fn a_zombie_does_not_run() {
+    fn zombie_is_not_running() {
         let mut child = Command::new("true").spawn().expect("true starts");
         let pid = child.id();
         let waiting = std::time::Instant::now();
-        while look(pid).is_some() && waiting.elapsed() < Duration::from_secs(20) {
+        while find_by_pid(pid).is_some() && waiting.elapsed() < Duration::from_secs(20) {
             std::thread::yield_now();
         }
         assert!(Path::new(&format!("/proc/{pid}")).exists(), "not reaped yet");
-        assert_eq!(look(pid), None);
+        assert_eq!(find_by_pid(pid), None);
         child.wait().expect("reaped");
     }
 }

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use actors::wire::text::quoted;
 use cluster::address::is_host;
-use cluster::Address;
+use cluster::NodeAddress;
 use node_base::keys::Keyring;
-use node_base::tls::ca::Whom;
+use node_base::tls::ca::CertificateSubject;
 use serde_json::json;
 
-use super::directory::{make_directory, random_base64, random_hex, replication, write_private};
-use crate::cert::{Authority, NODE_DAYS, ROOT_DAYS};
+use super::directory::{create_private_dir, random_base64, random_hex, replication, write_private};
+use crate::cert::{CaDirectory, NODE_DAYS, ROOT_DAYS};
 use crate::check::bad_config;
 use crate::environment;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// What is asked for.
-pub struct Plan<'a> {
+pub struct ProductionPlan<'a> {
     pub dir: &'a Path,
     /// Where each machine is found by the others.
     pub hosts: &'a [String],
@@ -56,7 +56,7 @@ struct Ports {
 }
 
 impl Ports {
-    fn of(base: Option<u16>) -> Self {
+    fn from_base(base: Option<u16>) -> Self {
         match base {
             None => Self {
                 mqtt: 1883,
@@ -76,35 +76,35 @@ impl Ports {
     }
 }
 
-struct Made {
+struct GeneratedCluster {
     cluster: String,
-    nodes: Vec<Machine>,
+    nodes: Vec<GeneratedNode>,
 }
 
-struct Machine {
+struct GeneratedNode {
     host: String,
     dir: PathBuf,
-    https: Address,
+    https: NodeAddress,
 }
 
 /// # Errors
 /// A host is none or there twice, the directory is in use (65), or the disk refuses (74).
-pub fn init(plan: &Plan<'_>, output: Output) -> Result<(), Failure> {
-    let made = make(plan)?;
+pub fn init(plan: &ProductionPlan<'_>, output: OutputMode) -> Result<(), CliError> {
+    let generated = generate(plan)?;
     let dir = std::path::absolute(plan.dir).unwrap_or_else(|_| plan.dir.to_owned());
-    if output == Output::Json {
-        let nodes = made.nodes.iter().zip(1..).map(|(node, id)| {
+    if output == OutputMode::Json {
+        let nodes = generated.nodes.iter().zip(1..).map(|(node, id)| {
             json!({ "id": id, "host": node.host, "dir": node.dir, "config": node.dir.join("node.toml"),
                 "url": format!("https://{}", node.https) })
         });
         output::json(&json!({
-            "cluster_id": made.cluster, "shards": plan.shards, "replication": replication(plan.hosts.len() as u16),
+            "cluster_id": generated.cluster, "shards": plan.shards, "replication": replication(plan.hosts.len() as u16),
             "nodes": nodes.collect::<Vec<_>>(), "ca": dir.join("ca/ca.pem"), "token_file": dir.join("token"),
         }));
         return Ok(());
     }
-    output::line(&format!("cluster {} is made; nothing runs yet", made.cluster));
-    for node in &made.nodes {
+    output::line(&format!("cluster {} is made; nothing runs yet", generated.cluster));
+    for node in &generated.nodes {
         output::line(&format!("  copy        {} to {}", node.dir.display(), node.host));
     }
     output::line(&format!(
@@ -113,39 +113,39 @@ pub fn init(plan: &Plan<'_>, output: Output) -> Result<(), Failure> {
          \x20 keep        {dir}/ca and {dir}/token: whoever has them rules the cluster; no node needs the first\n\
          \x20 keep        node-1/root_key and node-1/node.toml too: a restore needs them, and no backup has them\n\
          \x20 step by step, also for a trial on one machine: docs/production.md",
-        made.nodes[0].https,
+        generated.nodes[0].https,
         dir = dir.display(),
         restore = match plan.for_restore {
             true => "  restore it  on each machine, as docs/backup.md describes\n",
             false => "",
         },
     ));
-    if made.nodes.len() < 3 {
+    if generated.nodes.len() < 3 {
         output::warn("with fewer than three nodes the failure of one stops the cluster");
     }
     Ok(())
 }
 
-fn make(plan: &Plan<'_>) -> Result<Made, Failure> {
-    judge(plan.hosts)?;
-    let saved_ca = plan.saved.ca.map(Authority::open).transpose()?;
+fn generate(plan: &ProductionPlan<'_>) -> Result<GeneratedCluster, CliError> {
+    validate_hosts(plan.hosts)?;
+    let saved_ca = plan.saved.ca.map(CaDirectory::open).transpose()?;
     let root_key = plan.saved.root_key.map_or_else(|| random_base64(32), read_root_key)?;
     let token = plan.saved.token.map_or_else(|| random_hex(24), read_text)?;
-    make_directory(plan.dir)?;
-    let mut entries = fs::read_dir(plan.dir).map_err(|e| Failure::disk("cannot look into the directory", &e))?;
+    create_private_dir(plan.dir)?;
+    let mut entries = fs::read_dir(plan.dir).map_err(|e| CliError::disk("cannot look into the directory", &e))?;
     if entries.next().is_some() {
         return Err(
-            Failure::new(Exit::BadInput, format!("{} is not empty", plan.dir.display()))
+            CliError::new(Exit::BadInput, format!("{} is not empty", plan.dir.display()))
                 .advise("name a new directory with --dir"),
         );
     }
     let authority = match saved_ca {
         Some(saved) => saved.copy_to(&plan.dir.join("ca"))?,
-        None => Authority::init(&plan.dir.join("ca"), &random_hex(12)?, DAY * ROOT_DAYS)?,
+        None => CaDirectory::init(&plan.dir.join("ca"), &random_hex(12)?, DAY * ROOT_DAYS)?,
     };
     // A node's certificate names the cluster of its CA.
     let cluster = authority.root().cluster().to_owned();
-    let roots = fs::read(authority.bundle()).map_err(|e| Failure::disk("cannot read the new roots", &e))?;
+    let roots = fs::read(authority.bundle()).map_err(|e| CliError::disk("cannot read the new roots", &e))?;
     write_private(&plan.dir.join("token"), token.as_bytes())?;
     let shared = [
         ("secret", random_hex(32)?.into_bytes()),
@@ -153,53 +153,55 @@ fn make(plan: &Plan<'_>) -> Result<Made, Failure> {
         ("token", token.into_bytes()),
         ("ca.pem", roots),
     ];
-    let ports = Ports::of(plan.base_port);
+    let ports = Ports::from_base(plan.base_port);
     let mut nodes = Vec::new();
     for (host, id) in plan.hosts.iter().zip(1..) {
         let dir = plan.dir.join(format!("node-{id}"));
-        make_directory(&dir)?;
+        create_private_dir(&dir)?;
         for (name, bytes) in &shared {
             write_private(&dir.join(name), bytes)?;
         }
-        certify(&authority, (id, host), plan.names, &dir)?;
+        issue_node_certificate(&authority, (id, host), plan.names, &dir)?;
         let file = dir.join("node.toml");
-        write_private(&file, text(plan, (id, host), &cluster, ports).as_bytes())?;
+        write_private(&file, render_config(plan, (id, host), &cluster, ports).as_bytes())?;
         environment::load_generated(&file).map_err(bad_config)?;
-        nodes.push(Machine {
+        nodes.push(GeneratedNode {
             host: host.clone(),
-            https: Address::new(host, ports.https),
+            https: NodeAddress::new(host, ports.https),
             dir: std::path::absolute(&dir).unwrap_or(dir),
         });
     }
-    Ok(Made { cluster, nodes })
+    Ok(GeneratedCluster { cluster, nodes })
 }
 
-pub(super) fn read_text(file: &Path) -> Result<String, Failure> {
-    let text = node_base::config::read_text(file).map_err(bad_config)?;
-    Ok(text.trim().to_owned())
+pub(super) fn read_text(file: &Path) -> Result<String, CliError> {
+    let contents = node_base::config::read_text(file).map_err(bad_config)?;
+    Ok(contents.trim().to_owned())
 }
 
-fn read_root_key(file: &Path) -> Result<String, Failure> {
-    let text = read_text(file)?;
-    match Keyring::parse(&text) {
-        Ok(_) => Ok(text),
+fn read_root_key(file: &Path) -> Result<String, CliError> {
+    let contents = read_text(file)?;
+    match Keyring::parse(&contents) {
+        Ok(_) => Ok(contents),
         Err(reason) => Err(
-            Failure::new(Exit::BadInput, format!("{} holds no root key", file.display()))
+            CliError::new(Exit::BadInput, format!("{} holds no root key", file.display()))
                 .because(reason)
                 .advise("name the former cluster's file node-1/root_key"),
         ),
     }
 }
 
-pub(super) fn judge(hosts: &[String]) -> Result<(), Failure> {
+pub(super) fn validate_hosts(hosts: &[String]) -> Result<(), CliError> {
     for (at, host) in hosts.iter().enumerate() {
         let is_address = host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
         if !is_address && !is_host(host) {
-            return Err(Failure::new(Exit::Usage, format!("--node {} is no host", quoted(host)))
-                .advise("write the name or the IP address by which the other machines find it, without a port"));
+            return Err(
+                CliError::new(Exit::Usage, format!("--node {} is no host", quoted(host)))
+                    .advise("write the name or the IP address by which the other machines find it, without a port"),
+            );
         }
         if hosts[..at].iter().any(|other| other.eq_ignore_ascii_case(host)) {
-            return Err(Failure::new(Exit::Usage, format!("--node {host} is there twice"))
+            return Err(CliError::new(Exit::Usage, format!("--node {host} is there twice"))
                 .because("each node has a machine of its own")
                 .advise("for a trial on one machine name 127.0.0.1, 127.0.0.2 and 127.0.0.3"));
         }
@@ -207,12 +209,12 @@ pub(super) fn judge(hosts: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn certify(
-    authority: &Authority,
+pub(super) fn issue_node_certificate(
+    authority: &CaDirectory,
     (id, host): (u64, &str),
     names: &[String],
     dir: &Path,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let mut names = [vec!["localhost".to_owned()], names.to_vec()].concat();
     let mut addresses: Vec<IpAddr> = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     match host.parse() {
@@ -220,19 +222,19 @@ pub(super) fn certify(
         Ok(_) => {}
         Err(_) => names.push(host.to_owned()),
     }
-    let whom = Whom::Node {
+    let subject = CertificateSubject::Node {
         id,
         names: &names,
         addresses: &addresses,
     };
     authority
-        .issue(whom, DAY * NODE_DAYS, dir, &format!("node-{id}"))
+        .issue(subject, DAY * NODE_DAYS, dir, &format!("node-{id}"))
         .map(|_| ())
 }
 
-fn text(plan: &Plan<'_>, (id, host): (u64, &str), cluster: &str, ports: Ports) -> String {
+fn render_config(plan: &ProductionPlan<'_>, (id, host): (u64, &str), cluster: &str, ports: Ports) -> String {
     let member = |(host, id): (&String, u64)| {
-        let at = |port| Address::new(host, port);
+        let at = |port| NodeAddress::new(host, port);
         format!(
             "  {{ id = {id}, peer = \"{}\", mqtt = \"{}\", http = \"{}\", zone = \"zone-{id}\" }},",
             at(ports.peer),
@@ -283,11 +285,11 @@ fn text(plan: &Plan<'_>, (id, host): (u64, &str), cluster: &str, ports: Ports) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use node_base::config::{self, Place, Problem};
-    use node_base::identity::Mode;
+    use node_base::config::{self, ConfigProblem, ValueSource};
+    use node_base::identity::SecurityMode;
 
-    fn plan<'a>(dir: &'a Path, hosts: &'a [String]) -> Plan<'a> {
-        Plan {
+    fn plan<'a>(dir: &'a Path, hosts: &'a [String]) -> ProductionPlan<'a> {
+        ProductionPlan {
             dir,
             hosts,
             names: &[],
@@ -299,12 +301,16 @@ mod tests {
     }
 
     #[test]
-    fn saved_files_are_reused_and_a_node_for_a_restore_may_not_start_empty() {
-        let place = tempfile::tempdir().expect("a directory");
-        let (old, new, hosts) = (place.path().join("old"), place.path().join("new"), ["a".to_owned()]);
-        let former = make(&plan(&old, &hosts)).expect("written");
+    fn restore_reuses_saved_files_and_forbids_empty_start() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let (old, new, hosts) = (
+            temp_dir.path().join("old"),
+            temp_dir.path().join("new"),
+            ["a".to_owned()],
+        );
+        let former = generate(&plan(&old, &hosts)).expect("written");
         let (ca, root_key, token) = (old.join("ca"), old.join("node-1/root_key"), old.join("token"));
-        let again = Plan {
+        let again = ProductionPlan {
             saved: SavedFiles {
                 ca: Some(&ca),
                 root_key: Some(&root_key),
@@ -313,7 +319,7 @@ mod tests {
             for_restore: true,
             ..plan(&new, &hosts)
         };
-        assert_eq!(make(&again).expect("written").cluster, former.cluster);
+        assert_eq!(generate(&again).expect("written").cluster, former.cluster);
         for file in [
             "ca/ca.pem",
             "ca/root-key.pem",
@@ -325,47 +331,50 @@ mod tests {
             assert_eq!(read(&old), read(&new), "{file}");
         }
         let config = environment::load_generated(&new.join("node-1/node.toml")).expect("accepted");
-        assert!(config.cluster.begin_file.is_some_and(|file| !file.exists()));
+        assert!(config.cluster.bootstrap_file.is_some_and(|file| !file.exists()));
     }
 
     /// Whatever hosts are called, a node accepts what is written, alone in its directory.
     #[test]
-    fn each_machine_gets_all_that_its_node_needs() {
-        let place = tempfile::tempdir().expect("a directory");
+    fn node_directories_are_self_contained() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
         for (name, hosts) in [
             ("names", ["node-1.example", "node-2.example", "node-3.example"]),
             ("addresses", ["10.0.0.1", "10.0.0.2", "10.0.0.3"]),
             ("one-machine", ["127.0.0.1", "127.0.0.2", "127.0.0.3"]),
             ("six", ["fd00::1", "fd00::2", "fd00::3"]),
         ] {
-            let (dir, hosts) = (place.path().join(name), hosts.map(str::to_owned));
-            let made = make(&plan(&dir, &hosts)).expect(name);
-            assert_eq!(made.nodes.len(), 3);
-            let there = place.path().join(format!("{name}-there"));
+            let (dir, hosts) = (temp_dir.path().join(name), hosts.map(str::to_owned));
+            let generated = generate(&plan(&dir, &hosts)).expect(name);
+            assert_eq!(generated.nodes.len(), 3);
+            let there = temp_dir.path().join(format!("{name}-there"));
             fs::rename(dir.join("node-2"), &there).expect("taken away");
             fs::remove_dir_all(&dir).expect("removed");
             let config = config::load(&there.join("node.toml")).expect("a file that a node accepts");
-            assert_eq!((config.node.id, config.security.mode), (Some(2), Mode::Production));
+            assert_eq!(
+                (config.node.id, config.security.mode),
+                (Some(2), SecurityMode::Production)
+            );
             assert!(config.tls.peers.is_some() && config.tls.identity.is_some() && config.security.keyring.is_some());
             assert_eq!((config.cluster.members.len(), config.cluster.replication), (3, 3));
             // Whoever runs the tests may have variables of his own.
-            let of_file = |warning: &&Problem| !matches!(warning.place, Place::Variable(_));
+            let of_file = |warning: &&ConfigProblem| !matches!(warning.source, ValueSource::Variable(_));
             assert_eq!(config.warnings.iter().find(of_file), None);
         }
     }
 
     #[test]
-    fn what_is_no_plan_is_refused_before_anything_is_written() {
-        let place = tempfile::tempdir().expect("a directory");
-        let dir = place.path().join("c");
+    fn invalid_plan_is_rejected_before_writing() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let dir = temp_dir.path().join("c");
         for hosts in [["a", "A"], ["a", "b:7400"], ["0.0.0.0", "b"], ["https://a", "b"]] {
-            let refused = make(&plan(&dir, &hosts.map(str::to_owned))).map(|_| ());
+            let refused = generate(&plan(&dir, &hosts.map(str::to_owned))).map(|_| ());
             assert_eq!(refused.map_err(|failure| failure.exit), Err(Exit::Usage), "{hosts:?}");
         }
         assert!(!dir.exists());
         fs::create_dir(&dir).expect("made");
         fs::write(dir.join("mine"), "x").expect("written");
-        let refused = make(&plan(&dir, &["a".to_owned()])).map(|_| ());
+        let refused = generate(&plan(&dir, &["a".to_owned()])).map(|_| ());
         assert_eq!(refused.map_err(|failure| failure.exit), Err(Exit::BadInput));
     }
 }

@@ -7,18 +7,18 @@ use clap::Args;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::view::{MoveView, View};
-use crate::api::{Client, Request};
-use crate::device::{client, Target};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
+use super::view::{ClusterResponse, ReplicaMoveResponse};
+use crate::api::{ApiClient, ApiRequest};
+use crate::device::{client, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
 
 /// How often the cluster is asked how far it is.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long nobody may answer.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long nothing may move. A large shard takes its time to be copied.
-const STANDSTILL_MAX: Duration = Duration::from_secs(600);
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Args, Clone, Debug)]
 pub struct RebalanceArgs {
@@ -29,68 +29,68 @@ pub struct RebalanceArgs {
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-pub async fn rebalance(args: RebalanceArgs, output: Output) -> Result<(), Failure> {
+pub async fn rebalance(args: RebalanceArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
     let started = start(&client, args.replication).await?;
     if args.no_wait {
         return match output {
-            Output::Table => {
+            OutputMode::Table => {
                 output::line(&format!("{} replicas are to be moved", started["replicas"]));
                 Ok(())
             }
-            Output::Json => {
+            OutputMode::Json => {
                 output::json(&started);
                 Ok(())
             }
         };
     }
-    let ended = follow(&client, |_| true).await?;
-    say(output, &ended, &started);
+    let outcome = follow(&client, |_| true).await?;
+    print_outcome(output, &outcome, &started);
     let now = started["replication"].as_u64();
-    if let (Some(wanted), Some(now), Output::Table) = (args.replication.map(u64::from), now, output) {
-        if now < wanted {
+    if let (Some(requested), Some(now), OutputMode::Table) = (args.replication.map(u64::from), now, output) {
+        if now < requested {
             output::line(&format!(
-                "{wanted} were asked for: the cluster grows into them as nodes are added"
+                "{requested} were asked for: the cluster grows into them as nodes are added"
             ));
         }
     }
     Ok(())
 }
 
-fn say(output: Output, ended: &Ended, started: &Value) {
+fn print_outcome(output: OutputMode, outcome: &RebalanceOutcome, started: &Value) {
     let moved = started["replicas"].as_u64().unwrap_or(0);
-    match (output, ended) {
-        (Output::Json, ended) => output::json(&json!({
-            "replicas": moved, "replication": started["replication"], "settled": matches!(ended, Ended::Settled(_)),
+    match (output, outcome) {
+        (OutputMode::Json, outcome) => output::json(&json!({
+            "replicas": moved, "replication": started["replication"], "settled": matches!(outcome, RebalanceOutcome::Settled(_)),
         })),
-        (Output::Table, Ended::Settled(view)) => output::line(&format!(
+        (OutputMode::Table, RebalanceOutcome::Settled(view)) => output::line(&format!(
             "{moved} replicas moved; every shard has {} replicas where they shall be",
             view.replication
         )),
-        (Output::Table, Ended::Interrupted) => output::line(GOES_ON),
+        (OutputMode::Table, RebalanceOutcome::Interrupted) => output::line(CONTINUES_HINT),
     }
 }
 
-pub const GOES_ON: &str = "the moving goes on by itself; `holdfast cluster rebalance` shows how far it is";
+pub const CONTINUES_HINT: &str = "the moving goes on by itself; `holdfast cluster rebalance` shows how far it is";
 
 /// # Errors
 /// Nobody answers, or it is refused.
-pub async fn start(client: &Client, replication: Option<u8>) -> Result<Value, Failure> {
+pub async fn start(client: &ApiClient, replication: Option<u8>) -> Result<Value, CliError> {
     let body = replication.map(|replication| ("application/json", json!({ "replication": replication })));
-    let request = Request {
+    let request = ApiRequest {
         path: "/api/v1/cluster/rebalance",
         body,
-        ..Request::default()
+        ..ApiRequest::default()
     };
     Ok(client.send(Method::POST, request).await?.body)
 }
 
-pub enum Ended {
+pub enum RebalanceOutcome {
     /// Every replica is where it shall be.
-    Settled(Box<View>),
+    Settled(Box<ClusterResponse>),
     /// Whoever watched wants to go.
     Interrupted,
 }
@@ -99,63 +99,63 @@ pub enum Ended {
 ///
 /// # Errors
 /// Nobody answers for a minute, or nothing moves for ten.
-pub async fn follow(client: &Client, done: impl Fn(&View) -> bool) -> Result<Ended, Failure> {
-    let mut progress = Progress::new();
+pub async fn follow(client: &ApiClient, done: impl Fn(&ClusterResponse) -> bool) -> Result<RebalanceOutcome, CliError> {
+    let mut progress = ProgressLine::new();
     let mut interrupted = std::pin::pin!(node_base::signals::stop_requested());
-    let (mut heard, mut moved) = (Instant::now(), Instant::now());
+    let (mut last_response, mut last_progress) = (Instant::now(), Instant::now());
     let mut last = String::new();
     loop {
-        match look(client).await {
+        match fetch_view(client).await {
             Ok(view) => {
-                heard = Instant::now();
+                last_response = Instant::now();
                 if view.moves.is_empty() && view.rebalance.is_none() && done(&view) {
-                    return Ok(Ended::Settled(Box::new(view)));
+                    return Ok(RebalanceOutcome::Settled(Box::new(view)));
                 }
-                let now = state_of(&view);
+                let now = progress_summary(&view);
                 if now != last {
-                    (last, moved) = (now, Instant::now());
+                    (last, last_progress) = (now, Instant::now());
                 }
-                progress.say(&describe(&view));
+                progress.set_status(&describe(&view));
             }
-            Err(failure) if heard.elapsed() > SILENCE_MAX => return Err(failure),
-            Err(_) => progress.say("no node answers; trying again"),
+            Err(failure) if last_response.elapsed() > RESPONSE_TIMEOUT => return Err(failure),
+            Err(_) => progress.set_status("no node answers; trying again"),
         }
-        if moved.elapsed() > STANDSTILL_MAX {
-            let what = format!("nothing has moved for {} s", STANDSTILL_MAX.as_secs());
-            return Err(Failure::new(Exit::Unavailable, what).because(last).advise(
+        if last_progress.elapsed() > STALL_TIMEOUT {
+            let message = format!("nothing has moved for {} s", STALL_TIMEOUT.as_secs());
+            return Err(CliError::new(Exit::Unavailable, message).because(last).advise(
                 "see `holdfast cluster status` for nodes that are down; the moving goes on when they are back",
             ));
         }
         tokio::select! {
-            () = &mut interrupted => return Ok(Ended::Interrupted),
-            () = tokio::time::sleep(ASK_EVERY) => {}
+            () = &mut interrupted => return Ok(RebalanceOutcome::Interrupted),
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
 /// # Errors
 /// Nobody answers.
-pub async fn look(client: &Client) -> Result<View, Failure> {
+pub async fn fetch_view(client: &ApiClient) -> Result<ClusterResponse, CliError> {
     let body = client.get("/api/v1/cluster").await?.body;
     serde_json::from_value(body)
-        .map_err(|error| Failure::new(Exit::Internal, "unexpected answer from the cluster").because(error))
+        .map_err(|error| CliError::new(Exit::Internal, "unexpected answer from the cluster").because(error))
 }
 
 /// What changes when something moves.
-fn state_of(view: &View) -> String {
+fn progress_summary(view: &ClusterResponse) -> String {
     let done = view.rebalance.as_ref().map_or(0, |moving| moving.replicas_done);
-    let states: Vec<String> = view.moves.iter().map(show).collect();
+    let states: Vec<String> = view.moves.iter().map(format_move).collect();
     format!("{done} replicas are there; left: {}", states.join(", "))
 }
 
-fn show(each: &MoveView) -> String {
+fn format_move(each: &ReplicaMoveResponse) -> String {
     let group = each
         .shard
         .map_or_else(|| "the catalog".to_owned(), |shard| format!("shard {shard}"));
     format!("{group} {} (to {:?}, off {:?})", each.state, each.add, each.remove)
 }
 
-fn describe(view: &View) -> String {
+fn describe(view: &ClusterResponse) -> String {
     let copying = view.moves.iter().filter(|each| each.state == "copying").count();
     match &view.rebalance {
         Some(moving) if moving.replicas_total > 0 => {

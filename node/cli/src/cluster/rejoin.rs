@@ -7,19 +7,19 @@ use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use node_base::config::{self, Seed};
+use node_base::config::{self, SeedNode};
 use node_base::lock;
 use serde_json::json;
 use toml_edit::{value, Array, DocumentMut};
 
 use super::directory::write_private;
 use crate::check::bad_config;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 use crate::systemd;
 
 /// What a node that joins is told by the cluster.
-const FOUNDERS_KEYS: [&str; 6] = [
+const BOOTSTRAP_KEYS: [&str; 6] = [
     "members",
     "shards",
     "replication",
@@ -29,7 +29,7 @@ const FOUNDERS_KEYS: [&str; 6] = [
 ];
 pub(super) const TOKEN_FILE: &str = "join-token";
 /// Directories that are set aside before somebody should look at the disk.
-const ASIDE_MAX: u32 = 1_000;
+const COPIES_MAX: u32 = 1_000;
 
 #[derive(Args, Clone, Debug)]
 pub struct RejoinArgs {
@@ -38,39 +38,39 @@ pub struct RejoinArgs {
     config: PathBuf,
     /// HTTP addresses of some nodes of the cluster, also https:// ones [default: the others in cluster.members]
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
-    join: Vec<Seed>,
+    join: Vec<SeedNode>,
     /// Join token, from `holdfast cluster repair` or `cluster token create` [default: the operator token that
     /// the file names]
     #[arg(long, value_name = "TOKEN")]
     join_token: Option<String>,
 }
 
-pub fn rejoin(args: &RejoinArgs, output: Output) -> Result<(), Failure> {
+pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
     let before = systemd::load_config(&args.config).map_err(bad_config)?;
     let data_dir = before.node.data_dir.clone();
     if let Some(pid) = lock::holder(&data_dir) {
-        let what = format!("process {pid} works in {}; nothing was changed", data_dir.display());
-        return Err(Failure::new(Exit::Unavailable, what).advise("stop the node first: `systemctl stop holdfast`"));
+        let message = format!("process {pid} works in {}; nothing was changed", data_dir.display());
+        return Err(CliError::new(Exit::Unavailable, message).advise("stop the node first: `systemctl stop holdfast`"));
     }
     let join = addresses(args, &before)?;
-    let owned = Owned::read(&args.config)?;
+    let ownership = FileOwnership::read(&args.config)?;
     let text = config::read_text(&args.config).map_err(bad_config)?;
-    let text = joining(&text, &join, args.join_token.is_some())?.to_string();
+    let text = to_join_config(&text, &join, args.join_token.is_some())?.to_string();
     if let Some(token) = &args.join_token {
-        let file = beside(&args.config, TOKEN_FILE);
+        let file = sibling_path(&args.config, TOKEN_FILE);
         write_private(&file, token.trim().as_bytes())?;
-        owned.entrust(&file, &data_dir)?;
+        ownership.apply_to_secret(&file, &data_dir)?;
     }
-    let copy = keep_copy(&args.config)?;
+    let copy = save_copy(&args.config)?;
     write_private(&args.config, text.as_bytes())?;
-    owned.give(&args.config)?;
+    ownership.apply_ownership(&args.config)?;
     if let Err(error) = systemd::load_config(&args.config) {
         // As it was: the file says something that a joining node may not say.
         let _ = fs::copy(&copy, &args.config);
         return Err(bad_config(error));
     }
-    let aside = set_aside(&data_dir)?;
-    say(args, aside.as_deref(), &copy, output);
+    let aside = move_aside(&data_dir)?;
+    print_result(args, aside.as_deref(), &copy, output);
     if before.tls.peers.is_some() {
         output::warn(
             "the node's certificate names its old id: the first start prints the new id and exits with 65. Then run \
@@ -80,9 +80,9 @@ pub fn rejoin(args: &RejoinArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn say(args: &RejoinArgs, aside: Option<&Path>, copy: &Path, output: Output) {
+fn print_result(args: &RejoinArgs, aside: Option<&Path>, copy: &Path, output: OutputMode) {
     let config = args.config.display();
-    if output == Output::Json {
+    if output == OutputMode::Json {
         return output::json(&json!({ "config": args.config, "former_config": copy, "data_set_aside": aside }));
     }
     if let Some(aside) = aside {
@@ -95,7 +95,7 @@ fn say(args: &RejoinArgs, aside: Option<&Path>, copy: &Path, output: Output) {
     ));
 }
 
-fn addresses(args: &RejoinArgs, config: &config::NodeConfig) -> Result<Vec<Seed>, Failure> {
+fn addresses(args: &RejoinArgs, config: &config::NodeConfig) -> Result<Vec<SeedNode>, CliError> {
     let mut join = args.join.clone();
     if join.is_empty() {
         join.clone_from(&config.cluster.join);
@@ -108,10 +108,10 @@ fn addresses(args: &RejoinArgs, config: &config::NodeConfig) -> Result<Vec<Seed>
             .filter(|member| Some(member.id) != config.node.id);
         join = others.map(|member| member.http.clone().into()).collect();
     }
-    let mine = config.announced(config.listen.http, |member| &member.http);
-    join.retain(|seed| seed.address != mine);
+    let own_address = config.advertised_address(config.listen.http, |member| &member.http);
+    join.retain(|seed| seed.address != own_address);
     if join.is_empty() {
-        return Err(Failure::new(Exit::Usage, "no address of another node is known")
+        return Err(CliError::new(Exit::Usage, "no address of another node is known")
             .because("the configuration names no other node")
             .advise("write --join with the HTTP addresses of some nodes of the cluster"));
     }
@@ -119,20 +119,20 @@ fn addresses(args: &RejoinArgs, config: &config::NodeConfig) -> Result<Vec<Seed>
 }
 
 /// The file with `join` instead of an id and the founders. All else, comments too, stays.
-pub(super) fn joining(text: &str, join: &[Seed], with_token: bool) -> Result<DocumentMut, Failure> {
+pub(super) fn to_join_config(text: &str, join: &[SeedNode], with_token: bool) -> Result<DocumentMut, CliError> {
     let mut document: DocumentMut = text
         .parse()
-        .map_err(|error| Failure::new(Exit::BadInput, "the configuration is no TOML").because(error))?;
+        .map_err(|error| CliError::new(Exit::BadInput, "the configuration is no TOML").because(error))?;
     if let Some(node) = document.get_mut("node").and_then(|node| node.as_table_like_mut()) {
         node.remove("id");
     }
     let Some(cluster) = document.get_mut("cluster").and_then(|node| node.as_table_like_mut()) else {
         return Err(
-            Failure::new(Exit::BadInput, "the configuration has no section [cluster]")
+            CliError::new(Exit::BadInput, "the configuration has no section [cluster]")
                 .advise("every key is explained in deploy/config/node.toml"),
         );
     };
-    for key in FOUNDERS_KEYS {
+    for key in BOOTSTRAP_KEYS {
         cluster.remove(key);
     }
     let addresses: Array = join.iter().map(ToString::to_string).collect();
@@ -144,67 +144,67 @@ pub(super) fn joining(text: &str, join: &[Seed], with_token: bool) -> Result<Doc
 }
 
 /// Whose the configuration is: whoever runs this may be root, and the node is not.
-struct Owned(fs::Metadata);
+struct FileOwnership(fs::Metadata);
 
-impl Owned {
-    fn read(file: &Path) -> Result<Self, Failure> {
+impl FileOwnership {
+    fn read(file: &Path) -> Result<Self, CliError> {
         let metadata = fs::metadata(file);
         metadata
             .map(Self)
-            .map_err(|e| Failure::disk(format!("cannot read {}", file.display()), &e))
+            .map_err(|e| CliError::disk(format!("cannot read {}", file.display()), &e))
     }
 
-    fn give(&self, file: &Path) -> Result<(), Failure> {
-        give(file, &self.0, self.0.permissions())
+    fn apply_ownership(&self, file: &Path) -> Result<(), CliError> {
+        apply_ownership(file, &self.0, self.0.permissions())
     }
 
     /// A secret is for whoever may read the configuration, unless that is everybody: then it is for the owner of the
     /// data alone, or of the directory in which the node will make its own.
-    fn entrust(&self, secret: &Path, data_dir: &Path) -> Result<(), Failure> {
+    fn apply_to_secret(&self, secret: &Path, data_dir: &Path) -> Result<(), CliError> {
         if self.0.mode() & 0o037 == 0 {
-            return self.give(secret);
+            return self.apply_ownership(secret);
         }
         let data = data_dir.ancestors().find_map(|dir| fs::metadata(dir).ok());
         let owner = data.as_ref().unwrap_or(&self.0);
-        give(secret, owner, fs::Permissions::from_mode(0o600))
+        apply_ownership(secret, owner, fs::Permissions::from_mode(0o600))
     }
 }
 
-fn give(file: &Path, to: &fs::Metadata, permissions: fs::Permissions) -> Result<(), Failure> {
-    let given = chown(file, Some(to.uid()), Some(to.gid())).and_then(|()| fs::set_permissions(file, permissions));
-    given.map_err(|e| Failure::disk(format!("cannot give {} to the user of the node", file.display()), &e))
+fn apply_ownership(file: &Path, to: &fs::Metadata, permissions: fs::Permissions) -> Result<(), CliError> {
+    let result = chown(file, Some(to.uid()), Some(to.gid())).and_then(|()| fs::set_permissions(file, permissions));
+    result.map_err(|e| CliError::disk(format!("cannot give {} to the user of the node", file.display()), &e))
 }
 
-fn beside(file: &Path, name: &str) -> PathBuf {
+fn sibling_path(file: &Path, name: &str) -> PathBuf {
     file.with_file_name(name)
 }
 
 /// The file as its operator wrote it. A former copy stays.
-fn keep_copy(file: &Path) -> Result<PathBuf, Failure> {
-    let copy = free_name(file, "before-rejoin")?;
+fn save_copy(file: &Path) -> Result<PathBuf, CliError> {
+    let copy = unused_path(file, "before-rejoin")?;
     fs::copy(file, &copy)
-        .map_err(|e| Failure::disk(format!("cannot copy {} to {}", file.display(), copy.display()), &e))?;
+        .map_err(|e| CliError::disk(format!("cannot copy {} to {}", file.display(), copy.display()), &e))?;
     Ok(copy)
 }
 
 /// `None`: there was nothing.
-fn set_aside(data_dir: &Path) -> Result<Option<PathBuf>, Failure> {
-    let holds_something = match fs::read_dir(data_dir) {
+fn move_aside(data_dir: &Path) -> Result<Option<PathBuf>, CliError> {
+    let has_entries = match fs::read_dir(data_dir) {
         Ok(mut entries) => entries.next().is_some(),
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         Err(error) => {
-            return Err(Failure::disk(
+            return Err(CliError::disk(
                 format!("cannot look into {}", data_dir.display()),
                 &error,
             ))
         }
     };
-    if !holds_something {
+    if !has_entries {
         return Ok(None);
     }
-    let aside = free_name(data_dir, "damaged")?;
+    let aside = unused_path(data_dir, "damaged")?;
     fs::rename(data_dir, &aside).map_err(|error| {
-        Failure::disk(
+        CliError::disk(
             format!("cannot move {} to {}", data_dir.display(), aside.display()),
             &error,
         )
@@ -214,16 +214,16 @@ fn set_aside(data_dir: &Path) -> Result<Option<PathBuf>, Failure> {
 }
 
 /// `path.what-1`, or the next number that is free.
-fn free_name(path: &Path, what: &str) -> Result<PathBuf, Failure> {
+fn unused_path(path: &Path, suffix: &str) -> Result<PathBuf, CliError> {
     let named = |n: u32| {
         let mut name = path.as_os_str().to_owned();
-        name.push(format!(".{what}-{n}"));
+        name.push(format!(".{suffix}-{n}"));
         PathBuf::from(name)
     };
-    (1..=ASIDE_MAX).map(named).find(|free| !free.exists()).ok_or_else(|| {
-        Failure::new(
+    (1..=COPIES_MAX).map(named).find(|free| !free.exists()).ok_or_else(|| {
+        CliError::new(
             Exit::Disk,
-            format!("there are {ASIDE_MAX} copies of {} already", path.display()),
+            format!("there are {COPIES_MAX} copies of {} already", path.display()),
         )
     })
 }
@@ -231,9 +231,9 @@ fn free_name(path: &Path, what: &str) -> Result<PathBuf, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use node_base::tls::is_private;
+    use node_base::tls::check_private;
 
-    const FOUNDER: &str = r#"# our node
+    const INITIAL_MEMBER_CONFIG: &str = r#"# our node
 [node]
 id = 2 # the second
 data_dir = "data"
@@ -260,10 +260,10 @@ operator_token = "a-token-of-some-length"
 "#;
 
     #[test]
-    fn a_founder_becomes_a_node_that_joins_and_its_data_is_kept() {
+    fn rejoin_rewrites_config_and_preserves_data() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("node.toml");
-        fs::write(&file, FOUNDER).expect("written");
+        fs::write(&file, INITIAL_MEMBER_CONFIG).expect("written");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).expect("set");
         fs::write(dir.path().join("secret"), "a secret that is long enough").expect("written");
         fs::create_dir(dir.path().join("data")).expect("made");
@@ -273,9 +273,9 @@ operator_token = "a-token-of-some-length"
             join: Vec::new(),
             join_token: Some("hfj-1-2-0123456789abcdef".to_owned()),
         };
-        rejoin(&args, Output::Json).expect("made ready");
+        rejoin(&args, OutputMode::Json).expect("made ready");
         // Others may read the configuration; a token that they may read is refused in production.
-        let is_secret = || is_private(&dir.path().join(TOKEN_FILE), 0o037);
+        let is_secret = || check_private(&dir.path().join(TOKEN_FILE), 0o037);
         is_secret().expect("its owner's alone");
         let config = config::load(&file).expect("a file that a node accepts");
         assert_eq!(config.node.id, None);
@@ -288,21 +288,21 @@ operator_token = "a-token-of-some-length"
         assert!(fs::read_to_string(&file).expect("read").starts_with("# our node"));
         assert_eq!(
             fs::read_to_string(dir.path().join("node.toml.before-rejoin-1")).expect("kept"),
-            FOUNDER
+            INITIAL_MEMBER_CONFIG
         );
         assert!(dir.path().join("data.damaged-1/identity").exists());
         // Again, before it was started: nothing more is lost.
-        rejoin(&args, Output::Json).expect("made ready");
+        rejoin(&args, OutputMode::Json).expect("made ready");
         assert!(!dir.path().join("data.damaged-2").exists());
         is_secret().expect("also without data");
     }
 
     #[test]
-    fn a_running_node_and_a_file_without_others_are_left_alone() {
+    fn rejoin_rejects_running_node_and_missing_peers() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("node.toml");
         fs::write(dir.path().join("secret"), "a secret that is long enough").expect("written");
-        let alone = FOUNDER.replace("  { id = 1,", "# { id = 1,");
+        let alone = INITIAL_MEMBER_CONFIG.replace("  { id = 1,", "# { id = 1,");
         fs::write(&file, &alone).expect("written");
         let args = RejoinArgs {
             config: file.clone(),
@@ -310,13 +310,13 @@ operator_token = "a-token-of-some-length"
             join_token: None,
         };
         assert_eq!(
-            rejoin(&args, Output::Json).expect_err("nobody to ask").exit,
+            rejoin(&args, OutputMode::Json).expect_err("nobody to ask").exit,
             Exit::Usage
         );
         fs::create_dir(dir.path().join("data")).expect("made");
-        let lock = lock::take(&dir.path().join("data")).expect("free");
+        let lock = lock::acquire(&dir.path().join("data")).expect("free");
         assert_eq!(
-            rejoin(&args, Output::Json).expect_err("it runs").exit,
+            rejoin(&args, OutputMode::Json).expect_err("it runs").exit,
             Exit::Unavailable
         );
         drop(lock);

@@ -6,45 +6,47 @@ use std::path::Path;
 use reqwest::Method;
 use serde_json::Value;
 
-use super::{view, Directory};
-use crate::api::Request;
-use crate::failure::Failure;
-use crate::nodes::{self, Reach};
-use crate::output::Output;
+use super::{view, ClusterDirectory};
+use crate::api::ApiRequest;
+use crate::failure::CliError;
+use crate::nodes::{self, NodeSelection};
+use crate::output::OutputMode;
 
 /// # Errors
 /// A node refused its file (65) or did not answer (69).
-pub async fn reload(reach: Reach, output: Output) -> Result<(), Failure> {
-    let told = nodes::ask_each(&reach, &Method::POST, || Request {
+pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliError> {
+    let responses = nodes::request_each(&reach, &Method::POST, || ApiRequest {
         path: "/api/v1/node/reload",
-        ..Request::default()
+        ..ApiRequest::default()
     })
     .await?;
     if reach.target.url.is_none() {
-        settle_token(&reach.target.dir).await?;
+        finish_token_rotation(&reach.target.dir).await?;
     }
-    nodes::report(told, output, &["node", "changed", "needs a restart"], |view| {
-        ["changed", "needs_restart"].map(|list| shown(&view[list])).to_vec()
+    nodes::report(responses, output, &["node", "changed", "needs a restart"], |view| {
+        ["changed", "needs_restart"]
+            .map(|list| format_changes(&view[list]))
+            .to_vec()
     })
 }
 
 /// Once all nodes take the token that their files name, `cluster.json` forgets the one before it.
-pub(super) async fn settle_token(dir: &Path) -> Result<(), Failure> {
-    let mut directory = Directory::open(dir)?;
-    if directory.former_token.take().is_none() {
+pub(super) async fn finish_token_rotation(dir: &Path) -> Result<(), CliError> {
+    let mut directory = ClusterDirectory::open(dir)?;
+    if directory.previous_token.take().is_none() {
         return Ok(());
     }
-    let taken = view::ask_all(&directory).await?;
-    if taken.iter().any(Option::is_none) {
+    let views = view::fetch_all(&directory).await?;
+    if views.iter().any(Option::is_none) {
         return Ok(());
     }
-    let _lock = Directory::lock(dir)?;
-    let mut directory = Directory::open(dir)?;
-    directory.former_token = None;
+    let _lock = ClusterDirectory::lock(dir)?;
+    let mut directory = ClusterDirectory::open(dir)?;
+    directory.previous_token = None;
     directory.save()
 }
 
-fn shown(changes: &Value) -> String {
+fn format_changes(changes: &Value) -> String {
     let text = |change: &Value, key: &str| change[key].as_str().unwrap_or_default().to_owned();
     let changes = changes.as_array().map(Vec::as_slice).unwrap_or_default();
     let lines = changes.iter().map(|change| {

@@ -5,13 +5,13 @@ use clap::Args;
 use reqwest::Method;
 use serde_json::json;
 
-use super::directory::Directory;
-use super::rebalance::{self, Ended, GOES_ON};
-use super::{process, stop, whose};
-use crate::api::{judge, Client, Request};
-use crate::device::{client, Target};
-use crate::failure::Failure;
-use crate::output::{self, Output, Progress};
+use super::directory::ClusterDirectory;
+use super::rebalance::{self, RebalanceOutcome, CONTINUES_HINT};
+use super::{listener_check, process, stop};
+use crate::api::{check_status, ApiClient, ApiRequest};
+use crate::device::{client, ClusterTarget};
+use crate::failure::CliError;
+use crate::output::{self, OutputMode, ProgressLine};
 
 #[derive(Args, Clone, Debug)]
 pub struct RemoveArgs {
@@ -25,33 +25,33 @@ pub struct RemoveArgs {
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), Failure> {
-    let client = others(&args)?;
+pub async fn remove(args: RemoveArgs, output: OutputMode) -> Result<(), CliError> {
+    let client = remaining_nodes_client(&args)?;
     let path = format!("/api/v1/cluster/nodes/{}/remove", args.id);
-    let request = Request {
+    let request = ApiRequest {
         path: &path,
         body: Some(("application/json", json!({ "dead": args.dead }))),
-        ..Request::default()
+        ..ApiRequest::default()
     };
-    let answer = client.ask(&Method::POST, request).await?;
-    let mut left = answer.is("node-not-found") && is_listed(&args);
-    if !left {
-        judge(answer, &Method::POST, &path)?;
+    let response = client.send_unchecked(&Method::POST, request).await?;
+    let mut removed = response.is("node-not-found") && is_listed(&args);
+    if !removed {
+        check_status(response, &Method::POST, &path)?;
     }
-    if !left && !args.no_wait {
-        let gone = |view: &super::view::View| view.nodes.iter().all(|node| node.id != args.id);
-        left = matches!(rebalance::follow(&client, gone).await?, Ended::Settled(_));
+    if !removed && !args.no_wait {
+        let gone = |view: &super::view::ClusterResponse| view.nodes.iter().all(|node| node.id != args.id);
+        removed = matches!(rebalance::follow(&client, gone).await?, RebalanceOutcome::Settled(_));
     }
-    if left && args.target.url.is_none() {
-        take_down(&args).await?;
+    if removed && args.target.url.is_none() {
+        stop_and_unlist(&args).await?;
     }
     match output {
-        Output::Json => output::json(&json!({ "node": args.id, "removed": left })),
-        Output::Table if left => output::line(&format!("node {} has left the cluster for ever", args.id)),
-        Output::Table => output::line(&format!("node {} is leaving: {GOES_ON}", args.id)),
+        OutputMode::Json => output::json(&json!({ "node": args.id, "removed": removed })),
+        OutputMode::Table if removed => output::line(&format!("node {} has left the cluster for ever", args.id)),
+        OutputMode::Table => output::line(&format!("node {} is leaving: {CONTINUES_HINT}", args.id)),
     }
     Ok(())
 }
@@ -59,33 +59,33 @@ pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), Failure> {
 /// Whether the node stands in a local cluster's file. One that the cluster does not know any more has left
 /// since somebody asked for it and did not wait.
 fn is_listed(args: &RemoveArgs) -> bool {
-    let listed = || Directory::open(&args.target.dir).is_ok_and(|directory| directory.node(args.id).is_ok());
+    let listed = || ClusterDirectory::open(&args.target.dir).is_ok_and(|directory| directory.node(args.id).is_ok());
     args.target.url.is_none() && listed()
 }
 
 /// Whoever stays: a node that has left knows nothing new.
-fn others(args: &RemoveArgs) -> Result<Client, Failure> {
+fn remaining_nodes_client(args: &RemoveArgs) -> Result<ApiClient, CliError> {
     if args.target.url.is_some() {
         return client(&args.target);
     }
-    let directory = Directory::open(&args.target.dir)?;
+    let directory = ClusterDirectory::open(&args.target.dir)?;
     let mut nodes = directory.reachable(Some(args.id));
     if nodes.is_empty() {
         // The only one will say itself that it cannot go.
         nodes = directory.reachable(None);
     }
-    whose::client(&directory, &nodes, None)
+    listener_check::client(&directory, &nodes, None)
 }
 
 /// Stops the node's process and forgets it. Its directory stays: whoever wants it gone deletes it.
-async fn take_down(args: &RemoveArgs) -> Result<(), Failure> {
-    let _lock = Directory::lock(&args.target.dir)?;
-    let mut directory = Directory::open(&args.target.dir)?;
+async fn stop_and_unlist(args: &RemoveArgs) -> Result<(), CliError> {
+    let _lock = ClusterDirectory::lock(&args.target.dir)?;
+    let mut directory = ClusterDirectory::open(&args.target.dir)?;
     let Ok(node) = directory.node(args.id).cloned() else {
         return Ok(());
     };
     if let Some(running) = process::running(&node) {
-        stop::end(&node, running, &Progress::new()).await?;
+        stop::stop_process(&node, running, &ProgressLine::new()).await?;
     }
     directory.file.nodes.retain(|other| other.id != args.id);
     directory.save()
@@ -97,7 +97,7 @@ pub(super) mod tests {
     use std::net::{SocketAddr, TcpListener};
     use std::path::Path;
 
-    use super::super::directory::Plan;
+    use super::super::directory::LocalClusterPlan;
     use super::*;
 
     /// Says 404 to the first who asks, with this type of problem.
@@ -121,19 +121,19 @@ pub(super) mod tests {
     }
 
     /// A local cluster of the nodes 1 and 2, of which nothing is written yet.
-    pub fn two_nodes(dir: &Path) -> Directory {
-        let plan = Plan {
+    pub fn two_nodes(dir: &Path) -> ClusterDirectory {
+        let plan = LocalClusterPlan {
             nodes: 2,
             base_port: 18_830,
             shards: 1,
             own_addresses: false,
             zones: None,
         };
-        Directory::design(dir, plan).expect("a design")
+        ClusterDirectory::plan_new(dir, plan).expect("a design")
     }
 
     /// Node 2 was to be removed, and nobody waited for it.
-    async fn remove_again(kind: &str) -> (Result<(), Failure>, Vec<u64>) {
+    async fn remove_again(kind: &str) -> (Result<(), CliError>, Vec<u64>) {
         let dir = tempfile::tempdir().expect("temp dir");
         let mut directory = two_nodes(dir.path());
         directory.file.nodes[0].http = not_found(kind);
@@ -142,7 +142,7 @@ pub(super) mod tests {
             id: 2,
             dead: false,
             no_wait: false,
-            target: Target {
+            target: ClusterTarget {
                 dir: dir.path().to_owned(),
                 url: None,
                 token: None,
@@ -151,21 +151,21 @@ pub(super) mod tests {
                 is_ambiguous: false,
             },
         };
-        let removed = remove(args, Output::Json).await;
-        let nodes = Directory::open(dir.path()).expect("a cluster").file.nodes;
+        let removed = remove(args, OutputMode::Json).await;
+        let nodes = ClusterDirectory::open(dir.path()).expect("a cluster").file.nodes;
         (removed, nodes.iter().map(|node| node.id).collect())
     }
 
     /// Otherwise `cluster up` would start it again and again, and it would end each time.
     #[actix_rt::test]
-    async fn a_node_that_has_left_meanwhile_is_struck_off() {
+    async fn already_removed_node_is_unlisted() {
         let (removed, nodes) = remove_again("urn:holdfast:problem:node-not-found").await;
         removed.expect("it has left");
         assert_eq!(nodes, [1]);
     }
 
     #[actix_rt::test]
-    async fn a_stranger_who_knows_no_node_strikes_none_off() {
+    async fn generic_404_does_not_unlist_node() {
         let (removed, nodes) = remove_again("about:blank").await;
         removed.expect_err("refused");
         assert_eq!(nodes, [1, 2]);

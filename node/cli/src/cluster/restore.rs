@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use node_base::health::Worry;
+use node_base::health::HealthIssue;
 use serde_json::Value;
 
-use crate::device::{client, Target};
+use crate::device::{client, ClusterTarget};
 
 const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Empty also if no node answers, the nodes are of an older version, or the token lacks `backup:read`.
-pub async fn warnings(target: &Target) -> Vec<Worry> {
+pub async fn warnings(target: &ClusterTarget) -> Vec<HealthIssue> {
     let Ok(client) = client(target) else { return Vec::new() };
-    let answer = client.with_deadline(DEADLINE).get("/api/v1/backups/restore").await;
-    let body = answer.map(|answer| answer.body).unwrap_or_default();
+    let response = client.with_deadline(DEADLINE).get("/api/v1/backups/restore").await;
+    let body = response.map(|response| response.body).unwrap_or_default();
     let warning = |entry: &Value| {
-        Some(Worry {
+        Some(HealthIssue {
             what: entry["what"].as_str()?.to_owned(),
             advice: entry["advice"].as_str()?.to_owned(),
-            ..Worry::default()
+            ..HealthIssue::default()
         })
     };
     body["worries"]

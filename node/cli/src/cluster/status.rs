@@ -1,39 +1,39 @@
 //! `cluster status`: nodes, shards, and the worries of a person who is responsible for them, each
 //! with what to do.
 
-use node_base::health::{NodeRow, ShardRow, Worry, LAG_WORRY};
+use node_base::health::{HealthIssue, NodeRow, ShardRow, LAG_THRESHOLD};
 use serde_json::json;
 
-use super::backup::{self, BackupSeen};
+use super::backup::{self, BackupStatusSummary};
 use super::status_args::StatusArgs;
-use super::survey::Survey;
-use super::view::View;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use super::survey::ClusterSurvey;
+use super::view::ClusterResponse;
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 /// Shards of which each has its line, the catalog included.
 const SHARDS_LISTED: usize = 17;
 
-pub async fn status(args: &StatusArgs, output: Output) -> Result<(), Failure> {
-    let survey = Survey::take(&args.target).await?;
+pub async fn status(args: &StatusArgs, output: OutputMode) -> Result<(), CliError> {
+    let survey = ClusterSurvey::collect(&args.target).await?;
     let (backup, restore, destinations) = tokio::join!(
-        backup::look(&args.target),
+        backup::fetch_status(&args.target),
         super::restore::warnings(&args.target),
         crate::destination::warnings(&args.target)
     );
     let shards = survey.shard_rows();
     let nodes = survey.node_rows(&shards);
-    let mut worries = survey.worries(&nodes, &shards);
-    worries.extend(restore);
-    worries.extend(destinations);
-    worries.extend(backup.iter().flat_map(BackupSeen::worries));
+    let mut issues = survey.health_issues(&nodes, &shards);
+    issues.extend(restore);
+    issues.extend(destinations);
+    issues.extend(backup.iter().flat_map(BackupStatusSummary::health_issues));
     match output {
-        Output::Json => print_json(&survey, (&nodes, &shards), &worries, backup.as_ref()),
-        Output::Table => print_table(&survey, (&nodes, &shards), &worries, backup.as_ref()),
+        OutputMode::Json => print_json(&survey, (&nodes, &shards), &issues, backup.as_ref()),
+        OutputMode::Table => print_table(&survey, (&nodes, &shards), &issues, backup.as_ref()),
     }
-    match worries.iter().filter(|worry| worry.serious).count() {
+    match issues.iter().filter(|issue| issue.serious).count() {
         0 => Ok(()),
-        serious => Err(Failure::new(
+        serious => Err(CliError::new(
             Exit::Unavailable,
             match serious {
                 1 => "1 problem must be fixed".to_owned(),
@@ -45,7 +45,7 @@ pub async fn status(args: &StatusArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Replicas on their way, if there are any.
-fn moving(view: &View) -> Option<String> {
+fn moving(view: &ClusterResponse) -> Option<String> {
     if view.moves.is_empty() {
         return None;
     }
@@ -62,16 +62,22 @@ fn moving(view: &View) -> Option<String> {
 /// All rows of a few shards; of many, those that are not well, and the catalog's. Also says how many are
 /// left out.
 fn listed(shards: &[ShardRow]) -> (Vec<&ShardRow>, usize) {
-    let is_well = |shard: &ShardRow| shard.leader.is_some() && shard.lag_max <= LAG_WORRY && shard.faults.is_empty();
-    let is_listed = |shard: &&ShardRow| shards.len() <= SHARDS_LISTED || shard.id == "catalog" || !is_well(shard);
+    let is_healthy =
+        |shard: &ShardRow| shard.leader.is_some() && shard.lag_max <= LAG_THRESHOLD && shard.faults.is_empty();
+    let is_listed = |shard: &&ShardRow| shards.len() <= SHARDS_LISTED || shard.id == "catalog" || !is_healthy(shard);
     let listed: Vec<&ShardRow> = shards.iter().filter(is_listed).collect();
-    let left_out = shards.len() - listed.len();
-    (listed, left_out)
+    let omitted = shards.len() - listed.len();
+    (listed, omitted)
 }
 
-type Rows<'a> = (&'a [NodeRow], &'a [ShardRow]);
+type StatusRows<'a> = (&'a [NodeRow], &'a [ShardRow]);
 
-fn print_table(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], backup: Option<&BackupSeen>) {
+fn print_table(
+    survey: &ClusterSurvey,
+    (nodes, shards): StatusRows<'_>,
+    issues: &[HealthIssue],
+    backup: Option<&BackupStatusSummary>,
+) {
     let rows = nodes.iter().map(|row| {
         vec![
             row.id.to_string(),
@@ -92,7 +98,7 @@ fn print_table(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], ba
         &["node", "state", "pid", "zone", "leads", "version", "mqtt", "http"],
         rows.collect(),
     );
-    let (listed, left_out) = listed(shards);
+    let (listed, omitted) = listed(shards);
     let rows = listed.iter().map(|shard| {
         let leader = shard.leader.map_or_else(|| "none".to_owned(), |node| node.to_string());
         vec![
@@ -104,8 +110,8 @@ fn print_table(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], ba
         ]
     });
     output::table(&["shard", "leader", "term", "applied", "lag"], rows.collect());
-    if left_out > 0 {
-        output::line(&format!("{left_out} more shards, all well; --output json lists them"));
+    if omitted > 0 {
+        output::line(&format!("{omitted} more shards, all well; --output json lists them"));
     }
     let led = shards
         .iter()
@@ -118,26 +124,34 @@ fn print_table(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], ba
     if let Some(moving) = survey.moving().and_then(moving) {
         output::line(&moving);
     }
-    if let Some(way_back) = survey.level().and_then(|level| level.way_back(&survey.named)) {
-        output::line(&way_back);
+    if let Some(rollback_note) = survey
+        .level()
+        .and_then(|level| level.rollback_note(&survey.target_args))
+    {
+        output::line(&rollback_note);
     }
     if let Some(backup) = backup {
         output::line(&backup.line());
     }
-    if worries.is_empty() {
+    if issues.is_empty() {
         return output::line("nothing to worry about");
     }
-    for worry in worries {
+    for issue in issues {
         output::line(&format!(
             "{} {}\n    → {}",
-            if worry.serious { "✗" } else { "!" },
-            worry.what,
-            worry.advice
+            if issue.serious { "✗" } else { "!" },
+            issue.what,
+            issue.advice
         ));
     }
 }
 
-fn print_json(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], backup: Option<&BackupSeen>) {
+fn print_json(
+    survey: &ClusterSurvey,
+    (nodes, shards): StatusRows<'_>,
+    issues: &[HealthIssue],
+    backup: Option<&BackupStatusSummary>,
+) {
     let nodes = nodes.iter().map(|row| {
         json!({
             "id": row.id, "state": row.state, "pid": row.pid, "zone": row.zone, "leads": row.leads,
@@ -159,14 +173,14 @@ fn print_json(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], bac
             "lag": lag.collect::<Vec<_>>(), "faults": faults.collect::<Vec<_>>(),
         })
     });
-    let listed: Vec<_> = worries
+    let listed: Vec<_> = issues
         .iter()
         .map(|w| json!({"serious": w.serious, "what": w.what, "advice": w.advice}))
         .collect();
     let moving = survey.moving();
     let moves = moving.map(|view| view.moves.as_slice()).unwrap_or_default();
     output::json(&json!({
-        "healthy": !worries.iter().any(|worry| worry.serious),
+        "healthy": !issues.iter().any(|issue| issue.serious),
         "cluster_id": survey.cluster_id,
         "replication": survey.replication,
         "feature_level": survey.level(),
@@ -184,19 +198,19 @@ fn print_json(survey: &Survey, (nodes, shards): Rows<'_>, worries: &[Worry], bac
 mod tests {
     use std::path::Path;
 
-    use super::super::view::NodeView;
+    use super::super::view::ClusterNodeResponse;
     use super::*;
-    use crate::cluster::{Directory, Plan};
+    use crate::cluster::{ClusterDirectory, LocalClusterPlan};
 
-    fn three_nodes() -> (Directory, Vec<NodeRow>) {
-        let plan = Plan {
+    fn three_nodes() -> (ClusterDirectory, Vec<NodeRow>) {
+        let plan = LocalClusterPlan {
             nodes: 3,
             base_port: 20_000,
             shards: 2,
             own_addresses: false,
             zones: None,
         };
-        let directory = Directory::design(Path::new("/x"), plan).expect("a design");
+        let directory = ClusterDirectory::plan_new(Path::new("/x"), plan).expect("a design");
         let rows = directory.file.nodes.iter().map(|node| NodeRow {
             id: node.id,
             state: "up".to_owned(),
@@ -204,19 +218,23 @@ mod tests {
             replicas: 2,
             pid: Some(1),
             log: Some(node.log.clone()),
-            ..NodeRow::from(NodeView::default())
+            ..NodeRow::from(ClusterNodeResponse::default())
         });
         let rows = rows.collect();
         (directory, rows)
     }
 
-    fn views(text: &str) -> Vec<Option<View>> {
+    fn views(text: &str) -> Vec<Option<ClusterResponse>> {
         text.lines().map(|line| serde_json::from_str(line).ok()).collect()
     }
 
-    fn worries_of(directory: &Directory, nodes: &[NodeRow], said: Vec<Option<View>>) -> Vec<Worry> {
-        let survey = Survey::of(directory.clone(), said, Vec::new());
-        survey.worries(nodes, &survey.shard_rows())
+    fn issues_of(
+        directory: &ClusterDirectory,
+        nodes: &[NodeRow],
+        responses: Vec<Option<ClusterResponse>>,
+    ) -> Vec<HealthIssue> {
+        let survey = ClusterSurvey::of(directory.clone(), responses, Vec::new());
+        survey.health_issues(nodes, &survey.shard_rows())
     }
 
     const HEALTHY: &str = r#"{"shards":[{"id":0,"leader":1,"term":3,"applied":9,"lag":[[2,0],[3,1]]},{"id":1,"leader":2,"term":1,"applied":5}],"catalog":{"id":65535,"leader":1,"term":1}}
@@ -224,27 +242,27 @@ mod tests {
 {"shards":[{"id":0,"leader":null,"term":2,"applied":7},{"id":1,"leader":2,"term":1,"applied":3}]}"#;
 
     #[test]
-    fn the_view_of_the_latest_term_counts_and_the_leader_knows_the_lag() {
+    fn latest_term_wins_and_leader_reports_lag() {
         let (directory, nodes) = three_nodes();
-        let shards = Survey::of(directory.clone(), views(HEALTHY), Vec::new()).shard_rows();
+        let shards = ClusterSurvey::of(directory.clone(), views(HEALTHY), Vec::new()).shard_rows();
         let ids: Vec<&str> = shards.iter().map(|shard| shard.id.as_str()).collect();
         assert_eq!(ids, ["0", "1", "catalog"]);
         assert_eq!((shards[0].leader, shards[0].term, shards[0].lag_max), (Some(1), 3, 1));
         assert_eq!((shards[1].leader, shards[1].lag_max), (Some(2), 2));
-        assert_eq!(worries_of(&directory, &nodes, views(HEALTHY)), []);
+        assert_eq!(issues_of(&directory, &nodes, views(HEALTHY)), []);
     }
 
     #[test]
-    fn each_worry_says_what_to_do() {
+    fn each_health_issue_has_advice() {
         let (directory, mut nodes) = three_nodes();
         nodes[0].state = "stopped".to_owned();
         nodes[0].pid = None;
         nodes[1].state = "draining".to_owned();
-        let said = r#"{"shards":[{"id":0,"leader":null,"term":3},{"id":1,"leader":2,"term":1,"lag":[{"node":3,"entries":20000}]}]}"#;
-        let mut said = views(said);
-        said.insert(0, None);
-        said.push(None);
-        let found = worries_of(&directory, &nodes, said);
+        let responses = r#"{"shards":[{"id":0,"leader":null,"term":3},{"id":1,"leader":2,"term":1,"lag":[{"node":3,"entries":20000}]}]}"#;
+        let mut responses = views(responses);
+        responses.insert(0, None);
+        responses.push(None);
+        let found = issues_of(&directory, &nodes, responses);
         for expected in [
             (true, "node 1 does not run", "holdfast cluster start 1 --dir /x"),
             (true, "1 of 2 shards have no leader", "majority"),
@@ -265,27 +283,30 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_with_one_replica_each_are_told_to_be_no_safety() {
+    fn two_nodes_with_one_replica_raise_a_warning() {
         let (mut directory, mut nodes) = three_nodes();
         nodes.pop();
         directory.file.replication = 1;
-        let found = worries_of(&directory, &nodes, views(HEALTHY));
-        let told = found
+        let found = issues_of(&directory, &nodes, views(HEALTHY));
+        let warning = found
             .iter()
-            .find(|worry| worry.what.contains("one replica"))
+            .find(|issue| issue.what.contains("one replica"))
             .expect("told");
-        assert!(!told.serious && told.advice.contains("cluster add"), "{told:?}");
-        nodes.pop();
-        let alone = worries_of(&directory, &nodes, views(HEALTHY));
         assert!(
-            !alone.iter().any(|worry| worry.what.contains("one replica")),
+            !warning.serious && warning.advice.contains("cluster add"),
+            "{warning:?}"
+        );
+        nodes.pop();
+        let alone = issues_of(&directory, &nodes, views(HEALTHY));
+        assert!(
+            !alone.iter().any(|issue| issue.what.contains("one replica")),
             "{alone:?}"
         );
     }
 
     /// Of many shards those that are well would hide the others.
     #[test]
-    fn many_shards_are_listed_where_something_is_wrong() {
+    fn large_clusters_list_only_unhealthy_shards() {
         let shard = |id: &str, leader| ShardRow {
             id: id.to_owned(),
             leader,
@@ -295,15 +316,15 @@ mod tests {
         shards.push(shard("catalog", Some(1)));
         assert_eq!(super::listed(&shards).1, 0);
         shards.push(shard("17", None));
-        let (listed, left_out) = super::listed(&shards);
+        let (listed, omitted) = super::listed(&shards);
         let ids: Vec<&str> = listed.iter().map(|shard| shard.id.as_str()).collect();
-        assert_eq!((ids, left_out), (vec!["catalog", "17"], 16));
+        assert_eq!((ids, omitted), (vec!["catalog", "17"], 16));
     }
 
     #[test]
-    fn nobody_answering_is_serious() {
+    fn no_response_is_a_serious_issue() {
         let (directory, nodes) = three_nodes();
-        let found = worries_of(&directory, &nodes, vec![None, None, None]);
+        let found = issues_of(&directory, &nodes, vec![None, None, None]);
         assert!(
             found
                 .iter()

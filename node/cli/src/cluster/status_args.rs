@@ -5,16 +5,16 @@
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-use crate::device::Target;
+use crate::device::ClusterTarget;
 
 #[derive(Clone, Debug)]
 pub struct StatusArgs {
-    pub target: Target,
+    pub target: ClusterTarget,
 }
 
 impl FromArgMatches for StatusArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut target = Target::from_arg_matches(matches)?;
+        let mut target = ClusterTarget::from_arg_matches(matches)?;
         let in_environment = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
         if in_environment("dir") && in_environment("url") {
             target.url = None;
@@ -35,10 +35,10 @@ impl FromArgMatches for StatusArgs {
 
 impl Args for StatusArgs {
     fn augment_args(command: Command) -> Command {
-        Target::augment_args(command)
+        ClusterTarget::augment_args(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        Target::augment_args_for_update(command)
+        ClusterTarget::augment_args_for_update(command)
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::directory::{Directory, NodeEntry};
-use super::process::{self, Running};
-use super::view::{self, ShardView, View};
+use super::directory::{ClusterDirectory, NodeEntry};
+use super::process::{self, RunningNodeProcess};
+use super::view::{self, ClusterResponse, ClusterShardResponse};
 use super::NodeArg;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
 
 /// Longer than a node's own deadline (`node.stop_deadline`, 10 s by default).
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
@@ -28,52 +28,56 @@ pub struct StopArgs {
     force: bool,
 }
 
-pub async fn stop(args: StopArgs, output: Output) -> Result<(), Failure> {
+pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
     let StopArgs { node: args, force } = args;
-    let mut directory = Directory::open(&args.dir.dir)?;
+    let mut directory = ClusterDirectory::open(&args.dir.dir)?;
     let node = directory.node(args.id)?.clone();
     let Some(running) = process::running(&node) else {
-        say(output, &format!("node {} does not run", node.id), &[]);
+        print_result(output, &format!("node {} does not run", node.id), &[]);
         return Ok(());
     };
     if !force {
-        let views = view::ask_all(&directory).await?;
-        let lost = views.iter().flatten().map(|view| losing_majority(view, node.id)).max();
+        let views = view::fetch_all(&directory).await?;
+        let lost = views
+            .iter()
+            .flatten()
+            .map(|view| shards_losing_quorum(view, node.id))
+            .max();
         confirm(node.id, lost.unwrap_or(0))?;
     }
     process::terminate(running);
-    if !process::wait_gone(running, STOP_DEADLINE).await {
-        let what = format!(
+    if !process::wait_for_exit(running, STOP_DEADLINE).await {
+        let message = format!(
             "node {} (pid {}) still runs {} s after SIGTERM",
             node.id,
             running.pid,
             STOP_DEADLINE.as_secs()
         );
-        return Err(Failure::new(Exit::Unavailable, what)
+        return Err(CliError::new(Exit::Unavailable, message)
             .because(process::log_tail(&node.log))
             .advise(format!(
                 "wait, or end it with `kill -9 {}`: nothing acknowledged is lost",
                 running.pid
             )));
     }
-    let _lock = Directory::lock(&args.dir.dir)?;
-    directory = Directory::open(&args.dir.dir)?;
+    let _lock = ClusterDirectory::lock(&args.dir.dir)?;
+    directory = ClusterDirectory::open(&args.dir.dir)?;
     directory.record_process(node.id, None)?;
-    say(output, &format!("node {} stopped", node.id), &[node.id]);
+    print_result(output, &format!("node {} stopped", node.id), &[node.id]);
     Ok(())
 }
 
 /// Shards that have a majority of living replicas, and would have none without this node.
-fn losing_majority(view: &View, node: u64) -> usize {
-    let lives = |id: u64| {
+fn shards_losing_quorum(view: &ClusterResponse, node: u64) -> usize {
+    let is_alive = |id: u64| {
         let known = view.nodes.iter().find(|known| known.id == id);
         known.is_some_and(|known| !matches!(known.state.as_str(), "down" | "joining" | "damaged"))
     };
-    let loses = |shard: &&ShardView| {
-        let living = shard.voters.iter().filter(|id| lives(**id)).count();
-        let without = living - usize::from(shard.voters.contains(&node) && lives(node));
+    let loses = |shard: &&ClusterShardResponse| {
+        let alive = shard.voters.iter().filter(|id| is_alive(**id)).count();
+        let without = alive - usize::from(shard.voters.contains(&node) && is_alive(node));
         // One alone has nobody to lose it to.
-        shard.voters.len() > 1 && 2 * living > shard.voters.len() && 2 * without <= shard.voters.len()
+        shard.voters.len() > 1 && 2 * alive > shard.voters.len() && 2 * without <= shard.voters.len()
     };
     view.shards.iter().filter(loses).count()
 }
@@ -82,32 +86,32 @@ fn losing_majority(view: &View, node: u64) -> usize {
 ///
 /// # Errors
 /// The answer was no.
-fn confirm(node: u64, lost: usize) -> Result<(), Failure> {
+fn confirm(node: u64, lost: usize) -> Result<(), CliError> {
     if lost == 0 {
         return Ok(());
     }
-    let mut screen = std::io::stderr();
+    let mut stderr = std::io::stderr();
     let _ = writeln!(
-        screen,
+        stderr,
         "warning: without node {node}, {lost} shards have no majority, and nobody serves their devices until it is back"
     );
-    if !(screen.is_terminal() && std::io::stdin().is_terminal()) {
+    if !(stderr.is_terminal() && std::io::stdin().is_terminal()) {
         return Ok(());
     }
-    let _ = write!(screen, "stop it all the same? [y/N] ");
+    let _ = write!(stderr, "stop it all the same? [y/N] ");
     let mut answer = String::new();
     let _ = std::io::stdin().read_line(&mut answer);
     match answer.trim() {
         "y" | "Y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Exit::Usage, "nothing was stopped")
+        _ => Err(CliError::new(Exit::Usage, "nothing was stopped")
             .advise("start the others first, or stop this one with --force")),
     }
 }
 
-pub async fn down(path: &Path, output: Output) -> Result<(), Failure> {
-    let mut directory = Directory::open(path)?;
-    let stopped = stop_all(&mut directory, &mut Progress::new()).await?;
-    say(
+pub async fn down(path: &Path, output: OutputMode) -> Result<(), CliError> {
+    let mut directory = ClusterDirectory::open(path)?;
+    let stopped = stop_all(&mut directory, &mut ProgressLine::new()).await?;
+    print_result(
         output,
         &format!(
             "{} nodes stopped; the data stays in {}",
@@ -119,10 +123,10 @@ pub async fn down(path: &Path, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn say(output: Output, text: &str, stopped: &[u64]) {
+fn print_result(output: OutputMode, text: &str, stopped: &[u64]) {
     match output {
-        Output::Table => output::line(text),
-        Output::Json => output::json(&json!({ "stopped": stopped })),
+        OutputMode::Table => output::line(text),
+        OutputMode::Json => output::json(&json!({ "stopped": stopped })),
     }
 }
 
@@ -130,18 +134,20 @@ fn say(output: Output, text: &str, stopped: &[u64]) {
 ///
 /// # Errors
 /// A process survives even that (69), or the disk refuses (74).
-pub async fn stop_all(directory: &mut Directory, progress: &mut Progress) -> Result<Vec<u64>, Failure> {
-    let _lock = Directory::lock(&directory.path)?;
-    let mut running: Vec<(NodeEntry, Running)> = Vec::new();
+pub async fn stop_all(directory: &mut ClusterDirectory, progress: &mut ProgressLine) -> Result<Vec<u64>, CliError> {
+    let _lock = ClusterDirectory::lock(&directory.path)?;
+    let mut running: Vec<(NodeEntry, RunningNodeProcess)> = Vec::new();
     for node in &directory.file.nodes {
         running.extend(process::running(node).map(|found| (node.clone(), found)));
     }
-    progress.say(&format!("stopping {} nodes", running.len()));
+    progress.set_status(&format!("stopping {} nodes", running.len()));
     // Polled together, so all are asked before any is waited for.
     let progress = &*progress;
-    let ends = running.iter().map(|(node, process)| end(node, *process, progress));
-    for ended in futures::future::join_all(ends).await {
-        ended?;
+    let stops = running
+        .iter()
+        .map(|(node, process)| stop_process(node, *process, progress));
+    for result in futures::future::join_all(stops).await {
+        result?;
     }
     for node in directory.file.nodes.clone() {
         directory.record_process(node.id, None)?;
@@ -153,9 +159,13 @@ pub async fn stop_all(directory: &mut Directory, progress: &mut Progress) -> Res
 ///
 /// # Errors
 /// It survives even that (69).
-pub async fn end(node: &NodeEntry, process: Running, progress: &Progress) -> Result<(), Failure> {
+pub async fn stop_process(
+    node: &NodeEntry,
+    process: RunningNodeProcess,
+    progress: &ProgressLine,
+) -> Result<(), CliError> {
     process::terminate(process);
-    if process::wait_gone(process, STOP_DEADLINE).await {
+    if process::wait_for_exit(process, STOP_DEADLINE).await {
         return Ok(());
     }
     progress.note(&format!(
@@ -166,11 +176,11 @@ pub async fn end(node: &NodeEntry, process: Running, progress: &Progress) -> Res
         node.log.display()
     ));
     process::kill_now(process);
-    if process::wait_gone(process, KILL_DEADLINE).await {
+    if process::wait_for_exit(process, KILL_DEADLINE).await {
         return Ok(());
     }
-    let what = format!("node {} (pid {}) survives SIGKILL", node.id, process.pid);
-    Err(Failure::new(Exit::Unavailable, what)
+    let message = format!("node {} (pid {}) survives SIGKILL", node.id, process.pid);
+    Err(CliError::new(Exit::Unavailable, message)
         .because("the kernel does not let go of it; its disk may hang")
         .advise("look at the disk, then try again"))
 }
@@ -180,16 +190,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_of_three_takes_the_majority_with_it() {
+    fn stopping_second_of_three_loses_quorum() {
         let shards = r#""shards":[{"id":0,"leader":1,"voters":[1,2,3]},{"id":1,"leader":4,"voters":[2,4,5]}]"#;
-        let view = |down: u64| -> View {
+        let view = |down: u64| -> ClusterResponse {
             let state = |id| if id == down { "down" } else { "up" };
             let nodes: Vec<_> = (1..=5).map(|id| json!({"id": id, "state": state(id)})).collect();
             serde_json::from_str(&format!("{{\"nodes\":{},{shards}}}", json!(nodes))).expect("a view")
         };
-        assert_eq!(losing_majority(&view(0), 2), 0, "the first is one too many");
-        assert_eq!(losing_majority(&view(1), 2), 1);
-        assert_eq!(losing_majority(&view(2), 1), 1);
-        assert_eq!(losing_majority(&view(2), 2), 0, "it is gone already");
+        assert_eq!(shards_losing_quorum(&view(0), 2), 0, "the first is one too many");
+        assert_eq!(shards_losing_quorum(&view(1), 2), 1);
+        assert_eq!(shards_losing_quorum(&view(2), 1), 1);
+        assert_eq!(shards_losing_quorum(&view(2), 2), 0, "it is gone already");
     }
 }

@@ -7,56 +7,56 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use crate::api::{Client, Request};
-use crate::device::{client, Target};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
-use crate::token::{RevokeArgs, Revoking};
+use crate::api::{ApiClient, ApiRequest};
+use crate::device::{client, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
+use crate::token::{RevocationSpec, RevokeArgs};
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum TokenCommand {
+pub enum JoinTokenCommand {
     /// Create a token; it is shown once
     #[command(
         after_help = "Example:\n  (umask 077; holdfast cluster token create --ttl 2h --dir /tmp/hf > join-token)\n\nStandard output is the token alone."
     )]
-    Create(CreateArgs),
+    Create(CreateJoinTokenArgs),
     /// List valid tokens, without their secrets
     #[command(after_help = "Example:\n  holdfast cluster token list --dir /tmp/hf")]
-    List(ListArgs),
+    List(ListJoinTokensArgs),
     /// Revoke a token
     #[command(after_help = "Example:\n  holdfast cluster token revoke 0a1b2c3d4e5f --dir /tmp/hf")]
     Revoke(RevokeArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct CreateArgs {
+pub struct CreateJoinTokenArgs {
     /// How long the token is valid, from 60s to 7d
     #[arg(long, value_name = "TIME", default_value = "1h")]
     ttl: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct ListArgs {
+pub struct ListJoinTokensArgs {
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 const PATH: &str = "/api/v1/cluster/tokens";
 const TTL_SECS: std::ops::RangeInclusive<u64> = 60..=7 * 24 * 3_600;
 
-pub async fn run(command: TokenCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: JoinTokenCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
-        TokenCommand::Create(args) => create(&args, output).await,
-        TokenCommand::List(args) => list(&args, output).await,
-        TokenCommand::Revoke(args) => {
-            let how = Revoking {
+        JoinTokenCommand::Create(args) => create(&args, output).await,
+        JoinTokenCommand::List(args) => list(&args, output).await,
+        JoinTokenCommand::Revoke(args) => {
+            let revocation = RevocationSpec {
                 path: PATH,
                 list: "holdfast cluster token list",
                 done: "admits nobody any more",
             };
-            args.carry_out(&how, output).await
+            args.revoke(&revocation, output).await
         }
     }
 }
@@ -65,45 +65,45 @@ pub async fn run(command: TokenCommand, output: Output) -> Result<(), Failure> {
 ///
 /// # Errors
 /// Nobody answers, or it is refused.
-pub(super) async fn make(client: &Client, life: Duration) -> Result<Value, Failure> {
-    let request = Request {
+pub(super) async fn create_token(client: &ApiClient, lifetime: Duration) -> Result<Value, CliError> {
+    let request = ApiRequest {
         path: PATH,
-        body: Some(("application/json", json!({ "ttl_secs": life.as_secs() }))),
-        ..Request::default()
+        body: Some(("application/json", json!({ "ttl_secs": lifetime.as_secs() }))),
+        ..ApiRequest::default()
     };
     Ok(client.send(Method::POST, request).await?.body)
 }
 
 /// # Errors
 /// Nobody answers, or there is no token of this id.
-pub(super) async fn revoke(client: &Client, id: &str) -> Result<(), Failure> {
+pub(super) async fn revoke(client: &ApiClient, id: &str) -> Result<(), CliError> {
     let path = format!("{PATH}/{id}");
-    let request = Request {
+    let request = ApiRequest {
         path: &path,
-        ..Request::default()
+        ..ApiRequest::default()
     };
     client.send(Method::DELETE, request).await.map(|_| ())
 }
 
-async fn create(args: &CreateArgs, output: Output) -> Result<(), Failure> {
-    let life = duration::parse(&args.ttl).map_err(|reason| {
-        Failure::new(Exit::Usage, format!("{:?} is no duration", args.ttl))
+async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), CliError> {
+    let lifetime = duration::parse(&args.ttl).map_err(|reason| {
+        CliError::new(Exit::Usage, format!("{:?} is no duration", args.ttl))
             .because(reason)
             .advise("write --ttl 2h")
     })?;
-    if !TTL_SECS.contains(&life.as_secs()) {
+    if !TTL_SECS.contains(&lifetime.as_secs()) {
         return Err(
-            Failure::new(Exit::Usage, format!("a join token cannot live for {}", args.ttl))
+            CliError::new(Exit::Usage, format!("a join token cannot live for {}", args.ttl))
                 .because("it admits whoever has it")
                 .advise("write --ttl from 60s to 7d"),
         );
     }
-    let made = make(&client(&args.target)?, life).await?;
+    let created = create_token(&client(&args.target)?, lifetime).await?;
     match output {
-        Output::Json => output::json(&made),
-        Output::Table => {
-            output::line(made["token"].as_str().unwrap_or_default());
-            let until = made["expires_at"].as_str().unwrap_or("?");
+        OutputMode::Json => output::json(&created),
+        OutputMode::Table => {
+            output::line(created["token"].as_str().unwrap_or_default());
+            let until = created["expires_at"].as_str().unwrap_or("?");
             // Not beside the token, which may go into a file as it is.
             output::warn(&format!(
                 "valid until {until}; put it into cluster.join_token_file of the new node"
@@ -113,9 +113,9 @@ async fn create(args: &CreateArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn list(args: &ListArgs, output: Output) -> Result<(), Failure> {
+async fn list(args: &ListJoinTokensArgs, output: OutputMode) -> Result<(), CliError> {
     let body = client(&args.target)?.get(PATH).await?.body;
-    if output == Output::Json {
+    if output == OutputMode::Json {
         output::json(&body);
         return Ok(());
     }

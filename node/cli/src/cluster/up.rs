@@ -10,20 +10,20 @@ use clap::Args;
 use node_base::signals::stop_requested;
 use serde_json::json;
 
-use super::directory::{Directory, NodeEntry, Plan, DEFAULT_BASE_PORT, NODES_MAX, PORTS_PER_NODE};
+use super::directory::{ClusterDirectory, LocalClusterPlan, NodeEntry, DEFAULT_BASE_PORT, NODES_MAX, PORTS_PER_NODE};
 use super::{process, reload, stop, view, DirArg, NodeArg};
 use crate::console;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
 
 /// How long the nodes may take until every shard has a leader.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 /// How often they are asked meanwhile.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the foreground summary is renewed.
-const SUMMARY_EVERY: Duration = Duration::from_secs(1);
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
 /// What a node says that was removed and is started all the same.
-const HAS_LEFT: &str = "was removed from this cluster";
+const REMOVED_MARKER: &str = "was removed from this cluster";
 const NODES_DEFAULT: u16 = 3;
 const SHARDS_DEFAULT: u16 = 16;
 
@@ -54,39 +54,39 @@ pub struct UpArgs {
     pub dir: DirArg,
 }
 
-pub(super) struct Started {
+pub(super) struct StartedNode {
     pub id: u64,
     pub child: Child,
 }
 
-pub async fn up(args: UpArgs, output: Output) -> Result<(), Failure> {
+pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
     let path = &args.dir.dir;
-    let found = Directory::find(path)?;
-    let lock = Directory::lock(path)?;
+    let found = ClusterDirectory::find(path)?;
+    let lock = ClusterDirectory::lock(path)?;
     let mut directory = match found {
         Some(directory) => {
-            same_as_before(&directory, &args)?;
+            check_fixed_options(&directory, &args)?;
             directory
         }
         None => {
             let plan = plan(&args)?;
-            Directory::design(path, plan)?
+            ClusterDirectory::plan_new(path, plan)?
         }
     };
-    let_the_dying_go(&directory.file.nodes).await;
-    let newly = args.allow_drills && !directory.file.allow_drills;
+    wait_for_killed_processes(&directory.file.nodes).await;
+    let drills_newly_allowed = args.allow_drills && !directory.file.allow_drills;
     directory.file.allow_drills |= args.allow_drills;
     // Listened for before anything runs: Ctrl-C reaches this command alone, and the nodes would go on.
-    let mut interrupted = std::pin::pin!(asked_to_stop(args.detach));
+    let mut interrupted = std::pin::pin!(stop_signal(args.detach));
     let mut started = tokio::select! {
         biased;
         () = &mut interrupted => return Ok(()),
         started = start_missing(&mut directory, None) => started?,
     };
     drop(lock);
-    let mut progress = Progress::new();
-    if newly && started.len() < directory.file.nodes.len() {
-        progress.say("nodes that run already take no faults before they are started anew");
+    let mut progress = ProgressLine::new();
+    if drills_newly_allowed && started.len() < directory.file.nodes.len() {
+        progress.set_status("nodes that run already take no faults before they are started anew");
     }
     let ready = tokio::select! {
         biased;
@@ -100,7 +100,7 @@ pub async fn up(args: UpArgs, output: Output) -> Result<(), Failure> {
         None => return Ok(()),
         Some(ready) => ready?,
     }
-    reload::settle_token(path).await?;
+    reload::finish_token_rotation(path).await?;
     if args.detach {
         drop(progress);
         report(&directory, started.len(), output).await;
@@ -110,20 +110,20 @@ pub async fn up(args: UpArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Comes back when the nodes are to stop with this command; those that are detached never are.
-async fn asked_to_stop(detached: bool) {
+async fn stop_signal(detached: bool) {
     match detached {
         true => std::future::pending().await,
         false => stop_requested().await,
     }
 }
 
-pub async fn start(args: NodeArg, output: Output) -> Result<(), Failure> {
-    let mut directory = Directory::open(&args.dir.dir)?;
+pub async fn start(args: NodeArg, output: OutputMode) -> Result<(), CliError> {
+    let mut directory = ClusterDirectory::open(&args.dir.dir)?;
     let node = directory.node(args.id)?.clone();
-    let lock = Directory::lock(&args.dir.dir)?;
-    let_the_dying_go(std::slice::from_ref(&node)).await;
+    let lock = ClusterDirectory::lock(&args.dir.dir)?;
+    wait_for_killed_processes(std::slice::from_ref(&node)).await;
     if let Some(running) = process::running(&node) {
-        say(
+        print_node(
             output,
             &format!("node {} runs already (pid {})", node.id, running.pid),
             &node,
@@ -133,10 +133,10 @@ pub async fn start(args: NodeArg, output: Output) -> Result<(), Failure> {
     let mut started = start_missing(&mut directory, Some(args.id)).await?;
     drop(lock);
     wait_serving(&directory, &node, &mut started).await?;
-    reload::settle_token(&args.dir.dir).await?;
-    let word = settled_word(&directory, &node, &mut started).await?;
-    let text = word.text(node.id, &directory.path);
-    say_word(output, &text, directory.node(args.id)?, Some(&word));
+    reload::finish_token_rotation(&args.dir.dir).await?;
+    let startup_state = wait_for_startup_state(&directory, &node, &mut started).await?;
+    let text = startup_state.text(node.id, &directory.path);
+    print_node_state(output, &text, directory.node(args.id)?, Some(&startup_state));
     Ok(())
 }
 
@@ -144,41 +144,41 @@ pub async fn start(args: NodeArg, output: Output) -> Result<(), Failure> {
 ///
 /// # Errors
 /// As `cluster start`.
-pub(super) async fn start_quietly(path: &Path, id: u64, program: Option<&Path>) -> Result<(), Failure> {
-    let mut directory = Directory::open(path)?;
-    directory.program = program.map(Path::to_owned);
+pub(super) async fn start_quietly(path: &Path, id: u64, program: Option<&Path>) -> Result<(), CliError> {
+    let mut directory = ClusterDirectory::open(path)?;
+    directory.binary = program.map(Path::to_owned);
     let node = directory.node(id)?.clone();
-    let lock = Directory::lock(path)?;
+    let lock = ClusterDirectory::lock(path)?;
     let mut started = start_missing(&mut directory, Some(id)).await?;
     drop(lock);
     wait_serving(&directory, &node, &mut started).await
 }
 
 /// What a node that was just started says of itself.
-enum Word {
-    Serves,
+enum StartupState {
+    Ready,
     Drained,
     Rebuilding,
     Damaged(String),
     /// It waits for something, most likely for other nodes.
-    NotYet(String),
+    NotReady(String),
 }
 
-impl Word {
+impl StartupState {
     fn state(&self) -> &'static str {
         match self {
-            Self::Serves => "up",
+            Self::Ready => "up",
             Self::Drained => "draining",
             Self::Rebuilding => "rebuilding",
             Self::Damaged(_) => "damaged",
-            Self::NotYet(_) => "starting",
+            Self::NotReady(_) => "starting",
         }
     }
 
     fn text(&self, id: u64, dir: &Path) -> String {
         let dir = dir.display();
         match self {
-            Self::Serves => format!("node {id} serves"),
+            Self::Ready => format!("node {id} serves"),
             Self::Drained => format!(
                 "node {id} runs and is drained: it takes no connections\n    → `holdfast cluster undrain {id} --dir {dir}`"
             ),
@@ -189,7 +189,7 @@ impl Word {
                 "node {id} runs, but takes no part: {reason}\n    → `holdfast cluster repair {id} --dir {dir}` replaces \
                  it"
             ),
-            Self::NotYet(reason) => format!(
+            Self::NotReady(reason) => format!(
                 "node {id} runs and does not serve yet: {reason}\n    → see `holdfast cluster status --dir {dir}`"
             ),
         }
@@ -198,72 +198,76 @@ impl Word {
 
 /// Waits a moment until it is clear how the node is: it may find out from its peers only, a moment
 /// after it began to answer, that it must not take part.
-async fn settled_word(directory: &Directory, node: &NodeEntry, started: &mut [Started]) -> Result<Word, Failure> {
-    let deadline = Instant::now() + WORD_DEADLINE;
+async fn wait_for_startup_state(
+    directory: &ClusterDirectory,
+    node: &NodeEntry,
+    started: &mut [StartedNode],
+) -> Result<StartupState, CliError> {
+    let deadline = Instant::now() + STARTUP_STATE_DEADLINE;
     loop {
-        fail_if_ended(directory, started)?;
-        let word = word(directory, node).await;
-        if !matches!(word, Word::NotYet(_)) || Instant::now() >= deadline {
-            return Ok(word);
+        fail_if_exited(directory, started)?;
+        let state_report = startup_state(directory, node).await;
+        if !matches!(state_report, StartupState::NotReady(_)) || Instant::now() >= deadline {
+            return Ok(state_report);
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn word(directory: &Directory, node: &NodeEntry) -> Word {
+async fn startup_state(directory: &ClusterDirectory, node: &NodeEntry) -> StartupState {
     let Ok(client) = view::client(directory, node) else {
-        return Word::NotYet("it cannot be asked".to_owned());
+        return StartupState::NotReady("it cannot be asked".to_owned());
     };
-    if let Some(view) = view::ask(&client).await {
-        let own = view.nodes.into_iter().find(|said| said.id == node.id);
+    if let Some(view) = view::fetch(&client).await {
+        let own = view.nodes.into_iter().find(|reported| reported.id == node.id);
         match own.as_ref().map(|own| own.state.as_str()) {
-            Some("damaged") => return Word::Damaged(own.and_then(|own| own.fault).unwrap_or_default()),
-            Some("rebuilding") => return Word::Rebuilding,
-            Some("draining") => return Word::Drained,
+            Some("damaged") => return StartupState::Damaged(own.and_then(|own| own.fault).unwrap_or_default()),
+            Some("rebuilding") => return StartupState::Rebuilding,
+            Some("draining") => return StartupState::Drained,
             _ => {}
         }
     }
     match client.get("/readyz").await {
-        Ok(_) => Word::Serves,
-        Err(failure) => Word::NotYet(if failure.why.is_empty() {
-            failure.what
+        Ok(_) => StartupState::Ready,
+        Err(failure) => StartupState::NotReady(if failure.cause.is_empty() {
+            failure.message
         } else {
-            failure.why
+            failure.cause
         }),
     }
 }
 
 /// A process that was just killed counts as running until the kernel has taken it down; taking it
 /// for alive would leave its node stopped.
-async fn let_the_dying_go(nodes: &[NodeEntry]) {
+async fn wait_for_killed_processes(nodes: &[NodeEntry]) {
     if nodes.iter().any(|node| process::running(node).is_some()) {
-        tokio::time::sleep(DYING_GRACE).await;
+        tokio::time::sleep(EXIT_GRACE).await;
     }
 }
 
-const DYING_GRACE: Duration = Duration::from_millis(400);
+const EXIT_GRACE: Duration = Duration::from_millis(400);
 /// How long a node that answers may take until it serves, before it is said that it does not.
-const WORD_DEADLINE: Duration = Duration::from_secs(8);
+const STARTUP_STATE_DEADLINE: Duration = Duration::from_secs(8);
 
-fn say(output: Output, text: &str, node: &NodeEntry) {
-    say_word(output, text, node, None);
+fn print_node(output: OutputMode, text: &str, node: &NodeEntry) {
+    print_node_state(output, text, node, None);
 }
 
-fn say_word(output: Output, text: &str, node: &NodeEntry, word: Option<&Word>) {
+fn print_node_state(output: OutputMode, text: &str, node: &NodeEntry, startup_state: Option<&StartupState>) {
     match output {
-        Output::Table => output::line(text),
-        Output::Json => {
-            let fault = word.and_then(|word| match word {
-                Word::Damaged(reason) | Word::NotYet(reason) => Some(reason),
-                Word::Serves | Word::Drained | Word::Rebuilding => None,
+        OutputMode::Table => output::line(text),
+        OutputMode::Json => {
+            let fault = startup_state.and_then(|startup_state| match startup_state {
+                StartupState::Damaged(reason) | StartupState::NotReady(reason) => Some(reason),
+                StartupState::Ready | StartupState::Drained | StartupState::Rebuilding => None,
             });
-            output::json(&json!({ "node": node, "state": word.map(Word::state), "fault": fault }));
+            output::json(&json!({ "node": node, "state": startup_state.map(StartupState::state), "fault": fault }));
         }
     }
 }
 
-pub(super) fn plan(args: &UpArgs) -> Result<Plan, Failure> {
-    let plan = Plan {
+pub(super) fn plan(args: &UpArgs) -> Result<LocalClusterPlan, CliError> {
+    let plan = LocalClusterPlan {
         nodes: args.nodes.unwrap_or(NODES_DEFAULT),
         base_port: args.base_port.unwrap_or(DEFAULT_BASE_PORT),
         shards: args.shards.unwrap_or(SHARDS_DEFAULT),
@@ -272,30 +276,30 @@ pub(super) fn plan(args: &UpArgs) -> Result<Plan, Failure> {
     };
     let needed = u32::from(plan.nodes) * u32::from(PORTS_PER_NODE);
     if u32::from(plan.base_port) + needed > u32::from(u16::MAX) + 1 {
-        let what = format!(
+        let message = format!(
             "{} nodes from port {} need ports beyond 65535",
             plan.nodes, plan.base_port
         );
         let advice = format!("choose --base-port {} or lower", u32::from(u16::MAX) + 1 - needed);
-        return Err(Failure::new(Exit::Usage, what).advise(advice));
+        return Err(CliError::new(Exit::Usage, message).advise(advice));
     }
     Ok(plan)
 }
 
 /// Ports and shards are fixed when a cluster is made; nodes are added and removed by name.
-fn same_as_before(directory: &Directory, args: &UpArgs) -> Result<(), Failure> {
+fn check_fixed_options(directory: &ClusterDirectory, args: &UpArgs) -> Result<(), CliError> {
     let file = &directory.file;
     let nodes = u16::try_from(file.nodes.len()).unwrap_or(u16::MAX);
     let base_port = directory.base_port();
-    let given = [
+    let options = [
         ("--nodes", args.nodes, nodes),
         ("--base-port", args.base_port, base_port),
         ("--shards", args.shards, file.shards),
     ];
-    for (name, wanted, fixed) in given {
-        if wanted.is_some_and(|wanted| wanted != fixed) {
-            let what = format!("the cluster in {} has {name} {fixed}", directory.path.display());
-            return Err(Failure::new(Exit::BadInput, what)
+    for (name, requested, fixed) in options {
+        if requested.is_some_and(|requested| requested != fixed) {
+            let message = format!("the cluster in {} has {name} {fixed}", directory.path.display());
+            return Err(CliError::new(Exit::BadInput, message)
                 .because("ports and shards are fixed when a cluster is made, nodes come and go by other commands")
                 .advise(format!(
                     "leave {name} out; `holdfast cluster add` and `remove` change the number of nodes"
@@ -306,11 +310,11 @@ fn same_as_before(directory: &Directory, args: &UpArgs) -> Result<(), Failure> {
 }
 
 /// Starts every node that does not run (or only `only`), after checking that all ports are free.
-async fn start_missing(directory: &mut Directory, only: Option<u64>) -> Result<Vec<Started>, Failure> {
-    let wanted = |node: &NodeEntry| only.is_none_or(|id| id == node.id);
-    directory.refuse_data_of_the_original()?;
+async fn start_missing(directory: &mut ClusterDirectory, only: Option<u64>) -> Result<Vec<StartedNode>, CliError> {
+    let is_selected = |node: &NodeEntry| only.is_none_or(|id| id == node.id);
+    directory.ensure_own_data()?;
     let mut missing = Vec::new();
-    for node in directory.file.nodes.iter_mut().filter(|node| wanted(node)) {
+    for node in directory.file.nodes.iter_mut().filter(|node| is_selected(node)) {
         let running = process::running(node);
         node.pid = running.map(|found| found.pid);
         node.pid_started = running.map(|found| found.started);
@@ -323,26 +327,30 @@ async fn start_missing(directory: &mut Directory, only: Option<u64>) -> Result<V
     }
     if missing.len() == directory.file.nodes.len() {
         // All of them read their token now.
-        directory.former_token = None;
+        directory.previous_token = None;
     }
     directory.save()?;
     directory.write_node_files()?;
     let mut started = Vec::new();
     for node in &missing {
-        let (child, running) = process::spawn(node, directory.program.as_deref(), directory.file.allow_drills)?;
+        let (child, running) = process::spawn(node, directory.binary.as_deref(), directory.file.allow_drills)?;
         directory.record_process(node.id, Some((running.pid, running.started)))?;
-        started.push(Started { id: node.id, child });
+        started.push(StartedNode { id: node.id, child });
     }
     Ok(started)
 }
 
 /// Waits until every node answers and knows a leader of every shard.
-async fn wait_ready(directory: &Directory, started: &mut [Started], progress: &mut Progress) -> Result<(), Failure> {
+async fn wait_ready(
+    directory: &ClusterDirectory,
+    started: &mut [StartedNode],
+    progress: &mut ProgressLine,
+) -> Result<(), CliError> {
     let deadline = Instant::now() + READY_DEADLINE;
     loop {
-        fail_if_ended(directory, started)?;
-        let views = view::ask_all(directory).await?;
-        let silent: Vec<&NodeEntry> = directory
+        fail_if_exited(directory, started)?;
+        let views = view::fetch_all(directory).await?;
+        let unresponsive: Vec<&NodeEntry> = directory
             .file
             .nodes
             .iter()
@@ -352,33 +360,33 @@ async fn wait_ready(directory: &Directory, started: &mut [Started], progress: &m
             .collect();
         let led = views
             .iter()
-            .map(|v| v.as_ref().map_or(0, view::led_shards))
+            .map(|v| v.as_ref().map_or(0, view::shards_with_leader))
             .min()
             .unwrap_or(0);
-        let (answering, nodes, shards) = (
-            views.len() - silent.len(),
+        let (responding, nodes, shards) = (
+            views.len() - unresponsive.len(),
             views.len(),
             usize::from(directory.file.shards),
         );
-        if silent.is_empty() && views.iter().flatten().all(|v| view::all_led(v, shards)) {
+        if unresponsive.is_empty() && views.iter().flatten().all(|v| view::all_have_leaders(v, shards)) {
             return Ok(());
         }
-        progress.say(&format!(
-            "starting: {answering} of {nodes} nodes answer, {led} of {shards} shards have a leader"
+        progress.set_status(&format!(
+            "starting: {responding} of {nodes} nodes answer, {led} of {shards} shards have a leader"
         ));
         if Instant::now() >= deadline {
-            return Err(not_ready(directory, &silent, led));
+            return Err(not_ready(directory, &unresponsive, led));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn not_ready(directory: &Directory, silent: &[&NodeEntry], led: usize) -> Failure {
-    let what = format!("the cluster is not ready after {} s", READY_DEADLINE.as_secs());
-    let why = if silent.is_empty() {
+fn not_ready(directory: &ClusterDirectory, unresponsive: &[&NodeEntry], led: usize) -> CliError {
+    let message = format!("the cluster is not ready after {} s", READY_DEADLINE.as_secs());
+    let reason = if unresponsive.is_empty() {
         format!("{led} of {} shards have a leader", directory.file.shards)
     } else {
-        let logs = silent.iter().map(|node| {
+        let logs = unresponsive.iter().map(|node| {
             format!(
                 "node {} does not answer; its log ends with\n{}",
                 node.id,
@@ -388,30 +396,32 @@ fn not_ready(directory: &Directory, silent: &[&NodeEntry], led: usize) -> Failur
         logs.collect::<Vec<_>>().join("\n")
     };
     let dir = directory.path.display();
-    Failure::new(Exit::Unavailable, what).because(why).advise(format!(
-        "see `holdfast cluster status --dir {dir}`; `holdfast cluster down --dir {dir}` stops what runs"
-    ))
+    CliError::new(Exit::Unavailable, message)
+        .because(reason)
+        .advise(format!(
+            "see `holdfast cluster status --dir {dir}`; `holdfast cluster down --dir {dir}` stops what runs"
+        ))
 }
 
 pub(super) async fn wait_serving(
-    directory: &Directory,
+    directory: &ClusterDirectory,
     node: &NodeEntry,
-    started: &mut [Started],
-) -> Result<(), Failure> {
+    started: &mut [StartedNode],
+) -> Result<(), CliError> {
     let deadline = Instant::now() + READY_DEADLINE;
     let client = view::client(directory, node)?;
     while client.get("/api/v1/cluster").await.is_err() {
-        fail_if_ended(directory, started)?;
+        fail_if_exited(directory, started)?;
         if Instant::now() >= deadline {
             return Err(not_ready(directory, &[node], 0));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// A node that ended while it was started takes its exit code along, where that says more.
-pub(super) fn fail_if_ended(directory: &Directory, started: &mut [Started]) -> Result<(), Failure> {
+pub(super) fn fail_if_exited(directory: &ClusterDirectory, started: &mut [StartedNode]) -> Result<(), CliError> {
     for node in started {
         let Ok(Some(status)) = node.child.try_wait() else {
             continue;
@@ -423,7 +433,7 @@ pub(super) fn fail_if_ended(directory: &Directory, started: &mut [Started]) -> R
         };
         let (log, dir) = (&directory.node(node.id)?.log, directory.path.display());
         let tail = process::log_tail(log);
-        let advice = match tail.contains(HAS_LEFT) {
+        let advice = match tail.contains(REMOVED_MARKER) {
             true => format!(
                 "strike it off: `holdfast cluster up --detach --dir {dir}` leaves the others running, and then \
                  `holdfast cluster remove {} --dir {dir}` forgets it",
@@ -435,7 +445,7 @@ pub(super) fn fail_if_ended(directory: &Directory, started: &mut [Started]) -> R
             ),
         };
         return Err(
-            Failure::new(exit, format!("node {} ended while it was started ({status})", node.id))
+            CliError::new(exit, format!("node {} ended while it was started ({status})", node.id))
                 .because(format!("its log {} ends with\n{tail}", log.display()))
                 .advise(advice),
         );
@@ -443,9 +453,9 @@ pub(super) fn fail_if_ended(directory: &Directory, started: &mut [Started]) -> R
     Ok(())
 }
 
-async fn report(directory: &Directory, started: usize, output: Output) {
+async fn report(directory: &ClusterDirectory, started: usize, output: OutputMode) {
     let file = &directory.file;
-    if output == Output::Json {
+    if output == OutputMode::Json {
         return output::json(&serde_json::to_value(file).expect("plain data becomes JSON"));
     }
     output::line(&format!(
@@ -466,44 +476,44 @@ async fn report(directory: &Directory, started: usize, output: Output) {
     });
     output::table(&["node", "pid", "mqtt", "http"], rows.collect());
     output::line("devices connect without credentials (development mode, loopback only)");
-    if let Some(link) = console::link_of(directory).await {
+    if let Some(link) = console::local_link(directory).await {
         output::line(&format!("console: {link} (signs you in, once)"));
     }
 }
 
 /// Shows a summary until Ctrl-C, then stops the nodes.
 async fn foreground(
-    directory: &mut Directory,
-    mut started: Vec<Started>,
-    mut progress: Progress,
+    directory: &mut ClusterDirectory,
+    mut started: Vec<StartedNode>,
+    mut progress: ProgressLine,
     interrupted: impl Future<Output = ()>,
-) -> Result<(), Failure> {
-    report(directory, started.len(), Output::Table).await;
+) -> Result<(), CliError> {
+    report(directory, started.len(), OutputMode::Table).await;
     progress.note("Ctrl-C stops the nodes");
     let mut interrupted = std::pin::pin!(interrupted);
     loop {
-        note_ended(&directory.path, &mut started, &progress);
-        let views = view::ask_all(directory).await?;
-        progress.say(&view::summary(&views, directory));
+        reap_exited(&directory.path, &mut started, &progress);
+        let views = view::fetch_all(directory).await?;
+        progress.set_status(&view::summary(&views, directory));
         tokio::select! {
             () = &mut interrupted => break,
-            () = tokio::time::sleep(SUMMARY_EVERY) => {}
+            () = tokio::time::sleep(SUMMARY_INTERVAL) => {}
         }
     }
     // Another command may have started or stopped nodes meanwhile.
-    *directory = Directory::open(&directory.path)?;
+    *directory = ClusterDirectory::open(&directory.path)?;
     let stopped = stop::stop_all(directory, &mut progress).await;
-    note_ended(&directory.path, &mut started, &progress);
+    reap_exited(&directory.path, &mut started, &progress);
     stopped.map(|_| ())
 }
 
 /// Reaps nodes that ended, and says so; nobody starts them again.
-fn note_ended(path: &Path, started: &mut Vec<Started>, progress: &Progress) {
+fn reap_exited(path: &Path, started: &mut Vec<StartedNode>, progress: &ProgressLine) {
     started.retain_mut(|node| match node.child.try_wait() {
         Ok(Some(status)) => {
-            let again = format!("holdfast cluster start {} --dir {}", node.id, path.display());
+            let restart_command = format!("holdfast cluster start {} --dir {}", node.id, path.display());
             progress.note(&format!(
-                "node {} ended ({status}); start it again with `{again}`",
+                "node {} ended ({status}); start it again with `{restart_command}`",
                 node.id
             ));
             false

@@ -3,48 +3,48 @@
 
 use std::time::Duration;
 
-use cluster::fitness::Unfit;
+use cluster::fitness::NodeHealthIssue;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::directory::{Directory, NodeEntry};
-use super::whose;
-use crate::api::Client;
-use crate::failure::Failure;
+use super::directory::{ClusterDirectory, NodeEntry};
+use super::listener_check;
+use crate::api::ApiClient;
+use crate::failure::CliError;
 
 /// How long one node is waited for when all are asked: a paused one takes the connection and never answers.
-const PATIENCE: Duration = Duration::from_secs(3);
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct View {
+pub struct ClusterResponse {
     /// Every change of who belongs to the cluster raises it; 0 on a node that has no catalog.
     #[serde(default)]
     pub epoch: u64,
     #[serde(default)]
     pub cluster_id: String,
     #[serde(default)]
-    pub nodes: Vec<NodeView>,
+    pub nodes: Vec<ClusterNodeResponse>,
     #[serde(default)]
-    pub shards: Vec<ShardView>,
+    pub shards: Vec<ClusterShardResponse>,
     #[serde(default)]
-    pub catalog: Option<ShardView>,
+    pub catalog: Option<ClusterShardResponse>,
     #[serde(default)]
     pub replication: u8,
     #[serde(default)]
-    pub rebalance: Option<RebalanceView>,
+    pub rebalance: Option<RebalanceResponse>,
     #[serde(default)]
-    pub moves: Vec<MoveView>,
+    pub moves: Vec<ReplicaMoveResponse>,
     #[serde(default)]
     pub next_node: u64,
     #[serde(default)]
-    pub feature_level: Option<LevelView>,
+    pub feature_level: Option<FeatureLevelResponse>,
     #[serde(default)]
     pub answered_by: Option<u64>,
 }
 
 /// What the nodes' versions have in common.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct LevelView {
+pub struct FeatureLevelResponse {
     pub used: u16,
     #[serde(default)]
     pub spoken: u16,
@@ -52,9 +52,9 @@ pub struct LevelView {
     pub held_down_by: Vec<u64>,
 }
 
-impl LevelView {
+impl FeatureLevelResponse {
     /// What all nodes speak, and is not used yet. `named`: how commands are told which cluster is meant.
-    pub fn way_back(&self, named: &str) -> Option<String> {
+    pub fn rollback_note(&self, named: &str) -> Option<String> {
         (self.spoken > self.used).then(|| {
             format!(
                 "feature level {}: the former version can still come back; level {} is used a day after the last node \
@@ -66,7 +66,7 @@ impl LevelView {
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct RebalanceView {
+pub struct RebalanceResponse {
     #[serde(default)]
     pub started_at: String,
     #[serde(default)]
@@ -77,7 +77,7 @@ pub struct RebalanceView {
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct MoveView {
+pub struct ReplicaMoveResponse {
     /// `None`: the catalog.
     pub shard: Option<u64>,
     #[serde(default)]
@@ -86,13 +86,13 @@ pub struct MoveView {
     pub remove: Vec<u64>,
     #[serde(default)]
     pub state: String,
-    /// As in [`ShardView`], of the nodes to be added.
+    /// As in [`ClusterShardResponse`], of the nodes to be added.
     #[serde(default)]
     pub lag: Value,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct NodeView {
+pub struct ClusterNodeResponse {
     pub id: u64,
     #[serde(default)]
     pub zone: String,
@@ -122,16 +122,16 @@ pub struct NodeView {
     pub unfit: Vec<Value>,
 }
 
-impl NodeView {
+impl ClusterNodeResponse {
     /// As far as this program understands it.
-    pub fn unfit(&self) -> Vec<Unfit> {
+    pub fn unfit(&self) -> Vec<NodeHealthIssue> {
         let read = |unfit: &Value| serde_json::from_value(unfit.clone()).ok();
         self.unfit.iter().filter_map(read).collect()
     }
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct ShardView {
+pub struct ClusterShardResponse {
     #[serde(default)]
     pub id: Value,
     pub leader: Option<u64>,
@@ -148,7 +148,7 @@ pub struct ShardView {
     pub fault: Option<String>,
 }
 
-impl View {
+impl ClusterResponse {
     /// Of the HTTP API of whoever answered.
     pub fn own_address(&self) -> Option<String> {
         let own = self.nodes.iter().find(|node| Some(node.id) == self.answered_by)?;
@@ -156,7 +156,7 @@ impl View {
     }
 }
 
-impl ShardView {
+impl ClusterShardResponse {
     /// Entries each replica is behind, as far as this node knows.
     pub fn lags(&self) -> Vec<(u64, u64)> {
         let pair = |node: Option<u64>, lag: Option<u64>| node.zip(lag);
@@ -183,52 +183,59 @@ impl ShardView {
 
 /// # Errors
 /// The token cannot be sent.
-pub fn client(directory: &Directory, node: &NodeEntry) -> Result<Client, Failure> {
-    whose::client(directory, [node], None)
+pub fn client(directory: &ClusterDirectory, node: &NodeEntry) -> Result<ApiClient, CliError> {
+    listener_check::client(directory, [node], None)
 }
 
 /// Asks every node at once; `None` for one that does not answer. In the order of `cluster.json`.
 ///
 /// # Errors
 /// The token cannot be sent.
-pub async fn ask_all(directory: &Directory) -> Result<Vec<Option<View>>, Failure> {
-    ask_each(directory, &directory.file.nodes).await
+pub async fn fetch_all(directory: &ClusterDirectory) -> Result<Vec<Option<ClusterResponse>>, CliError> {
+    fetch_each(directory, &directory.file.nodes).await
 }
 
-/// As [`ask_all`], of these nodes.
+/// As [`fetch_all`], of these nodes.
 ///
 /// # Errors
 /// The token cannot be sent.
-pub async fn ask_each(directory: &Directory, nodes: &[NodeEntry]) -> Result<Vec<Option<View>>, Failure> {
-    let clients: Result<Vec<Client>, Failure> = nodes.iter().map(|node| client(directory, node)).collect();
-    let clients: Vec<Client> = clients?.into_iter().map(|each| each.with_deadline(PATIENCE)).collect();
-    Ok(futures::future::join_all(clients.iter().map(ask)).await)
+pub async fn fetch_each(
+    directory: &ClusterDirectory,
+    nodes: &[NodeEntry],
+) -> Result<Vec<Option<ClusterResponse>>, CliError> {
+    let clients: Result<Vec<ApiClient>, CliError> = nodes.iter().map(|node| client(directory, node)).collect();
+    let clients: Vec<ApiClient> = clients?
+        .into_iter()
+        .map(|each| each.with_deadline(NODE_TIMEOUT))
+        .collect();
+    Ok(futures::future::join_all(clients.iter().map(fetch)).await)
 }
 
 /// `None` when it does not answer.
-pub async fn ask(client: &Client) -> Option<View> {
-    let answer = client.get("/api/v1/cluster").await.ok()?;
-    serde_json::from_value(answer.body).ok()
+pub async fn fetch(client: &ApiClient) -> Option<ClusterResponse> {
+    let response = client.get("/api/v1/cluster").await.ok()?;
+    serde_json::from_value(response.body).ok()
 }
 
-pub fn led_shards(view: &View) -> usize {
+pub fn shards_with_leader(view: &ClusterResponse) -> usize {
     view.shards.iter().filter(|shard| shard.leader.is_some()).count()
 }
 
-pub fn all_led(view: &View, shards: usize) -> bool {
-    led_shards(view) == shards && view.catalog.as_ref().is_none_or(|catalog| catalog.leader.is_some())
+pub fn all_have_leaders(view: &ClusterResponse, shards: usize) -> bool {
+    shards_with_leader(view) == shards && view.catalog.as_ref().is_none_or(|catalog| catalog.leader.is_some())
 }
 
 /// One line for the foreground of `cluster up`.
-pub fn summary(views: &[Option<View>], directory: &Directory) -> String {
-    let answering = views.iter().flatten().count();
-    let led = views.iter().flatten().map(led_shards).max().unwrap_or(0);
+pub fn summary(views: &[Option<ClusterResponse>], directory: &ClusterDirectory) -> String {
+    let responding = views.iter().flatten().count();
+    let led = views.iter().flatten().map(shards_with_leader).max().unwrap_or(0);
     let leads: Vec<String> = directory
         .file
         .nodes
         .iter()
         .map(|node| {
-            let count = |view: &View| view.shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
+            let count =
+                |view: &ClusterResponse| view.shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
             format!(
                 "node {} leads {}",
                 node.id,
@@ -237,7 +244,7 @@ pub fn summary(views: &[Option<View>], directory: &Directory) -> String {
         })
         .collect();
     format!(
-        "{answering} of {} nodes answer, {led} of {} shards led ({})",
+        "{responding} of {} nodes answer, {led} of {} shards led ({})",
         views.len(),
         directory.file.shards,
         leads.join(", ")

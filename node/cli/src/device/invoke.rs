@@ -6,10 +6,10 @@ use clap::Args;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::{client, device_path, escape, shown, One, JSON};
-use crate::api::Request;
-use crate::failure::Failure;
-use crate::output::{self, Output};
+use super::{client, device_path, display_value, escape, DeviceArgs, JSON};
+use crate::api::ApiRequest;
+use crate::failure::CliError;
+use crate::output::{self, OutputMode};
 
 /// How much longer than the call's own time its answer may be on the way.
 const GRACE: Duration = Duration::from_secs(5);
@@ -18,9 +18,9 @@ const GRACE: Duration = Duration::from_secs(5);
 #[command(
     after_help = "Example:\n  holdfast device invoke lamp-1 blink --payload '{\"times\": 3}' --timeout 5s\n\nPrints what the device answered. Nothing is stored: a call that was sent and not answered may or may not\nhave been carried out (exit 69)."
 )]
-pub struct Invoke {
+pub struct InvokeArgs {
     #[command(flatten)]
-    one: One,
+    one: DeviceArgs,
     /// Method
     #[arg(value_name = "NAME")]
     name: String,
@@ -32,24 +32,24 @@ pub struct Invoke {
     timeout: Duration,
 }
 
-impl Invoke {
+impl InvokeArgs {
     /// # Errors
     /// What went wrong, with its exit code.
-    pub async fn run(self, output: Output) -> Result<(), Failure> {
+    pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let timeout_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
         let body = json!({ "payload": self.payload, "timeout_ms": timeout_ms });
         let path = device_path(&self.one.id, &format!("/methods/{}", escape(&self.name)));
         let client = client(&self.one.target)?.with_deadline(self.timeout + GRACE);
-        let request = Request {
+        let request = ApiRequest {
             path: &path,
             body: Some((JSON, body)),
-            ..Request::default()
+            ..ApiRequest::default()
         };
-        let answer = client.send(Method::POST, request).await?;
+        let response = client.send(Method::POST, request).await?;
         match output {
-            Output::Json => output::json(&answer.body),
-            Output::Table => {
-                let part = |name| answer.body.get(name).map(shown).unwrap_or_default();
+            OutputMode::Json => output::json(&response.body),
+            OutputMode::Table => {
+                let part = |name| response.body.get(name).map(display_value).unwrap_or_default();
                 output::table(&["status", "payload"], vec![vec![part("status"), part("payload")]]);
             }
         }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_with_their_unit() {
+    fn timeouts_parse_with_units() {
         for (text, millis) in [
             ("30s", 30_000),
             ("500ms", 500),

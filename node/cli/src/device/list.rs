@@ -1,13 +1,13 @@
 //! `holdfast device list`: which devices there are, with the fields that are wanted, or how many.
 
-use actors::expr::{Name, Root, Words};
+use actors::expr::{ExprDialect, FieldPath, NameRoot};
 use clap::Args;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::{call, list, show_next, show_rows, shown, Target, Wanted, JSON};
+use super::{call, display_value, list, show_next, show_rows, ClusterTarget, PageRange, JSON};
 use crate::csv;
-use crate::failure::Failure;
+use crate::failure::CliError;
 use crate::output::{self, Format};
 
 /// Columns of CSV where none are named.
@@ -16,7 +16,7 @@ const CSV_FIELDS: &str = "id,status,connected,enrolled,gateway";
 const PAGE_ROWS: u32 = 1_000;
 
 #[derive(Args, Clone, Debug)]
-pub struct List {
+pub struct DeviceListArgs {
     /// Which ones, as an expression: tags.site = 'north' AND version(reported.fw) < '2.4'
     #[arg(long = "where", value_name = "EXPRESSION")]
     condition: Option<String>,
@@ -42,15 +42,15 @@ pub struct List {
     #[arg(long)]
     cursor: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-impl List {
+impl DeviceListArgs {
     /// # Errors
     /// No node answers, or it refuses.
-    pub async fn run(self, format: Format) -> Result<(), Failure> {
+    pub async fn run(self, format: Format) -> Result<(), CliError> {
         if self.count {
-            return self.counted(format).await;
+            return self.print_count(format).await;
         }
         if format == Format::Csv {
             return self.print_csv().await;
@@ -74,23 +74,23 @@ impl List {
         Ok(())
     }
 
-    async fn page(&self, select: Option<&str>, from: Option<String>, limit: u32) -> Result<Value, Failure> {
-        let which = [
+    async fn page(&self, select: Option<&str>, from: Option<String>, limit: u32) -> Result<Value, CliError> {
+        let filters = [
             ("where", self.condition.clone()),
             ("filter", self.filter.clone()),
             ("select", select.map(str::to_owned)),
             ("after", self.after.clone()),
         ];
-        let wanted = Wanted {
+        let range = PageRange {
             cursor: "cursor",
             from,
             limit,
         };
-        list(&self.target, "/api/v1/devices", &which, wanted).await
+        list(&self.target, "/api/v1/devices", &filters, range).await
     }
 
     /// Page after page, as they come.
-    async fn print_csv(&self) -> Result<(), Failure> {
+    async fn print_csv(&self) -> Result<(), CliError> {
         let select = self.select.as_deref().unwrap_or(CSV_FIELDS);
         let mut from = self.cursor.clone();
         let mut is_first = true;
@@ -113,28 +113,22 @@ impl List {
         }
     }
 
-    async fn counted(self, format: Format) -> Result<(), Failure> {
-        let mut question = json!({"count": true, "by": self.by});
-        for (name, given) in [
+    async fn print_count(self, format: Format) -> Result<(), CliError> {
+        let mut query = json!({"count": true, "by": self.by});
+        for (name, value) in [
             ("where", self.condition),
             ("filter", self.filter),
             ("after", self.after),
         ] {
-            if let Some(given) = given {
-                question[name] = given.into();
+            if let Some(value) = value {
+                query[name] = value.into();
             }
         }
-        let answer = call(
-            &self.target,
-            Method::POST,
-            "/api/v1/query",
-            vec![],
-            Some((JSON, question)),
-        );
-        let answer = answer.await?.body;
-        let table = groups(&self.by, &answer);
+        let response = call(&self.target, Method::POST, "/api/v1/query", vec![], Some((JSON, query)));
+        let response = response.await?.body;
+        let table = groups(&self.by, &response);
         match format {
-            Format::Json => output::json(&answer),
+            Format::Json => output::json(&response),
             Format::Table => output::table(&table.header(), table.shown()),
             Format::Csv => table.print_csv(true),
         }
@@ -144,18 +138,18 @@ impl List {
 
 /// Values below the names of their columns.
 #[derive(Debug, PartialEq)]
-struct Table {
+struct DeviceTable {
     header: Vec<String>,
     rows: Vec<Vec<Value>>,
 }
 
-impl Table {
+impl DeviceTable {
     fn header(&self) -> Vec<&str> {
         self.header.iter().map(String::as_str).collect()
     }
 
     fn shown(&self) -> Vec<Vec<String>> {
-        let shown = |row: &Vec<Value>| row.iter().map(shown).collect();
+        let shown = |row: &Vec<Value>| row.iter().map(display_value).collect();
         self.rows.iter().map(shown).collect()
     }
 
@@ -167,50 +161,50 @@ impl Table {
 }
 
 /// A column for each field, the id's first unless it has another place.
-fn selected(select: &str, page: &Value) -> Table {
+fn selected(select: &str, page: &Value) -> DeviceTable {
     // What cannot be read was refused.
-    let mut names = Name::parse_list(select, Words::Device).unwrap_or_default();
-    if !names.iter().any(|name| name.root == Root::Id) {
-        let id = Name {
-            root: Root::Id,
+    let mut names = FieldPath::parse_list(select, ExprDialect::Device).unwrap_or_default();
+    if !names.iter().any(|name| name.root == NameRoot::Id) {
+        let id = FieldPath {
+            root: NameRoot::Id,
             steps: Vec::new(),
         };
         names.insert(0, id);
     }
-    let cell = |item: &Value, name: &Name| {
+    let cell = |item: &Value, name: &FieldPath| {
         let root = item.get(name.root.text());
         let found = name.steps.iter().try_fold(root?, |value, step| value.get(step));
         found.cloned()
     };
     let row = |item: &Value| names.iter().map(|name| cell(item, name).unwrap_or_default()).collect();
     let items = page["items"].as_array().into_iter().flatten();
-    Table {
+    DeviceTable {
         header: names.iter().map(ToString::to_string).collect(),
         rows: items.map(row).collect(),
     }
 }
 
 /// A row for each group, devices that have none last; or just how many there are.
-fn groups(by: &[String], answer: &Value) -> Table {
-    let Some(groups) = answer["groups"].as_array() else {
-        return Table {
+fn groups(by: &[String], response: &Value) -> DeviceTable {
+    let Some(groups) = response["groups"].as_array() else {
+        return DeviceTable {
             header: vec!["count".into()],
-            rows: vec![vec![answer["count"].clone()]],
+            rows: vec![vec![response["count"].clone()]],
         };
     };
     let names = by
         .iter()
-        .flat_map(|name| Name::parse_list(name, Words::Device).unwrap_or_default());
+        .flat_map(|name| FieldPath::parse_list(name, ExprDialect::Device).unwrap_or_default());
     let names: Vec<String> = names.map(|name| name.to_string()).chain(["count".into()]).collect();
     let row = |group: &Value| names.iter().map(|name| group[name.as_str()].clone()).collect();
     let mut rows: Vec<Vec<Value>> = groups.iter().map(row).collect();
-    if answer["others"].as_u64().is_some_and(|others| others > 0) {
+    if response["others"].as_u64().is_some_and(|others| others > 0) {
         let mut row = vec![Value::from("(others)")];
         row.resize(names.len() - 1, Value::Null);
-        row.push(answer["others"].clone());
+        row.push(response["others"].clone());
         rows.push(row);
     }
-    Table { header: names, rows }
+    DeviceTable { header: names, rows }
 }
 
 #[cfg(test)]
@@ -232,10 +226,10 @@ mod tests {
     fn groups_are_rows_and_the_count_is_the_last_column() {
         let one = groups(&[], &json!({"count": 7}));
         assert_eq!((one.header(), one.shown()), (vec!["count"], vec![vec!["7".to_owned()]]));
-        let answer = json!({"count": 9, "others": 2, "groups": [
+        let response = json!({"count": 9, "others": 2, "groups": [
             {"status": "enabled", "count": 4, "tags.site": "north"}, {"status": "enabled", "count": 3, "tags.site": null},
         ]});
-        let table = groups(&["tags.site".into(), "status".into()], &answer);
+        let table = groups(&["tags.site".into(), "status".into()], &response);
         assert_eq!(table.header, ["tags.site", "status", "count"]);
         assert_eq!(
             table.shown(),

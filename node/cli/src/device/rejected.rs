@@ -3,9 +3,9 @@
 use clap::Args;
 use reqwest::Method;
 
-use super::{call, device_path, show_rows, One};
-use crate::failure::Failure;
-use crate::output::{self, Output};
+use super::{call, device_path, show_rows, DeviceArgs};
+use crate::failure::CliError;
+use crate::output::{self, OutputMode};
 
 const COLUMNS: [&str; 6] = ["at", "topic", "reason", "detail", "payload_bytes", "payload_start"];
 
@@ -13,18 +13,18 @@ const COLUMNS: [&str; 6] = ["at", "topic", "reason", "detail", "payload_bytes", 
 #[command(after_help = "Example:\n  holdfast device rejected lamp-1\n  holdfast device rejected lamp-1 --clear")]
 pub struct RejectedArgs {
     #[command(flatten)]
-    one: One,
+    one: DeviceArgs,
     /// Delete the list instead of showing it
     #[arg(long)]
     clear: bool,
 }
 
 impl RejectedArgs {
-    pub async fn run(self, output: Output) -> Result<(), Failure> {
+    pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let method = if self.clear { Method::DELETE } else { Method::GET };
         let path = device_path(&self.one.id, "/rejected");
         let body = call(&self.one.target, method, &path, vec![], None).await?.body;
-        if output == Output::Json {
+        if output == OutputMode::Json {
             output::json(&body);
         } else if self.clear {
             output::line(&format!("records deleted: {}", body["cleared"]));

@@ -4,15 +4,15 @@ use clap::{Args, ValueEnum};
 use reqwest::Method;
 use serde_json::Value;
 
-use super::{call, escape, query, shown, Target};
+use super::{call, display_value, escape, query, ClusterTarget};
 use crate::csv;
-use crate::failure::Failure;
+use crate::failure::CliError;
 use crate::output::{self, Format};
 
 const COLUMNS: [&str; 9] = ["device", "value", "at", "count", "avg", "min", "max", "first", "last"];
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Fill {
+enum SeriesFillArg {
     None,
     Previous,
     Linear,
@@ -22,7 +22,7 @@ enum Fill {
 #[command(
     after_help = "Examples:\n  holdfast device series lamp-1 --value body.t\n  holdfast device series pump-1 pump-2 --value body.t,body.rpm --from -7d --step 1h --output csv"
 )]
-pub struct SeriesOf {
+pub struct SeriesArgs {
     /// Device ids, up to 50
     #[arg(value_name = "ID", required = true)]
     ids: Vec<String>,
@@ -43,7 +43,7 @@ pub struct SeriesOf {
     points: u32,
     /// What stands where nothing was measured
     #[arg(long, value_enum, default_value = "none")]
-    fill: Fill,
+    fill: SeriesFillArg,
     /// Only messages of this stream
     #[arg(long)]
     stream: Option<String>,
@@ -54,20 +54,20 @@ pub struct SeriesOf {
     #[arg(long = "max-lateness", alias = "late", value_name = "DURATION", requires = "time")]
     late: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-impl SeriesOf {
+impl SeriesArgs {
     /// # Errors
     /// No node answers, or it refuses.
-    pub async fn run(self, format: Format) -> Result<(), Failure> {
+    pub async fn run(self, format: Format) -> Result<(), CliError> {
         let fill = match self.fill {
-            Fill::None => "none",
-            Fill::Previous => "previous",
-            Fill::Linear => "linear",
+            SeriesFillArg::None => "none",
+            SeriesFillArg::Previous => "previous",
+            SeriesFillArg::Linear => "linear",
         };
         let points = self.step.is_none().then(|| self.points.to_string());
-        let more = query(&[
+        let params = query(&[
             ("value", Some(self.value)),
             ("from", Some(self.from)),
             ("to", self.to),
@@ -79,25 +79,25 @@ impl SeriesOf {
             ("late", self.late),
         ]);
         let devices: Vec<String> = self.ids.iter().map(|id| format!("device={}", escape(id))).collect();
-        let path = format!("/api/v1/telemetry-series{more}&{}", devices.join("&"));
-        let answer = call(&self.target, Method::GET, &path, vec![], None).await?.body;
-        let rows = rows(&answer);
+        let path = format!("/api/v1/telemetry-series{params}&{}", devices.join("&"));
+        let response = call(&self.target, Method::GET, &path, vec![], None).await?.body;
+        let rows = rows(&response);
         match format {
-            Format::Json => output::json(&answer),
+            Format::Json => output::json(&response),
             Format::Csv => {
                 output::text(&csv::header(COLUMNS));
                 rows.iter().for_each(|row| output::text(&csv::line(row)));
             }
             Format::Table => {
-                let rows = rows.iter().map(|row| row.iter().map(short).collect());
+                let rows = rows.iter().map(|row| row.iter().map(format_rounded).collect());
                 output::table(
                     &COLUMNS.map(str::to_uppercase).each_ref().map(String::as_str),
                     rows.collect(),
                 );
             }
         }
-        for series in answer["series"].as_array().into_iter().flatten() {
-            let (device, value) = (shown(&series["device"]), shown(&series["value"]));
+        for series in response["series"].as_array().into_iter().flatten() {
+            let (device, value) = (display_value(&series["device"]), display_value(&series["value"]));
             if let Some(hint) = series["hint"].as_str() {
                 output::warn(&format!("{device}: {hint}"));
             }
@@ -110,26 +110,26 @@ impl SeriesOf {
 }
 
 /// With as many digits as somebody looks at.
-fn short(value: &Value) -> String {
+fn format_rounded(value: &Value) -> String {
     match value.as_f64().filter(|_| !value.is_u64()) {
         Some(number) => format!("{number:.3}")
             .trim_end_matches('0')
             .trim_end_matches('.')
             .to_owned(),
-        None => shown(value),
+        None => display_value(value),
     }
 }
 
-fn rows(answer: &Value) -> Vec<Vec<Value>> {
-    let all = answer["series"].as_array().into_iter().flatten();
+fn rows(response: &Value) -> Vec<Vec<Value>> {
+    let all = response["series"].as_array().into_iter().flatten();
     let rows = all.flat_map(|series| {
         let points = series["points"].as_array().into_iter().flatten();
         points.map(|point| {
-            let of = |name: &&str| match *name {
+            let cell = |name: &&str| match *name {
                 "device" | "value" => series[*name].clone(),
                 name => point[name].clone(),
             };
-            COLUMNS.iter().map(of).collect()
+            COLUMNS.iter().map(cell).collect()
         })
     });
     rows.collect()

@@ -7,14 +7,14 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-use crate::api::Client;
-use crate::cluster::Directory;
-use crate::failure::{Exit, Failure};
-use crate::typed;
+use crate::api::ApiClient;
+use crate::cluster::ClusterDirectory;
+use crate::failure::{CliError, Exit};
+use crate::value_parsers;
 
 /// By its address where there is one, else by its directory.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub struct ClusterTarget {
     pub dir: PathBuf,
     pub url: Option<String>,
     pub token: Option<String>,
@@ -26,25 +26,25 @@ pub struct Target {
 
 /// As it is typed, or stands in the environment.
 #[derive(Args)]
-struct Given {
+struct RawTargetArgs {
     /// Directory of a local cluster; address and token come from its cluster.json
-    #[arg(long, env = "HOLDFAST_DIR", default_value = "./holdfast-cluster", value_name = "DIR", value_parser = typed::path())]
+    #[arg(long, env = "HOLDFAST_DIR", default_value = "./holdfast-cluster", value_name = "DIR", value_parser = value_parsers::path())]
     dir: PathBuf,
     /// Address of a node's HTTP API instead, such as http://127.0.0.1:8080
-    #[arg(long, env = "HOLDFAST_URL", value_name = "URL", value_parser = typed::word)]
+    #[arg(long, env = "HOLDFAST_URL", value_name = "URL", value_parser = value_parsers::trimmed)]
     url: Option<String>,
     /// API token, with --url
-    #[arg(long, env = "HOLDFAST_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = typed::token)]
+    #[arg(long, env = "HOLDFAST_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = value_parsers::token)]
     token: Option<String>,
     /// PEM file with the root certificates for https:// addresses [default: this machine's]
-    #[arg(long, env = "HOLDFAST_CA", value_name = "FILE", value_parser = typed::path())]
+    #[arg(long, env = "HOLDFAST_CA", value_name = "FILE", value_parser = value_parsers::path())]
     ca: Option<PathBuf>,
     /// Tenant to act on, with a token of the cluster itself [default: the tenant `default`]
-    #[arg(long, env = "HOLDFAST_TENANT", value_name = "NAME", value_parser = typed::word)]
+    #[arg(long, env = "HOLDFAST_TENANT", value_name = "NAME", value_parser = value_parsers::trimmed)]
     tenant: Option<String>,
 }
 
-impl FromArgMatches for Target {
+impl FromArgMatches for ClusterTarget {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         Self::from_arg_matches_mut(&mut matches.clone())
     }
@@ -53,27 +53,27 @@ impl FromArgMatches for Target {
         let [dir, url, token, tenant] =
             ["dir", "url", "token", "tenant"].map(|name| matches.value_source(name) == Some(ValueSource::CommandLine));
         if dir && url {
-            let why = "--dir and --url both say which cluster is meant: give one of them\n";
-            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why));
+            let message = "--dir and --url both say which cluster is meant: give one of them\n";
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
         }
         let in_environment = |name| matches.value_source(name) == Some(ValueSource::EnvVariable);
         let is_ambiguous = in_environment("dir") && in_environment("url");
-        let given = Given::from_arg_matches_mut(matches)?;
+        let raw = RawTargetArgs::from_arg_matches_mut(matches)?;
         // Compose files hand over variables that nobody set as empty ones.
-        let given = Given {
-            url: given.url.filter(|text| url || !text.is_empty()),
-            token: given.token.filter(|text| token || !text.is_empty()),
-            tenant: given.tenant.filter(|text| tenant || !text.is_empty()),
-            ..given
+        let raw = RawTargetArgs {
+            url: raw.url.filter(|text| url || !text.is_empty()),
+            token: raw.token.filter(|text| token || !text.is_empty()),
+            tenant: raw.tenant.filter(|text| tenant || !text.is_empty()),
+            ..raw
         };
         // The token beside an address in the environment is for that address.
-        let is_for_url = dir && !token && given.url.is_some();
+        let is_for_url = dir && !token && raw.url.is_some();
         Ok(Self {
-            dir: given.dir,
-            url: given.url.filter(|_| !dir),
-            token: given.token.filter(|_| !is_for_url),
-            ca: given.ca,
-            tenant: given.tenant,
+            dir: raw.dir,
+            url: raw.url.filter(|_| !dir),
+            token: raw.token.filter(|_| !is_for_url),
+            ca: raw.ca,
+            tenant: raw.tenant,
             is_ambiguous,
         })
     }
@@ -84,29 +84,29 @@ impl FromArgMatches for Target {
     }
 }
 
-impl Args for Target {
+impl Args for ClusterTarget {
     fn augment_args(command: Command) -> Command {
-        Given::augment_args(command)
+        RawTargetArgs::augment_args(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        Given::augment_args_for_update(command)
+        RawTargetArgs::augment_args_for_update(command)
     }
 }
 
 /// # Errors
 /// The address is none or has no token with it (64), its certificate cannot be judged (65), or there is no
 /// cluster in the directory.
-pub fn client(target: &Target) -> Result<Client, Failure> {
+pub fn client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     if let Some(url) = &target.url {
         if reqwest::Url::parse(url).is_err() {
             return Err(
-                Failure::new(Exit::Usage, format!("{url:?} is no URL")).advise("write --url http://127.0.0.1:8080")
+                CliError::new(Exit::Usage, format!("{url:?} is no URL")).advise("write --url http://127.0.0.1:8080")
             );
         }
-        if target.is_ambiguous && is_of_another(url, &target.dir) {
-            let what = "HOLDFAST_DIR and HOLDFAST_URL name two clusters";
-            return Err(Failure::new(Exit::Usage, what)
+        if target.is_ambiguous && is_other_cluster(url, &target.dir) {
+            let message = "HOLDFAST_DIR and HOLDFAST_URL name two clusters";
+            return Err(CliError::new(Exit::Usage, message)
                 .because(format!(
                     "no node of the cluster in {} listens at {url}",
                     target.dir.display()
@@ -114,55 +114,58 @@ pub fn client(target: &Target) -> Result<Client, Failure> {
                 .advise("say which one is meant, with --dir or --url, or unset one of the variables"));
         }
         let Some(token) = &target.token else {
-            return Err(Failure::new(Exit::Usage, format!("no token is given for {url}"))
+            return Err(CliError::new(Exit::Usage, format!("no token is given for {url}"))
                 .advise("write --token, or set HOLDFAST_TOKEN"));
         };
-        let client = Client::trusting(vec![url.clone()], token, target.ca.as_deref())?;
+        let client = ApiClient::with_ca(vec![url.clone()], token, target.ca.as_deref())?;
         return Ok(client.for_tenant(target.tenant.clone()));
     }
-    let directory = Directory::open(&target.dir)?;
+    let directory = ClusterDirectory::open(&target.dir)?;
     let client = crate::cluster::client(&directory, &directory.reachable(None), target.token.as_deref())?;
     Ok(client.for_tenant(target.tenant.clone()))
 }
 
 /// Whether there is a cluster in the directory, and no node of it has that address.
-fn is_of_another(url: &str, dir: &Path) -> bool {
-    let Ok(directory) = Directory::open(dir) else {
+fn is_other_cluster(url: &str, dir: &Path) -> bool {
+    let Ok(directory) = ClusterDirectory::open(dir) else {
         return false;
     };
     let url = reqwest::Url::parse(url).ok();
     let port = url.as_ref().and_then(reqwest::Url::port_or_known_default);
     let host = url.as_ref().and_then(reqwest::Url::host_str).unwrap_or_default();
     let host = host.trim_matches(['[', ']']);
-    let is_there = |at: SocketAddr| {
+    let matches_url = |at: SocketAddr| {
         let same = host.parse() == Ok(at.ip()) || host == "localhost" && at.ip().is_loopback();
         same && port == Some(at.port())
     };
     let nodes = &directory.file.nodes;
     !nodes
         .iter()
-        .any(|node| is_there(node.http) || node.tls.is_some_and(|tls| is_there(tls.https)))
+        .any(|node| matches_url(node.http) || node.tls.is_some_and(|tls| matches_url(tls.https)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Plan;
+    use crate::cluster::LocalClusterPlan;
 
     /// `status` would show the one, and the next command change the other.
     #[test]
-    fn an_address_beside_a_directory_is_of_its_cluster_or_refused() {
+    fn url_must_belong_to_the_directorys_cluster() {
         let dir = tempfile::tempdir().expect("temp dir");
-        assert!(!is_of_another("http://127.0.0.1:1", dir.path()), "there is no cluster");
-        let plan = Plan {
+        assert!(
+            !is_other_cluster("http://127.0.0.1:1", dir.path()),
+            "there is no cluster"
+        );
+        let plan = LocalClusterPlan {
             nodes: 2,
             base_port: 18_830,
             shards: 1,
             own_addresses: false,
             zones: None,
         };
-        Directory::design(dir.path(), plan)
-            .and_then(|made| made.save())
+        ClusterDirectory::plan_new(dir.path(), plan)
+            .and_then(|directory| directory.save())
             .expect("saved");
         for (url, other) in [
             ("http://127.0.0.1:18831", false),
@@ -172,8 +175,8 @@ mod tests {
             ("http://127.0.0.2:18831", true),
             ("https://holdfast.example", true),
         ] {
-            assert_eq!(is_of_another(url, dir.path()), other, "{url}");
-            let target = Target {
+            assert_eq!(is_other_cluster(url, dir.path()), other, "{url}");
+            let target = ClusterTarget {
                 dir: dir.path().to_owned(),
                 url: Some(url.to_owned()),
                 token: Some("t".to_owned()),

@@ -5,22 +5,22 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 
-use super::{client, query, shown, Target};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use super::{client, display_value, query, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 /// Longest line of the feed that is read: an event with the largest body, in base64.
 const LINE_BYTES_MAX: usize = 4 << 20;
 /// Pause before connecting again.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Silence after which a feed is taken for dead; an idle one says so every 15 s.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
+const READ_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "Examples:\n  holdfast device watch --dir /tmp/hf\n  holdfast device watch lamp-1 'pump-*' --kinds telemetry,twin --output json\n\nRuns until interrupted and connects again, to another node if need be, where it was. With --output json each\nline is one event. Lines of kind failover, gap and missed are about the feed itself: another node leads a shard,\nevents may be missing, events were left out because they were not read fast enough."
 )]
-pub struct Watch {
+pub struct DeviceWatchArgs {
     /// Device ids, or prefixes that end with * [default: all]
     #[arg(value_name = "ID")]
     ids: Vec<String>,
@@ -40,15 +40,15 @@ pub struct Watch {
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-impl Watch {
+impl DeviceWatchArgs {
     /// # Errors
     /// What went wrong, with its exit code; a connection that breaks off is no failure.
-    pub async fn run(self, output: Output) -> Result<(), Failure> {
+    pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let client = client(&self.target)?;
-        let bases = client.bases().len();
+        let bases = client.endpoints().len();
         let ids = (!self.ids.is_empty()).then(|| self.ids.join(","));
         let path = format!(
             "/api/v1/events{}",
@@ -59,17 +59,17 @@ impl Watch {
                 ("where", self.condition.clone())
             ])
         );
-        let mut feed = Feed {
+        let mut feed = EventStreamPrinter {
             output,
             cursor: self.after.clone(),
             next_cursor: None,
-            left: self.count,
+            remaining: self.count,
         };
-        let (mut turn, mut refused) = (0, 0);
+        let (mut attempt, mut failures) = (0, 0);
         loop {
-            match client.open(turn % bases, &path, feed.cursor.as_deref()).await {
+            match client.open(attempt % bases, &path, feed.cursor.as_deref()).await {
                 Ok(response) => {
-                    refused = 0;
+                    failures = 0;
                     if feed.read(response).await {
                         return Ok(());
                     }
@@ -77,44 +77,44 @@ impl Watch {
                 }
                 Err(failure) if failure.exit != Exit::Unavailable => return Err(failure),
                 Err(failure) => {
-                    refused += 1;
+                    failures += 1;
                     // Once every node was asked, somebody should hear of it.
-                    if refused == bases {
+                    if failures == bases {
                         eprintln!("{failure}\nwaiting for a node that answers");
                     }
                 }
             }
-            turn += 1;
-            tokio::time::sleep(RETRY_PAUSE).await;
+            attempt += 1;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-struct Feed {
-    output: Output,
+struct EventStreamPrinter {
+    output: OutputMode,
     cursor: Option<String>,
     next_cursor: Option<String>,
-    left: Option<u64>,
+    remaining: Option<u64>,
 }
 
-impl Feed {
+impl EventStreamPrinter {
     /// Prints what comes; `true` when that is enough.
     async fn read(&mut self, mut response: reqwest::Response) -> bool {
-        let mut rest = Vec::new();
+        let mut buffer = Vec::new();
         self.next_cursor = None;
         loop {
-            let chunk = match tokio::time::timeout(SILENCE_MAX, response.chunk()).await {
+            let chunk = match tokio::time::timeout(READ_TIMEOUT, response.chunk()).await {
                 Ok(Ok(Some(chunk))) => chunk,
                 _ => return false,
             };
-            rest.extend_from_slice(&chunk);
-            while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = rest.drain(..=end).collect();
+            buffer.extend_from_slice(&chunk);
+            while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = buffer.drain(..=end).collect();
                 if self.line(String::from_utf8_lossy(&line).trim_end()) {
                     return true;
                 }
             }
-            if rest.len() > LINE_BYTES_MAX {
+            if buffer.len() > LINE_BYTES_MAX {
                 return false;
             }
         }
@@ -132,22 +132,22 @@ impl Feed {
             return false;
         };
         match (self.output, serde_json::from_str::<Value>(text)) {
-            (Output::Table, Ok(event)) => output::line(&for_people(&event)),
+            (OutputMode::Table, Ok(event)) => output::line(&format_event(&event)),
             _ => output::line(text),
         }
         self.cursor = self.next_cursor.take().or(self.cursor.take());
-        if let Some(left) = &mut self.left {
-            *left = left.saturating_sub(1);
+        if let Some(remaining) = &mut self.remaining {
+            *remaining = remaining.saturating_sub(1);
         }
-        self.left == Some(0)
+        self.remaining == Some(0)
     }
 }
 
 /// One line: when, whose, what; then what is particular to it.
-pub fn for_people(event: &Value) -> String {
-    let part = |name: &str| event.get(name).map(shown).unwrap_or_default();
+pub fn format_event(event: &Value) -> String {
+    let part = |name: &str| event.get(name).map(display_value).unwrap_or_default();
     let head = format!("{:24}  {:20}  {:12}", part("time"), part("device"), part("kind"));
-    let about_events = [
+    let event_fields = [
         "seq",
         "stream",
         "section",
@@ -158,16 +158,16 @@ pub fn for_people(event: &Value) -> String {
         "body",
         "body_base64",
     ];
-    let about_feed = ["shard", "term", "leader", "count", "reason"];
+    let stream_fields = ["shard", "term", "leader", "count", "reason"];
     let names = match event.get("device") {
-        Some(_) => about_events.as_slice(),
-        None => about_feed.as_slice(),
+        Some(_) => event_fields.as_slice(),
+        None => stream_fields.as_slice(),
     };
     let tail: Vec<String> = names
         .iter()
         .filter_map(|name| Some((*name, event.get(*name)?)))
         .filter(|(_, value)| !value.is_null() && *value != "")
-        .map(|(name, value)| format!("{name}={}", shown(value)))
+        .map(|(name, value)| format!("{name}={}", display_value(value)))
         .collect();
     format!("{head}  {}", tail.join(" "))
 }
@@ -177,13 +177,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_one_line_for_people() {
+    fn event_is_formatted_as_one_line() {
         let event = serde_json::json!({
             "time": "2026-11-25T02:00:00.000Z", "kind": "telemetry", "device": "lamp-1", "seq": 7, "stream": "",
             "body": { "t": 1 },
         });
         assert_eq!(
-            for_people(&event),
+            format_event(&event),
             "2026-11-25T02:00:00.000Z  lamp-1                telemetry     seq=7 body={\"t\":1}"
         );
     }

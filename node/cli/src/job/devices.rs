@@ -3,10 +3,10 @@
 use clap::Args;
 use serde_json::Value;
 
-use super::{joined, One, State};
-use crate::csv::{self, shown};
+use super::{states_param, ExecutionStateArg, JobIdArgs};
+use crate::csv::{self, cell_text};
 use crate::device::{client, query};
-use crate::failure::Failure;
+use crate::failure::CliError;
 use crate::output::{self, Format};
 
 const COLUMNS: [&str; 6] = ["device", "state", "why", "since", "detail", "receipt"];
@@ -17,12 +17,12 @@ const PAGE_ROWS: u64 = 1_000;
 #[command(
     after_help = "Examples:\n  holdfast job devices j-17 --state missed,failed\n  holdfast job devices j-17 --state missed --output csv > missed.csv\n  holdfast job run --devices missed.csv --desired '{\"interval\": 30}'"
 )]
-pub struct Devices {
+pub struct JobDevicesArgs {
     #[command(flatten)]
-    one: One,
+    one: JobIdArgs,
     /// Only devices on which the job is in one of these states
     #[arg(long = "state", value_name = "STATES", value_enum, value_delimiter = ',')]
-    states: Vec<State>,
+    states: Vec<ExecutionStateArg>,
     /// Only for this reason, such as offline
     #[arg(long = "reason", alias = "why", value_name = "REASON")]
     why: Option<String>,
@@ -31,26 +31,26 @@ pub struct Devices {
     limit: Option<u64>,
 }
 
-impl Devices {
+impl JobDevicesArgs {
     /// # Errors
     /// No node answers, or it refuses; what was printed before stands.
-    pub async fn run(self, format: Format) -> Result<(), Failure> {
+    pub async fn run(self, format: Format) -> Result<(), CliError> {
         let client = client(&self.one.target)?;
-        let mut print = Printer::new(format);
-        let (mut left, mut cursor) = (self.limit.unwrap_or(u64::MAX), None);
+        let mut print = ExecutionPrinter::new(format);
+        let (mut remaining, mut cursor) = (self.limit.unwrap_or(u64::MAX), None);
         loop {
-            let place = query(&[
-                ("state", joined(&self.states)),
+            let params = query(&[
+                ("state", states_param(&self.states)),
                 ("why", self.why.clone()),
-                ("limit", Some(left.min(PAGE_ROWS).to_string())),
+                ("limit", Some(remaining.min(PAGE_ROWS).to_string())),
                 ("cursor", cursor),
             ]);
-            let page = client.get(&self.one.path(&format!("/devices{place}"))).await?.body;
+            let page = client.get(&self.one.path(&format!("/devices{params}"))).await?.body;
             let rows = page["items"].as_array().map_or(&[][..], Vec::as_slice);
             print.rows(rows);
-            left = left.saturating_sub(rows.len() as u64);
+            remaining = remaining.saturating_sub(rows.len() as u64);
             cursor = page["next"].as_str().map(str::to_owned);
-            if cursor.is_none() || left == 0 {
+            if cursor.is_none() || remaining == 0 {
                 print.end(cursor);
                 return Ok(());
             }
@@ -59,14 +59,14 @@ impl Devices {
 }
 
 /// Prints pages as parts of one document.
-struct Printer {
+struct ExecutionPrinter {
     format: Format,
     /// Of the columns of a table: the widest cell so far.
     widths: [usize; COLUMNS.len()],
     printed: u64,
 }
 
-impl Printer {
+impl ExecutionPrinter {
     fn new(format: Format) -> Self {
         match format {
             Format::Csv => output::text(&csv::header(COLUMNS)),
@@ -81,7 +81,7 @@ impl Printer {
     }
 
     fn rows(&mut self, rows: &[Value]) {
-        let cells = |row: &Value| COLUMNS.map(|name| shown(&row[name]));
+        let cells = |row: &Value| COLUMNS.map(|name| cell_text(&row[name]));
         let mut text = String::new();
         match self.format {
             Format::Csv => rows
@@ -132,10 +132,10 @@ mod tests {
     #[test]
     fn every_state_has_a_name_for_the_query() {
         assert_eq!(
-            joined(&[State::Missed, State::Failed]).as_deref(),
+            states_param(&[ExecutionStateArg::Missed, ExecutionStateArg::Failed]).as_deref(),
             Some("missed,failed")
         );
-        assert_eq!(joined(&[]), None);
-        assert_eq!(State::value_variants().len(), 8);
+        assert_eq!(states_param(&[]), None);
+        assert_eq!(ExecutionStateArg::value_variants().len(), 8);
     }
 }

@@ -6,10 +6,10 @@
 use std::path::Path;
 
 use serde_json::{json, Map, Value};
-use simulator::scenario::locate::{line_of, Locator};
-use simulator::scenario::{shape, text, Problem};
+use simulator::scenario::locate::{line_of, TomlLocator};
+use simulator::scenario::{shape, text, FileValidationError};
 
-use crate::failure::{Exit, Failure};
+use crate::failure::{CliError, Exit};
 use crate::numbers;
 
 /// Bytes of a file: 100,000 of the longest device ids, and some.
@@ -19,34 +19,34 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 ///
 /// # Errors
 /// It cannot be read, or says what there is not; names line and key.
-pub fn read(path: &Path, schema: &Value) -> Result<Map<String, Value>, Failure> {
+pub fn read(path: &Path, schema: &Value) -> Result<Map<String, Value>, CliError> {
     let is_stdin = path.as_os_str() == "-";
-    let place = if is_stdin { Path::new("/dev/stdin") } else { path };
-    let shown = if is_stdin {
+    let source = if is_stdin { Path::new("/dev/stdin") } else { path };
+    let name = if is_stdin {
         "standard input".to_owned()
     } else {
         path.display().to_string()
     };
-    let text = text::read(place, FILE_BYTES_MAX)
-        .map_err(|error| Failure::new(Exit::BadInput, format!("{shown} cannot be read")).because(error))?;
+    let text = text::read(source, FILE_BYTES_MAX)
+        .map_err(|error| CliError::new(Exit::BadInput, format!("{name} cannot be read")).because(error))?;
     parse(&text, schema).map_err(|problems| {
-        let lines = problems.iter().map(|problem| format!("{shown}:{problem}"));
-        Failure::new(Exit::BadInput, format!("{shown} is refused")).because(lines.collect::<Vec<_>>().join("\n"))
+        let lines = problems.iter().map(|problem| format!("{name}:{problem}"));
+        CliError::new(Exit::BadInput, format!("{name} is refused")).because(lines.collect::<Vec<_>>().join("\n"))
     })
 }
 
-fn parse(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<Problem>> {
+fn parse(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<FileValidationError>> {
     match text.trim_start().starts_with('{') {
-        true => of_json(text, schema),
-        false => of_toml(text, schema),
+        true => parse_json(text, schema),
+        false => parse_toml(text, schema),
     }
 }
 
-fn of_toml(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<Problem>> {
-    let locator = Locator::new(text);
+fn parse_toml(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<FileValidationError>> {
+    let locator = TomlLocator::new(text);
     let document: toml::Table = toml::from_str(text).map_err(|error| {
         let at = error.span().map(|span| span.start);
-        vec![Problem {
+        vec![FileValidationError {
             line: at.map_or(1, |at| line_of(text, at)),
             key: at.and_then(|at| locator.key_at(at)).unwrap_or_default(),
             reason: error.message().lines().collect::<Vec<_>>().join("; "),
@@ -69,13 +69,13 @@ fn members(table: toml::Table, path: &str, found: &mut Vec<(String, String)>) ->
         }
     };
     let member = |(key, value): (String, toml::Value)| {
-        let value = value_of(value, &below(&key), found);
+        let value = to_json_value(value, &below(&key), found);
         (key, value)
     };
     table.into_iter().map(member).collect()
 }
 
-fn value_of(value: toml::Value, path: &str, found: &mut Vec<(String, String)>) -> Value {
+fn to_json_value(value: toml::Value, path: &str, found: &mut Vec<(String, String)>) -> Value {
     match value {
         toml::Value::String(text) => text.into(),
         toml::Value::Integer(number) => number.into(),
@@ -84,21 +84,21 @@ fn value_of(value: toml::Value, path: &str, found: &mut Vec<(String, String)>) -
             Value::Null
         }
         toml::Value::Float(number) => number.into(),
-        toml::Value::Boolean(truth) => truth.into(),
+        toml::Value::Boolean(flag) => flag.into(),
         toml::Value::Datetime(time) => time.to_string().into(),
         toml::Value::Array(items) => {
             let items = items.into_iter().enumerate();
             items
-                .map(|(at, item)| value_of(item, &format!("{path}[{at}]"), found))
+                .map(|(at, item)| to_json_value(item, &format!("{path}[{at}]"), found))
                 .collect()
         }
         toml::Value::Table(table) => Value::Object(members(table, path, found)),
     }
 }
 
-fn of_json(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<Problem>> {
+fn parse_json(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<FileValidationError>> {
     let one = |line, reason: String| {
-        vec![Problem {
+        vec![FileValidationError {
             line,
             key: String::new(),
             reason,
@@ -106,14 +106,14 @@ fn of_json(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<Problem
     };
     let object: Map<String, Value> =
         serde_json::from_str(text).map_err(|error| one(error.line(), format!("is no JSON: {error}")))?;
-    if numbers::kept(text) != text {
+    if numbers::quote_inexact(text) != text {
         return Err(one(
             1,
             "has a number of more digits than can be passed on; write it as text, in quotes".into(),
         ));
     }
     let found = shape::problems(&without_nulls(&object), schema);
-    let problem = |(key, reason): (String, String)| Problem {
+    let problem = |(key, reason): (String, String)| FileValidationError {
         line: line_of_key(text, &key),
         key,
         reason,
@@ -272,7 +272,7 @@ version = "2.4.1"
 "#;
 
     #[test]
-    fn a_file_reads_the_same_in_both_languages() {
+    fn toml_and_json_parse_identically() {
         let read = parse(FIRMWARE, &job()).expect("a job");
         assert_eq!(read["until"], "2026-03-01T08:00:00Z");
         assert_eq!(read["waves"][1], json!({ "share": "100%", "rate": "500/min" }));
@@ -287,8 +287,8 @@ version = "2.4.1"
 
     /// A row is a file and what is said of it.
     #[test]
-    fn a_mistake_is_told_with_line_and_nearest_key() {
-        for (text, place, why) in [
+    fn errors_give_line_and_nearest_key() {
+        for (text, location, expected) in [
             (FIRMWARE.replace("waves", "wavs"), "5: wavs: ", "did you mean `waves`"),
             (
                 FIRMWARE.replace("soak", "soack"),
@@ -320,8 +320,11 @@ version = "2.4.1"
             ("{\n \"name\": }".into(), "2: ", "is no JSON"),
         ] {
             let problems = parse(&text, &job()).expect_err(&text);
-            let said = problems[0].to_string();
-            assert!(said.starts_with(place) && said.contains(why), "{said}\n{text}");
+            let message = problems[0].to_string();
+            assert!(
+                message.starts_with(location) && message.contains(expected),
+                "{message}\n{text}"
+            );
         }
     }
 }

@@ -8,9 +8,9 @@ use std::path::Path;
 use actors::id::DeviceId;
 use actors::wire::text;
 use serde_json::Value;
-use simulator::table::{column, BadTable, Wanted};
+use simulator::table::{column, CsvColumnSpec, CsvTableError};
 
-use crate::failure::{Exit, Failure};
+use crate::failure::{CliError, Exit};
 use crate::{csv, output};
 
 /// Devices that a job may name; more are selected by an expression.
@@ -18,109 +18,109 @@ const IDS_MAX: usize = 100_000;
 /// Bytes of a list in JSON, or from standard input.
 const BYTES_MAX: u64 = 64 << 20;
 /// Ids that a message names.
-const TOLD_MAX: usize = 3;
+const SHOWN_IDS_MAX: usize = 3;
 
-const COLUMN: Wanted = Wanted {
+const COLUMN: CsvColumnSpec = CsvColumnSpec {
     name: "device",
-    others: &["deviceid", "devicename", "id"],
+    aliases: &["deviceid", "devicename", "id"],
 };
 
 /// Each device once, in the order of the file; what was there twice is told. `-` is standard input.
 ///
 /// # Errors
 /// The file is no list of devices; names the line.
-pub fn read(path: &Path) -> Result<Vec<String>, Failure> {
+pub fn read(path: &Path) -> Result<Vec<String>, CliError> {
     let shown = path.display();
-    let refused = |why: String| {
-        Failure::new(Exit::BadInput, format!("{shown} is no list of devices"))
-            .because(why)
+    let invalid = |reason: String| {
+        CliError::new(Exit::BadInput, format!("{shown} is no list of devices"))
+            .because(reason)
             .advise("give a text file with one device id a line, or a CSV file with a column `device`")
     };
     let read = match path.as_os_str() == "-" {
-        true => kept(std::io::stdin().lock()).and_then(|file| entries(file.path())),
+        true => spool_to_file(std::io::stdin().lock()).and_then(|file| entries(file.path())),
         false => entries(path),
     };
-    let (ids, twice) = distinct(read.map_err(|error| refused(error.to_string()))?).map_err(refused)?;
+    let (ids, duplicates) = distinct(read.map_err(|error| invalid(error.to_string()))?).map_err(invalid)?;
     if ids.is_empty() {
-        return Err(refused("there is no id in it".to_owned()));
+        return Err(invalid("there is no id in it".to_owned()));
     }
-    if !twice.is_empty() {
-        output::warn(&format!("note: {}", repeated(&twice)));
+    if !duplicates.is_empty() {
+        output::warn(&format!("note: {}", duplicates_note(&duplicates)));
     }
     Ok(ids)
 }
 
 /// A table is read more than once, and a pipe is not.
-fn kept(input: impl Read) -> Result<tempfile::NamedTempFile, BadTable> {
+fn spool_to_file(input: impl Read) -> Result<tempfile::NamedTempFile, CsvTableError> {
     let mut file = tempfile::NamedTempFile::new()?;
     let copied = std::io::copy(&mut input.take(BYTES_MAX + 1), &mut file)?;
     file.flush()?;
     match copied > BYTES_MAX {
-        true => Err(BadTable::new(format!("has more than {BYTES_MAX} bytes"))),
+        true => Err(CsvTableError::new(format!("has more than {BYTES_MAX} bytes"))),
         false => Ok(file),
     }
 }
 
-fn entries(path: &Path) -> Result<Vec<(u64, String)>, BadTable> {
+fn entries(path: &Path) -> Result<Vec<(u64, String)>, CsvTableError> {
     let mut head = [0; 256];
     let length = match path.is_file() {
         true => File::open(path)?.read(&mut head)?,
         false => 0,
     };
-    let begin = head[..length].iter().find(|byte| byte.is_ascii_graphic());
-    match begin {
+    let first_char = head[..length].iter().find(|byte| byte.is_ascii_graphic());
+    match first_char {
         Some(b'{' | b'[') => json(path),
         _ => column(path, COLUMN, IDS_MAX),
     }
 }
 
 /// A list of ids or of devices, also within `items`, as lists of this program have it.
-fn json(path: &Path) -> Result<Vec<(u64, String)>, BadTable> {
+fn json(path: &Path) -> Result<Vec<(u64, String)>, CsvTableError> {
     let mut bytes = Vec::new();
     File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > BYTES_MAX {
-        return Err(BadTable::new(format!("has more than {BYTES_MAX} bytes")));
+        return Err(CsvTableError::new(format!("has more than {BYTES_MAX} bytes")));
     }
-    let text = text::decode(&bytes).map_err(|error| BadTable::at(error.line() as u64, error.to_string()))?;
+    let text = text::decode(&bytes).map_err(|error| CsvTableError::at(error.line() as u64, error.to_string()))?;
     let value: Value = serde_json::from_str(&text)
-        .map_err(|error| BadTable::at(error.line() as u64, format!("is no JSON: {error}")))?;
+        .map_err(|error| CsvTableError::at(error.line() as u64, format!("is no JSON: {error}")))?;
     let items = value.get("items").unwrap_or(&value).as_array().cloned();
-    let items = items.ok_or_else(|| BadTable::new("is JSON without a list"))?;
+    let items = items.ok_or_else(|| CsvTableError::new("is JSON without a list"))?;
     if items.len() > IDS_MAX {
-        return Err(BadTable::new(format!("holds more than {IDS_MAX} ids")));
+        return Err(CsvTableError::new(format!("holds more than {IDS_MAX} ids")));
     }
     let id = |(at, item): (usize, &Value)| {
         let named = ["device", "deviceId", "id"].iter().find_map(|name| item.get(*name));
         let id = named.unwrap_or(item).as_str().map(|id| (0, id.to_owned()));
-        id.ok_or_else(|| BadTable::new(format!("entry {} of the list names no device", at + 1)))
+        id.ok_or_else(|| CsvTableError::new(format!("entry {} of the list names no device", at + 1)))
     };
     items.iter().enumerate().map(id).collect()
 }
 
 /// Each id once, and those that came again.
 fn distinct(entries: Vec<(u64, String)>) -> Result<(Vec<String>, Vec<String>), String> {
-    let (mut seen, mut ids, mut twice) = (BTreeSet::new(), Vec::new(), Vec::new());
+    let (mut seen, mut ids, mut duplicates) = (BTreeSet::new(), Vec::new(), Vec::new());
     for (line, text) in entries {
-        let id = csv::unguarded(&text).to_owned();
-        if let Err(why) = DeviceId::parse(&id) {
-            let place = if line > 0 {
+        let id = csv::unescape_formula(&text).to_owned();
+        if let Err(reason) = DeviceId::parse(&id) {
+            let location = if line > 0 {
                 format!("line {line}: ")
             } else {
                 String::new()
             };
-            return Err(format!("{place}{} is no device id: {why}", text::quoted(&id)));
+            return Err(format!("{location}{} is no device id: {reason}", text::quoted(&id)));
         }
         match seen.insert(id.clone()) {
             true => ids.push(id),
-            false => twice.push(id),
+            false => duplicates.push(id),
         }
     }
-    Ok((ids, twice))
+    Ok((ids, duplicates))
 }
 
-fn repeated(ids: &[String]) -> String {
-    let named = ids.iter().take(TOLD_MAX).cloned().collect::<Vec<_>>().join(", ");
-    let more = if ids.len() > TOLD_MAX { ", …" } else { "" };
+fn duplicates_note(ids: &[String]) -> String {
+    let named = ids.iter().take(SHOWN_IDS_MAX).cloned().collect::<Vec<_>>().join(", ");
+    let more = if ids.len() > SHOWN_IDS_MAX { ", …" } else { "" };
     match ids.len() {
         1 => format!("{named} is in the list twice, and counts once"),
         count => format!("{count} entries repeat earlier ones and count once: {named}{more}"),
@@ -131,14 +131,14 @@ fn repeated(ids: &[String]) -> String {
 mod tests {
     use super::*;
 
-    fn of(bytes: &[u8]) -> Result<Vec<String>, Failure> {
+    fn read_bytes(bytes: &[u8]) -> Result<Vec<String>, CliError> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), bytes).expect("written");
         read(file.path())
     }
 
     #[test]
-    fn lists_of_all_programs_name_the_same_devices() {
+    fn all_list_formats_yield_the_same_ids() {
         for bytes in [
             b"a\n-b\n".as_slice(),
             b"a\r\n-b\r\na\r\n",
@@ -148,7 +148,7 @@ mod tests {
             b" [{\"device\": \"a\", \"id\": 7}, {\"deviceId\": \"-b\"}]",
         ] {
             assert_eq!(
-                of(bytes).expect("a list"),
+                read_bytes(bytes).expect("a list"),
                 ["a", "-b"],
                 "{}",
                 String::from_utf8_lossy(bytes)
@@ -157,8 +157,8 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_device_is_refused_with_its_line() {
-        for (bytes, why) in [
+    fn invalid_lists_are_rejected_with_line() {
+        for (bytes, reason) in [
             (b"a\nb c\n".as_slice(), "line 2: \"b c\" is no device id"),
             (b"", "no id in it"),
             (b"device,site\n,north\n", "no id in it"),
@@ -166,19 +166,21 @@ mod tests {
             (b"[\"a\",\n", "line 2: is no JSON"),
             (b"PK\x03\x04....xl/workbook", "XLSX"),
         ] {
-            let failure = of(bytes).expect_err(why);
-            assert!(failure.exit == Exit::BadInput && failure.why.contains(why), "{failure}");
+            let failure = read_bytes(bytes).expect_err(reason);
+            assert!(
+                failure.exit == Exit::BadInput && failure.cause.contains(reason),
+                "{failure}"
+            );
         }
         let missing = read(Path::new("/nowhere/ids.txt")).expect_err("there is no file");
-        assert!(missing.why.contains("not there"), "{missing}");
+        assert!(missing.cause.contains("not there"), "{missing}");
     }
 
     #[test]
-    fn repetitions_are_told() {
+    fn duplicates_are_reported() {
         let ids = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect::<Vec<_>>();
-        assert!(repeated(&ids(&["a"])).contains("a is in the list twice"));
-        assert!(
-            repeated(&ids(&["a", "b", "c", "d"])).contains("4 entries repeat earlier ones and count once: a, b, c, …")
-        );
+        assert!(duplicates_note(&ids(&["a"])).contains("a is in the list twice"));
+        assert!(duplicates_note(&ids(&["a", "b", "c", "d"]))
+            .contains("4 entries repeat earlier ones and count once: a, b, c, …"));
     }
 }

@@ -1,27 +1,27 @@
 //! `holdfast job …`: work for many devices, and what became of it on each of them.
 
 mod devices;
+mod display;
 pub(super) mod document;
 pub(super) mod ids;
 mod run;
-mod shown;
 mod watch;
 
 use clap::{Args, Subcommand, ValueEnum};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::{Client, Request};
-use super::device::{client, escape, list, Target, Wanted, JSON};
-use super::failure::{Exit, Failure};
-use super::output::{self, Format, Output};
-use super::typed;
+use super::api::{ApiClient, ApiRequest};
+use super::device::{client, escape, list, ClusterTarget, PageRange, JSON};
+use super::failure::{CliError, Exit};
+use super::output::{self, Format, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/jobs";
 
 /// How a job stands with a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum State {
+pub enum ExecutionStateArg {
     /// It did not begin there: its wave, its window or its turn has not come
     Waiting,
     /// The device has not taken it up: it is away, or has not answered
@@ -40,7 +40,7 @@ pub enum State {
     Cancelled,
 }
 
-impl State {
+impl ExecutionStateArg {
     fn name(self) -> String {
         let value = self.to_possible_value();
         value.map(|value| value.get_name().to_owned()).unwrap_or_default()
@@ -48,23 +48,23 @@ impl State {
 }
 
 /// As a query has them.
-fn joined(states: &[State]) -> Option<String> {
+fn states_param(states: &[ExecutionStateArg]) -> Option<String> {
     let names: Vec<String> = states.iter().map(|state| state.name()).collect();
     (!names.is_empty()).then(|| names.join(","))
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct One {
+pub struct JobIdArgs {
     /// Job id, as `holdfast job list` shows it
-    #[arg(value_name = "JOB", value_parser = typed::word)]
+    #[arg(value_name = "JOB", value_parser = value_parsers::trimmed)]
     id: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-impl One {
-    fn path(&self, rest: &str) -> String {
-        format!("{PATH}/{}{rest}", escape(&self.id))
+impl JobIdArgs {
+    fn path(&self, suffix: &str) -> String {
+        format!("{PATH}/{}{suffix}", escape(&self.id))
     }
 }
 
@@ -72,7 +72,7 @@ impl One {
 pub enum JobCommand {
     /// Begin a job, from a file or from options
     #[command(alias = "create")]
-    Run(Box<run::Run>),
+    Run(Box<run::JobRunArgs>),
     /// List jobs, the newest first
     #[command(after_help = "Example:\n  holdfast job list --limit 10")]
     List {
@@ -83,31 +83,31 @@ pub enum JobCommand {
         #[arg(long)]
         cursor: Option<String>,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// Show how a job stands: devices by state, with reasons
     #[command(after_help = "Example:\n  holdfast job show j-17")]
-    Show(One),
+    Show(JobIdArgs),
     /// Follow a job until it has ended
     #[command(after_help = "Example:\n  holdfast job watch j-17")]
-    Watch(One),
+    Watch(JobIdArgs),
     /// Begin on no further device until `resume`
     #[command(after_help = "Example:\n  holdfast job pause j-17")]
-    Pause(One),
+    Pause(JobIdArgs),
     /// Go on with a paused job
     #[command(after_help = "Example:\n  holdfast job resume j-17")]
-    Resume(One),
+    Resume(JobIdArgs),
     /// Open the next wave now, whatever it waits for
     #[command(after_help = "Example:\n  holdfast job advance j-17")]
-    Advance(One),
+    Advance(JobIdArgs),
     /// End a job: it is cancelled on every device that has not ended it
     #[command(after_help = "Example:\n  holdfast job stop j-17")]
-    Stop(One),
+    Stop(JobIdArgs),
     /// Make a new job of the devices on which this one did not succeed
     #[command(after_help = "Example:\n  holdfast job retry j-17 --state missed,refused --until 7d")]
     Retry {
         #[command(flatten)]
-        one: One,
+        one: JobIdArgs,
         /// Which devices, by the state in which the job ended on them
         #[arg(
             long = "state",
@@ -116,20 +116,20 @@ pub enum JobCommand {
             value_delimiter = ',',
             required = true
         )]
-        states: Vec<State>,
+        states: Vec<ExecutionStateArg>,
         /// When the new job ends: a duration such as 7d, or a time such as 2026-03-01T08:00:00Z
-        #[arg(long, value_name = "TIME", value_parser = typed::word)]
+        #[arg(long, value_name = "TIME", value_parser = value_parsers::trimmed)]
         until: Option<String>,
     },
     /// List the devices of a job with state, reason, time and evidence
-    Devices(devices::Devices),
+    Devices(devices::JobDevicesArgs),
 }
 
 /// Returns the exit code: following a job judges how it ended.
 ///
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: JobCommand, format: Format) -> Result<u8, Failure> {
+pub async fn run(command: JobCommand, format: Format) -> Result<u8, CliError> {
     if let JobCommand::Devices(devices) = command {
         devices.run(format).await?;
         return Ok(Exit::Success as u8);
@@ -139,54 +139,54 @@ pub async fn run(command: JobCommand, format: Format) -> Result<u8, Failure> {
         JobCommand::Run(run) => return run.run(output).await,
         JobCommand::Watch(one) => return watch::watch(&client(&one.target)?, &one.id, output).await,
         JobCommand::List { limit, cursor, target } => {
-            let wanted = || Wanted {
+            let range = || PageRange {
                 cursor: "cursor",
                 from: cursor.clone(),
                 limit,
             };
-            let page = match list(&target, PATH, &[("partial", Some("true".to_owned()))], wanted()).await {
+            let page = match list(&target, PATH, &[("partial", Some("true".to_owned()))], range()).await {
                 // A node of an earlier version refuses the parameter.
-                Err(failure) if failure.exit == Exit::BadInput => list(&target, PATH, &[], wanted()).await?,
+                Err(failure) if failure.exit == Exit::BadInput => list(&target, PATH, &[], range()).await?,
                 page => page?,
             };
-            shown::jobs(output, &page);
+            display::jobs(output, &page);
         }
-        JobCommand::Show(one) => shown::job(output, &ask(&one, Method::GET, "?partial=true", None).await?),
-        JobCommand::Pause(one) => act(&one, "pause", output).await?,
-        JobCommand::Resume(one) => act(&one, "resume", output).await?,
-        JobCommand::Advance(one) => act(&one, "advance", output).await?,
-        JobCommand::Stop(one) => act(&one, "stop", output).await?,
+        JobCommand::Show(one) => display::job(output, &job_request(&one, Method::GET, "?partial=true", None).await?),
+        JobCommand::Pause(one) => run_action(&one, "pause", output).await?,
+        JobCommand::Resume(one) => run_action(&one, "resume", output).await?,
+        JobCommand::Advance(one) => run_action(&one, "advance", output).await?,
+        JobCommand::Stop(one) => run_action(&one, "stop", output).await?,
         JobCommand::Retry { one, states, until } => {
             let states: Vec<String> = states.iter().map(|state| state.name()).collect();
             let mut body = json!({ "states": states });
             if let Some(until) = until {
                 body["until"] = until.into();
             }
-            shown::job(output, &ask(&one, Method::POST, "/retry", Some(body)).await?);
+            display::job(output, &job_request(&one, Method::POST, "/retry", Some(body)).await?);
         }
         JobCommand::Devices(_) => {}
     }
     Ok(Exit::Success as u8)
 }
 
-async fn act(one: &One, what: &str, output: Output) -> Result<(), Failure> {
-    let job = ask(one, Method::POST, &format!("/{what}"), None).await?;
+async fn run_action(one: &JobIdArgs, action: &str, output: OutputMode) -> Result<(), CliError> {
+    let job = job_request(one, Method::POST, &format!("/{action}"), None).await?;
     match output {
-        Output::Json => output::json(&job),
-        Output::Table => output::line(&shown::headline(&job)),
+        OutputMode::Json => output::json(&job),
+        OutputMode::Table => output::line(&display::headline(&job)),
     }
     Ok(())
 }
 
-async fn ask(one: &One, method: Method, rest: &str, body: Option<Value>) -> Result<Value, Failure> {
-    send(&client(&one.target)?, method, &one.path(rest), body).await
+async fn job_request(one: &JobIdArgs, method: Method, suffix: &str, body: Option<Value>) -> Result<Value, CliError> {
+    send(&client(&one.target)?, method, &one.path(suffix), body).await
 }
 
-async fn send(client: &Client, method: Method, path: &str, body: Option<Value>) -> Result<Value, Failure> {
-    let request = Request {
+async fn send(client: &ApiClient, method: Method, path: &str, body: Option<Value>) -> Result<Value, CliError> {
+    let request = ApiRequest {
         path,
         body: body.map(|body| (JSON, body)),
-        ..Request::default()
+        ..ApiRequest::default()
     };
     Ok(client.send(method, request).await?.body)
 }

@@ -8,11 +8,11 @@ use node_base::json_numbers;
 use reqwest::Method;
 use serde_json::{json, Map, Value};
 
-use super::{document, ids, send, shown, watch, PATH};
-use crate::device::{client, json_object, Target};
-use crate::failure::{Exit, Failure};
-use crate::output::Output;
-use crate::typed;
+use super::{display, document, ids, send, watch, PATH};
+use crate::device::{client, json_object, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::OutputMode;
+use crate::value_parsers;
 
 /// Every device is looked at before the answer.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const NAME_CHARS_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Status {
+enum JobDeviceStatusArg {
     Enabled,
     Disabled,
 }
@@ -29,19 +29,19 @@ enum Status {
 #[command(
     after_help = "Examples:\n  holdfast job run firmware.toml --dry-run\n  holdfast job run --where \"tags.site = 'north'\" --desired '{\"interval\": 30}' --watch\n  holdfast job run --devices pumps.csv --method reboot\n  holdfast job run --where true --firmware sha256:9f2c… --version 2.4.1"
 )]
-pub struct Run {
+pub struct JobRunArgs {
     /// TOML or JSON file that describes the job; - reads standard input
-    #[arg(value_name = "FILE", value_parser = typed::path())]
+    #[arg(value_name = "FILE", value_parser = value_parsers::path())]
     file: Option<PathBuf>,
     #[command(flatten)]
-    whom: Whom,
+    whom: JobSelectorArgs,
     #[command(flatten)]
-    work: Work,
+    work: JobActionArgs,
     /// Name of the job [default: what it does]
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
     /// When it ends: a duration such as 7d, or a time such as 2026-03-01T08:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = typed::word)]
+    #[arg(long, value_name = "TIME", value_parser = value_parsers::trimmed)]
     until: Option<String>,
     /// Say how many devices are addressed, how many are away, and name some; begin nothing
     #[arg(long, conflicts_with = "watch")]
@@ -50,21 +50,21 @@ pub struct Run {
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
-struct Whom {
+struct JobSelectorArgs {
     /// Which devices, as an expression; true is all of them
     #[arg(long = "where", value_name = "EXPRESSION", conflicts_with = "devices")]
     condition: Option<String>,
     /// Which devices, as a list: an id a line, a CSV file with a column `device`, or -
-    #[arg(long, value_name = "FILE", value_parser = typed::path())]
+    #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     devices: Option<PathBuf>,
 }
 
 #[derive(Args, Clone, Debug)]
-struct Work {
+struct JobActionArgs {
     /// Merge patch for the desired properties
     #[arg(long, value_name = "JSON", value_parser = json_object)]
     desired: Option<Value>,
@@ -81,14 +81,14 @@ struct Work {
     #[arg(long, value_name = "TEXT", value_parser = message_text)]
     message: Option<String>,
     /// Firmware to install, as `holdfast artifact list` shows it: sha256:…
-    #[arg(long, value_name = "DIGEST", requires = "version", value_parser = typed::word)]
+    #[arg(long, value_name = "DIGEST", requires = "version", value_parser = value_parsers::trimmed)]
     firmware: Option<String>,
     /// Version that a device reports when it runs this firmware
     #[arg(long, value_name = "VERSION", requires = "firmware")]
     version: Option<String>,
     /// Whether the devices may connect
     #[arg(long, value_enum)]
-    status: Option<Status>,
+    status: Option<JobDeviceStatusArg>,
     /// Remove the devices with their twins and telemetry
     #[arg(long)]
     delete: bool,
@@ -114,11 +114,11 @@ fn message_text(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-impl Work {
+impl JobActionArgs {
     /// What is given of it, as `do` has it.
-    fn given(&self) -> Map<String, Value> {
-        let mut given = Map::new();
-        let mut add = |name: &str, value: Option<Value>| given.extend(value.map(|value| (name.to_owned(), value)));
+    fn actions(&self) -> Map<String, Value> {
+        let mut actions = Map::new();
+        let mut add = |name: &str, value: Option<Value>| actions.extend(value.map(|value| (name.to_owned(), value)));
         match (&self.desired, &self.tags) {
             (Some(desired), Some(tags)) => add("twin", Some(json!({ "desired": desired, "tags": tags }))),
             (desired, tags) => {
@@ -147,48 +147,48 @@ impl Work {
         add(
             "status",
             self.status.map(|status| match status {
-                Status::Enabled => "enabled".into(),
-                Status::Disabled => "disabled".into(),
+                JobDeviceStatusArg::Enabled => "enabled".into(),
+                JobDeviceStatusArg::Disabled => "disabled".into(),
             }),
         );
         add("delete", self.delete.then_some(Value::Bool(true)));
-        given
+        actions
     }
 }
 
-impl Run {
+impl JobRunArgs {
     /// # Errors
     /// What went wrong, with its exit code.
-    pub async fn run(self, output: Output) -> Result<u8, Failure> {
+    pub async fn run(self, output: OutputMode) -> Result<u8, CliError> {
         let job = self.job()?;
         let client = client(&self.target)?.with_deadline(DEADLINE);
         if self.dry_run {
             // The node reads every device that the job addresses.
             let path = format!("{PATH}?dry_run=true&timeout_ms=60000");
             let client = client.with_deadline(std::time::Duration::from_secs(65));
-            let found = send(&client, Method::POST, &path, Some(job)).await?;
-            shown::rehearsal(output, &found);
+            let preview = send(&client, Method::POST, &path, Some(job)).await?;
+            display::dry_run(output, &preview);
             return Ok(Exit::Success as u8);
         }
-        let made = send(&client, Method::POST, PATH, Some(job)).await?;
-        let id = made["id"].as_str().unwrap_or_default();
+        let created = send(&client, Method::POST, PATH, Some(job)).await?;
+        let id = created["id"].as_str().unwrap_or_default();
         if self.watch {
             return watch::watch(&client, id, output).await;
         }
-        shown::begun(output, &made);
+        display::created(output, &created);
         Ok(Exit::Success as u8)
     }
 
     /// The file, with what the options say in the place of what it says.
-    fn job(&self) -> Result<Value, Failure> {
+    fn job(&self) -> Result<Value, CliError> {
         let mut job = match &self.file {
             Some(file) => document::read(file, &document::job())?,
             None => Map::new(),
         };
-        let work = self.work.given();
+        let work = self.work.actions();
         if work.len() > 1 {
             let names: Vec<&str> = work.keys().map(String::as_str).collect();
-            return Err(Failure::new(
+            return Err(CliError::new(
                 Exit::Usage,
                 format!("a job does one thing, not {}", names.join(" and ")),
             )
@@ -197,13 +197,13 @@ impl Run {
         if !work.is_empty() {
             job.insert("do".into(), work.into());
         }
-        self.whom.say(&mut job)?;
+        self.whom.apply_to(&mut job)?;
         if !job.contains_key("do") {
-            return Err(Failure::new(Exit::Usage, "it is not said what to do")
+            return Err(CliError::new(Exit::Usage, "it is not said what to do")
                 .advise("name a file, or write --desired, --method, --message or --firmware; --help lists all"));
         }
         if !job.contains_key("where") && !job.contains_key("devices") {
-            return Err(Failure::new(Exit::Usage, "it is not said which devices are meant")
+            return Err(CliError::new(Exit::Usage, "it is not said which devices are meant")
                 .advise("write --where \"tags.site = 'north'\" or --devices FILE; --where true means all devices"));
         }
         if let Some(until) = &self.until {
@@ -220,16 +220,16 @@ impl Run {
     }
 }
 
-impl Whom {
-    fn say(&self, job: &mut Map<String, Value>) -> Result<(), Failure> {
-        let said = match (&self.condition, &self.devices) {
+impl JobSelectorArgs {
+    fn apply_to(&self, job: &mut Map<String, Value>) -> Result<(), CliError> {
+        let selector = match (&self.condition, &self.devices) {
             (Some(condition), _) => ("where", Value::from(condition.as_str())),
             (None, Some(file)) => ("devices", ids::read(file)?.into()),
             (None, None) => return Ok(()),
         };
         job.remove("where");
         job.remove("devices");
-        job.insert(said.0.into(), said.1);
+        job.insert(selector.0.into(), selector.1);
         Ok(())
     }
 }

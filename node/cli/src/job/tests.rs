@@ -10,18 +10,18 @@ use serde_json::json;
 use super::*;
 
 #[derive(Parser)]
-struct Line {
+struct JobCommandLine {
     #[command(subcommand)]
     command: JobCommand,
 }
 
 /// A node with these answers, one after the other; tells what it was asked.
-fn node(answers: Vec<(u16, Value)>) -> (SocketAddr, Receiver<(String, Value)>) {
+fn mock_node(responses: Vec<(u16, Value)>) -> (SocketAddr, Receiver<(String, Value)>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
-    let (tell, asked) = channel();
+    let (sender, requests) = channel();
     std::thread::spawn(move || {
-        for (status, answer) in answers {
+        for (status, response) in responses {
             let (mut stream, _) = listener.accept().expect("a request");
             let mut reader = BufReader::new(stream.try_clone().expect("a stream"));
             let (mut head, mut length) = (String::new(), 0);
@@ -41,9 +41,10 @@ fn node(answers: Vec<(u16, Value)>) -> (SocketAddr, Receiver<(String, Value)>) {
             }
             let mut body = vec![0; length];
             reader.read_exact(&mut body).expect("a body");
-            tell.send((head, serde_json::from_slice(&body).unwrap_or_default()))
+            sender
+                .send((head, serde_json::from_slice(&body).unwrap_or_default()))
                 .expect("a test");
-            let text = answer.to_string();
+            let text = response.to_string();
             let bytes = text.len();
             write!(
                 stream,
@@ -52,13 +53,14 @@ fn node(answers: Vec<(u16, Value)>) -> (SocketAddr, Receiver<(String, Value)>) {
             .expect("sent");
         }
     });
-    (address, asked)
+    (address, requests)
 }
 
-async fn job(address: SocketAddr, arguments: &[&str]) -> Result<u8, Failure> {
+async fn job(address: SocketAddr, arguments: &[&str]) -> Result<u8, CliError> {
     let url = format!("http://{address}");
     let line = ["job"].into_iter().chain(arguments.iter().copied());
-    let line = Line::try_parse_from(line.chain(["--url", &url, "--token", "t"])).expect("a good command line");
+    let line =
+        JobCommandLine::try_parse_from(line.chain(["--url", &url, "--token", "t"])).expect("a good command line");
     run(line.command, Format::Table).await
 }
 
@@ -67,7 +69,7 @@ fn running(state: &str, done: u64) -> Value {
 }
 
 #[actix_rt::test]
-async fn options_make_a_job_and_change_one_from_a_file() {
+async fn options_define_a_job_and_override_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("slow down.toml");
     std::fs::write(
@@ -120,16 +122,19 @@ async fn options_make_a_job_and_change_one_from_a_file() {
             json!({"name": "spring", "where": "true", "do": {"firmware": {"artifact": "sha256:9f", "version": "2.4.1"}}}),
         ),
     ] {
-        let (address, asked) = node(vec![(201, running("addressing", 0))]);
+        let (address, requests) = mock_node(vec![(201, running("addressing", 0))]);
         assert_eq!(job(address, arguments).await.expect("begun"), 0);
-        assert_eq!(asked.recv().expect("asked"), ("POST /api/v1/jobs".to_owned(), expected));
+        assert_eq!(
+            requests.recv().expect("asked"),
+            ("POST /api/v1/jobs".to_owned(), expected)
+        );
     }
 }
 
 #[actix_rt::test]
-async fn what_is_not_said_is_asked_for_before_anything_is_sent() {
-    let (address, asked) = node(vec![(201, running("running", 0))]);
-    for (arguments, why) in [
+async fn incomplete_job_is_rejected_before_sending() {
+    let (address, requests) = mock_node(vec![(201, running("running", 0))]);
+    for (arguments, expected) in [
         (&["run", "--delete"][..], "which devices"),
         (&["run", "--where", "true"], "what to do"),
         (
@@ -137,21 +142,24 @@ async fn what_is_not_said_is_asked_for_before_anything_is_sent() {
             "one thing",
         ),
     ] {
-        let failure = job(address, arguments).await.expect_err(why);
-        assert!(failure.exit == Exit::Usage && failure.what.contains(why), "{failure}");
+        let failure = job(address, arguments).await.expect_err(expected);
+        assert!(
+            failure.exit == Exit::Usage && failure.message.contains(expected),
+            "{failure}"
+        );
     }
-    assert!(asked.try_recv().is_err(), "something was sent");
+    assert!(requests.try_recv().is_err(), "something was sent");
 }
 
 #[actix_rt::test]
-async fn a_watched_job_ends_as_its_devices_do() {
+async fn watch_exit_code_reflects_device_results() {
     for (done, exit) in [(2, Exit::Success), (1, Exit::Violation)] {
-        let answers = vec![
+        let responses = vec![
             (201, running("running", 0)),
             (503, json!({})),
             (200, running("ended", done)),
         ];
-        let (address, _asked) = node(answers);
+        let (address, _requests) = mock_node(responses);
         let ended = job(address, &["run", "--where", "true", "--method", "reboot", "--watch"]).await;
         assert_eq!(ended.expect("watched"), exit as u8);
     }
@@ -160,27 +168,30 @@ async fn a_watched_job_ends_as_its_devices_do() {
 #[actix_rt::test]
 async fn all_devices_are_read_page_by_page() {
     let page = |next: Value| json!({"items": [{"device": "a", "state": "missed", "why": "offline"}], "next": next});
-    let (address, asked) = node(vec![(200, page(json!("c 2"))), (200, page(Value::Null))]);
+    let (address, requests) = mock_node(vec![(200, page(json!("c 2"))), (200, page(Value::Null))]);
     job(
         address,
         &["devices", "j-1", "--state", "missed,failed", "--why", "offline"],
     )
     .await
     .expect("read");
-    let place = "GET /api/v1/jobs/j-1/devices?state=missed%2Cfailed&why=offline&limit=1000";
-    assert_eq!(asked.recv().expect("asked").0, place);
-    assert_eq!(asked.recv().expect("asked").0, format!("{place}&cursor=c%202"));
+    let request_line = "GET /api/v1/jobs/j-1/devices?state=missed%2Cfailed&why=offline&limit=1000";
+    assert_eq!(requests.recv().expect("asked").0, request_line);
+    assert_eq!(
+        requests.recv().expect("asked").0,
+        format!("{request_line}&cursor=c%202")
+    );
 }
 
 #[actix_rt::test]
-async fn a_retry_names_the_states_it_takes_up() {
-    let (address, asked) = node(vec![(201, running("addressing", 0))]);
+async fn retry_sends_the_selected_states() {
+    let (address, requests) = mock_node(vec![(201, running("addressing", 0))]);
     job(address, &["retry", "j-1", "--state", "missed,refused", "--until", "7d"])
         .await
         .expect("begun");
     let expected = json!({"states": ["missed", "refused"], "until": "7d"});
     assert_eq!(
-        asked.recv().expect("asked"),
+        requests.recv().expect("asked"),
         ("POST /api/v1/jobs/j-1/retry".to_owned(), expected)
     );
 }

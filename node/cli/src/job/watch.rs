@@ -4,31 +4,31 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{escape, shown, PATH};
-use crate::api::Client;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output, Progress};
+use super::{display, escape, PATH};
+use crate::api::ApiClient;
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns [`Exit::Success`] where the job has succeeded on every device and named no unregistered one, else
 /// [`Exit::Violation`].
 ///
 /// # Errors
 /// There is no such job, or the token does not permit to see it. Nodes that do not answer are waited for.
-pub async fn watch(client: &Client, id: &str, output: Output) -> Result<u8, Failure> {
+pub async fn watch(client: &ApiClient, id: &str, output: OutputMode) -> Result<u8, CliError> {
     let path = format!("{PATH}/{}?partial=true", escape(id));
-    let mut progress = Progress::new();
+    let mut progress = ProgressLine::new();
     loop {
         match client.get(&path).await {
-            Ok(answer) if is_over(&answer.body) => {
+            Ok(response) if is_finished(&response.body) => {
                 drop(progress);
-                shown::job(output, &answer.body);
-                return Ok(verdict(&answer.body) as u8);
+                display::job(output, &response.body);
+                return Ok(exit_code(&response.body) as u8);
             }
-            Ok(answer) => progress.say(&shown::glance(&answer.body)),
+            Ok(response) => progress.set_status(&display::progress_line(&response.body)),
             Err(failure) if failure.exit == Exit::Unavailable => {
-                progress.say("no node answers; the job goes on without this command, which waits for one");
+                progress.set_status("no node answers; the job goes on without this command, which waits for one");
             }
             Err(failure) => {
                 drop(progress);
@@ -36,12 +36,12 @@ pub async fn watch(client: &Client, id: &str, output: Output) -> Result<u8, Fail
                 return Err(failure);
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A stopped job still waits for devices that were at it. Partial counts allow no verdict.
-fn is_over(job: &Value) -> bool {
+fn is_finished(job: &Value) -> bool {
     match job["state"].as_str() {
         _ if job["partial"] == true => false,
         Some("ended") => true,
@@ -52,9 +52,9 @@ fn is_over(job: &Value) -> bool {
     }
 }
 
-fn verdict(job: &Value) -> Exit {
-    let named = ["addressed", "unknown"].map(|key| job[key].as_u64().unwrap_or(0));
-    match count(job, "done") == named.iter().sum::<u64>() {
+fn exit_code(job: &Value) -> Exit {
+    let totals = ["addressed", "unknown"].map(|key| job[key].as_u64().unwrap_or(0));
+    match count(job, "done") == totals.iter().sum::<u64>() {
         true => Exit::Success,
         false => Exit::Violation,
     }
@@ -81,11 +81,11 @@ mod tests {
             ("stopped", json!({ "done": 1, "cancelled": 1 }), true, Exit::Violation),
         ] {
             let job = json!({ "state": state, "addressed": 2, "counts": counts });
-            assert_eq!((is_over(&job), verdict(&job)), (is_ended, exit), "{job}");
+            assert_eq!((is_finished(&job), exit_code(&job)), (is_ended, exit), "{job}");
         }
         let partial = json!({ "state": "ended", "partial": true, "addressed": 2, "counts": { "done": 2 } });
-        assert!(!is_over(&partial));
+        assert!(!is_finished(&partial));
         let with_unknown_id = json!({ "state": "ended", "addressed": 2, "unknown": 1, "counts": { "done": 2 } });
-        assert_eq!(verdict(&with_unknown_id), Exit::Violation);
+        assert_eq!(exit_code(&with_unknown_id), Exit::Violation);
     }
 }

@@ -7,8 +7,8 @@ use serde_json::json;
 use simulator::report::numbers::grouped;
 use simulator::run::clean::{clean, CleanError};
 
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct CleanArgs {
@@ -20,28 +20,28 @@ pub struct CleanArgs {
     dry_run: bool,
 }
 
-pub fn run(args: &CleanArgs, output: Output) -> Result<u8, Failure> {
+pub fn run(args: &CleanArgs, output: OutputMode) -> Result<u8, CliError> {
     let cleaned = clean(&args.dir, args.dry_run).map_err(|error| {
         let exit = match &error {
             CleanError::Disk(_) => Exit::Disk,
-            CleanError::Scenario(_) | CleanError::Broker | CleanError::NotOver => Exit::BadInput,
+            CleanError::Scenario(_) | CleanError::Broker | CleanError::NotFinished => Exit::BadInput,
             CleanError::Endpoints(_) | CleanError::Cluster(_) => Exit::Unavailable,
         };
-        Failure::new(exit, "the devices of the run were not all deleted").because(&error)
+        CliError::new(exit, "the devices of the run were not all deleted").because(&error)
     })?;
-    if output == Output::Json {
+    if output == OutputMode::Json {
         output::json(&json!(cleaned));
         return Ok(Exit::Success as u8);
     }
     let done = if args.dry_run { "would be deleted" } else { "deleted" };
     output::line(&format!("{} devices {done}", grouped(cleaned.deleted)));
-    for (count, why) in [
+    for (count, label) in [
         (cleaned.not_of_the_run, "stay: the run did not make them"),
         (cleaned.in_use, "stay: they are connected now"),
         (cleaned.missing, "were gone already"),
     ] {
         if count > 0 {
-            output::line(&format!("{} {why}", grouped(count)));
+            output::line(&format!("{} {label}", grouped(count)));
         }
     }
     Ok(Exit::Success as u8)

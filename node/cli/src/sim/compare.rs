@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use simulator::report::compare::{compare, CompareError, Comparison, Difference, Row};
+use simulator::report::compare::{compare, CompareError, RunComparison, RunComparisonRow, SettingDifference};
 
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct CompareArgs {
@@ -19,23 +19,23 @@ pub struct CompareArgs {
     b: PathBuf,
 }
 
-pub fn run(args: &CompareArgs, output: Output) -> Result<u8, Failure> {
+pub fn run(args: &CompareArgs, output: OutputMode) -> Result<u8, CliError> {
     let compared = compare(&args.a, &args.b).map_err(|error| match &error {
-        CompareError::Run { .. } => Failure::new(Exit::Disk, "a run cannot be read")
+        CompareError::Run { .. } => CliError::new(Exit::Disk, "a run cannot be read")
             .because(&error)
             .advise("both have to be directories of runs, with their histories"),
-        CompareError::Unlike(_) => Failure::new(Exit::BadInput, "nothing is compared")
+        CompareError::Incomparable(_) => CliError::new(Exit::BadInput, "nothing is compared")
             .because(&error)
             .advise("run one of them again, as the other was run"),
     })?;
     match output {
-        Output::Json => output::json(&json!(compared)),
-        Output::Table => print(&compared),
+        OutputMode::Json => output::json(&json!(compared)),
+        OutputMode::Table => print(&compared),
     }
     Ok(Exit::Success as u8)
 }
 
-fn print(compared: &Comparison) {
+fn print(compared: &RunComparison) {
     let [first, second] = &compared.verdicts;
     output::line(&format!("A {}: {first}", compared.a));
     output::line(&format!("B {}: {second}", compared.b));
@@ -64,11 +64,11 @@ fn print(compared: &Comparison) {
     }
 }
 
-fn difference(found: &Difference) -> Vec<String> {
+fn difference(found: &SettingDifference) -> Vec<String> {
     vec![found.what.clone(), found.a.clone(), found.b.clone()]
 }
 
-fn row(row: &Row) -> Vec<String> {
+fn row(row: &RunComparisonRow) -> Vec<String> {
     vec![
         row.figure.clone(),
         row.value(row.a),

@@ -6,19 +6,19 @@ use std::sync::atomic::AtomicU64;
 
 use clap::Args;
 use simulator::drive::clock::unix_us;
-use simulator::drive::endpoints::BadEndpoints;
-use simulator::report::conclude::{conclude, Auditing};
-use simulator::run::api::ApiError;
-use simulator::run::{self, Options, RunError};
-use simulator::scenario::{self, Loaded};
+use simulator::drive::endpoints::EndpointsError;
+use simulator::report::conclude::{conclude, AuditMode};
+use simulator::run::api::SimApiError;
+use simulator::run::{self, SimRunError, SimRunOptions};
+use simulator::scenario::{self, LoadedScenario};
 
-use super::screen::{Screen, Signals};
-use super::{plan, verdict, Changes};
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use super::screen::{Signals, SimulatorDisplay};
+use super::{plan, verdict, ScenarioOverrideArgs};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
-pub struct RunArgs {
+pub struct SimRunArgs {
     /// The scenario; with --resume the directory of a run that was broken off
     #[arg(value_name = "SCENARIO")]
     scenario: PathBuf,
@@ -33,56 +33,56 @@ pub struct RunArgs {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     run_id: Option<u32>,
     #[command(flatten)]
-    changes: Changes,
+    changes: ScenarioOverrideArgs,
 }
 
-pub fn run(args: &RunArgs, output: Output) -> Result<u8, Failure> {
+pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
     if let Some(dir) = &args.changes.dir {
-        crate::cluster::vouch(dir)?;
+        crate::cluster::verify_cluster(dir)?;
     }
     let (loaded, out) = prepare(args)?;
     loaded.notes().iter().for_each(|text| plan::note(text));
-    let signals = Signals::follow()?;
-    let mut screen = Screen::new(signals.clone(), output);
+    let signals = Signals::install()?;
+    let mut screen = SimulatorDisplay::new(signals.clone(), output);
     if let Some(address) = &loaded.scenario.run.metrics {
         screen.expose(address)?;
     }
-    let program = node_base::program::this();
-    let options = Options {
+    let program = node_base::program::current_binary();
+    let options = SimRunOptions {
         out: out.clone(),
         run: args.run_id.unwrap_or_else(run_id),
         worker: vec![program.into(), "sim".into(), "worker".into()],
         version: format!("holdfast {}", env!("CARGO_PKG_VERSION")),
         resume: args.resume,
     };
-    let ran = run::run(loaded, &options, &mut screen);
+    let result = run::run(loaded, &options, &mut screen);
     screen.clear();
-    let file = ran.map_err(|error| failed(error, &out))?;
+    let file = result.map_err(|error| to_cli_error(error, &out))?;
     if file.incomplete.is_some() {
         output::warn("the run is incomplete; judging what there is");
     }
-    let place = out.clone();
-    let concluded = screen.audit(move |read| conclude(&place, Auditing::Now, read));
-    let concluded = concluded.unwrap_or_else(|| conclude(&out, Auditing::GivenUp, &AtomicU64::new(0)));
-    let (report, problem) = concluded.map_err(|error| verdict::unreadable(&error))?;
+    let run_dir = out.clone();
+    let concluded = screen.audit(move |read| conclude(&run_dir, AuditMode::Now, read));
+    let concluded = concluded.unwrap_or_else(|| conclude(&out, AuditMode::Cancelled, &AtomicU64::new(0)));
+    let (report, problem) = concluded.map_err(|error| verdict::evaluation_error(&error))?;
     if let Some(problem) = problem {
         output::warn(&format!("the audit could not be finished: {problem}"));
     }
     verdict::print(&report, &out, output);
-    let disk = file
+    let is_disk_error = file
         .incomplete
-        .is_some_and(|why| why.contains("cannot be written") || why.contains("No space left"));
+        .is_some_and(|reason| reason.contains("cannot be written") || reason.contains("No space left"));
     Ok(match report.verdict.exit_code() {
-        75 if disk => Exit::Disk as u8,
+        75 if is_disk_error => Exit::Disk as u8,
         code => code,
     })
 }
 
-fn prepare(args: &RunArgs) -> Result<(Loaded, PathBuf), Failure> {
+fn prepare(args: &SimRunArgs) -> Result<(LoadedScenario, PathBuf), CliError> {
     if args.resume {
         let out = args.scenario.clone();
         let loaded = scenario::load(&out.join("scenario.toml"));
-        let loaded = loaded.map_err(|error| Failure::new(Exit::BadInput, "no run to resume").because(error))?;
+        let loaded = loaded.map_err(|error| CliError::new(Exit::BadInput, "no run to resume").because(error))?;
         return Ok((loaded, out));
     }
     let loaded = plan::load(&args.scenario, &args.changes)?;
@@ -112,42 +112,42 @@ fn free_directory(name: &str) -> PathBuf {
 /// would count as repetitions.
 fn run_id() -> u32 {
     // The keys of a new state are the system's random numbers.
-    let drawn = RandomState::new().hash_one(unix_us());
-    (drawn as u32).max(1)
+    let random = RandomState::new().hash_one(unix_us());
+    (random as u32).max(1)
 }
 
-fn failed(error: RunError, out: &Path) -> Failure {
+fn to_cli_error(error: SimRunError, out: &Path) -> CliError {
     match &error {
-        RunError::Endpoints(BadEndpoints::Untrusted(_)) => Failure::new(Exit::Unavailable, "the run could not begin")
+        SimRunError::Endpoints(EndpointsError::Untrusted(_)) => CliError::new(Exit::Unavailable, "the run could not begin")
             .because(&error)
             .advise("name the roots that may vouch for these servers with --roots or target.tls.roots_file, and dial a name that is in their certificates"),
-        RunError::Endpoints(BadEndpoints::Trust(_)) => Failure::new(Exit::BadInput, "the run could not begin").because(&error),
-        RunError::Endpoints(_) => Failure::new(Exit::Unavailable, "the run could not begin")
+        SimRunError::Endpoints(EndpointsError::Trust(_)) => CliError::new(Exit::BadInput, "the run could not begin").because(&error),
+        SimRunError::Endpoints(_) => CliError::new(Exit::Unavailable, "the run could not begin")
             .because(&error)
             .advise("start the cluster or broker, and look at [target], --dir or --mqtt"),
-        RunError::Provision(ApiError::NoTenant(tenant)) => Failure::new(Exit::BadInput, "the run could not begin")
+        SimRunError::Provision(SimApiError::NoTenant(tenant)) => CliError::new(Exit::BadInput, "the run could not begin")
             .because(&error)
             .advise(format!("create it: holdfast tenant create {tenant}; or name another one")),
-        RunError::Provision(_) => Failure::new(Exit::Unavailable, "the run could not begin")
+        SimRunError::Provision(_) => CliError::new(Exit::Unavailable, "the run could not begin")
             .because(&error)
             .advise("look at the HTTP endpoints and the token of [target]"),
-        RunError::Short(_) => Failure::new(Exit::Harness, "this machine cannot hold the fleet").because(&error),
-        RunError::Disk(source) if source.kind() == std::io::ErrorKind::AlreadyExists => {
-            Failure::new(Exit::BadInput, source.to_string())
+        SimRunError::Preflight(_) => CliError::new(Exit::Harness, "this machine cannot hold the fleet").because(&error),
+        SimRunError::Disk(source) if source.kind() == std::io::ErrorKind::AlreadyExists => {
+            CliError::new(Exit::BadInput, source.to_string())
                 .advise("name another --out, or go on with it: holdfast sim run DIR --resume")
         }
-        RunError::Disk(source) => Failure::disk(format!("the run's directory {} fails", out.display()), source),
-        RunError::Start(_) => Failure::new(Exit::Harness, "the fleet could not be started").because(&error),
-        RunError::Over(_) => Failure::new(Exit::BadInput, error.to_string()).advise("begin a new one without --resume"),
+        SimRunError::Disk(source) => CliError::disk(format!("the run's directory {} fails", out.display()), source),
+        SimRunError::Start(_) => CliError::new(Exit::Harness, "the fleet could not be started").because(&error),
+        SimRunError::AlreadyFinished(_) => CliError::new(Exit::BadInput, error.to_string()).advise("begin a new one without --resume"),
     }
 }
 
 /// A part of a fleet; speaks with `sim run` over standard input and output.
-pub fn worker() -> Result<u8, Failure> {
+pub fn worker() -> Result<u8, CliError> {
     // Signals of the terminal are for the coordinator, which tells its workers what to do.
     Signals::ignore()?;
     let input = std::io::BufReader::new(std::io::stdin());
     let served = run::process::serve(input, std::io::stdout());
-    served.map_err(|error| Failure::new(Exit::Harness, "this part of the fleet failed").because(error))?;
+    served.map_err(|error| CliError::new(Exit::Harness, "this part of the fleet failed").because(error))?;
     Ok(Exit::Success as u8)
 }

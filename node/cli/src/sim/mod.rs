@@ -13,8 +13,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::failure::Failure;
-use super::output::Output;
+use super::failure::CliError;
+use super::output::OutputMode;
 
 #[derive(Subcommand, Debug)]
 pub enum SimCommand {
@@ -22,15 +22,15 @@ pub enum SimCommand {
     #[command(
         after_help = "Examples:\n  holdfast sim init fleet.toml && holdfast sim run fleet.toml --dir /tmp/hf\n  holdfast sim run fleet.toml --broker --mqtt 127.0.0.1:1883     any MQTT broker\n  holdfast sim run fleet.toml --dir /tmp/hf --tls                   the same, over TLS"
     )]
-    Run(Box<drive::RunArgs>),
+    Run(Box<drive::SimRunArgs>),
     /// Validate a scenario and show what it would do
     #[command(after_help = "Example:\n  holdfast sim check fleet.toml --digest")]
-    Check(Box<plan::CheckArgs>),
+    Check(Box<plan::SimCheckArgs>),
     /// Write a scenario to start from, with comments
     #[command(
         after_help = "Examples:\n  holdfast sim init fleet.toml\n  holdfast sim init rollout.toml --scenario firmware"
     )]
-    Init(plan::InitArgs),
+    Init(plan::SimInitArgs),
     /// List the profiles that ship, or show one to copy
     #[command(after_help = "Example:\n  holdfast sim profiles vehicle")]
     Profiles(plan::ProfilesArgs),
@@ -39,10 +39,10 @@ pub enum SimCommand {
     Schema,
     /// Write the report of a run again and print its verdict
     #[command(after_help = "Example:\n  holdfast sim report sim-a-mixed-fleet-1")]
-    Report(verdict::ReportArgs),
+    Report(verdict::SimReportArgs),
     /// Audit a run again: read the cluster back and judge the run
     #[command(after_help = "Example:\n  holdfast sim audit sim-a-mixed-fleet-1")]
-    Audit(verdict::ReportArgs),
+    Audit(verdict::SimReportArgs),
     /// Compare two runs: settings and results
     #[command(after_help = "Example:\n  holdfast sim compare sim-a-mixed-fleet-1 sim-a-mixed-fleet-2")]
     Compare(compare::CompareArgs),
@@ -53,7 +53,7 @@ pub enum SimCommand {
     #[command(
         after_help = "Example:\n  holdfast sim history sim-a-mixed-fleet-1 | jq -r 'select(.outcome == \"unknown\") | .device'"
     )]
-    History(verdict::ReportArgs),
+    History(verdict::SimReportArgs),
     /// Drive a part of a fleet for `sim run`, which starts this by itself
     #[command(
         hide = true,
@@ -67,7 +67,7 @@ pub enum SimCommand {
 /// # Errors
 /// 65 for a scenario that makes no sense, 69 when nothing answers, 74 for the disk, 75 for a
 /// machine that is too small.
-pub fn run(command: SimCommand, output: Output) -> Result<u8, Failure> {
+pub fn run(command: SimCommand, output: OutputMode) -> Result<u8, CliError> {
     match command {
         SimCommand::Run(args) => drive::run(&args, output),
         SimCommand::Check(args) => plan::check(&args, output),
@@ -85,7 +85,7 @@ pub fn run(command: SimCommand, output: Output) -> Result<u8, Failure> {
 
 /// What `run` and `check` change in a scenario.
 #[derive(Args, Clone, Debug)]
-pub struct Changes {
+pub struct ScenarioOverrideArgs {
     /// The local cluster to drive (its cluster.json tells addresses and token); instead of the
     /// scenario's target
     #[arg(long, value_name = "DIR")]
@@ -136,9 +136,9 @@ pub struct Changes {
     no_audit: bool,
 }
 
-impl Changes {
-    fn overrides(&self) -> simulator::scenario::Overrides {
-        simulator::scenario::Overrides {
+impl ScenarioOverrideArgs {
+    fn overrides(&self) -> simulator::scenario::ScenarioOverrides {
+        simulator::scenario::ScenarioOverrides {
             cluster: self.dir.clone(),
             mqtt: self.mqtt.clone(),
             ws: self.ws.clone(),

@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use clap::Args;
 use serde_json::json;
-use simulator::plan::Plan;
+use simulator::plan::LoadPlan;
 use simulator::profiles;
-use simulator::report::numbers::{grouped, rate, stretch};
-use simulator::scenario::{self, LoadError, Loaded, Problem};
-use simulator::trace::{self, About};
+use simulator::report::numbers::{format_duration, grouped, rate};
+use simulator::scenario::{self, FileValidationError, LoadedScenario, ScenarioLoadError};
+use simulator::trace::{self, TraceSummary};
 
-use super::Changes;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use super::ScenarioOverrideArgs;
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 /// Devices and messages of each stream that a digest looks at.
 const DIGEST: (u32, u64) = (2_000, 200);
 
 #[derive(Args, Clone, Debug)]
-pub struct CheckArgs {
+pub struct SimCheckArgs {
     /// The scenario, or a trace to replay (.csv, .tsv)
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -30,23 +30,23 @@ pub struct CheckArgs {
     #[arg(long)]
     digest: bool,
     #[command(flatten)]
-    changes: Changes,
+    changes: ScenarioOverrideArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct InitArgs {
+pub struct SimInitArgs {
     /// Where to write it; `-` is standard output
     #[arg(value_name = "FILE", default_value = "scenario.toml")]
     file: PathBuf,
     /// Which one: fleet, a mixed fleet under load; firmware, a job that updates devices, some of which fail
-    #[arg(long, value_name = "NAME", default_value = "fleet", value_parser = shipped)]
+    #[arg(long, value_name = "NAME", default_value = "fleet", value_parser = builtin_scenario)]
     scenario: &'static str,
 }
 
 /// The text of a scenario that ships.
-fn shipped(name: &str) -> Result<&'static str, String> {
-    let found = scenario::SHIPPED.iter().find(|(known, _)| *known == name);
-    let names = || scenario::SHIPPED.map(|(known, _)| known).join(" and ");
+fn builtin_scenario(name: &str) -> Result<&'static str, String> {
+    let found = scenario::STARTERS.iter().find(|(known, _)| *known == name);
+    let names = || scenario::STARTERS.map(|(known, _)| known).join(" and ");
     found
         .map(|(_, text)| *text)
         .ok_or_else(|| format!("there are {}", names()))
@@ -63,72 +63,74 @@ pub struct ProfilesArgs {
 ///
 /// # Errors
 /// 65 with file, line and key; 74 when the file cannot be read.
-pub fn load(file: &Path, changes: &Changes) -> Result<Loaded, Failure> {
-    read(file, changes).map_err(|error| refused(&error))
+pub fn load(file: &Path, changes: &ScenarioOverrideArgs) -> Result<LoadedScenario, CliError> {
+    read(file, changes).map_err(|error| load_error(&error))
 }
 
-fn read(file: &Path, changes: &Changes) -> Result<Loaded, LoadError> {
+fn read(file: &Path, changes: &ScenarioOverrideArgs) -> Result<LoadedScenario, ScenarioLoadError> {
     // As it stands first, so that lines are those of the file.
     let loaded = scenario::load(file)?;
     let changed = changes.overrides().apply(&loaded.text, file);
-    let text = changed.map_err(|error| LoadError::Refused {
+    let text = changed.map_err(|error| ScenarioLoadError::Invalid {
         path: file.to_owned(),
-        problems: vec![Problem::whole(error.to_string())],
+        problems: vec![FileValidationError::for_file(error.to_string())],
     })?;
-    scenario::change(loaded, text)
+    scenario::reload_with_text(loaded, text)
 }
 
-fn refused(error: &LoadError) -> Failure {
+fn load_error(error: &ScenarioLoadError) -> CliError {
     match error {
-        LoadError::Unreadable { path, source } => Failure::new(Exit::Disk, format!("cannot read {}", path.display()))
-            .because(source)
-            .advise("name a scenario; `holdfast sim init FILE` writes one"),
-        LoadError::Refused { .. } => Failure::new(Exit::BadInput, "the scenario is refused")
+        ScenarioLoadError::Unreadable { path, source } => {
+            CliError::new(Exit::Disk, format!("cannot read {}", path.display()))
+                .because(source)
+                .advise("name a scenario; `holdfast sim init FILE` writes one")
+        }
+        ScenarioLoadError::Invalid { .. } => CliError::new(Exit::BadInput, "the scenario is refused")
             .because(error)
             .advise("fix the lines named; `holdfast sim init -` prints a scenario with comments"),
     }
 }
 
-pub fn check(args: &CheckArgs, output: Output) -> Result<u8, Failure> {
+pub fn check(args: &SimCheckArgs, output: OutputMode) -> Result<u8, CliError> {
     let kind = args.file.extension().unwrap_or_default().to_ascii_lowercase();
     if kind == "csv" || kind == "tsv" {
         return check_trace(&args.file, output);
     }
     let loaded = read(&args.file, &args.changes).map_err(|error| {
-        if output == Output::Json {
+        if output == OutputMode::Json {
             let problems = match &error {
-                LoadError::Refused { problems, .. } => json!(problems),
-                LoadError::Unreadable { .. } => json!([]),
+                ScenarioLoadError::Invalid { problems, .. } => json!(problems),
+                ScenarioLoadError::Unreadable { .. } => json!([]),
             };
             output::json(&json!({ "accepted": false, "problems": problems }));
         }
-        refused(&error)
+        load_error(&error)
     })?;
-    let plan = Plan::new(Arc::new(loaded));
+    let plan = LoadPlan::new(Arc::new(loaded));
     let digest = args.digest.then(|| plan.digest(DIGEST.0, DIGEST.1));
     let fleets: Vec<_> = fleets(&plan);
     let real_us = plan.loaded.real_us(plan.curve.end_us());
     match output {
-        Output::Json => output::json(&json!({
+        OutputMode::Json => output::json(&json!({
             "accepted": true,
             "name": plan.loaded.scenario.name,
             "devices": plan.roster.devices(),
             "subjects": plan.roster.subjects(),
             "real_seconds": real_us as f64 / 1e6,
             "fleets": fleets.iter().enumerate().map(|(at, fleet)| {
-                let trace = plan.loaded.traces.get(&at).map(|trace| &*trace.about);
+                let trace = plan.loaded.traces.get(&at).map(|trace| &*trace.summary);
                 json!({ "name": fleet.0, "profile": fleet.1, "count": fleet.2, "rate": fleet.3, "trace": trace })
             }).collect::<Vec<_>>(),
             "notes": plan.loaded.notes(),
             "digest": digest,
         })),
-        Output::Table => {
+        OutputMode::Table => {
             let shown = args.file.display();
             let name = &plan.loaded.scenario.name;
             let devices = grouped(u64::from(plan.roster.devices()));
             output::line(&format!(
                 "{shown} is sound: {name:?}, {devices} devices, {} of real time",
-                stretch(real_us)
+                format_duration(real_us)
             ));
             let rows = fleets.into_iter().map(|(name, profile, count, per_second)| {
                 vec![
@@ -141,7 +143,7 @@ pub fn check(args: &CheckArgs, output: Output) -> Result<u8, Failure> {
             output::table(&["fleet", "profile", "devices", "messages"], rows.collect());
             for (at, trace) in &plan.loaded.traces {
                 let replay = plan.loaded.scenario.fleet[*at].replay.as_ref();
-                tell(replay.map_or("", |replay| replay.file.as_str()), &trace.about);
+                print_trace(replay.map_or("", |replay| replay.file.as_str()), &trace.summary);
             }
             plan.loaded.notes().iter().for_each(|text| note(text));
             let spans = plan.curve.spans().iter().map(|span| {
@@ -149,8 +151,8 @@ pub fn check(args: &CheckArgs, output: Output) -> Result<u8, Failure> {
                 vec![
                     span.title.clone(),
                     span.kind.clone(),
-                    stretch(plan.loaded.real_us(span.start_us)),
-                    stretch(plan.loaded.real_us(span.end_us - span.start_us)),
+                    format_duration(plan.loaded.real_us(span.start_us)),
+                    format_duration(plan.loaded.real_us(span.end_us - span.start_us)),
                     format!("{:.2}", plan.curve.factor(middle)),
                 ]
             });
@@ -167,31 +169,31 @@ pub fn check(args: &CheckArgs, output: Output) -> Result<u8, Failure> {
 }
 
 /// A trace by itself, before a scenario names it.
-fn check_trace(file: &Path, output: Output) -> Result<u8, Failure> {
+fn check_trace(file: &Path, output: OutputMode) -> Result<u8, CliError> {
     let read = trace::read(file, None);
-    if let (Err(error), Output::Json) = (&read, output) {
+    if let (Err(error), OutputMode::Json) = (&read, output) {
         output::json(&json!({ "accepted": false, "problems": [{ "reason": error.to_string() }] }));
     }
     let read = read.map_err(|error| {
-        Failure::new(Exit::BadInput, "the trace is refused").because(format!("{}: {error}", file.display()))
+        CliError::new(Exit::BadInput, "the trace is refused").because(format!("{}: {error}", file.display()))
     })?;
     match output {
-        Output::Json => output::json(&json!({ "accepted": true, "trace": &*read.about })),
-        Output::Table => {
-            tell(&file.display().to_string(), &read.about);
-            read.about.notes.iter().for_each(|text| note(text));
+        OutputMode::Json => output::json(&json!({ "accepted": true, "trace": &*read.summary })),
+        OutputMode::Table => {
+            print_trace(&file.display().to_string(), &read.summary);
+            read.summary.notes.iter().for_each(|text| note(text));
         }
     }
     Ok(Exit::Success as u8)
 }
 
 /// How a trace was understood: whoever recorded it sees whether that is what happened.
-fn tell(file: &str, about: &About) {
+fn print_trace(file: &str, about: &TraceSummary) {
     output::line(&format!(
         "trace {file}: {} rows of {} devices in {}, {} messages a second",
         grouped(about.rows as u64),
         grouped(about.devices as u64),
-        stretch((about.seconds * 1e6) as u64),
+        format_duration((about.seconds * 1e6) as u64),
         rate(about.rate)
     ));
     output::line(&format!(
@@ -214,10 +216,10 @@ pub fn note(text: &str) {
 }
 
 /// Name, profile, devices, messages a second of real time at factor 1.
-fn fleets(plan: &Plan) -> Vec<(String, String, u32, f64)> {
+fn fleets(plan: &LoadPlan) -> Vec<(String, String, u32, f64)> {
     let scenario = &plan.loaded.scenario;
     let fleets = scenario.fleet.iter().enumerate();
-    let row = |(at, fleet): (usize, &scenario::Fleet)| {
+    let row = |(at, fleet): (usize, &scenario::ScenarioFleet)| {
         (
             fleet.name.clone(),
             fleet.profile.clone(),
@@ -228,47 +230,48 @@ fn fleets(plan: &Plan) -> Vec<(String, String, u32, f64)> {
     fleets.map(row).collect()
 }
 
-pub fn init(args: &InitArgs, output: Output) -> Result<u8, Failure> {
+pub fn init(args: &SimInitArgs, output: OutputMode) -> Result<u8, CliError> {
     if args.file.as_os_str() == "-" {
         output::text(args.scenario);
         return Ok(Exit::Success as u8);
     }
     let shown = args.file.display();
-    let made = File::options().write(true).create_new(true).open(&args.file);
-    let written = made.and_then(|mut file| file.write_all(args.scenario.as_bytes()));
+    let created = File::options().write(true).create_new(true).open(&args.file);
+    let written = created.and_then(|mut file| file.write_all(args.scenario.as_bytes()));
     written.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => Failure::new(Exit::BadInput, format!("{shown} exists already"))
+        std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{shown} exists already"))
             .advise("choose another name; nothing was overwritten"),
-        _ => Failure::disk(format!("cannot write {shown}"), &error),
+        _ => CliError::disk(format!("cannot write {shown}"), &error),
     })?;
     match output {
-        Output::Json => output::json(&json!({ "file": args.file })),
-        Output::Table => output::line(&format!(
+        OutputMode::Json => output::json(&json!({ "file": args.file })),
+        OutputMode::Table => output::line(&format!(
             "{shown} is written; look at it, then: holdfast sim run {shown}"
         )),
     }
     Ok(Exit::Success as u8)
 }
 
-pub fn profiles(args: &ProfilesArgs, output: Output) -> Result<u8, Failure> {
+pub fn profiles(args: &ProfilesArgs, output: OutputMode) -> Result<u8, CliError> {
     if let Some(name) = &args.name {
         let Some(source) = profiles::source(name) else {
-            return Err(Failure::new(Exit::BadInput, format!("there is no profile {name:?}"))
+            return Err(CliError::new(Exit::BadInput, format!("there is no profile {name:?}"))
                 .advise(format!("there are {}", profiles::NAMES.join(", "))));
         };
         match output {
-            Output::Json => output::json(&json!({ "name": name, "profile": profiles::shipped()[name] })),
-            Output::Table => output::text(source),
+            OutputMode::Json => output::json(&json!({ "name": name, "profile": profiles::builtin_profiles()[name] })),
+            OutputMode::Table => output::text(source),
         }
         return Ok(Exit::Success as u8);
     }
-    let all = profiles::shipped();
+    let all = profiles::builtin_profiles();
     match output {
-        Output::Json => {
-            let row = |(name, profile): (&String, &profiles::Profile)| json!({ "name": name, "title": profile.title });
+        OutputMode::Json => {
+            let row =
+                |(name, profile): (&String, &profiles::DeviceProfile)| json!({ "name": name, "title": profile.title });
             output::json(&json!(all.iter().map(row).collect::<Vec<_>>()));
         }
-        Output::Table => {
+        OutputMode::Table => {
             let rows = all
                 .iter()
                 .map(|(name, profile)| vec![name.clone(), profile.title.clone()]);
@@ -278,7 +281,7 @@ pub fn profiles(args: &ProfilesArgs, output: Output) -> Result<u8, Failure> {
     Ok(Exit::Success as u8)
 }
 
-pub fn schema() -> Result<u8, Failure> {
+pub fn schema() -> Result<u8, CliError> {
     output::json(&scenario::schema());
     Ok(Exit::Success as u8)
 }

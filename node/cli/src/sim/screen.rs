@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use simulator::report::live;
-use simulator::report::metrics::Exposed;
+use simulator::report::metrics::SimMetricsExporter;
 use simulator::report::numbers::grouped;
-use simulator::run::{RunControl, View, Watcher};
+use simulator::run::{RunControl, RunObserver, RunProgress};
 
-use crate::failure::{Exit, Failure};
-use crate::output::Output;
+use crate::failure::{CliError, Exit};
+use crate::output::OutputMode;
 
-const LINE_EVERY: Duration = Duration::from_secs(5);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the user has asked for the end: once to stop, twice to abort.
 #[derive(Clone)]
@@ -27,30 +27,30 @@ impl Signals {
     ///
     /// # Errors
     /// The signals cannot be followed.
-    pub fn follow() -> Result<Self, Failure> {
-        let asked = Arc::new(AtomicU8::new(0));
-        let count = asked.clone();
-        follow(move || {
+    pub fn install() -> Result<Self, CliError> {
+        let received = Arc::new(AtomicU8::new(0));
+        let count = received.clone();
+        install(move || {
             count.fetch_add(1, Ordering::Relaxed);
         })?;
-        Ok(Self(asked))
+        Ok(Self(received))
     }
 
     /// How often the user has asked for the end.
-    pub fn asked(&self) -> u8 {
+    pub fn received(&self) -> u8 {
         self.0.load(Ordering::Relaxed)
     }
 
     /// # Errors
     /// The signals cannot be followed.
-    pub fn ignore() -> Result<(), Failure> {
-        follow(|| {})
+    pub fn ignore() -> Result<(), CliError> {
+        install(|| {})
     }
 }
 
-fn follow(mut each: impl FnMut() + Send + 'static) -> Result<(), Failure> {
+fn install(mut each: impl FnMut() + Send + 'static) -> Result<(), CliError> {
     use tokio::signal::unix::{signal, SignalKind};
-    let failed = |error| Failure::new(Exit::Internal, "signals cannot be followed").because(error);
+    let failed = |error| CliError::new(Exit::Internal, "signals cannot be followed").because(error);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -71,16 +71,16 @@ fn follow(mut each: impl FnMut() + Send + 'static) -> Result<(), Failure> {
     spawned.map(drop).map_err(failed)
 }
 
-pub struct Screen {
+pub struct SimulatorDisplay {
     signals: Signals,
     bar: Option<ProgressBar>,
     last_line: Option<Instant>,
-    exposed: Option<Exposed>,
+    exposed: Option<SimMetricsExporter>,
 }
 
-impl Screen {
-    pub fn new(signals: Signals, output: Output) -> Self {
-        let terminal = std::io::stderr().is_terminal() && output == Output::Table;
+impl SimulatorDisplay {
+    pub fn new(signals: Signals, output: OutputMode) -> Self {
+        let terminal = std::io::stderr().is_terminal() && output == OutputMode::Table;
         let bar = terminal.then(|| {
             let bar = ProgressBar::new_spinner();
             bar.set_style(ProgressStyle::with_template("{msg}").unwrap_or_else(|_| ProgressStyle::default_spinner()));
@@ -98,17 +98,17 @@ impl Screen {
     ///
     /// # Errors
     /// The address is taken.
-    pub fn expose(&mut self, address: &str) -> Result<(), Failure> {
+    pub fn expose(&mut self, address: &str) -> Result<(), CliError> {
         let parsed: SocketAddr = address
             .parse()
-            .map_err(|error| Failure::new(Exit::BadInput, format!("{address:?} is no ip:port")).because(error))?;
-        let exposed = Exposed::default();
+            .map_err(|error| CliError::new(Exit::BadInput, format!("{address:?} is no ip:port")).because(error))?;
+        let exposed = SimMetricsExporter::default();
         let bound = exposed.serve(parsed).map_err(|error| {
-            Failure::new(Exit::Unavailable, format!("cannot serve metrics at {address}"))
+            CliError::new(Exit::Unavailable, format!("cannot serve metrics at {address}"))
                 .because(error)
                 .advise("choose another address for --metrics")
         })?;
-        self.say(&format!("metrics at http://{bound}/metrics"));
+        self.print_line(&format!("metrics at http://{bound}/metrics"));
         self.exposed = Some(exposed);
         Ok(())
     }
@@ -116,24 +116,24 @@ impl Screen {
     /// Tells now and then how much was read back, while `work` reads. `None`: the user does not want
     /// to wait for it; then it goes on by itself until the program ends.
     pub fn audit<T: Send + 'static>(&self, work: impl FnOnce(&AtomicU64) -> T + Send + 'static) -> Option<T> {
-        let (read, asked) = (Arc::new(AtomicU64::new(0)), self.signals.asked());
+        let (read, received) = (Arc::new(AtomicU64::new(0)), self.signals.received());
         let counted = read.clone();
-        let working = std::thread::spawn(move || work(&counted));
-        let mut told = Instant::now();
-        while !working.is_finished() {
+        let worker = std::thread::spawn(move || work(&counted));
+        let mut last_report = Instant::now();
+        while !worker.is_finished() {
             std::thread::sleep(Duration::from_millis(20));
-            if self.signals.asked() > asked {
+            if self.signals.received() > received {
                 return None;
             }
-            if told.elapsed() >= LINE_EVERY {
-                told = Instant::now();
-                self.say(&format!(
+            if last_report.elapsed() >= LINE_INTERVAL {
+                last_report = Instant::now();
+                self.print_line(&format!(
                     "{} messages read back; Ctrl-C gives the audit up",
                     grouped(read.load(Ordering::Relaxed))
                 ));
             }
         }
-        Some(working.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        Some(worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     }
 
     pub fn clear(&self) {
@@ -142,7 +142,7 @@ impl Screen {
         }
     }
 
-    fn say(&self, text: &str) {
+    fn print_line(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.println(text),
             None => {
@@ -152,29 +152,29 @@ impl Screen {
     }
 }
 
-impl Watcher for Screen {
-    fn prepared(&mut self, what: &str) {
+impl RunObserver for SimulatorDisplay {
+    fn prepared(&mut self, status: &str) {
         match &self.bar {
-            Some(bar) => bar.set_message(what.to_owned()),
-            None => self.say(what),
+            Some(bar) => bar.set_message(status.to_owned()),
+            None => self.print_line(status),
         }
     }
 
-    fn update(&mut self, view: &View<'_>) {
+    fn update(&mut self, view: &RunProgress<'_>) {
         if let Some(exposed) = &self.exposed {
             exposed.set(view);
         }
         if let Some(bar) = &self.bar {
             let width = console_width();
             bar.set_message(live::screen(view, width).join("\n"));
-        } else if self.last_line.is_none_or(|at| at.elapsed() >= LINE_EVERY) {
+        } else if self.last_line.is_none_or(|at| at.elapsed() >= LINE_INTERVAL) {
             self.last_line = Some(Instant::now());
-            self.say(&live::line(view));
+            self.print_line(&live::line(view));
         }
     }
 
     fn note(&mut self, text: &str) {
-        self.say(text);
+        self.print_line(text);
     }
 
     fn control(&self) -> RunControl {

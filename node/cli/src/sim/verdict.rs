@@ -7,31 +7,31 @@ use std::sync::Arc;
 
 use clap::Args;
 use serde_json::json;
-use simulator::audit::Fact;
-use simulator::drive::tally::Counts;
-use simulator::history::{self, Ending, Record};
-use simulator::plan::Plan;
-use simulator::report::conclude::{conclude, Auditing, ConcludeError};
-use simulator::report::numbers::{grouped, millis, rate, Latency};
-use simulator::report::{Report, Verdict};
+use simulator::audit::AuditInvariant;
+use simulator::drive::stats::LoadCounters;
+use simulator::history::{self, HistoryPartEnd, HistoryRecord};
+use simulator::plan::LoadPlan;
+use simulator::report::conclude::{conclude, AuditMode, ConcludeError};
+use simulator::report::numbers::{grouped, millis, rate, LatencyPercentiles};
+use simulator::report::{SimulatorReport, SimulatorVerdict};
 use simulator::scenario;
 
-use crate::failure::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
 
 /// Violations printed; the report has more.
-const TOLD: usize = 20;
+const VIOLATIONS_SHOWN: usize = 20;
 /// Kinds of errors printed, the most frequent first.
-const ERRORS_TOLD: usize = 5;
+const ERRORS_SHOWN: usize = 5;
 
 #[derive(Args, Clone, Debug)]
-pub struct ReportArgs {
+pub struct SimReportArgs {
     /// The directory of a run, or a file in it
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
 
-impl ReportArgs {
+impl SimReportArgs {
     fn directory(&self) -> &Path {
         match self.dir.is_file() {
             true => self.dir.parent().unwrap_or(Path::new(".")),
@@ -40,52 +40,52 @@ impl ReportArgs {
     }
 }
 
-pub fn report(args: &ReportArgs, output: Output) -> Result<u8, Failure> {
-    finish(args, Auditing::Earlier, output)
+pub fn report(args: &SimReportArgs, output: OutputMode) -> Result<u8, CliError> {
+    finish(args, AuditMode::Earlier, output)
 }
 
-pub fn audit(args: &ReportArgs, output: Output) -> Result<u8, Failure> {
-    finish(args, Auditing::Asked, output)
+pub fn audit(args: &SimReportArgs, output: OutputMode) -> Result<u8, CliError> {
+    finish(args, AuditMode::Requested, output)
 }
 
 /// Prints the history, a JSON object per line, as it is read.
 ///
 /// # Errors
 /// DIR is no run, or its history is damaged.
-pub fn history(args: &ReportArgs) -> Result<u8, Failure> {
+pub fn history(args: &SimReportArgs) -> Result<u8, CliError> {
     let dir = args.directory();
-    let loaded = scenario::recall(&dir.join("scenario.toml"));
-    let loaded = loaded.map_err(|error| unreadable(&ConcludeError::Scenario(error)))?;
-    let plan = Plan::new(Arc::new(loaded));
+    let loaded = scenario::load_without_files(&dir.join("scenario.toml"));
+    let loaded = loaded.map_err(|error| evaluation_error(&ConcludeError::Scenario(error)))?;
+    let plan = LoadPlan::new(Arc::new(loaded));
     let mut out = BufWriter::new(std::io::stdout().lock());
     // A reader that went away (`| head`) is no failure.
-    let mut is_read = true;
-    let print = |record: Record| {
-        if is_read {
+    let mut is_pipe_open = true;
+    let print = |record: HistoryRecord| {
+        if is_pipe_open {
             let (device, _) = plan.roster.subject_id(&plan.loaded, record.subject());
-            is_read = writeln!(out, "{}", history::export::entry(&record, &device)).is_ok();
+            is_pipe_open = writeln!(out, "{}", history::export::entry(&record, &device)).is_ok();
         }
     };
     let read = history::read(&dir.join("history"), print);
-    let tails = read.map_err(|error| unreadable(&ConcludeError::Report(error.into())))?;
+    let tails = read.map_err(|error| evaluation_error(&ConcludeError::Report(error.into())))?;
     let _ = out.flush();
-    if tails.iter().any(|tail| tail.ending != Ending::Closed) {
+    if tails.iter().any(|tail| tail.ending != HistoryPartEnd::Closed) {
         output::warn("the history has no end: its run was broken off, or still goes on");
     }
     Ok(Exit::Success as u8)
 }
 
-fn finish(args: &ReportArgs, auditing: Auditing, output: Output) -> Result<u8, Failure> {
+fn finish(args: &SimReportArgs, auditing: AuditMode, output: OutputMode) -> Result<u8, CliError> {
     let dir = args.directory();
-    let (report, problem) = conclude(dir, auditing, &AtomicU64::new(0)).map_err(|error| unreadable(&error))?;
+    let (report, problem) = conclude(dir, auditing, &AtomicU64::new(0)).map_err(|error| evaluation_error(&error))?;
     print(&report, dir, output);
     match problem {
-        Some(problem) if report.verdict != Verdict::Violation => Err(unreadable(&problem)),
+        Some(problem) if report.verdict != SimulatorVerdict::Violation => Err(evaluation_error(&problem)),
         _ => Ok(report.verdict.exit_code()),
     }
 }
 
-pub fn unreadable(error: &ConcludeError) -> Failure {
+pub fn evaluation_error(error: &ConcludeError) -> CliError {
     let (exit, advice) = match error {
         ConcludeError::Endpoints(_) | ConcludeError::Audit(_) => (
             Exit::Unavailable,
@@ -96,18 +96,18 @@ pub fn unreadable(error: &ConcludeError) -> Failure {
             (Exit::Disk, "the directory has to be that of a run, with its history")
         }
     };
-    Failure::new(exit, "the run could not be judged")
+    CliError::new(exit, "the run could not be judged")
         .because(error)
         .advise(advice)
 }
 
 /// Fleets and phases, where there are several or they have limits of their own.
-fn parts(report: &Report) {
-    let percentile = |latency: &Latency, ms: f64| match latency.count {
+fn parts(report: &SimulatorReport) {
+    let percentile = |latency: &LatencyPercentiles, ms: f64| match latency.count {
         0 => "-".to_owned(),
         _ => millis(ms),
     };
-    let row = |name: &str, counts: &Counts, per_second: f64, latency: &Latency, unserved: u64| {
+    let row = |name: &str, counts: &LoadCounters, per_second: f64, latency: &LatencyPercentiles, unserved: u64| {
         vec![
             name.to_owned(),
             grouped(counts.sent),
@@ -118,7 +118,7 @@ fn parts(report: &Report) {
             grouped(unserved),
         ]
     };
-    let header = |what| [what, "sent", "acknowledged", "p50", "p99", "refused", "never served"];
+    let header = |label| [label, "sent", "acknowledged", "p50", "p99", "refused", "never served"];
     if report.fleets.len() > 1 {
         let fleets = report.fleets.iter();
         let rows = fleets.map(|f| row(&f.name, &f.counts, f.acked_per_second, &f.latency, f.unserved));
@@ -132,8 +132,8 @@ fn parts(report: &Report) {
 }
 
 /// The result, on standard output. The verdict is the last line, whatever was found.
-pub fn print(report: &Report, dir: &Path, output: Output) {
-    if output == Output::Json {
+pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
+    if output == OutputMode::Json {
         output::json(&json!(report));
         return;
     }
@@ -151,8 +151,8 @@ pub fn print(report: &Report, dir: &Path, output: Output) {
         grouped(counts.dropped),
     ));
     if latency.count > 0 {
-        let parts = latency.rows().map(|(name, ms)| format!("{name} {}", millis(ms)));
-        output::line(&format!("latency from intended time: {}", parts.join(", ")));
+        let percentiles = latency.rows().map(|(name, ms)| format!("{name} {}", millis(ms)));
+        output::line(&format!("latency from intended time: {}", percentiles.join(", ")));
     }
     if report.unserved > 0 {
         let acked = &report.acked_latency_ms;
@@ -172,19 +172,19 @@ pub fn print(report: &Report, dir: &Path, output: Output) {
     parts(report);
     let mut errors: Vec<_> = report.errors.iter().collect();
     errors.sort_by(|a, b| b.1.cmp(a.1));
-    let told = errors.into_iter().take(ERRORS_TOLD);
-    let told: Vec<String> = told
+    let top_errors = errors.into_iter().take(ERRORS_SHOWN);
+    let top_errors: Vec<String> = top_errors
         .map(|(kind, count)| format!("{} × {kind}", grouped(*count)))
         .collect();
-    if !told.is_empty() {
-        output::line(&format!("errors: {}", told.join("; ")));
+    if !top_errors.is_empty() {
+        output::line(&format!("errors: {}", top_errors.join("; ")));
     }
     let rows = report.checks.iter().map(|check| {
         vec![
             check.name.clone(),
             check.limit.clone(),
             check.value.clone(),
-            check.word().to_owned(),
+            check.status_label().to_owned(),
         ]
     });
     let rows: Vec<_> = rows.collect();
@@ -197,17 +197,17 @@ pub fn print(report: &Report, dir: &Path, output: Output) {
                 "audit: {} operations against {} stored messages; lost {}, stored twice {}, {} violations in all",
                 grouped(audit.operations),
                 grouped(audit.stored),
-                grouped(audit.count(Fact::AckedSurvive)),
-                grouped(audit.count(Fact::StoredOnce)),
+                grouped(audit.count(AuditInvariant::AckedSurvive)),
+                grouped(audit.count(AuditInvariant::StoredOnce)),
                 grouped(audit.counts.values().sum())
             ));
             audit
                 .violations
                 .iter()
-                .take(TOLD)
+                .take(VIOLATIONS_SHOWN)
                 .for_each(|violation| output::line(&format!("BROKEN {violation}")));
         }
-        (None, Some(why)) => output::line(&format!("no audit: {why}")),
+        (None, Some(reason)) => output::line(&format!("no audit: {reason}")),
         (None, None) => {}
     }
     report

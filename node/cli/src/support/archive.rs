@@ -11,7 +11,7 @@ use flate2::Compression;
 use serde_json::{json, Value};
 
 use super::redact::Redactor;
-use crate::failure::Failure;
+use crate::failure::CliError;
 
 /// Bytes of everything together, before compression.
 const BYTES_MAX: u64 = 256 << 20;
@@ -30,7 +30,7 @@ pub struct Archive {
 }
 
 /// What became of it.
-pub struct Done {
+pub struct ArchiveSummary {
     pub file: PathBuf,
     pub bytes: u64,
     pub files: usize,
@@ -40,9 +40,9 @@ pub struct Done {
 impl Archive {
     /// # Errors
     /// The file exists (65) or cannot be made (74).
-    pub fn create(file: &Path, root: &str, redactor: Redactor) -> Result<Self, Failure> {
+    pub fn create(file: &Path, root: &str, redactor: Redactor) -> Result<Self, CliError> {
         if file.exists() {
-            return Err(super::taken(file));
+            return Err(super::file_exists_error(file));
         }
         let mut partial = file.as_os_str().to_owned();
         partial.push(".partial");
@@ -53,7 +53,7 @@ impl Archive {
             .truncate(true)
             .mode(0o600)
             .open(&partial);
-        let opened = opened.map_err(|e| Failure::disk(format!("cannot write {}", partial.display()), &e))?;
+        let opened = opened.map_err(|e| CliError::disk(format!("cannot write {}", partial.display()), &e))?;
         Ok(Self {
             tar: tar::Builder::new(GzEncoder::new(opened, Compression::default())),
             file: file.to_owned(),
@@ -71,10 +71,10 @@ impl Archive {
     ///
     /// # Errors
     /// The archive cannot be written (74). What exceeds the bound is noted as missing instead.
-    pub fn add(&mut self, path: &str, bytes: &[u8]) -> Result<(), Failure> {
+    pub fn add(&mut self, path: &str, bytes: &[u8]) -> Result<(), CliError> {
         let clean = self.redactor.clean(bytes);
         if self.bytes + clean.len() as u64 > BYTES_MAX {
-            self.miss(path, format!("the archive would exceed {BYTES_MAX} bytes"));
+            self.record_missing(path, format!("the archive would exceed {BYTES_MAX} bytes"));
             return Ok(());
         }
         self.bytes += clean.len() as u64;
@@ -84,16 +84,16 @@ impl Archive {
 
     /// # Errors
     /// As [`Self::add`].
-    pub fn json(&mut self, path: &str, value: &Value) -> Result<(), Failure> {
+    pub fn json(&mut self, path: &str, value: &Value) -> Result<(), CliError> {
         self.add(path, format!("{value:#}\n").as_bytes())
     }
 
     /// Notes what could not be collected.
-    pub fn miss(&mut self, what: &str, why: impl std::fmt::Display) {
-        self.missing.push(json!({ "what": what, "why": why.to_string() }));
+    pub fn record_missing(&mut self, item: &str, reason: impl std::fmt::Display) {
+        self.missing.push(json!({ "what": item, "why": reason.to_string() }));
     }
 
-    fn append(&mut self, path: &str, bytes: &[u8]) -> Result<(), Failure> {
+    fn append(&mut self, path: &str, bytes: &[u8]) -> Result<(), CliError> {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
         header.set_mode(0o600);
@@ -101,25 +101,25 @@ impl Archive {
         header.set_mtime(since.map_or(0, |since| since.as_secs()));
         let path = format!("{}/{path}", self.root);
         let added = self.tar.append_data(&mut header, path, bytes);
-        added.map_err(|e| Failure::disk(format!("cannot write {}", self.partial.display()), &e))
+        added.map_err(|e| CliError::disk(format!("cannot write {}", self.partial.display()), &e))
     }
 
     /// Writes the manifest and gives the archive its name.
     ///
     /// # Errors
     /// The disk refuses (74); nothing is left behind.
-    pub fn finish(mut self, mut about: Value) -> Result<Done, Failure> {
-        about["files"] = Value::Array(self.files.clone());
-        about["missing"] = Value::Array(self.missing.clone());
-        let manifest = self.redactor.clean(format!("{about:#}\n").as_bytes());
+    pub fn finish(mut self, mut metadata: Value) -> Result<ArchiveSummary, CliError> {
+        metadata["files"] = Value::Array(self.files.clone());
+        metadata["missing"] = Value::Array(self.missing.clone());
+        let manifest = self.redactor.clean(format!("{metadata:#}\n").as_bytes());
         self.append("manifest.json", &manifest)?;
-        let failed = |e: std::io::Error| Failure::disk(format!("cannot write {}", self.file.display()), &e);
+        let failed = |e: std::io::Error| CliError::disk(format!("cannot write {}", self.file.display()), &e);
         self.tar.finish().map_err(failed)?;
         self.tar.get_mut().try_finish().map_err(failed)?;
         self.tar.get_ref().get_ref().sync_all().map_err(failed)?;
         fs::rename(&self.partial, &self.file).map_err(failed)?;
         self.finished = true;
-        Ok(Done {
+        Ok(ArchiveSummary {
             bytes: fs::metadata(&self.file).map_or(0, |found| found.len()),
             file: self.file.clone(),
             files: self.files.len() + 1,

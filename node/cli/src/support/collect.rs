@@ -7,15 +7,15 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use node_base::config;
-use node_base::facts;
+use node_base::diagnostics;
 use serde_json::{json, Value};
 
 use super::archive::Archive;
-use super::Sources;
+use super::BundleSources;
 use crate::api;
-use crate::cluster::{running, Directory, NodeEntry};
-use crate::failure::Failure;
-use crate::output::Progress;
+use crate::cluster::{running, ClusterDirectory, NodeEntry};
+use crate::failure::CliError;
+use crate::output::ProgressLine;
 
 /// Bytes of one document that a node sends.
 const DOCUMENT_BYTES_MAX: usize = 8 << 20;
@@ -24,7 +24,7 @@ const FETCH_DEADLINE: Duration = Duration::from_secs(10);
 /// Bytes of RocksDB's own log.
 const ROCKSDB_LOG_BYTES: u64 = 256 << 10;
 
-const NOT_ASKED: &str = "it was not asked: over HTTPS only the node at --url is";
+const NOT_QUERIED: &str = "it was not asked: over HTTPS only the node at --url is";
 
 /// What each node is asked for, and as which file it is kept.
 const DOCUMENTS: [(&str, &str); 6] = [
@@ -39,43 +39,43 @@ const DOCUMENTS: [(&str, &str); 6] = [
 /// # Errors
 /// The archive cannot be written.
 pub async fn all(
-    sources: &Sources,
+    sources: &BundleSources,
     log_bytes: u64,
     archive: &mut Archive,
-    progress: &mut Progress,
-) -> Result<(), Failure> {
+    progress: &mut ProgressLine,
+) -> Result<(), CliError> {
     if let Some(directory) = &sources.directory {
-        progress.say("looking at the cluster");
+        progress.set_status("looking at the cluster");
         cluster(directory, archive)?;
     }
-    progress.say("asking the nodes");
-    let asked = sources
+    progress.set_status("asking the nodes");
+    let requests = sources
         .nodes
         .iter()
-        .map(|(id, url)| ask(&sources.http, id, url.as_deref(), &sources.token));
-    for (id, answers) in futures::future::join_all(asked).await {
-        let silent = answers.iter().all(|(_, answer)| answer.is_err());
-        if let (true, Some((_, Err(why)))) = (silent, answers.first()) {
-            archive.miss(&format!("everything that node {id} knows itself"), why);
+        .map(|(id, url)| fetch_documents(&sources.http, id, url.as_deref(), &sources.token));
+    for (id, documents) in futures::future::join_all(requests).await {
+        let all_failed = documents.iter().all(|(_, document)| document.is_err());
+        if let (true, Some((_, Err(reason)))) = (all_failed, documents.first()) {
+            archive.record_missing(&format!("everything that node {id} knows itself"), reason);
             continue;
         }
-        for (name, answer) in answers {
+        for (name, document) in documents {
             let path = format!("nodes/{id}/{name}");
-            match answer {
+            match document {
                 Ok(bytes) if name.ends_with(".json") => archive.add(&path, &indented(&bytes))?,
                 Ok(bytes) => archive.add(&path, &bytes)?,
-                Err(why) => archive.miss(&path, why),
+                Err(reason) => archive.record_missing(&path, reason),
             }
         }
     }
     for node in sources.directory.iter().flat_map(|directory| &directory.file.nodes) {
-        progress.say(&format!("looking into the directory of node {}", node.id));
+        progress.set_status(&format!("looking into the directory of node {}", node.id));
         local(node, log_bytes, archive)?;
     }
     Ok(())
 }
 
-fn cluster(directory: &Directory, archive: &mut Archive) -> Result<(), Failure> {
+fn cluster(directory: &ClusterDirectory, archive: &mut Archive) -> Result<(), CliError> {
     let mut file = serde_json::to_value(&directory.file).expect("plain data becomes JSON");
     file["token"] = "[redacted]".into();
     archive.json("cluster.json", &file)?;
@@ -83,28 +83,28 @@ fn cluster(directory: &Directory, archive: &mut Archive) -> Result<(), Failure> 
         // A program of its own, so that whatever `status` meets cannot end this one.
         match status(directory, format) {
             Ok(text) => archive.add(name, &text)?,
-            Err(why) => archive.miss(name, why),
+            Err(reason) => archive.record_missing(name, reason),
         }
     }
     Ok(())
 }
 
-fn status(directory: &Directory, format: &str) -> Result<Vec<u8>, std::io::Error> {
-    let ended = Command::new(node_base::program::this())
+fn status(directory: &ClusterDirectory, format: &str) -> Result<Vec<u8>, std::io::Error> {
+    let output = Command::new(node_base::program::current_binary())
         .args(["cluster", "status", "--output", format, "--dir"])
         .arg(&directory.path)
         .stdin(Stdio::null())
         .output()?;
-    Ok([ended.stdout, ended.stderr].concat())
+    Ok([output.stdout, output.stderr].concat())
 }
 
-type Answers = Vec<(&'static str, Result<Vec<u8>, String>)>;
+type NodeDocuments = Vec<(&'static str, Result<Vec<u8>, String>)>;
 
 /// For these addresses; as [`api::build`].
 ///
 /// # Errors
 /// As there.
-pub fn client(urls: &[String], ca: Option<&Path>) -> Result<reqwest::Client, Failure> {
+pub fn client(urls: &[String], ca: Option<&Path>) -> Result<reqwest::Client, CliError> {
     let builder = reqwest::Client::builder()
         .no_proxy()
         .connect_timeout(CONNECT_DEADLINE)
@@ -113,36 +113,41 @@ pub fn client(urls: &[String], ca: Option<&Path>) -> Result<reqwest::Client, Fai
 }
 
 /// One after the other: a node in trouble is not to be hurried.
-async fn ask(client: &reqwest::Client, id: &str, url: Option<&str>, token: &str) -> (String, Answers) {
-    let mut answers = Answers::new();
+async fn fetch_documents(
+    client: &reqwest::Client,
+    id: &str,
+    url: Option<&str>,
+    token: &str,
+) -> (String, NodeDocuments) {
+    let mut documents = NodeDocuments::new();
     let Some(url) = url else {
-        answers.push((DOCUMENTS[0].1, Err(NOT_ASKED.to_owned())));
-        return (id.to_owned(), answers);
+        documents.push((DOCUMENTS[0].1, Err(NOT_QUERIED.to_owned())));
+        return (id.to_owned(), documents);
     };
     for (path, name) in DOCUMENTS {
-        let answer = fetch(client, &format!("{url}{path}"), token).await;
+        let document = fetch(client, &format!("{url}{path}"), token).await;
         // Who does not take connections would only be waited for again and again.
-        let gone = answers.is_empty() && answer.is_err();
-        answers.push((name, answer));
-        if gone {
+        let is_unreachable = documents.is_empty() && document.is_err();
+        documents.push((name, document));
+        if is_unreachable {
             break;
         }
     }
-    (id.to_owned(), answers)
+    (id.to_owned(), documents)
 }
 
 async fn fetch(client: &reqwest::Client, url: &str, token: &str) -> Result<Vec<u8>, String> {
-    let said = |error: reqwest::Error| {
+    let describe = |error: reqwest::Error| {
         let mut source: &dyn std::error::Error = &error;
         while let Some(inner) = source.source() {
             source = inner;
         }
         format!("{url}: {source}")
     };
-    let mut response = client.get(url).bearer_auth(token).send().await.map_err(said)?;
+    let mut response = client.get(url).bearer_auth(token).send().await.map_err(describe)?;
     let status = response.status();
     let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(said)? {
+    while let Some(chunk) = response.chunk().await.map_err(describe)? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() > DOCUMENT_BYTES_MAX {
             return Err(format!("{url}: more than {DOCUMENT_BYTES_MAX} bytes"));
@@ -165,23 +170,23 @@ fn indented(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// What this machine knows of a node, whether it runs or not.
-fn local(node: &NodeEntry, log_bytes: u64, archive: &mut Archive) -> Result<(), Failure> {
+fn local(node: &NodeEntry, log_bytes: u64, archive: &mut Archive) -> Result<(), CliError> {
     let at = |name: &str| format!("nodes/{}/{name}", node.id);
     tail_into(&node.log, log_bytes, &at("node.log"), archive)?;
-    archive.json(&at("disk.json"), &facts::disk(&node.data_dir()))?;
-    let own_log = node.data_dir().join("state").join("LOG");
-    tail_into(&own_log, ROCKSDB_LOG_BYTES, &at("rocksdb/state.LOG"), archive)?;
+    archive.json(&at("disk.json"), &diagnostics::disk(&node.data_dir()))?;
+    let rocksdb_log = node.data_dir().join("state").join("LOG");
+    tail_into(&rocksdb_log, ROCKSDB_LOG_BYTES, &at("rocksdb/state.LOG"), archive)?;
     match running(node) {
         Some(process) => {
             for name in ["status", "limits", "io", "sched"] {
                 match std::fs::read(format!("/proc/{}/{name}", process.pid)) {
                     Ok(bytes) => archive.add(&at(&format!("process/{name}")), &bytes)?,
-                    Err(error) => archive.miss(&at(&format!("process/{name}")), error),
+                    Err(error) => archive.record_missing(&at(&format!("process/{name}")), error),
                 }
             }
         }
         None => {
-            archive.miss(&at("process/"), "the node does not run");
+            archive.record_missing(&at("process/"), "the node does not run");
             // It cannot say itself with what it would run.
             let read = match config::load(&node.config) {
                 Ok(config) => json!({ "settings": config::settings::to_json(&config.settings) }),
@@ -193,11 +198,11 @@ fn local(node: &NodeEntry, log_bytes: u64, archive: &mut Archive) -> Result<(), 
     Ok(())
 }
 
-fn tail_into(file: &Path, bytes_max: u64, path: &str, archive: &mut Archive) -> Result<(), Failure> {
+fn tail_into(file: &Path, bytes_max: u64, path: &str, archive: &mut Archive) -> Result<(), CliError> {
     match tail(file, bytes_max) {
         Ok(bytes) => archive.add(path, &bytes),
         Err(error) => {
-            archive.miss(path, format!("{}: {error}", file.display()));
+            archive.record_missing(path, format!("{}: {error}", file.display()));
             Ok(())
         }
     }
@@ -226,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tail_holds_whole_lines() {
+    fn tail_returns_complete_lines() {
         let dir = tempfile::tempdir().expect("temp dir");
         let file = dir.path().join("log");
         std::fs::write(&file, "first\nsecond\nthird\n").expect("written");

@@ -14,10 +14,10 @@ use clap::Args;
 use serde_json::{json, Value};
 
 use super::api;
-use super::cluster::Directory;
-use super::device::Target;
-use super::failure::{Exit, Failure};
-use super::output::{self, Output, Progress};
+use super::cluster::ClusterDirectory;
+use super::device::ClusterTarget;
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode, ProgressLine};
 use archive::Archive;
 use redact::Redactor;
 
@@ -57,39 +57,39 @@ pub struct SupportArgs {
     #[arg(long, value_name = "BYTES", default_value_t = LOG_BYTES, value_parser = clap::value_parser!(u64).range(0..=LOG_BYTES_MAX))]
     log_bytes: u64,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 /// # Errors
 /// The archive could not be written, or there is nothing to collect from.
-pub async fn run(args: SupportArgs, output: Output) -> Result<(), Failure> {
+pub async fn run(args: SupportArgs, output: OutputMode) -> Result<(), CliError> {
     let now = SystemTime::now();
-    let stamp = node_base::facts::stamp(now).unwrap_or_default();
+    let stamp = node_base::diagnostics::format_rfc3339(now).unwrap_or_default();
     let name = format!("holdfast-support-{}", stamp.replace([':', '-'], ""));
     let file = args.file.clone().unwrap_or_else(|| format!("{name}.tar.gz").into());
     let sources = sources(&args).await?;
     let mut archive = Archive::create(&file, &name, sources.redactor())?;
-    let mut progress = Progress::new();
+    let mut progress = ProgressLine::new();
     archive.add("README.txt", README.as_bytes())?;
-    archive.json("machine.json", &node_base::facts::machine())?;
+    archive.json("machine.json", &node_base::diagnostics::machine())?;
     collect::all(&sources, args.log_bytes, &mut archive, &mut progress).await?;
-    let about = json!({ "created_at": stamp, "holdfast": node_base::version::VERSION, "commit": node_base::version::commit(), "collected_from": sources.origin() });
-    let done = archive.finish(about)?;
+    let manifest = json!({ "created_at": stamp, "holdfast": node_base::version::VERSION, "commit": node_base::version::commit(), "collected_from": sources.origin() });
+    let summary = archive.finish(manifest)?;
     drop(progress);
-    report(output, &done);
+    report(output, &summary);
     Ok(())
 }
 
 /// Where everything comes from.
-pub struct Sources {
-    directory: Option<Directory>,
+pub struct BundleSources {
+    directory: Option<ClusterDirectory>,
     /// Name, address of the HTTP API; `None`: it is not asked.
     nodes: Vec<(String, Option<String>)>,
     token: String,
     http: reqwest::Client,
 }
 
-impl Sources {
+impl BundleSources {
     fn origin(&self) -> Value {
         match &self.directory {
             Some(directory) => json!({ "dir": directory.path }),
@@ -98,7 +98,7 @@ impl Sources {
     }
 
     fn redactor(&self) -> Redactor {
-        let mut redactor = Redactor::of_environment();
+        let mut redactor = Redactor::from_environment();
         redactor.hide(&self.token);
         if let Some(directory) = &self.directory {
             redactor.hide(&directory.file.token);
@@ -111,12 +111,12 @@ impl Sources {
     }
 }
 
-async fn sources(args: &SupportArgs) -> Result<Sources, Failure> {
+async fn sources(args: &SupportArgs) -> Result<BundleSources, CliError> {
     let target = &args.target;
     let Some(url) = &target.url else {
-        let directory = Directory::open(&target.dir)?;
+        let directory = ClusterDirectory::open(&target.dir)?;
         let node = |node: &super::cluster::NodeEntry| (node.id.to_string(), Some(format!("http://{}", node.http)));
-        return Ok(Sources {
+        return Ok(BundleSources {
             http: collect::client(&[], None)?,
             nodes: directory.file.nodes.iter().map(node).collect(),
             token: target.token.clone().unwrap_or_else(|| directory.file.token.clone()),
@@ -125,7 +125,7 @@ async fn sources(args: &SupportArgs) -> Result<Sources, Failure> {
     };
     // The first answer tells of the others; without it there is nothing to collect.
     let view = super::device::client(target)?.get("/api/v1/cluster").await?.body;
-    Ok(Sources {
+    Ok(BundleSources {
         http: collect::client(std::slice::from_ref(url), target.ca.as_deref())?,
         directory: None,
         nodes: nodes(&view, url),
@@ -150,19 +150,19 @@ fn nodes(view: &Value, url: &str) -> Vec<(String, Option<String>)> {
     nodes.iter().filter_map(node).collect()
 }
 
-fn report(output: Output, done: &archive::Done) {
-    if output == Output::Json {
+fn report(output: OutputMode, summary: &archive::ArchiveSummary) {
+    if output == OutputMode::Json {
         return output::json(&json!({
-            "file": done.file, "bytes": done.bytes, "files": done.files, "missing": done.missing,
+            "file": summary.file, "bytes": summary.bytes, "files": summary.files, "missing": summary.missing,
         }));
     }
     output::line(&format!(
         "{} ({} files, {} KiB; tokens and secrets are left out)",
-        done.file.display(),
-        done.files,
-        done.bytes.div_ceil(1024)
+        summary.file.display(),
+        summary.files,
+        summary.bytes.div_ceil(1024)
     ));
-    for missing in &done.missing {
+    for missing in &summary.missing {
         output::warn(&format!(
             "not collected: {} ({})",
             missing["what"].as_str().unwrap_or_default(),
@@ -172,8 +172,8 @@ fn report(output: Output, done: &archive::Done) {
 }
 
 /// A file that is there already is somebody's.
-fn taken(file: &std::path::Path) -> Failure {
-    Failure::new(Exit::BadInput, format!("{} exists", file.display())).advise("name another --file, or remove it")
+fn file_exists_error(file: &std::path::Path) -> CliError {
+    CliError::new(Exit::BadInput, format!("{} exists", file.display())).advise("name another --file, or remove it")
 }
 
 #[cfg(test)]
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_for_https_goes_to_no_plain_address() {
+    fn https_token_is_not_sent_to_plaintext_addresses() {
         let view = json!({
             "answered_by": 2,
             "nodes": [{ "id": 1, "http": "10.0.0.1:8080" }, { "id": 2, "http": "10.0.0.2:8080" }],

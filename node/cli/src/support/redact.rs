@@ -8,15 +8,15 @@ use std::path::Path;
 
 use node_base::config::settings::is_secret;
 
-const HIDDEN: &[u8] = b"[redacted]";
+const REDACTED: &[u8] = b"[redacted]";
 /// Shorter texts are no secrets of ours, and would hide half of every log.
 const SECRET_BYTES_MIN: usize = 8;
 
 /// Whether a byte is no part of a secret any more.
-type Ends = fn(u8) -> bool;
+type SecretTerminator = fn(u8) -> bool;
 
 /// What secrets begin with, and what they end before.
-const MARKS: &[(&[u8], Ends)] = &[
+const SECRET_PREFIXES: &[(&[u8], SecretTerminator)] = &[
     (b"Bearer ", |byte| !byte.is_ascii_graphic() || byte == b'"'),
     (b"hft-", |byte| !byte.is_ascii_hexdigit() && byte != b'-'),
     (b"hfj-", |byte| !byte.is_ascii_hexdigit() && byte != b'-'),
@@ -30,7 +30,7 @@ pub struct Redactor {
 
 impl Redactor {
     /// Knows the values of variables whose names say that they are secret.
-    pub fn of_environment() -> Self {
+    pub fn from_environment() -> Self {
         let mut redactor = Self::default();
         for (name, value) in std::env::vars_os() {
             let (name, value) = (name.to_string_lossy().to_lowercase(), value.to_string_lossy());
@@ -90,8 +90,8 @@ impl Redactor {
         for secret in &self.secrets {
             bytes = replace(&bytes, secret);
         }
-        for (mark, ends) in MARKS {
-            bytes = without_what_follows(&bytes, mark, *ends);
+        for (mark, is_terminator) in SECRET_PREFIXES {
+            bytes = redact_after(&bytes, mark, *is_terminator);
         }
         bytes
     }
@@ -102,7 +102,7 @@ fn replace(bytes: &[u8], secret: &[u8]) -> Vec<u8> {
     let mut rest = bytes;
     while let Some(at) = find(rest, secret) {
         clean.extend_from_slice(&rest[..at]);
-        clean.extend_from_slice(HIDDEN);
+        clean.extend_from_slice(REDACTED);
         rest = &rest[at + secret.len()..];
     }
     clean.extend_from_slice(rest);
@@ -110,15 +110,18 @@ fn replace(bytes: &[u8], secret: &[u8]) -> Vec<u8> {
 }
 
 /// Hides what comes after `mark`, up to the first byte that `ends` it.
-fn without_what_follows(bytes: &[u8], mark: &[u8], ends: Ends) -> Vec<u8> {
+fn redact_after(bytes: &[u8], mark: &[u8], is_terminator: SecretTerminator) -> Vec<u8> {
     let mut clean = Vec::with_capacity(bytes.len());
     let mut rest = bytes;
     while let Some(at) = find(rest, mark) {
         let (before, after) = rest.split_at(at + mark.len());
         clean.extend_from_slice(before);
-        let end = after.iter().position(|byte| ends(*byte)).unwrap_or(after.len());
+        let end = after
+            .iter()
+            .position(|byte| is_terminator(*byte))
+            .unwrap_or(after.len());
         if end > 0 {
-            clean.extend_from_slice(HIDDEN);
+            clean.extend_from_slice(REDACTED);
         }
         rest = &after[end..];
     }
@@ -126,13 +129,13 @@ fn without_what_follows(bytes: &[u8], mark: &[u8], ends: Ends) -> Vec<u8> {
     clean
 }
 
-fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
+fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
     // Jumps from one first byte to the next: logs have megabytes.
-    let first = *wanted.first()?;
+    let first = *needle.first()?;
     let mut from = 0;
     while let Some(step) = bytes.get(from..)?.iter().position(|byte| *byte == first) {
         let at = from + step;
-        if bytes[at..].starts_with(wanted) {
+        if bytes[at..].starts_with(needle) {
             return Some(at);
         }
         from = at + 1;
@@ -145,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_replaced_wherever_they_stand() {
+    fn secrets_are_redacted_everywhere() {
         let dir = tempfile::tempdir().expect("temp dir");
         std::fs::write(dir.path().join("token"), "token-in-a-file\n").expect("written");
         let file = dir.path().join("node.toml");

@@ -5,13 +5,13 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use actors::rules::Table as ReferenceTable;
+use actors::rules::LookupTable as ReferenceTable;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
-use simulator::table::{BadTable, Row, Table};
+use simulator::table::{CsvTable, CsvTableError, CsvTableRow};
 
 use super::number::{self, Notation};
-use crate::csv::unguarded;
+use crate::csv::unescape_formula;
 
 /// Leaves room for indentation and UTF-16.
 const JSON_BYTES_MAX: usize = 4 * ReferenceTable::BYTES_MAX;
@@ -19,35 +19,35 @@ const JSON_BYTES_MAX: usize = 4 * ReferenceTable::BYTES_MAX;
 const ID_COLUMNS: [&str; 3] = ["id", "device", "deviceid"];
 
 /// A file that begins as JSON does is JSON.
-pub fn read(path: &Path) -> Result<Value, BadTable> {
+pub fn read(path: &Path) -> Result<Value, CsvTableError> {
     let mut head = Vec::new();
     File::open(path)?.take(4096).read_to_end(&mut head)?;
     let rows = match head.iter().find(|byte| byte.is_ascii_graphic()) {
         Some(b'{' | b'[') => json(path)?,
         _ => csv(path)?,
     };
-    ReferenceTable::check_bytes(rows.to_string().len()).map_err(BadTable::new)?;
+    ReferenceTable::check_bytes(rows.to_string().len()).map_err(CsvTableError::new)?;
     Ok(rows)
 }
 
-fn json(path: &Path) -> Result<Value, BadTable> {
+fn json(path: &Path) -> Result<Value, CsvTableError> {
     let mut bytes = Vec::new();
     File::open(path)?
         .take(JSON_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)?;
     if bytes.len() > JSON_BYTES_MAX {
-        ReferenceTable::check_bytes(bytes.len()).map_err(BadTable::new)?;
+        ReferenceTable::check_bytes(bytes.len()).map_err(CsvTableError::new)?;
     }
-    let text = actors::wire::text::decode(&bytes).map_err(|error| BadTable::new(error.to_string()))?;
+    let text = actors::wire::text::decode(&bytes).map_err(|error| CsvTableError::new(error.to_string()))?;
     if let Ok(rows) = serde_json::from_str::<Vec<IgnoredAny>>(&text) {
-        ReferenceTable::check_rows(rows.len()).map_err(BadTable::new)?;
+        ReferenceTable::check_rows(rows.len()).map_err(CsvTableError::new)?;
     }
-    serde_json::from_str(&text).map_err(|error| BadTable::new(format!("is not valid JSON: {error}")))
+    serde_json::from_str(&text).map_err(|error| CsvTableError::new(format!("is not valid JSON: {error}")))
 }
 
-fn csv(path: &Path) -> Result<Value, BadTable> {
-    let mut table = Table::any(path)?;
-    normalize_header(&mut table.names).map_err(BadTable::new)?;
+fn csv(path: &Path) -> Result<Value, CsvTableError> {
+    let mut table = CsvTable::open_any(path)?;
+    normalize_header(&mut table.names).map_err(CsvTableError::new)?;
     let is_key: Vec<bool> = table.names.iter().map(|name| ReferenceTable::is_key(name)).collect();
     let mut notation = Notation::new(table.separator);
     let (mut count, mut bytes) = (0, 0);
@@ -105,15 +105,18 @@ fn normalize_header(names: &mut [String]) -> Result<(), String> {
 }
 
 /// Passes the filled cells of each row, with their column numbers. Skips empty rows and columns without a name.
-fn each_row(table: &Table, mut visit: impl FnMut(&[(usize, &str)]) -> Result<(), String>) -> Result<(), BadTable> {
-    let (mut rows, mut row) = (table.rows()?, Row::default());
+fn each_row(
+    table: &CsvTable,
+    mut visit: impl FnMut(&[(usize, &str)]) -> Result<(), String>,
+) -> Result<(), CsvTableError> {
+    let (mut rows, mut row) = (table.rows()?, CsvTableRow::default());
     while rows.next(&mut row)? {
-        table.fits(&row)?;
+        table.check_width(&row)?;
         let named = (0..table.names.len()).filter(|at| !table.names[*at].is_empty());
         let cells = named.map(|at| (at, row.cell(at).unwrap_or_default().trim()));
         let cells: Vec<_> = cells.filter(|(_, cell)| !cell.is_empty()).collect();
         if !cells.is_empty() {
-            visit(&cells).map_err(|reason| BadTable::at(row.line, reason))?;
+            visit(&cells).map_err(|reason| CsvTableError::at(row.line, reason))?;
         }
     }
     Ok(())
@@ -125,7 +128,7 @@ fn key(cell: &str) -> Result<Value, String> {
         true => Err(format!(
             "{cell:?} looks like a long number that a spreadsheet has rounded; format the column as text and save it again"
         )),
-        false => Ok(Value::from(unguarded(cell))),
+        false => Ok(Value::from(unescape_formula(cell))),
     }
 }
 
@@ -135,7 +138,7 @@ fn value(cell: &str, notation: &Notation) -> Result<Value, String> {
         "false" => Value::Bool(false),
         _ => notation
             .read(cell)?
-            .map_or_else(|| unguarded(cell).into(), Value::Number),
+            .map_or_else(|| unescape_formula(cell).into(), Value::Number),
     })
 }
 
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_reads_the_same_however_it_was_saved() {
+    fn all_file_formats_parse_identically() {
         let expected = json!([{ "tags.kind": "pump", "max": 80, "low": 0.5 }, { "tags.kind": "fan", "max": 60.5 }]);
         for text in [
             "tags.kind,max,low\npump,80,0.5\nfan,60.5,\n",
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn text_among_numbers_is_named() {
+    fn text_in_numeric_column_is_reported() {
         let rows = read_text("id,max,note\n7,80,a\npump,#DIV/0!,b\n").expect("a table");
         let warnings = mixed_columns(&rows);
         assert!(
@@ -269,13 +272,13 @@ mod tests {
     }
 
     #[test]
-    fn an_ambiguous_number_is_refused_with_its_line() {
-        let refusal = read_text("tags.kind;max\nfan;1.200\npump;80,5\n").unwrap_err();
-        assert!(refusal.starts_with("line 2: max: \"1.200\""), "{refusal}");
+    fn ambiguous_number_is_rejected_with_line() {
+        let error = read_text("tags.kind;max\nfan;1.200\npump;80,5\n").unwrap_err();
+        assert!(error.starts_with("line 2: max: \"1.200\""), "{error}");
     }
 
     #[test]
-    fn the_limits_can_be_reached_and_are_named_beyond() {
+    fn limits_are_inclusive_and_reported() {
         let table = |rows: usize, note: &str| {
             let rows: String = (0..rows).map(|row| format!("pump-{row:05},80,{note}\n")).collect();
             read_text(&format!("id,max,note\n{rows}"))

@@ -9,20 +9,20 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde_json::json;
 
-use super::device::{call, escape, show_rows, Target, JSON};
-use super::failure::{Exit, Failure};
-use super::output::{self, Output};
-use super::typed;
+use super::device::{call, escape, show_rows, ClusterTarget, JSON};
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
+use super::value_parsers;
 
 const PATH: &str = "/api/v1/tables";
 
 #[derive(Args, Clone, Debug)]
-pub struct OneTable {
+pub struct TableNameArgs {
     /// Table name
-    #[arg(value_name = "NAME", value_parser = typed::word)]
+    #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -33,62 +33,62 @@ pub enum TableCommand {
     )]
     Put {
         /// Table name
-        #[arg(value_name = "NAME", value_parser = typed::word)]
+        #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: String,
         /// CSV or JSON file
-        #[arg(value_name = "FILE", value_parser = typed::path())]
+        #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// List tables
     #[command(after_help = "Example:\n  holdfast table list --dir /tmp/hf")]
-    List(Target),
+    List(ClusterTarget),
     /// Show the rows of a table as JSON
     #[command(after_help = "Example:\n  holdfast table show limits")]
-    Show(OneTable),
+    Show(TableNameArgs),
     /// Delete a table; rules find nothing there any more
     #[command(after_help = "Example:\n  holdfast table delete limits")]
-    Delete(OneTable),
+    Delete(TableNameArgs),
 }
 
 /// # Errors
 /// What went wrong, with its exit code.
-pub async fn run(command: TableCommand, output: Output) -> Result<(), Failure> {
+pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliError> {
     let path = |name: &str| format!("{PATH}/{}", escape(name));
     match command {
         TableCommand::Put { name, file, target } => {
             let rows = file::read(&file).map_err(|error| {
-                Failure::new(Exit::BadInput, format!("{} is refused", file.display())).because(error)
+                CliError::new(Exit::BadInput, format!("{} is refused", file.display())).because(error)
             })?;
             for warning in [file::mixed_columns(&rows), file::formatted_columns(&rows)].concat() {
                 output::warn(&warning);
             }
             let count = rows.as_array().map_or(1, Vec::len);
-            let answer = call(&target, Method::PUT, &path(&name), vec![], Some((JSON, rows))).await?;
+            let response = call(&target, Method::PUT, &path(&name), vec![], Some((JSON, rows))).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => output::line(&format!(
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => output::line(&format!(
                     "table {name} has {count} rows; rules name them ref.{name}.COLUMN"
                 )),
             }
         }
         TableCommand::List(target) => {
-            let answer = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = call(&target, Method::GET, PATH, vec![], None).await?;
             match output {
-                Output::Json => output::json(&answer.body),
-                Output::Table => show_rows(&answer.body, &["name", "bytes", "updated_at", "by"], None),
+                OutputMode::Json => output::json(&response.body),
+                OutputMode::Table => show_rows(&response.body, &["name", "bytes", "updated_at", "by"], None),
             }
         }
         TableCommand::Show(one) => {
-            let answer = call(&one.target, Method::GET, &path(&one.name), vec![], None).await?;
-            output::json(&answer.body);
+            let response = call(&one.target, Method::GET, &path(&one.name), vec![], None).await?;
+            output::json(&response.body);
         }
         TableCommand::Delete(one) => {
             call(&one.target, Method::DELETE, &path(&one.name), vec![], None).await?;
             match output {
-                Output::Json => output::json(&json!({ "deleted": one.name })),
-                Output::Table => output::line(&format!("table {} is deleted", one.name)),
+                OutputMode::Json => output::json(&json!({ "deleted": one.name })),
+                OutputMode::Table => output::line(&format!("table {} is deleted", one.name)),
             }
         }
     }

@@ -21,8 +21,8 @@ impl Notation {
 
     /// Call it for every cell before the first [`Self::read`].
     pub fn observe(&mut self, cell: &str) {
-        let cell = plain(cell);
-        let mark = Digits::of(&cell).filter(|digits| !digits.may_be_thousands);
+        let cell = normalize(cell);
+        let mark = Digits::parse(&cell).filter(|digits| !digits.may_be_thousands);
         let mark = mark.and_then(|digits| digits.mark);
         self.has_decimal_point |= mark == Some('.');
         self.has_decimal_comma |= mark == Some(',');
@@ -31,8 +31,8 @@ impl Notation {
     /// `None`: the cell is text.
     pub fn read(&self, cell: &str) -> Result<Option<Number>, String> {
         let ambiguous = || format!("{cell:?} can be read as more than one number; write it as 1200, 1.2 or 1234.5");
-        let text = plain(cell);
-        let Some(digits) = Digits::of(&text) else {
+        let text = normalize(cell);
+        let Some(digits) = Digits::parse(&text) else {
             let unsigned = text.strip_prefix('-').unwrap_or(&text);
             let is_grouped =
                 unsigned.contains(',') && unsigned.chars().all(|c| c.is_ascii_digit() || ",.' ".contains(c));
@@ -72,15 +72,15 @@ struct Digits {
 }
 
 impl Digits {
-    fn of(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let unsigned = text.strip_prefix('-').unwrap_or(text);
         let mantissa = mantissa(unsigned).unwrap_or(unsigned);
-        let (whole, fraction) = mantissa.split_once(['.', ',']).unwrap_or((mantissa, "0"));
+        let (integer, fraction) = mantissa.split_once(['.', ',']).unwrap_or((mantissa, "0"));
         let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        let is_number = is_digits(whole) && is_digits(fraction) && (whole == "0" || !whole.starts_with('0'));
+        let is_number = is_digits(integer) && is_digits(fraction) && (integer == "0" || !integer.starts_with('0'));
         is_number.then(|| Self {
             mark: mantissa.chars().find(|c| ".,".contains(*c)),
-            may_be_thousands: mantissa == unsigned && whole != "0" && whole.len() <= 3 && fraction.len() == 3,
+            may_be_thousands: mantissa == unsigned && integer != "0" && integer.len() <= 3 && fraction.len() == 3,
         })
     }
 }
@@ -92,7 +92,7 @@ fn mantissa(text: &str) -> Option<&str> {
 }
 
 pub fn is_scientific(cell: &str) -> bool {
-    mantissa(cell).is_some() && Digits::of(cell).is_some()
+    mantissa(cell).is_some() && Digits::parse(cell).is_some()
 }
 
 /// Whether a text is a number in a display format: `80%`, `$12`, `-5 °C`, `1 200`, `1'200` or `.5`.
@@ -107,7 +107,7 @@ pub fn is_formatted(text: &str) -> bool {
 }
 
 /// Without the spaces between thousands and the minus sign that spreadsheets may write.
-fn plain(cell: &str) -> String {
+fn normalize(cell: &str) -> String {
     let cell = cell.replace('\u{2212}', "-");
     let mut groups = cell.split(['\u{a0}', '\u{202f}']).skip(1);
     match groups.all(|group| group.chars().take_while(char::is_ascii_digit).count() == 3) {
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_read_only_where_the_file_leaves_no_doubt() {
+    fn only_unambiguous_numbers_are_accepted() {
         for (separator, other, cell, expected) in [
             (';', "", "8.0E+01", Ok(Some(80.0))),
             (';', "", "8,5E-01", Ok(Some(0.85))),

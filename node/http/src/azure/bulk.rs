@@ -9,18 +9,18 @@ use serde::Deserialize;
 use serde_json::{json, Value};
 
 use super::super::auth;
-use super::super::body::{Body, JSON};
-use super::super::context::Context;
-use super::super::problem::Problem;
-use super::devices::{create, remove, update, DeviceBody};
-use super::twins::{change, TwinBody};
-use super::{bad, code, no_module, tag, IfMatch};
+use super::super::body::{HttpRequestBody, JSON};
+use super::super::context::HttpRequestContext;
+use super::super::problem::HttpProblem;
+use super::devices::{create, remove, update, AzureDeviceBody};
+use super::twins::{change, AzureTwinBody};
+use super::{code, invalid_body, reject_module, tag, AzureIfMatch};
 
 const DEVICES_MAX: usize = 100;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct One {
+struct BulkEntry {
     id: String,
     module_id: Option<String>,
     import_mode: Option<String>,
@@ -29,18 +29,18 @@ struct One {
     #[serde(alias = "twinETag")]
     twin_etag: Option<String>,
     #[serde(flatten)]
-    device: DeviceBody,
+    device: AzureDeviceBody,
     #[serde(flatten)]
-    twin: TwinBody,
+    twin: AzureTwinBody,
 }
 
-impl One {
+impl BulkEntry {
     fn mode(&self) -> String {
         self.import_mode.as_deref().unwrap_or("create").to_ascii_lowercase()
     }
 
     /// What it takes, beside what the route asks for.
-    fn needs(&self) -> &'static [Permission] {
+    fn required_permissions(&self) -> &'static [Permission] {
         match self.mode().as_str() {
             "create" if !self.twin.is_empty() => &[Permission::CredentialsManage, Permission::TwinsWrite],
             "create" | "update" | "updateifmatchetag" => &[Permission::CredentialsManage],
@@ -50,14 +50,16 @@ impl One {
     }
 }
 
-pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem> {
-    let all: Vec<One> = body.json(&[JSON])?;
+pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
+    let all: Vec<BulkEntry> = body.json(&[JSON])?;
     if all.len() > DEVICES_MAX {
-        return Err(bad(format!("at most {DEVICES_MAX} devices fit into one request")));
+        return Err(invalid_body(format!(
+            "at most {DEVICES_MAX} devices fit into one request"
+        )));
     }
     // Before anything is done: a refusal of all of them would hide it.
-    for permission in all.iter().flat_map(One::needs) {
-        auth::has(&context.principal, *permission)?;
+    for permission in all.iter().flat_map(BulkEntry::required_permissions) {
+        auth::require_permission(&context.principal, *permission)?;
     }
     let errors = apply_all(&context, all).await;
     let mut response = match errors.is_empty() {
@@ -75,22 +77,25 @@ pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem>
 }
 
 /// All entries share one deadline, so devices are handled concurrently. Returns the errors in the order of the entries.
-async fn apply_all(context: &Context, all: Vec<One>) -> Vec<Value> {
-    let mut devices: VecDeque<Vec<(usize, One)>> = VecDeque::new();
-    for (position, one) in all.into_iter().enumerate() {
-        match devices.iter_mut().find(|entries| entries[0].1.id == one.id) {
-            Some(entries) => entries.push((position, one)),
-            None => devices.push_back(vec![(position, one)]),
+async fn apply_all(context: &HttpRequestContext, all: Vec<BulkEntry>) -> Vec<Value> {
+    let mut devices: VecDeque<Vec<(usize, BulkEntry)>> = VecDeque::new();
+    for (position, entry) in all.into_iter().enumerate() {
+        match devices.iter_mut().find(|entries| entries[0].1.id == entry.id) {
+            Some(entries) => entries.push((position, entry)),
+            None => devices.push_back(vec![(position, entry)]),
         }
     }
     let mut errors = BTreeMap::new();
     while !devices.is_empty() {
         // Concurrent creations could exceed the quota together. If the quota is used up, each one is refused.
-        let room = device_room(context).await.filter(|room| *room > 0).unwrap_or(u64::MAX);
+        let remaining = remaining_device_quota(context)
+            .await
+            .filter(|remaining| *remaining > 0)
+            .unwrap_or(u64::MAX);
         let mut creations = 0;
         let fitting = devices.iter().take_while(|entries| {
-            creations += u64::from(entries.iter().any(|(_, one)| one.mode() == "create"));
-            creations <= room
+            creations += u64::from(entries.iter().any(|(_, entry)| entry.mode() == "create"));
+            creations <= remaining
         });
         let count = fitting.count();
         let batch = devices.drain(..count).map(|entries| apply_in_order(context, entries));
@@ -100,19 +105,23 @@ async fn apply_all(context: &Context, all: Vec<One>) -> Vec<Value> {
 }
 
 /// How many more devices the tenant may have; `None` without a quota.
-async fn device_room(context: &Context) -> Option<u64> {
+async fn remaining_device_quota(context: &HttpRequestContext) -> Option<u64> {
     let backend = &context.app.backend;
     let quota = backend.tenants().borrow().get(context.tenant)?.quota.devices?;
-    let used = backend.uses().await.get(&context.tenant).map_or(0, |used| used.devices);
+    let used = backend
+        .tenant_usage()
+        .await
+        .get(&context.tenant)
+        .map_or(0, |used| used.devices);
     Some(quota.saturating_sub(used))
 }
 
 /// Returns the errors, each with the position of its entry in the request.
-async fn apply_in_order(context: &Context, entries: Vec<(usize, One)>) -> Vec<(usize, Value)> {
+async fn apply_in_order(context: &HttpRequestContext, entries: Vec<(usize, BulkEntry)>) -> Vec<(usize, Value)> {
     let mut errors = Vec::new();
-    for (position, one) in entries {
-        let id = one.id.clone();
-        if let Err(problem) = done(context, one).await {
+    for (position, entry) in entries {
+        let id = entry.id.clone();
+        if let Err(problem) = apply_entry(context, entry).await {
             let (_, code) = code(problem.kind);
             let error = json!({ "deviceId": id, "errorCode": code, "errorStatus": problem.detail });
             errors.push((position, error));
@@ -121,41 +130,43 @@ async fn apply_in_order(context: &Context, entries: Vec<(usize, One)>) -> Vec<(u
     errors
 }
 
-async fn done(context: &Context, one: One) -> Result<(), Problem> {
-    let device = context.device(&one.id)?;
+async fn apply_entry(context: &HttpRequestContext, entry: BulkEntry) -> Result<(), HttpProblem> {
+    let device = context.device(&entry.id)?;
     // What is meant for a part must not be done to the whole.
-    no_module(one.module_id.as_deref())?;
+    reject_module(entry.module_id.as_deref())?;
     let matching = |etag: Option<String>| match etag {
         Some(etag) => Ok(tag(&etag)),
-        None => Err(bad("this importMode needs an etag")),
+        None => Err(invalid_body("this importMode needs an etag")),
     };
-    let mode = one.mode();
+    let mode = entry.mode();
     match mode.as_str() {
         "create" => {
-            create(context, &device, one.device).await?;
-            if one.twin.is_empty() {
+            create(context, &device, entry.device).await?;
+            if entry.twin.is_empty() {
                 return Ok(());
             }
-            let written = change(context, &device, one.twin, WriteMode::Merge, &IfMatch::Any).await;
+            let written = change(context, &device, entry.twin, WriteMode::Merge, &AzureIfMatch::Any).await;
             written.map_err(|mut problem| {
                 problem.detail = format!("the device is registered; of its twin: {}", problem.detail);
                 problem
             })
         }
-        "update" => update(context, &device, one.device, &IfMatch::Any).await.map(drop),
+        "update" => update(context, &device, entry.device, &AzureIfMatch::Any)
+            .await
+            .map(drop),
         "updateifmatchetag" => {
-            let condition = matching(one.etag)?;
-            update(context, &device, one.device, &condition).await.map(drop)
+            let condition = matching(entry.etag)?;
+            update(context, &device, entry.device, &condition).await.map(drop)
         }
-        "delete" => remove(context, &device, &IfMatch::Any).await,
-        "deleteifmatchetag" => remove(context, &device, &matching(one.etag)?).await,
+        "delete" => remove(context, &device, &AzureIfMatch::Any).await,
+        "deleteifmatchetag" => remove(context, &device, &matching(entry.etag)?).await,
         "updatetwin" | "updatetwinifmatchetag" => {
             let condition = match mode.as_str() {
-                "updatetwin" => IfMatch::Any,
-                _ => matching(one.twin_etag.or(one.etag))?,
+                "updatetwin" => AzureIfMatch::Any,
+                _ => matching(entry.twin_etag.or(entry.etag))?,
             };
-            change(context, &device, one.twin, WriteMode::Merge, &condition).await
+            change(context, &device, entry.twin, WriteMode::Merge, &condition).await
         }
-        other => Err(bad(format!("importMode {other:?} is not known"))),
+        other => Err(invalid_body(format!("importMode {other:?} is not known"))),
     }
 }

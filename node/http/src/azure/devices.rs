@@ -3,56 +3,57 @@
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
 use actors::device::{
-    Answer, Command, Credentials, CredentialsKind, DeviceView, Key, Precondition, Status, Thumbprint,
+    Command, CommandResponse, CredentialsKind, DeviceCredentials, DeviceView, Precondition, RegistrationStatus,
+    SecretKey, Thumbprint,
 };
 use actors::id::DeviceKey;
 use base64::Engine as _;
 use cluster::catalog::token::hex;
 use futures::{StreamExt as _, TryStreamExt as _};
 use node_base::access::permission::Permission;
-use node_base::stamp;
+use node_base::rfc3339;
 use serde::Deserialize;
 use serde_json::{json, Value};
 
 use super::super::auth;
-use super::super::body::{Body, JSON};
-use super::super::context::{odd_answer, params, Context};
+use super::super::body::{HttpRequestBody, JSON};
+use super::super::context::{params, unexpected_reply, HttpRequestContext};
 use super::super::credentials::{key, new_key, thumbprint};
-use super::super::devices::found;
-use super::super::problem::{Ask, Kind, Problem};
+use super::super::devices::find_page;
+use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::super::respond::{receipt, LIMIT_MAX};
-use super::{bad, if_match, no_module, stale, IfMatch};
+use super::{etag_mismatch, if_match, invalid_body, reject_module, AzureIfMatch};
 
 /// As the service writes a time that never was.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 /// Reads for one list at once.
-const READS: usize = 32;
+const CONCURRENT_READS: usize = 32;
 
 /// What is set of a device. Other members are read over: clients send back what they were told.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct DeviceBody {
+pub struct AzureDeviceBody {
     device_id: Option<String>,
     module_id: Option<String>,
-    status: Option<State>,
+    status: Option<AzureDeviceStatus>,
     authentication: Option<Authentication>,
     capabilities: Option<Capabilities>,
 }
 
 /// Some clients write it with a capital.
 #[derive(Clone, Copy, Debug, Deserialize)]
-enum State {
+enum AzureDeviceStatus {
     #[serde(alias = "enabled", alias = "ENABLED")]
     Enabled,
     #[serde(alias = "disabled", alias = "DISABLED")]
     Disabled,
 }
 
-impl From<State> for Status {
-    fn from(state: State) -> Self {
+impl From<AzureDeviceStatus> for RegistrationStatus {
+    fn from(state: AzureDeviceStatus) -> Self {
         match state {
-            State::Enabled => Self::Enabled,
-            State::Disabled => Self::Disabled,
+            AzureDeviceStatus::Enabled => Self::Enabled,
+            AzureDeviceStatus::Disabled => Self::Disabled,
         }
     }
 }
@@ -62,13 +63,13 @@ impl From<State> for Status {
 struct Authentication {
     #[serde(rename = "type")]
     kind: Option<String>,
-    symmetric_key: Option<Pair>,
-    x509_thumbprint: Option<Pair>,
+    symmetric_key: Option<CredentialPair>,
+    x509_thumbprint: Option<CredentialPair>,
 }
 
 /// Two keys or two thumbprints.
 #[derive(Debug, Default, Deserialize)]
-struct Pair {
+struct CredentialPair {
     #[serde(alias = "primaryKey", alias = "primaryThumbprint")]
     primary: Option<String>,
     #[serde(alias = "secondaryKey", alias = "secondaryThumbprint")]
@@ -82,220 +83,249 @@ struct Capabilities {
 }
 
 /// A device as it is now, with its credentials if whoever asks may see them.
-pub struct Known {
+pub struct DeviceWithCredentials {
     pub view: DeviceView,
-    pub credentials: Option<Credentials>,
+    pub credentials: Option<DeviceCredentials>,
 }
 
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let view = read(&context, &device).await?;
     let credentials = match context.principal.permissions.has(Permission::CredentialsManage) {
         true => credentials(&context, &device).await?.0,
         false => None,
     };
-    Ok(answer(&Known { view, credentials }))
+    Ok(to_response(&DeviceWithCredentials { view, credentials }))
 }
 
 #[derive(Deserialize)]
-struct ListParams {
+struct AzureDeviceListParams {
     top: Option<String>,
 }
 
 /// With their keys, if whoever asks may see them. That is one note in the audit log, not one for each device:
 /// there may be a thousand, and programs ask again and again.
-pub async fn list(context: Context) -> Result<HttpResponse, Problem> {
-    let params: ListParams = params(&context.request)?;
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let params: AzureDeviceListParams = params(&context.request)?;
     let top = params.top.and_then(|top| top.parse().ok());
     let top = top.filter(|top| (1..=LIMIT_MAX).contains(top));
-    context.page_room().await?;
-    let page = found(&context, None, None, top.unwrap_or(LIMIT_MAX)).await?;
+    context.reserve_page().await?;
+    let page = find_page(&context, None, None, top.unwrap_or(LIMIT_MAX)).await?;
     let shows_keys = context.principal.permissions.has(Permission::CredentialsManage);
     if shows_keys && !page.devices.is_empty() {
-        context.note_read("credentials of devices");
+        context.audit_read("credentials of devices");
     }
-    let told = page.devices.iter().map(|view| async {
+    let items = page.devices.iter().map(|view| async {
         let device = DeviceKey::new(context.tenant, view.id.clone());
         let credentials = match shows_keys && view.credentials != CredentialsKind::None {
             true => listed_credentials(&context, &device).await?,
             false => None,
         };
-        Ok::<_, Problem>(device_told(view, credentials.as_ref()))
+        Ok::<_, HttpProblem>(device_json(view, credentials.as_ref()))
     });
-    let devices: Vec<Value> = futures::stream::iter(told).buffered(READS).try_collect().await?;
+    let devices: Vec<Value> = futures::stream::iter(items)
+        .buffered(CONCURRENT_READS)
+        .try_collect()
+        .await?;
     Ok(HttpResponse::Ok().json(devices))
 }
 
 /// `None`: the device was deleted meanwhile, or has none any more.
-async fn listed_credentials(context: &Context, device: &DeviceKey) -> Result<Option<Credentials>, Problem> {
+async fn listed_credentials(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+) -> Result<Option<DeviceCredentials>, HttpProblem> {
     let read = context
         .app
         .backend
-        .call(device, Command::ReadCredentials, context.left());
-    match context.finish(read, Ask::Read).await {
+        .call(device, Command::ReadCredentials, context.remaining());
+    match context.finish(read, AccessKind::Read).await {
         Ok(reply) => match reply.answer {
-            Answer::Credentials { credentials, .. } => Ok(credentials.map(|known| *known)),
-            other => Err(odd_answer(&other)),
+            CommandResponse::Credentials { credentials, .. } => Ok(credentials.map(|current| *current)),
+            other => Err(unexpected_reply(&other)),
         },
-        Err(problem) if problem.kind == Kind::DeviceNotFound => Ok(None),
+        Err(problem) if problem.kind == ProblemKind::DeviceNotFound => Ok(None),
         Err(problem) => Err(problem),
     }
 }
 
 /// None: a device has no modules here.
-pub async fn modules(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn modules(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     read(&context, &device).await?;
     Ok(HttpResponse::Ok().json(Vec::<Value>::new()))
 }
 
 /// Creates without `If-Match`, changes with it.
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let body: DeviceBody = body.object(&[JSON])?;
+    let body: AzureDeviceBody = body.object(&[JSON])?;
     if body.device_id.as_ref().is_some_and(|named| *named != *id) {
-        return Err(bad("the body names another device than the path"));
+        return Err(invalid_body("the body names another device than the path"));
     }
-    let known = match if_match(context.headers()) {
-        IfMatch::Unasked => create(&context, &device, body).await?,
+    let current = match if_match(context.headers()) {
+        AzureIfMatch::Absent => create(&context, &device, body).await?,
         condition => update(&context, &device, body, &condition).await?,
     };
-    Ok(answer(&known))
+    Ok(to_response(&current))
 }
 
-pub async fn delete(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     remove(&context, &device, &if_match(context.headers())).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
 /// Takes every message out of the device's queue.
-pub async fn purge(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
+pub async fn purge(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let command = Command::PurgeMessages { id: None };
-    let reply = context.call(&device, command, Ask::Write).await?;
-    let Answer::MessagesEnded { count } = reply.answer else {
-        return Err(odd_answer(&reply.answer));
+    let reply = context.call(&device, command, AccessKind::Write).await?;
+    let CommandResponse::MessagesEnded { count } = reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
     };
     let mut response = HttpResponse::Ok();
     receipt(&mut response, reply.receipt);
     Ok(response.json(json!({ "deviceId": *id, "totalMessagesPurged": count })))
 }
 
-pub(super) async fn read(context: &Context, device: &DeviceKey) -> Result<DeviceView, Problem> {
-    match context.call(device, Command::ReadDevice, Ask::Read).await?.answer {
-        Answer::Device(view) => Ok(*view),
-        other => Err(odd_answer(&other)),
+pub(super) async fn read(context: &HttpRequestContext, device: &DeviceKey) -> Result<DeviceView, HttpProblem> {
+    match context
+        .call(device, Command::ReadDevice, AccessKind::Read)
+        .await?
+        .answer
+    {
+        CommandResponse::Device(view) => Ok(*view),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
 /// And the etag of the registration that they are part of.
-async fn credentials(context: &Context, device: &DeviceKey) -> Result<(Option<Credentials>, u64), Problem> {
-    match context.call(device, Command::ReadCredentials, Ask::Read).await?.answer {
-        Answer::Credentials { credentials, etag, .. } => Ok((credentials.map(|known| *known), etag)),
-        other => Err(odd_answer(&other)),
+async fn credentials(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+) -> Result<(Option<DeviceCredentials>, u64), HttpProblem> {
+    match context
+        .call(device, Command::ReadCredentials, AccessKind::Read)
+        .await?
+        .answer
+    {
+        CommandResponse::Credentials { credentials, etag, .. } => Ok((credentials.map(|current| *current), etag)),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
-pub(super) async fn create(context: &Context, device: &DeviceKey, body: DeviceBody) -> Result<Known, Problem> {
-    auth::has(&context.principal, Permission::CredentialsManage)?;
+pub(super) async fn create(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+    body: AzureDeviceBody,
+) -> Result<DeviceWithCredentials, HttpProblem> {
+    auth::require_permission(&context.principal, Permission::CredentialsManage)?;
     body.check()?;
     let credentials = body.credentials(None)?;
     let command = Command::PutDevice {
-        status: body.status.map(Status::from).unwrap_or_default(),
+        status: body.status.map(RegistrationStatus::from).unwrap_or_default(),
         condition: Precondition::Absent,
         gateway: None,
         credentials: Some(Box::new(credentials.clone())),
     };
-    let reply = context.call(device, command, Ask::Write).await;
+    let reply = context.call(device, command, AccessKind::Write).await;
     let reply = reply.map_err(|problem| match problem.kind {
-        Kind::PreconditionFailed => {
+        ProblemKind::PreconditionFailed => {
             let detail = format!(
                 "a device {} is registered already, change it with If-Match",
                 device.device
             );
-            Problem::new(Kind::Conflict, detail)
+            HttpProblem::new(ProblemKind::Conflict, detail)
         }
         _ => problem,
     })?;
     match reply.answer {
-        Answer::Device(view) => Ok(Known {
+        CommandResponse::Device(view) => Ok(DeviceWithCredentials {
             view: *view,
             credentials: Some(credentials),
         }),
-        other => Err(odd_answer(&other)),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
 /// What is not named stays; so do keys that are left empty.
 pub(super) async fn update(
-    context: &Context,
+    context: &HttpRequestContext,
     device: &DeviceKey,
-    body: DeviceBody,
-    condition: &IfMatch,
-) -> Result<Known, Problem> {
+    body: AzureDeviceBody,
+    condition: &AzureIfMatch,
+) -> Result<DeviceWithCredentials, HttpProblem> {
     /// Others may change the registration in between.
-    const ROUNDS: usize = 5;
-    auth::has(&context.principal, Permission::CredentialsManage)?;
-    for _ in 0..ROUNDS {
-        let (known, etag) = credentials(context, device).await?;
-        if matches!(condition, IfMatch::Tag(tag) if *tag != etag.to_string()) {
-            return Err(stale());
+    const ATTEMPTS_MAX: usize = 5;
+    auth::require_permission(&context.principal, Permission::CredentialsManage)?;
+    for _ in 0..ATTEMPTS_MAX {
+        let (current, etag) = credentials(context, device).await?;
+        if matches!(condition, AzureIfMatch::Tag(tag) if *tag != etag.to_string()) {
+            return Err(etag_mismatch());
         }
         body.check()?;
         // A device that need not prove anything stays so, unless keys are asked for.
-        let credentials = match known.is_none() && !body.wants_credentials() {
+        let credentials = match current.is_none() && !body.wants_credentials() {
             true => None,
-            false => Some(body.credentials(known.as_ref())?),
+            false => Some(body.credentials(current.as_ref())?),
         };
         let command = Command::PatchDevice {
-            status: body.status.map(Status::from),
+            status: body.status.map(RegistrationStatus::from),
             condition: Precondition::Etag(etag),
             gateway: None,
             credentials: credentials.clone().map(Box::new),
         };
-        match context.call(device, command, Ask::Write).await {
+        match context.call(device, command, AccessKind::Write).await {
             Ok(reply) => match reply.answer {
-                Answer::Device(view) => {
-                    return Ok(Known {
+                CommandResponse::Device(view) => {
+                    return Ok(DeviceWithCredentials {
                         view: *view,
                         credentials,
                     })
                 }
-                other => return Err(odd_answer(&other)),
+                other => return Err(unexpected_reply(&other)),
             },
-            Err(problem) if problem.kind == Kind::PreconditionFailed => {}
+            Err(problem) if problem.kind == ProblemKind::PreconditionFailed => {}
             Err(problem) => return Err(problem),
         }
     }
-    Err(Problem::new(
-        Kind::Overloaded,
+    Err(HttpProblem::new(
+        ProblemKind::Overloaded,
         "others kept changing this device, nothing was written, try again",
     ))
 }
 
-pub(super) async fn remove(context: &Context, device: &DeviceKey, condition: &IfMatch) -> Result<(), Problem> {
+pub(super) async fn remove(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+    condition: &AzureIfMatch,
+) -> Result<(), HttpProblem> {
     let condition = match condition {
-        IfMatch::Unasked | IfMatch::Any => Precondition::Exists,
-        IfMatch::Tag(tag) => Precondition::Etag(tag.parse().map_err(|_| stale())?),
+        AzureIfMatch::Absent | AzureIfMatch::Any => Precondition::Exists,
+        AzureIfMatch::Tag(tag) => Precondition::Etag(tag.parse().map_err(|_| etag_mismatch())?),
     };
     let command = Command::DeleteDevice { condition };
-    context.call(device, command, Ask::Write).await.map(drop)
+    context.call(device, command, AccessKind::Write).await.map(drop)
 }
 
 impl Authentication {
     fn has_no_thumbprint(&self) -> bool {
         let is_empty = |text: &Option<String>| text.as_deref().unwrap_or("").is_empty();
-        let given = self.x509_thumbprint.as_ref();
-        given.is_none_or(|pair| is_empty(&pair.primary) && is_empty(&pair.secondary))
+        let provided = self.x509_thumbprint.as_ref();
+        provided.is_none_or(|pair| is_empty(&pair.primary) && is_empty(&pair.secondary))
     }
 }
 
-impl DeviceBody {
-    fn check(&self) -> Result<(), Problem> {
-        no_module(self.module_id.as_deref())?;
+impl AzureDeviceBody {
+    fn check(&self) -> Result<(), HttpProblem> {
+        reject_module(self.module_id.as_deref())?;
         match self.capabilities.as_ref().is_some_and(|can| can.iot_edge == Some(true)) {
-            true => Err(bad(
+            true => Err(invalid_body(
                 "IoT Edge devices are not supported, leave capabilities.iotEdge out",
             )),
             false => Ok(()),
@@ -304,75 +334,78 @@ impl DeviceBody {
 
     /// What a list or a read says of a device without credentials (`none`) asks for none.
     fn wants_credentials(&self) -> bool {
-        let wanted = self.authentication.as_ref();
-        wanted.is_some_and(|wanted| wanted.kind.as_deref() != Some("none"))
+        let requested = self.authentication.as_ref();
+        requested.is_some_and(|requested| requested.kind.as_deref() != Some("none"))
     }
 
     /// What the device shall have to prove, given what it has to now.
-    fn credentials(&self, known: Option<&Credentials>) -> Result<Credentials, Problem> {
+    fn credentials(&self, current: Option<&DeviceCredentials>) -> Result<DeviceCredentials, HttpProblem> {
         let nothing = Authentication::default();
-        let wanted = self.authentication.as_ref().unwrap_or(&nothing);
-        match (wanted.kind.as_deref(), known) {
-            (None, Some(known)) if wanted.symmetric_key.is_none() => Ok(known.clone()),
+        let requested = self.authentication.as_ref().unwrap_or(&nothing);
+        match (requested.kind.as_deref(), current) {
+            (None, Some(current)) if requested.symmetric_key.is_none() => Ok(current.clone()),
             (None | Some("sas"), _) => {
-                let old = match known {
-                    Some(Credentials::Keys { primary, secondary }) => Some((primary, secondary)),
+                let old = match current {
+                    Some(DeviceCredentials::Keys { primary, secondary }) => Some((primary, secondary)),
                     _ => None,
                 };
-                let given = |which: fn(&Pair) -> &Option<String>| {
-                    let text = wanted.symmetric_key.as_ref().and_then(|pair| which(pair).clone());
+                let provided = |which: fn(&CredentialPair) -> &Option<String>| {
+                    let text = requested.symmetric_key.as_ref().and_then(|pair| which(pair).clone());
                     text.filter(|text| !text.is_empty())
                 };
-                let one = |text: Option<String>, old: Option<&Key>, field| match (text, old) {
+                let one = |text: Option<String>, old: Option<&SecretKey>, field| match (text, old) {
                     (None, Some(old)) => Ok(old.clone()),
                     (None, None) => new_key(),
                     (text, _) => key(text, field),
                 };
-                Ok(Credentials::Keys {
-                    primary: one(given(|pair| &pair.primary), old.map(|old| old.0), "primaryKey")?,
-                    secondary: one(given(|pair| &pair.secondary), old.map(|old| old.1), "secondaryKey")?,
+                Ok(DeviceCredentials::Keys {
+                    primary: one(provided(|pair| &pair.primary), old.map(|old| old.0), "primaryKey")?,
+                    secondary: one(provided(|pair| &pair.secondary), old.map(|old| old.1), "secondaryKey")?,
                 })
             }
             // Lists leave them out, and what is left out stays.
-            (Some("selfSigned"), Some(old @ Credentials::Thumbprints { .. })) if wanted.has_no_thumbprint() => {
+            (Some("selfSigned"), Some(old @ DeviceCredentials::Thumbprints { .. }))
+                if requested.has_no_thumbprint() =>
+            {
                 Ok(old.clone())
             }
             (Some("selfSigned"), _) => {
-                let given = wanted.x509_thumbprint.as_ref();
-                let text = |which: fn(&Pair) -> &Option<String>| given.and_then(|pair| which(pair).clone());
-                Ok(Credentials::Thumbprints {
+                let provided = requested.x509_thumbprint.as_ref();
+                let text =
+                    |which: fn(&CredentialPair) -> &Option<String>| provided.and_then(|pair| which(pair).clone());
+                Ok(DeviceCredentials::Thumbprints {
                     primary: thumbprint(text(|pair| &pair.primary), "primaryThumbprint")?,
                     secondary: thumbprint(text(|pair| &pair.secondary), "secondaryThumbprint")?,
                 })
             }
-            (Some("certificateAuthority"), _) => Ok(Credentials::Authority),
-            (Some(other), _) => Err(bad(format!(
+            (Some("certificateAuthority"), _) => Ok(DeviceCredentials::Authority),
+            (Some(other), _) => Err(invalid_body(format!(
                 "authentication.type {other:?} is not supported, there are sas, selfSigned and certificateAuthority"
             ))),
         }
     }
 }
 
-fn answer(known: &Known) -> HttpResponse {
+fn to_response(current: &DeviceWithCredentials) -> HttpResponse {
     HttpResponse::Ok()
-        .insert_header((ETAG, format!("\"{}\"", known.view.etag)))
+        .insert_header((ETAG, format!("\"{}\"", current.view.etag)))
         .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
-        .json(device_told(&known.view, known.credentials.as_ref()))
+        .json(device_json(&current.view, current.credentials.as_ref()))
 }
 
-fn device_told(view: &DeviceView, credentials: Option<&Credentials>) -> Value {
+fn device_json(view: &DeviceView, credentials: Option<&DeviceCredentials>) -> Value {
     json!({
         "deviceId": view.id,
         "generationId": view.created_at.0.to_string(),
         "etag": view.etag.to_string(),
         "status": view.status,
         "statusReason": null,
-        "statusUpdatedTime": stamp::text(view.updated_at),
+        "statusUpdatedTime": rfc3339::text(view.updated_at),
         "connectionState": connection_state(view),
-        "connectionStateUpdatedTime": view.connection.as_ref().map_or(NEVER.into(), |c| stamp::text(c.since)),
+        "connectionStateUpdatedTime": view.connection.as_ref().map_or(NEVER.into(), |c| rfc3339::text(c.since)),
         "lastActivityTime": last_activity(view),
         "cloudToDeviceMessageCount": view.messages,
-        "authentication": authentication_told(view, credentials),
+        "authentication": authentication_json(view, credentials),
         "capabilities": { "iotEdge": false },
     })
 }
@@ -387,7 +420,7 @@ pub(super) fn connection_state(view: &DeviceView) -> &'static str {
 pub(super) fn last_activity(view: &DeviceView) -> String {
     let connected = view.connection.as_ref().map(|connection| connection.since);
     let last = view.last_telemetry_at.max(connected);
-    last.map_or(NEVER.into(), stamp::text)
+    last.map_or(NEVER.into(), rfc3339::text)
 }
 
 pub(super) fn authentication_type(view: &DeviceView) -> &'static str {
@@ -399,14 +432,18 @@ pub(super) fn authentication_type(view: &DeviceView) -> &'static str {
     }
 }
 
-fn authentication_told(view: &DeviceView, credentials: Option<&Credentials>) -> Value {
-    let text = |key: &Key| base64::engine::general_purpose::STANDARD.encode(&key.0);
+fn authentication_json(view: &DeviceView, credentials: Option<&DeviceCredentials>) -> Value {
+    let text = |key: &SecretKey| base64::engine::general_purpose::STANDARD.encode(&key.0);
     let print =
         |thumbprint: &Option<Thumbprint>| thumbprint.as_ref().map(|thumbprint| hex(&thumbprint.0).to_uppercase());
     let (keys, prints) = match credentials {
-        Some(Credentials::Keys { primary, secondary }) => ([Some(text(primary)), Some(text(secondary))], [None, None]),
-        Some(Credentials::Thumbprints { primary, secondary }) => ([None, None], [print(primary), print(secondary)]),
-        Some(Credentials::Authority) | None => ([None, None], [None, None]),
+        Some(DeviceCredentials::Keys { primary, secondary }) => {
+            ([Some(text(primary)), Some(text(secondary))], [None, None])
+        }
+        Some(DeviceCredentials::Thumbprints { primary, secondary }) => {
+            ([None, None], [print(primary), print(secondary)])
+        }
+        Some(DeviceCredentials::Authority) | None => ([None, None], [None, None]),
     };
     json!({
         "type": authentication_type(view),

@@ -4,26 +4,26 @@
 //! again as it came.
 
 use actix_web::{web, HttpRequest, HttpResponse};
-use actors::device::jobs::Work;
-use actors::device::{JobId, ShareState};
-use actors::expr::{Expr, Words};
+use actors::device::jobs::JobAction;
+use actors::device::{ExecutionState, JobId};
+use actors::expr::{Expr, ExprDialect};
 use actors::id::DeviceId;
 use actors::time::Timestamp;
-use cluster::admin::{CreateJob, SteerJob, Steering};
-use cluster::api::{ShareQuery, ShareTold};
-use cluster::catalog::jobs::{Stage, Tally};
-use cluster::catalog::plan::{Next, Plan, Target, Wave, WHOLE};
-use cluster::catalog::Job;
-use node_base::{clock, stamp};
+use cluster::admin::{ControlJob, CreateJob, JobControlAction};
+use cluster::api::{JobExecutionEntry, JobExecutionQuery};
+use cluster::catalog::jobs::{JobStage, JobTotals};
+use cluster::catalog::plan::{JobPlan, JobTarget, Wave, WaveAdvancePolicy, PPM_SCALE};
+use cluster::catalog::JobRecord;
+use node_base::{clock, rfc3339};
 use serde::Deserialize;
 use serde_json::{json, Map, Value};
 
-use super::super::body::{Body, JSON};
-use super::super::context::{params, Context};
-use super::super::jobs::{make, permit};
+use super::super::body::{HttpRequestBody, JSON};
+use super::super::context::{params, HttpRequestContext};
+use super::super::jobs::{authorize_work, create_job};
 use super::super::membership::admin;
-use super::super::problem::{Ask, Kind, Problem};
-use super::bad;
+use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
+use super::invalid_body;
 
 const SECS_DEFAULT: u64 = 3600;
 /// Jobs that a list tells.
@@ -34,8 +34,8 @@ const LIST_MAX: usize = 100;
 struct JobRequest {
     #[serde(rename = "type")]
     kind: String,
-    cloud_to_device_method: Option<MethodGiven>,
-    update_twin: Option<TwinGiven>,
+    cloud_to_device_method: Option<AzureJobMethod>,
+    update_twin: Option<AzureJobTwin>,
     query_condition: Option<String>,
     start_time: Option<String>,
     max_execution_time_in_seconds: Option<u64>,
@@ -43,65 +43,69 @@ struct JobRequest {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct MethodGiven {
+struct AzureJobMethod {
     method_name: String,
     payload: Option<Value>,
     response_timeout_in_seconds: Option<u32>,
 }
 
 #[derive(Debug, Deserialize)]
-struct TwinGiven {
+struct AzureJobTwin {
     tags: Option<Value>,
-    properties: Option<Properties>,
+    properties: Option<AzureJobTwinProperties>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Properties {
+struct AzureJobTwinProperties {
     desired: Option<Value>,
 }
 
 /// The same condition in our words; `*`, and nothing, mean all devices.
-pub(super) fn condition(text: Option<&str>) -> Result<String, Problem> {
+pub(super) fn condition(text: Option<&str>) -> Result<String, HttpProblem> {
     match text.map(str::trim) {
         None | Some("" | "*") => Ok(String::new()),
         Some(text) => {
-            let condition = Expr::parse(text, Words::Azure).map_err(|error| bad(error.to_string()))?;
+            let condition = Expr::parse(text, ExprDialect::Azure).map_err(|error| invalid_body(error.to_string()))?;
             Ok(condition.to_string())
         }
     }
 }
 
-fn work(request: &JobRequest) -> Result<Work, Problem> {
+fn work(request: &JobRequest) -> Result<JobAction, HttpProblem> {
     let patch = |value: &Option<Value>| value.as_ref().filter(|value| !value.is_null()).map(Value::to_string);
     match (request.kind.as_str(), &request.cloud_to_device_method, &request.update_twin) {
-        ("scheduleDeviceMethod", Some(method), _) => Ok(Work::Method {
+        ("scheduleDeviceMethod", Some(method), _) => Ok(JobAction::Method {
             name: method.method_name.clone(),
             payload: method.payload.clone().unwrap_or_default().to_string(),
             timeout_secs: method.response_timeout_in_seconds.unwrap_or(30).clamp(5, 300),
         }),
         ("scheduleUpdateTwin", _, Some(twin)) => {
             let desired = twin.properties.as_ref().and_then(|properties| patch(&properties.desired));
-            Ok(Work::Twin {
+            Ok(JobAction::Twin {
                 tags: patch(&twin.tags),
                 desired,
             })
         }
-        (kind, ..) => Err(bad(format!(
+        (kind, ..) => Err(invalid_body(format!(
             "{kind:?} with what came is no job: scheduleDeviceMethod needs cloudToDeviceMethod, scheduleUpdateTwin needs \
              updateTwin; import and export are not supported"
         ))),
     }
 }
 
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
-    let asked: Value = body.json(&[JSON])?;
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let azure_request: Value = body.json(&[JSON])?;
     let request: JobRequest = body.exact_object(&[JSON])?;
     if find(&context, &id).is_some() {
         let detail = format!("there is a job {id} already; choose another id");
-        return Err(Problem::new(Kind::ClusterConflict, detail));
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     let work = work(&request)?;
-    permit(&context, &work)?;
+    authorize_work(&context, &work)?;
     let now = clock::now();
     let start = request
         .start_time
@@ -109,8 +113,8 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
         .filter(|text| !text.is_empty())
         .map(|text| {
             // Some clients write no time zone, and mean UTC.
-            let at = stamp::parse(text).or_else(|| stamp::parse(&format!("{text}Z")));
-            at.ok_or_else(|| bad(format!("startTime {text:?} is no time")))
+            let at = rfc3339::parse(text).or_else(|| rfc3339::parse(&format!("{text}Z")));
+            at.ok_or_else(|| invalid_body(format!("startTime {text:?} is no time")))
         });
     let start = start.transpose()?.filter(|start| *start > now);
     let secs = request
@@ -118,32 +122,32 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
         .filter(|secs| *secs > 0)
         .unwrap_or(SECS_DEFAULT);
     let condition = condition(request.query_condition.as_deref())?;
-    make(
+    create_job(
         &context,
         CreateJob {
             tenant: context.tenant,
             name: id.to_string(),
-            plan: Plan {
-                target: Target::Where(condition.clone()),
+            plan: JobPlan {
+                target: JobTarget::Where(condition.clone()),
                 work,
                 until: start.unwrap_or(now).plus_millis(secs.clamp(60, 90 * 86_400) * 1000),
                 silence_secs: 3600,
                 // That service is content when the twin is written.
                 done_when: Some("true".to_owned()),
                 waves: vec![Wave {
-                    share: WHOLE,
+                    share: PPM_SCALE,
                     min: 0,
                     rate: None,
                 }],
-                next: Next {
-                    done: WHOLE,
+                next: WaveAdvancePolicy {
+                    done: PPM_SCALE,
                     soak_secs: 0,
                 },
                 stop: None,
                 window: None,
                 start,
             },
-            told: json!({ "where": condition, "azure": asked }).to_string(),
+            spec_json: json!({ "where": condition, "azure": azure_request }).to_string(),
             devices: Vec::new(),
             configuration: None,
         },
@@ -153,78 +157,78 @@ pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<
 }
 
 /// The newest of that name which came in this service's words.
-fn find(context: &Context, name: &str) -> Option<(JobId, std::sync::Arc<Job>, Map<String, Value>)> {
+fn find(context: &HttpRequestContext, name: &str) -> Option<(JobId, std::sync::Arc<JobRecord>, Map<String, Value>)> {
     let jobs = context.app.backend.jobs();
-    let mut named = jobs.of(context.tenant).filter(|(_, job)| job.name == name);
-    let found = named.find_map(|(id, job)| Some((id, job.clone(), asked(job)?)));
+    let mut named = jobs.for_tenant(context.tenant).filter(|(_, job)| job.name == name);
+    let found = named.find_map(|(id, job)| Some((id, job.clone(), azure_request(job)?)));
     drop(named);
     found
 }
 
-fn asked(job: &Job) -> Option<Map<String, Value>> {
-    let mut told: Value = serde_json::from_str(&job.told).ok()?;
-    match told.get_mut("azure").map(Value::take) {
-        Some(Value::Object(asked)) => Some(asked),
+fn azure_request(job: &JobRecord) -> Option<Map<String, Value>> {
+    let mut spec: Value = serde_json::from_str(&job.request_json).ok()?;
+    match spec.get_mut("azure").map(Value::take) {
+        Some(Value::Object(azure_request)) => Some(azure_request),
         _ => None,
     }
 }
 
-fn status(job: &Job, now: Timestamp) -> &'static str {
+fn status(job: &JobRecord, now: Timestamp) -> &'static str {
     match job.stage {
-        Stage::Ended => "completed",
-        Stage::Stopping(_) | Stage::Stopped(_) => "cancelled",
+        JobStage::Ended => "completed",
+        JobStage::Stopping(_) | JobStage::Stopped(_) => "cancelled",
         _ if job.plan.start.is_some_and(|start| now < start) => "scheduled",
-        Stage::Addressing => "queued",
-        Stage::Running | Stage::Paused => "running",
+        JobStage::Addressing => "queued",
+        JobStage::Running | JobStage::Paused => "running",
     }
 }
 
-fn told(job: &Job, mut asked: Map<String, Value>, tally: &Tally) -> Value {
-    let of = |state| tally.counts.of(state);
-    asked.insert("jobId".into(), json!(job.name));
-    asked.insert("createdTime".into(), json!(stamp::text(job.created)));
-    asked.insert(
+fn job_json(job: &JobRecord, mut azure_request: Map<String, Value>, tally: &JobTotals) -> Value {
+    let of = |state| tally.counts.in_state(state);
+    azure_request.insert("jobId".into(), json!(job.name));
+    azure_request.insert("createdTime".into(), json!(rfc3339::text(job.created)));
+    azure_request.insert(
         "startTime".into(),
-        json!(stamp::text(job.plan.start.unwrap_or(job.created))),
+        json!(rfc3339::text(job.plan.start.unwrap_or(job.created))),
     );
-    asked.insert("endTime".into(), json!(job.ended.map(stamp::text)));
-    asked.insert("status".into(), json!(status(job, clock::now())));
-    asked.insert(
+    azure_request.insert("endTime".into(), json!(job.ended.map(rfc3339::text)));
+    azure_request.insert("status".into(), json!(status(job, clock::now())));
+    azure_request.insert(
         "deviceJobStatistics".into(),
         json!({
-            "deviceCount": tally.counts.all(),
-            "succeededCount": of(ShareState::Done),
-            "failedCount": of(ShareState::Failed) + of(ShareState::Refused) + of(ShareState::Missed)
-                + of(ShareState::Cancelled),
-            "runningCount": of(ShareState::Sent) + of(ShareState::Working),
-            "pendingCount": of(ShareState::Waiting),
+            "deviceCount": tally.counts.total(),
+            "succeededCount": of(ExecutionState::Done),
+            "failedCount": of(ExecutionState::Failed) + of(ExecutionState::Refused) + of(ExecutionState::Missed)
+                + of(ExecutionState::Cancelled),
+            "runningCount": of(ExecutionState::Sent) + of(ExecutionState::Working),
+            "pendingCount": of(ExecutionState::Waiting),
         }),
     );
-    Value::Object(asked)
+    Value::Object(azure_request)
 }
 
-fn missing(id: &str) -> Problem {
-    Problem::new(Kind::JobNotFound, format!("there is no job {id}"))
+fn not_found(id: &str) -> HttpProblem {
+    HttpProblem::new(ProblemKind::JobNotFound, format!("there is no job {id}"))
 }
 
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let (number, job, asked) = find(&context, &id).ok_or_else(|| missing(&id))?;
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (number, job, azure_request) = find(&context, &id).ok_or_else(|| not_found(&id))?;
     let tallies = context
         .app
         .backend
-        .tallies(vec![((context.tenant, number), job.opened)], context.left());
-    let tallies = context.finish(tallies, Ask::Read).await?;
-    Ok(HttpResponse::Ok().json(told(&job, asked, &tallies[0])))
+        .job_counts(vec![((context.tenant, number), job.opened)], context.remaining());
+    let tallies = context.finish(tallies, AccessKind::Read).await?;
+    Ok(HttpResponse::Ok().json(job_json(&job, azure_request, &tallies[0])))
 }
 
-pub async fn cancel(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    let (job, record, _) = find(&context, &id).ok_or_else(|| missing(&id))?;
-    permit(&context, &record.plan.work)?;
-    if !record.stage.is_over() {
-        let steer = SteerJob {
+pub async fn cancel(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (job, record, _) = find(&context, &id).ok_or_else(|| not_found(&id))?;
+    authorize_work(&context, &record.plan.work)?;
+    if !record.stage.is_finished() {
+        let steer = ControlJob {
             tenant: context.tenant,
             job,
-            steering: Steering::Stop,
+            action: JobControlAction::Stop,
         };
         admin(&context, steer).await?;
     }
@@ -233,47 +237,47 @@ pub async fn cancel(context: Context, id: web::Path<String>) -> Result<HttpRespo
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct ListParams {
+struct AzureJobListParams {
     job_type: Option<String>,
     job_status: Option<String>,
 }
 
-pub async fn query(context: Context) -> Result<HttpResponse, Problem> {
-    let params: ListParams = params(&context.request)?;
+pub async fn query(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let params: AzureJobListParams = params(&context.request)?;
     let now = clock::now();
-    let same = |wanted: &Option<String>, is: &str| {
-        wanted
+    let same = |expected: &Option<String>, is: &str| {
+        expected
             .as_deref()
-            .is_none_or(|wanted| wanted.is_empty() || wanted.eq_ignore_ascii_case(is))
+            .is_none_or(|expected| expected.is_empty() || expected.eq_ignore_ascii_case(is))
     };
     let jobs = context.app.backend.jobs();
     let found = jobs
-        .of(context.tenant)
-        .filter_map(|(id, job)| Some((id, job, asked(job)?)));
-    let found = found.filter(|(_, job, asked)| {
-        let kind = asked.get("type").and_then(Value::as_str).unwrap_or_default();
+        .for_tenant(context.tenant)
+        .filter_map(|(id, job)| Some((id, job, azure_request(job)?)));
+    let found = found.filter(|(_, job, original)| {
+        let kind = original.get("type").and_then(Value::as_str).unwrap_or_default();
         same(&params.job_type, kind) && same(&params.job_status, status(job, now))
     });
     let found: Vec<_> = found.take(LIST_MAX).collect();
-    let asks = found
+    let requests = found
         .iter()
         .map(|(id, job, _)| ((context.tenant, *id), job.opened))
         .collect();
-    let tallies = context.app.backend.tallies(asks, context.left());
-    let tallies = context.finish(tallies, Ask::Read).await?;
+    let tallies = context.app.backend.job_counts(requests, context.remaining());
+    let tallies = context.finish(tallies, AccessKind::Read).await?;
     let items: Vec<Value> = found
         .into_iter()
         .zip(&tallies)
-        .map(|((_, job, asked), tally)| told(job, asked, tally))
+        .map(|((_, job, original), tally)| job_json(job, original, tally))
         .collect();
-    Ok(HttpResponse::Ok().json(match reads_results(&context.request) {
+    Ok(HttpResponse::Ok().json(match expects_object(&context.request) {
         true => json!({ "type": "jobResponse", "items": items }),
         false => json!(items),
     }))
 }
 
 /// The SDK for Python reads an object where all others, and the service, have a list.
-fn reads_results(request: &HttpRequest) -> bool {
+fn expects_object(request: &HttpRequest) -> bool {
     let agent = request
         .headers()
         .get("user-agent")
@@ -293,7 +297,7 @@ const SOURCE: &str = "devices.jobs";
 
 impl JobsQuery {
     /// `None`: the query is about something else.
-    pub(super) fn read(text: &str) -> Option<Result<Self, Problem>> {
+    pub(super) fn read(text: &str) -> Option<Result<Self, HttpProblem>> {
         let lower = text.to_ascii_lowercase();
         let source = lower.find("from")? + "from".len();
         let rest = lower[source..].trim_start();
@@ -302,16 +306,16 @@ impl JobsQuery {
         Some(match condition.split_at_checked("where".len()) {
             _ if condition.is_empty() => Ok(Self::default()),
             Some((word, condition)) if word.eq_ignore_ascii_case("where") => Self::conditions(condition),
-            _ => Err(bad(format!("expected WHERE after {SOURCE}"))),
+            _ => Err(invalid_body(format!("expected WHERE after {SOURCE}"))),
         })
     }
 
-    fn conditions(text: &str) -> Result<Self, Problem> {
+    fn conditions(text: &str) -> Result<Self, HttpProblem> {
         let mut query = Self::default();
         let mut rest = text.trim();
         while !rest.is_empty() {
             let (name, value, after) = Self::term(rest).ok_or_else(|| {
-                bad(format!(
+                invalid_body(format!(
                     "of {SOURCE}, jobId, deviceId and status can be asked, each as {SOURCE}.jobId = 'name', joined by AND"
                 ))
             })?;
@@ -320,7 +324,7 @@ impl JobsQuery {
                 "deviceid" => &mut query.device,
                 "status" => &mut query.status,
                 _ => {
-                    return Err(bad(format!(
+                    return Err(invalid_body(format!(
                         "{SOURCE} has jobId, deviceId and status to ask for, not {name}"
                     )))
                 }
@@ -329,7 +333,7 @@ impl JobsQuery {
             rest = match after.split_at_checked("and".len()) {
                 Some((word, after)) if word.eq_ignore_ascii_case("and") => after.trim_start(),
                 _ if after.is_empty() => after,
-                _ => return Err(bad("conditions are joined by AND")),
+                _ => return Err(invalid_body("conditions are joined by AND")),
             };
         }
         Ok(query)
@@ -349,42 +353,46 @@ impl JobsQuery {
     }
 
     /// One page, and where the next one begins.
-    pub(super) async fn answer(
+    pub(super) async fn execute(
         &self,
-        context: &Context,
+        context: &HttpRequestContext,
         limit: u32,
         after: Option<&str>,
-    ) -> Result<(Vec<Value>, Option<String>), Problem> {
-        let wrong = || bad("x-ms-continuation is not of this query");
+    ) -> Result<(Vec<Value>, Option<String>), HttpProblem> {
+        let wrong = || invalid_body("x-ms-continuation is not of this query");
         let after = after.map(|text| {
             let (job, device) = text.split_once('/').ok_or_else(wrong)?;
             let job: JobId = job.parse().map_err(|()| wrong())?;
-            Ok::<_, Problem>((job, DeviceId::parse(device).map_err(|_| wrong())?))
+            Ok::<_, HttpProblem>((job, DeviceId::parse(device).map_err(|_| wrong())?))
         });
         let after = after.transpose()?;
         let jobs = context.app.backend.jobs();
         let mut items = Vec::new();
-        for (id, job) in jobs.of(context.tenant) {
-            let Some(asked) = asked(job).filter(|_| self.job.as_ref().is_none_or(|name| *name == job.name)) else {
+        for (id, job) in jobs.for_tenant(context.tenant) {
+            let Some(original) = azure_request(job).filter(|_| self.job.as_ref().is_none_or(|name| *name == job.name))
+            else {
                 continue;
             };
-            let begin = match &after {
+            let start_after = match &after {
                 Some((last, _)) if id > *last => continue,
                 Some((last, device)) if id == *last => Some(device.clone()),
                 _ => None,
             };
-            let room = limit.saturating_sub(u32::try_from(items.len()).unwrap_or(u32::MAX));
-            let query = ShareQuery {
+            let remaining = limit.saturating_sub(u32::try_from(items.len()).unwrap_or(u32::MAX));
+            let query = JobExecutionQuery {
                 tenant: context.tenant,
                 job: id,
-                after: begin,
-                whys: Vec::new(),
-                limit: room.max(1),
+                after: start_after,
+                reasons: Vec::new(),
+                limit: remaining.max(1),
             };
-            let page = context.app.backend.shares(query, context.left());
-            let page = context.finish(page, Ask::Read).await?;
-            let told = page.shares.iter().map(|told| share_told(job, &asked, told));
-            items.extend(told.filter(|item| self.fits(item)));
+            let page = context.app.backend.job_executions(query, context.remaining());
+            let page = context.finish(page, AccessKind::Read).await?;
+            let executions = page
+                .executions
+                .iter()
+                .map(|executions| execution_json(job, &original, executions));
+            items.extend(executions.filter(|item| self.matches_item(item)));
             if let Some(next) = page.next {
                 return Ok((items, Some(format!("{id}/{next}"))));
             }
@@ -392,32 +400,34 @@ impl JobsQuery {
         Ok((items, None))
     }
 
-    fn fits(&self, item: &Value) -> bool {
-        let same = |wanted: &Option<String>, name: &str| {
+    fn matches_item(&self, item: &Value) -> bool {
+        let same = |expected: &Option<String>, name: &str| {
             let is = item[name].as_str().unwrap_or_default();
-            wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(is))
+            expected
+                .as_ref()
+                .is_none_or(|expected| expected.eq_ignore_ascii_case(is))
         };
         same(&self.device, "deviceId") && same(&self.status, "status")
     }
 }
 
-fn share_told(job: &Job, asked: &Map<String, Value>, told: &ShareTold) -> Value {
-    let share = &told.share;
-    let status = match share.state() {
-        ShareState::Waiting => "pending",
-        ShareState::Sent | ShareState::Working => "running",
-        ShareState::Done => "completed",
-        ShareState::Refused | ShareState::Failed | ShareState::Missed => "failed",
-        ShareState::Cancelled => "canceled",
+fn execution_json(job: &JobRecord, azure_request: &Map<String, Value>, entry: &JobExecutionEntry) -> Value {
+    let execution = &entry.execution;
+    let status = match execution.state() {
+        ExecutionState::Waiting => "pending",
+        ExecutionState::Sent | ExecutionState::Working => "running",
+        ExecutionState::Done => "completed",
+        ExecutionState::Refused | ExecutionState::Failed | ExecutionState::Missed => "failed",
+        ExecutionState::Cancelled => "canceled",
     };
-    let is_over = share.state().is_end();
-    let why = format!("{}: {}", share.why.name(), share.detail);
+    let is_over = execution.state().is_terminal();
+    let description = format!("{}: {}", execution.reason.name(), execution.detail);
     json!({
-        "deviceId": told.device.as_str(), "jobId": job.name, "jobType": asked.get("type"), "status": status,
-        "createdDateTimeUtc": stamp::text(share.taken_at), "lastUpdatedDateTimeUtc": stamp::text(share.since),
-        "startDateTimeUtc": share.begun_at.map(stamp::text),
-        "endDateTimeUtc": is_over.then(|| stamp::text(share.since)),
-        "error": (status == "failed").then(|| json!({ "code": share.why.name(), "description": why })),
+        "deviceId": entry.device.as_str(), "jobId": job.name, "jobType": azure_request.get("type"), "status": status,
+        "createdDateTimeUtc": rfc3339::text(execution.assigned_at), "lastUpdatedDateTimeUtc": rfc3339::text(execution.since),
+        "startDateTimeUtc": execution.started_at.map(rfc3339::text),
+        "endDateTimeUtc": is_over.then(|| rfc3339::text(execution.since)),
+        "error": (status == "failed").then(|| json!({ "code": execution.reason.name(), "description": description })),
     })
 }
 
@@ -427,19 +437,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_of_jobs_are_told_from_those_of_devices() {
+    fn job_queries_are_distinguished_from_device_queries() {
         for other in ["SELECT * FROM devices", "SELECT * FROM devices.modules", "nonsense"] {
             assert!(JobsQuery::read(other).is_none(), "{other}");
         }
         let read = |text: &str| JobsQuery::read(text).unwrap();
         assert_eq!(read("SELECT * FROM devices.jobs").unwrap(), JobsQuery::default());
-        let asked = "select * from devices.jobs where devices.jobs.jobId = 'my job' AND devices.jobs.status=\"failed\"";
+        let azure_request =
+            "select * from devices.jobs where devices.jobs.jobId = 'my job' AND devices.jobs.status=\"failed\"";
         let expected = JobsQuery {
             job: Some("my job".into()),
             device: None,
             status: Some("failed".into()),
         };
-        assert_eq!(read(asked).unwrap(), expected);
+        assert_eq!(read(azure_request).unwrap(), expected);
         for bad in [
             "where jobId > 'a'",
             "where jobType = 'x'",

@@ -21,48 +21,49 @@ use actix_web::{Error, HttpRequest, HttpResponse};
 use node_base::observe::trace;
 use serde_json::json;
 
-use super::around::OtherDialect;
-use super::problem::{Kind, Problem};
+use super::middleware::OtherDialect;
+use super::problem::{HttpProblem, ProblemKind};
 
 /// Gives errors the form that the service's clients read.
 ///
 /// # Errors
 /// Those of the handler.
-pub async fn in_its_words(
+pub async fn convert_errors(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let response = next.call(request).await?.map_into_boxed_body();
-    let problem = response.response().extensions().get::<Problem>().cloned();
+    let problem = response.response().extensions().get::<HttpProblem>().cloned();
     Ok(match problem {
-        Some(problem) => response.into_response(told(&problem)),
+        Some(problem) => response.into_response(problem_response(&problem)),
         None => response,
     })
 }
 
 /// Whether a path that is not served was meant for that service: its clients name a version.
-pub fn is_meant(request: &HttpRequest) -> bool {
+pub fn is_azure_request(request: &HttpRequest) -> bool {
     request.query_string().contains("api-version=") && !request.path().starts_with("/api/")
 }
 
 /// What a client asks for that cannot send PATCH: it sends POST, and says so. Other methods are not taken from
 /// a header.
 pub fn is_patch(request: &HttpRequest) -> bool {
-    let mut said = request.headers().get_all("X-HTTP-Method-Override");
-    let is_patch = said
+    let mut overrides = request.headers().get_all("X-HTTP-Method-Override");
+    let is_patch = overrides
         .next()
-        .is_some_and(|said| said.as_bytes().eq_ignore_ascii_case(b"PATCH"));
-    is_patch && said.next().is_none()
+        .is_some_and(|overrides| overrides.as_bytes().eq_ignore_ascii_case(b"PATCH"));
+    is_patch && overrides.next().is_none()
 }
 
 /// The answer at a path of the service that is not spoken here.
-pub fn not_spoken(request: &HttpRequest) -> HttpResponse {
-    let what = format!("{} {}", request.method(), request.path());
-    let text = format!("{what} is not spoken here, see docs/migrate-from-azure.md for what is and what to use instead");
+pub fn not_implemented(request: &HttpRequest) -> HttpResponse {
+    let operation = format!("{} {}", request.method(), request.path());
+    let text =
+        format!("{operation} is not spoken here, see docs/migrate-from-azure.md for what is and what to use instead");
     error(StatusCode::NOT_IMPLEMENTED, "NotImplemented", &text)
 }
 
-fn told(problem: &Problem) -> HttpResponse {
+fn problem_response(problem: &HttpProblem) -> HttpResponse {
     let (status, code) = code(problem.kind);
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = error(status, code, &problem.detail);
@@ -87,15 +88,19 @@ fn error(status: StatusCode, code: &'static str, text: &str) -> HttpResponse {
     response
 }
 
-fn code(kind: Kind) -> (u16, &'static str) {
+fn code(kind: ProblemKind) -> (u16, &'static str) {
     match kind {
-        Kind::Unauthenticated | Kind::Forbidden => (401, "IotHubUnauthorizedAccess"),
-        Kind::DeviceNotFound => (404, "DeviceNotFound"),
-        Kind::NotConnected | Kind::NotSubscribed | Kind::DeviceDisabled => (404, "DeviceNotOnline"),
-        Kind::Conflict => (409, "DeviceAlreadyExists"),
-        Kind::PreconditionFailed => (412, "PreconditionFailed"),
-        Kind::Overloaded | Kind::MessageQueueFull | Kind::QuotaExceeded => (429, "ThrottlingException"),
-        Kind::NotDelivered | Kind::Unknown => (504, "GatewayTimeout"),
+        ProblemKind::Unauthenticated | ProblemKind::Forbidden => (401, "IotHubUnauthorizedAccess"),
+        ProblemKind::DeviceNotFound => (404, "DeviceNotFound"),
+        ProblemKind::NotConnected | ProblemKind::NotSubscribed | ProblemKind::DeviceDisabled => {
+            (404, "DeviceNotOnline")
+        }
+        ProblemKind::Conflict => (409, "DeviceAlreadyExists"),
+        ProblemKind::PreconditionFailed => (412, "PreconditionFailed"),
+        ProblemKind::Overloaded | ProblemKind::MessageQueueFull | ProblemKind::QuotaExceeded => {
+            (429, "ThrottlingException")
+        }
+        ProblemKind::NotDelivered | ProblemKind::Unknown => (504, "GatewayTimeout"),
         other => match other.status() {
             status @ 400..=499 => (status, "ArgumentInvalid"),
             503 => (503, "ServiceUnavailable"),
@@ -106,50 +111,50 @@ fn code(kind: Kind) -> (u16, &'static str) {
 
 /// What `If-Match` asks for; clients write it with quotes and without.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum IfMatch {
-    Unasked,
+enum AzureIfMatch {
+    Absent,
     Any,
     Tag(String),
 }
 
-fn if_match(headers: &HeaderMap) -> IfMatch {
+fn if_match(headers: &HeaderMap) -> AzureIfMatch {
     let Some(value) = headers.get(IF_MATCH) else {
-        return IfMatch::Unasked;
+        return AzureIfMatch::Absent;
     };
     // What is no text is no tag of ours.
     tag(value.to_str().unwrap_or("?"))
 }
 
-fn tag(text: &str) -> IfMatch {
+fn tag(text: &str) -> AzureIfMatch {
     let text = text.trim();
     let text = text.strip_prefix("W/").unwrap_or(text);
     let bare = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
     match bare.unwrap_or(text) {
-        "*" => IfMatch::Any,
-        tag => IfMatch::Tag(tag.to_owned()),
+        "*" => AzureIfMatch::Any,
+        tag => AzureIfMatch::Tag(tag.to_owned()),
     }
 }
 
-fn stale() -> Problem {
-    Problem::new(
-        Kind::PreconditionFailed,
+fn etag_mismatch() -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::PreconditionFailed,
         "If-Match is not the present etag, read it again",
     )
 }
 
 /// # Errors
 /// A module is named.
-fn no_module(named: Option<&str>) -> Result<(), Problem> {
-    match named {
+fn reject_module(module_id: Option<&str>) -> Result<(), HttpProblem> {
+    match module_id {
         None | Some("") => Ok(()),
-        Some(module) => Err(bad(format!(
+        Some(module) => Err(invalid_body(format!(
             "modules are not supported, and {module:?} is one; nothing was done to its device"
         ))),
     }
 }
 
-fn bad(why: impl Into<String>) -> Problem {
-    Problem::new(Kind::InvalidBody, why)
+fn invalid_body(detail: impl Into<String>) -> HttpProblem {
+    HttpProblem::new(ProblemKind::InvalidBody, detail)
 }
 
 #[cfg(test)]
@@ -157,12 +162,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_come_with_quotes_and_without() {
+    fn etags_parse_with_and_without_quotes() {
         for star in ["*", "\"*\"", " W/\"*\" "] {
-            assert_eq!(tag(star), IfMatch::Any, "{star}");
+            assert_eq!(tag(star), AzureIfMatch::Any, "{star}");
         }
         for seven in ["7", "\"7\"", "W/\"7\""] {
-            assert_eq!(tag(seven), IfMatch::Tag("7".into()), "{seven}");
+            assert_eq!(tag(seven), AzureIfMatch::Tag("7".into()), "{seven}");
         }
     }
 }

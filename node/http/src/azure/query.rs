@@ -2,8 +2,8 @@
 
 use actix_web::http::header::HeaderName;
 use actix_web::HttpResponse;
-use actors::device::Status;
-use actors::expr::{Expr, Name, Root, Terms};
+use actors::device::RegistrationStatus;
+use actors::expr::{DeviceFilters, Expr, FieldPath, NameRoot};
 use actors::id::DeviceId;
 use cluster::api::{DeviceCount, FoundDevice};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -11,16 +11,16 @@ use serde::Deserialize;
 use serde_json::value::{to_raw_value, RawValue};
 use serde_json::{json, Map, Value};
 
-use super::super::body::{Body, JSON};
-use super::super::context::Context;
+use super::super::body::{HttpRequestBody, JSON};
+use super::super::context::HttpRequestContext;
 use super::super::devices::{search, twin_of};
-use super::super::problem::Problem;
+use super::super::problem::HttpProblem;
 use super::super::{cursor, query};
 use super::jobs::JobsQuery;
-use super::select::{self, Column, Select};
-use super::{bad, twins};
+use super::select::{self, GroupColumn, Select};
+use super::{invalid_body, twins};
 
-const COUNT_MAX: HeaderName = HeaderName::from_static("x-ms-max-item-count");
+const MAX_ITEM_COUNT: HeaderName = HeaderName::from_static("x-ms-max-item-count");
 const CONTINUATION: HeaderName = HeaderName::from_static("x-ms-continuation");
 const ITEM_TYPE: HeaderName = HeaderName::from_static("x-ms-item-type");
 /// Twins of a page.
@@ -28,25 +28,25 @@ const PAGE_MAX: u32 = 100;
 /// Bytes after which a page ends: small twins of many properties have much to say of each.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Twins that are read at once where lists do not bring them along.
-const READS: usize = 16;
+const CONCURRENT_READS: usize = 16;
 
 #[derive(Debug, Deserialize)]
-struct Query {
+struct AzureQueryBody {
     query: String,
 }
 
 /// One page of twins or of what is selected of them, in the order of the device ids; or how many there are.
-pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem> {
-    let query: Query = body.object(&[JSON])?;
+pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
+    let query: AzureQueryBody = body.object(&[JSON])?;
     if let Some(jobs) = JobsQuery::read(&query.query) {
-        return of_jobs(&context, &jobs?).await;
+        return query_jobs(&context, &jobs?).await;
     }
-    let select::Query {
+    let select::AzureDeviceQuery {
         select,
         top,
         of_modules,
         filter,
-    } = select::read(&query.query).map_err(bad)?;
+    } = select::read(&query.query).map_err(invalid_body)?;
     if let Select::Groups { by, columns } = select {
         let tally = match of_modules {
             true => DeviceCount::default(),
@@ -56,13 +56,15 @@ pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem>
         return Ok(HttpResponse::Ok().insert_header((ITEM_TYPE, "Raw")).json(groups));
     }
     let header = |name: HeaderName| context.headers().get(name).and_then(|value| value.to_str().ok());
-    let count = header(COUNT_MAX).and_then(|text| text.parse().ok()).unwrap_or(PAGE_MAX);
+    let count = header(MAX_ITEM_COUNT)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(PAGE_MAX);
     let filter = filter.as_ref();
     let (left, after) = match header(CONTINUATION).filter(|text| !text.is_empty()) {
         None => (top, None),
         Some(text) => {
-            let place = place(&context, filter, text);
-            place.ok_or_else(|| bad("x-ms-continuation is not of this query"))?
+            let position = parse_continuation(&context, filter, text);
+            position.ok_or_else(|| invalid_body("x-ms-continuation is not of this query"))?
         }
     };
     let mut response = HttpResponse::Ok();
@@ -70,11 +72,11 @@ pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem>
     if of_modules {
         return Ok(response.json(json!([])));
     }
-    context.page_room().await?;
+    context.reserve_page().await?;
     let count = count.clamp(1, PAGE_MAX).min(left.unwrap_or(PAGE_MAX));
     let page = search(&context, filter, after, count, true).await?;
     let reads = futures::stream::iter(page.devices).map(|found| twin(&context, &select, found));
-    let mut reads = std::pin::pin!(reads.buffered(READS));
+    let mut reads = std::pin::pin!(reads.buffered(CONCURRENT_READS));
     let (mut twins, mut next, mut last) = (Vec::new(), page.next, None);
     let mut bytes = 0;
     while let Some((id, twin)) = reads.try_next().await? {
@@ -86,8 +88,8 @@ pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem>
         twins.extend(twin);
         last = Some(id);
     }
-    let told = u32::try_from(twins.len()).unwrap_or(u32::MAX);
-    let left = left.map(|left| left.saturating_sub(told));
+    let returned = u32::try_from(twins.len()).unwrap_or(u32::MAX);
+    let left = left.map(|left| left.saturating_sub(returned));
     if let Some(next) = next.filter(|_| left != Some(0)) {
         let next = cursor::write(context.tenant, filter, next);
         let next = left.map_or_else(|| next.clone(), |left| format!("{left}.{next}"));
@@ -97,7 +99,11 @@ pub async fn post(context: Context, body: Body) -> Result<HttpResponse, Problem>
 }
 
 /// How many devices are still wanted, if that is bounded, and after which one the page begins.
-fn place(context: &Context, filter: Option<&Expr>, text: &str) -> Option<(Option<u32>, Option<DeviceId>)> {
+fn parse_continuation(
+    context: &HttpRequestContext,
+    filter: Option<&Expr>,
+    text: &str,
+) -> Option<(Option<u32>, Option<DeviceId>)> {
     let (left, text) = match text.split_once('.') {
         Some((left, text)) => (Some(left.parse().ok()?), text),
         None => (None, text),
@@ -105,12 +111,14 @@ fn place(context: &Context, filter: Option<&Expr>, text: &str) -> Option<(Option
     Some((left, Some(cursor::read(context.tenant, filter, text)?)))
 }
 
-async fn of_jobs(context: &Context, jobs: &JobsQuery) -> Result<HttpResponse, Problem> {
+async fn query_jobs(context: &HttpRequestContext, jobs: &JobsQuery) -> Result<HttpResponse, HttpProblem> {
     let header = |name: HeaderName| context.headers().get(name).and_then(|value| value.to_str().ok());
-    let count = header(COUNT_MAX).and_then(|text| text.parse().ok()).unwrap_or(PAGE_MAX);
+    let count = header(MAX_ITEM_COUNT)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(PAGE_MAX);
     let after = header(CONTINUATION).filter(|text| !text.is_empty());
-    context.page_room().await?;
-    let (items, next) = jobs.answer(context, count.clamp(1, PAGE_MAX), after).await?;
+    context.reserve_page().await?;
+    let (items, next) = jobs.execute(context, count.clamp(1, PAGE_MAX), after).await?;
     let mut response = HttpResponse::Ok();
     response.insert_header((ITEM_TYPE, "DeviceJob"));
     if let Some(next) = next {
@@ -121,39 +129,39 @@ async fn of_jobs(context: &Context, jobs: &JobsQuery) -> Result<HttpResponse, Pr
 
 /// As text, which is much smaller than what it is made of. `None`: the device was deleted meanwhile.
 async fn twin(
-    context: &Context,
+    context: &HttpRequestContext,
     select: &Select,
     found: FoundDevice,
-) -> Result<(DeviceId, Option<Box<RawValue>>), Problem> {
+) -> Result<(DeviceId, Option<Box<RawValue>>), HttpProblem> {
     let FoundDevice { view, twin } = found;
     let twin = match twin {
         None => twin_of(context, &view).await?,
         twin => twin,
     };
-    let told = twin.map(|twin| twins::told(&view, &twin)).transpose()?;
-    let told = told.map(|told| to_raw_value(&select.of(told)).expect("JSON is written as JSON"));
-    Ok((view.id, told))
+    let json = twin.map(|twin| twins::twin_json(&view, &twin)).transpose()?;
+    let json = json.map(|json| to_raw_value(&select.project(json)).expect("JSON is written as JSON"));
+    Ok((view.id, json))
 }
 
 /// A value that the devices of a group lack is left out.
 fn groups(
-    by: &[Name],
-    columns: &[(Column, String)],
+    by: &[FieldPath],
+    columns: &[(GroupColumn, String)],
     mut tally: DeviceCount,
-) -> Result<Vec<Map<String, Value>>, Problem> {
+) -> Result<Vec<Map<String, Value>>, HttpProblem> {
     if by.is_empty() {
         tally.groups.insert(Vec::new(), tally.total);
     }
     if tally.groups.values().sum::<u64>() < tally.total {
-        return Err(bad(
+        return Err(invalid_body(
             "this query has more than 1,000 groups, or values of more than 256 bytes",
         ));
     }
     let row = |(labels, count): (Vec<String>, u64)| {
-        let cell = |(column, name): &(Column, String)| {
+        let cell = |(column, name): &(GroupColumn, String)| {
             let value = match column {
-                Column::Count => count.into(),
-                Column::Value(place) => in_its_words(&by[*place], labels.get(*place)?)?,
+                GroupColumn::Count => count.into(),
+                GroupColumn::Value(index) => to_azure_value(&by[*index], labels.get(*index)?)?,
             };
             Some((name.clone(), value))
         };
@@ -162,32 +170,35 @@ fn groups(
     Ok(tally.groups.into_iter().map(row).collect())
 }
 
-fn in_its_words(name: &Name, label: &str) -> Option<Value> {
+fn to_azure_value(name: &FieldPath, label: &str) -> Option<Value> {
     match (name.root, serde_json::from_str(label).ok()?) {
         (_, Value::Null) => None,
-        (Root::Connected, Value::Bool(true)) => Some("Connected".into()),
-        (Root::Connected, _) => Some("Disconnected".into()),
+        (NameRoot::Connected, Value::Bool(true)) => Some("Connected".into()),
+        (NameRoot::Connected, _) => Some("Disconnected".into()),
         (_, value) => Some(value),
     }
 }
 
-pub async fn devices(context: Context) -> Result<HttpResponse, Problem> {
-    let status = Name {
-        root: Root::Status,
+pub async fn devices(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let status = FieldPath {
+        root: NameRoot::Status,
         steps: Vec::new(),
     };
     let tally = query::count(&context, None, vec![status]).await?;
-    let enabled = tally.groups.get(&vec![json!(Status::Enabled).to_string()]).copied();
+    let enabled = tally
+        .groups
+        .get(&vec![json!(RegistrationStatus::Enabled).to_string()])
+        .copied();
     let enabled = enabled.unwrap_or_default();
     Ok(HttpResponse::Ok().json(json!({
         "totalDeviceCount": tally.total, "enabledDeviceCount": enabled, "disabledDeviceCount": tally.total - enabled,
     })))
 }
 
-pub async fn service(context: Context) -> Result<HttpResponse, Problem> {
-    let terms = Terms {
+pub async fn service(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let terms = DeviceFilters {
         connected: Some(true),
-        ..Terms::default()
+        ..DeviceFilters::default()
     };
     let tally = query::count(&context, terms.expr(), Vec::new()).await?;
     Ok(HttpResponse::Ok().json(json!({ "connectedDeviceCount": tally.total })))

@@ -1,13 +1,13 @@
 //! `SELECT … FROM devices WHERE …`: what is wanted of which devices. The condition is an expression in Azure's words.
 
-use actors::expr::{BadExpr, Expr, Name, Words};
+use actors::expr::{Expr, ExprDialect, ExprParseError, FieldPath};
 use serde_json::{Map, Value};
 
 /// Most members that are selected of a twin.
 const FIELDS_MAX: usize = 64;
 
 #[derive(Debug, PartialEq)]
-pub struct Query {
+pub struct AzureDeviceQuery {
     pub select: Select,
     /// Of how many devices at most.
     pub top: Option<u32>,
@@ -25,14 +25,14 @@ pub enum Select {
     Fields(Vec<(Vec<String>, String)>),
     /// How many there are for each value of these names.
     Groups {
-        by: Vec<Name>,
-        columns: Vec<(Column, String)>,
+        by: Vec<FieldPath>,
+        columns: Vec<(GroupColumn, String)>,
     },
 }
 
 /// What is told of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Column {
+pub enum GroupColumn {
     Count,
     /// The value of the name at this place.
     Value(usize),
@@ -40,7 +40,7 @@ pub enum Column {
 
 impl Select {
     /// What is selected of a twin. A member that it does not have is left out, as that service does.
-    pub fn of(&self, twin: Value) -> Value {
+    pub fn project(&self, twin: Value) -> Value {
         let Self::Fields(fields) = self else { return twin };
         let selected = fields.iter().filter_map(|(path, name)| {
             let found = path.iter().try_fold(&twin, |value, step| value.get(step))?;
@@ -51,7 +51,7 @@ impl Select {
 }
 
 /// A query cut at its keywords.
-struct Parts<'a> {
+struct QueryClauses<'a> {
     top: Option<&'a str>,
     select: &'a str,
     source: &'a str,
@@ -62,7 +62,7 @@ struct Parts<'a> {
 
 /// # Errors
 /// Names what is not understood or not supported.
-pub fn read(query: &str) -> Result<Query, String> {
+pub fn read(query: &str) -> Result<AzureDeviceQuery, String> {
     let parts = parts(query)?;
     let source = parts.source.trim();
     let of_modules = source.eq_ignore_ascii_case("devices.modules");
@@ -77,19 +77,19 @@ pub fn read(query: &str) -> Result<Query, String> {
             _ => return Err(format!("TOP takes a number of devices, not {text}")),
         },
     };
-    let misread = |at: usize, error: BadExpr| {
+    let parse_error = |at: usize, error: ExprParseError| {
         let position = query[..at].chars().count() + error.position;
         format!("at position {position} of the query: {}", error.reason)
     };
     let by = match parts.group {
         None => Vec::new(),
-        Some((at, text)) => Name::parse_list(text, Words::Azure).map_err(|error| misread(at, error))?,
+        Some((at, text)) => FieldPath::parse_list(text, ExprDialect::Azure).map_err(|error| parse_error(at, error))?,
     };
     let select = selected(parts.select, by, parts.group.is_some())?;
     // What is asked of modules may name what only they have.
     let filter = parts.condition.filter(|_| !of_modules);
-    let filter = filter.map(|(at, text)| Expr::parse(text, Words::Azure).map_err(|error| misread(at, error)));
-    Ok(Query {
+    let filter = filter.map(|(at, text)| Expr::parse(text, ExprDialect::Azure).map_err(|error| parse_error(at, error)));
+    Ok(AzureDeviceQuery {
         select,
         top,
         of_modules,
@@ -97,7 +97,7 @@ pub fn read(query: &str) -> Result<Query, String> {
     })
 }
 
-fn parts(query: &str) -> Result<Parts<'_>, String> {
+fn parts(query: &str) -> Result<QueryClauses<'_>, String> {
     let words = words(query);
     let after = |from: usize, word: &str| {
         let found = words
@@ -128,7 +128,7 @@ fn parts(query: &str) -> Result<Parts<'_>, String> {
             .is_some_and(|(_, word)| word.eq_ignore_ascii_case("by"))
     });
     let end = group.map_or(query.len(), begins);
-    Ok(Parts {
+    Ok(QueryClauses {
         top: top.map(|(_, word)| *word),
         select: &query[fields..begins(from)],
         source: &query[ends(from)..condition.map_or(end, begins)],
@@ -155,7 +155,7 @@ fn words(query: &str) -> Vec<(usize, &str)> {
     found
 }
 
-fn selected(text: &str, by: Vec<Name>, is_grouped: bool) -> Result<Select, String> {
+fn selected(text: &str, by: Vec<FieldPath>, is_grouped: bool) -> Result<Select, String> {
     if text.trim() == "*" && !is_grouped {
         return Ok(Select::All);
     }
@@ -163,8 +163,10 @@ fn selected(text: &str, by: Vec<Name>, is_grouped: bool) -> Result<Select, Strin
     for item in text.split(',') {
         let words: Vec<&str> = item.split_whitespace().collect();
         match words.as_slice() {
-            [what] => items.push((*what, None)),
-            [what, r#as, name] if r#as.eq_ignore_ascii_case("as") => items.push((*what, Some((*name).to_owned()))),
+            [item_text] => items.push((*item_text, None)),
+            [item_text, r#as, name] if r#as.eq_ignore_ascii_case("as") => {
+                items.push((*item_text, Some((*name).to_owned())))
+            }
             _ => {
                 return Err(format!(
                     "`{}` cannot be selected: name members, as deviceId AS id",
@@ -176,59 +178,59 @@ fn selected(text: &str, by: Vec<Name>, is_grouped: bool) -> Result<Select, Strin
     if items.len() > FIELDS_MAX {
         return Err(format!("more than {FIELDS_MAX} members cannot be selected"));
     }
-    let counts = items.iter().filter(|(what, _)| is_count(what)).count();
+    let counts = items.iter().filter(|(item_text, _)| is_count(item_text)).count();
     if !is_grouped && counts == 0 {
-        let fields = items.into_iter().map(|(what, name)| field(what, name));
+        let fields = items.into_iter().map(|(item_text, name)| field(item_text, name));
         return fields.collect::<Result<_, _>>().map(Select::Fields);
     }
-    let columns = items.into_iter().map(|(what, name)| column(what, name, &by));
+    let columns = items.into_iter().map(|(item_text, name)| column(item_text, name, &by));
     Ok(Select::Groups {
         columns: columns.collect::<Result<_, _>>()?,
         by,
     })
 }
 
-fn is_count(what: &str) -> bool {
-    what.eq_ignore_ascii_case("count()") || what.eq_ignore_ascii_case("count(*)")
+fn is_count(item_text: &str) -> bool {
+    item_text.eq_ignore_ascii_case("count()") || item_text.eq_ignore_ascii_case("count(*)")
 }
 
-fn column(what: &str, name: Option<String>, by: &[Name]) -> Result<(Column, String), String> {
-    if is_count(what) {
-        return Ok((Column::Count, name.unwrap_or_else(|| "$1".to_owned())));
+fn column(item_text: &str, name: Option<String>, by: &[FieldPath]) -> Result<(GroupColumn, String), String> {
+    if is_count(item_text) {
+        return Ok((GroupColumn::Count, name.unwrap_or_else(|| "$1".to_owned())));
     }
-    let (_, last) = field(what, name)?;
-    let place = match Name::parse_list(what, Words::Azure).as_deref() {
-        Ok([wanted]) => by.iter().position(|name| name == wanted),
+    let (_, last) = field(item_text, name)?;
+    let index = match FieldPath::parse_list(item_text, ExprDialect::Azure).as_deref() {
+        Ok([parsed]) => by.iter().position(|name| name == parsed),
         _ => None,
     };
-    match place {
-        Some(place) => Ok((Column::Value(place), last)),
+    match index {
+        Some(index) => Ok((GroupColumn::Value(index), last)),
         None => Err(format!(
-            "`{what}` is selected beside COUNT(), but there is no GROUP BY {what}"
+            "`{item_text}` is selected beside COUNT(), but there is no GROUP BY {item_text}"
         )),
     }
 }
 
 /// A member of a twin, and what it is told by.
-fn field(what: &str, name: Option<String>) -> Result<(Vec<String>, String), String> {
-    let path = match what.get(..8) {
-        Some(start) if start.eq_ignore_ascii_case("devices.") => &what[8..],
-        _ => what,
+fn field(item_text: &str, name: Option<String>) -> Result<(Vec<String>, String), String> {
+    let path = match item_text.get(..8) {
+        Some(start) if start.eq_ignore_ascii_case("devices.") => &item_text[8..],
+        _ => item_text,
     };
     let steps: Vec<String> = path.split('.').map(str::to_owned).collect();
     let is_name = |step: &String| !step.is_empty() && step.chars().all(|c| c.is_alphanumeric() || "_$-".contains(c));
     if !steps.iter().all(is_name) {
         return Err(format!(
-            "`{what}` cannot be selected: there are members of twins, * and COUNT()"
+            "`{item_text}` cannot be selected: there are members of twins, * and COUNT()"
         ));
     }
     let last = steps.last().cloned().unwrap_or_default();
-    Ok((in_twin(steps), name.unwrap_or(last)))
+    Ok((normalize_path(steps), name.unwrap_or(last)))
 }
 
 /// Members of every twin, which queries may write in any case, and what queries call them otherwise.
-fn in_twin(mut steps: Vec<String>) -> Vec<String> {
-    const OWN: [&str; 14] = [
+fn normalize_path(mut steps: Vec<String>) -> Vec<String> {
+    const TOP_LEVEL: [&str; 14] = [
         "deviceId",
         "etag",
         "deviceEtag",
@@ -244,8 +246,8 @@ fn in_twin(mut steps: Vec<String>) -> Vec<String> {
         "properties",
         "capabilities",
     ];
-    const BELOW: [&str; 3] = ["desired", "reported", "iotEdge"];
-    let own = |known: &[&str], step: &str| {
+    const NESTED: [&str; 3] = ["desired", "reported", "iotEdge"];
+    let canonical = |known: &[&str], step: &str| {
         let step = match step.eq_ignore_ascii_case("statusUpdatedTime") {
             true => "statusUpdateTime",
             false => step,
@@ -253,9 +255,9 @@ fn in_twin(mut steps: Vec<String>) -> Vec<String> {
         let found = known.iter().find(|known| known.eq_ignore_ascii_case(step));
         found.map_or_else(|| step.to_owned(), |known| (*known).to_owned())
     };
-    steps[0] = own(&OWN, &steps[0]);
+    steps[0] = canonical(&TOP_LEVEL, &steps[0]);
     if steps.len() > 1 && ["properties", "capabilities"].contains(&steps[0].as_str()) {
-        steps[1] = own(&BELOW, &steps[1]);
+        steps[1] = canonical(&NESTED, &steps[1]);
     }
     steps
 }
@@ -267,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_of_tools_are_understood() {
+    fn parses_queries_of_common_tools() {
         for (query, filter) in [
             ("select * from devices", ""),
             (
@@ -288,8 +290,8 @@ mod tests {
             ),
         ] {
             let read = read(query).unwrap();
-            let told = read.filter.map(|filter| filter.to_string()).unwrap_or_default();
-            assert_eq!((read.select, told.as_str()), (Select::All, filter), "{query}");
+            let rendered = read.filter.map(|filter| filter.to_string()).unwrap_or_default();
+            assert_eq!((read.select, rendered.as_str()), (Select::All, filter), "{query}");
         }
     }
 
@@ -301,16 +303,19 @@ mod tests {
         let all =
             "deviceId as DeviceId,\n statusUpdatedTime as At, capabilities.iotEdge AS IotEdge, tags.site, tags.none";
         let expected = json!({"DeviceId": "a", "At": "t", "IotEdge": false, "site": 1});
-        assert_eq!(select(all).of(twin), expected);
+        assert_eq!(select(all).project(twin), expected);
         let any_case = "DeviceID, Properties.Reported.x, LastActivityTime as t";
         let twin = json!({"deviceId": "a", "properties": {"reported": {"x": 1}}, "lastActivityTime": "t"});
-        assert_eq!(select(any_case).of(twin), json!({"DeviceID": "a", "x": 1, "t": "t"}));
+        assert_eq!(
+            select(any_case).project(twin),
+            json!({"DeviceID": "a", "x": 1, "t": "t"})
+        );
     }
 
     /// The names to count by, and the columns.
     #[test]
-    fn devices_are_counted_by_what_they_are() {
-        for (query, names, told) in [
+    fn parses_aggregate_queries() {
+        for (query, names, rendered) in [
             ("SELECT COUNT() AS n FROM devices", "", "n"),
             ("select count(*) from devices where tags.group = 1", "", "$1"),
             (
@@ -332,18 +337,18 @@ mod tests {
             };
             let by: Vec<String> = by.iter().map(ToString::to_string).collect();
             let columns = columns.iter().map(|(column, name)| match column {
-                Column::Count => name.clone(),
-                Column::Value(place) => format!("{place}:{name}"),
+                GroupColumn::Count => name.clone(),
+                GroupColumn::Value(index) => format!("{index}:{name}"),
             });
-            assert_eq!((by.join(" "), columns.collect::<Vec<_>>().join(" ")), (names.into(), told.into()), "{query}");
+            assert_eq!((by.join(" "), columns.collect::<Vec<_>>().join(" ")), (names.into(), rendered.into()), "{query}");
         }
     }
 
     #[test]
-    fn some_or_no_devices_are_asked() {
+    fn parses_top_and_module_queries() {
         let query = read("SELECT TOP 3 deviceId FROM devices WHERE tags.top = 1").unwrap();
         assert_eq!((query.top, query.of_modules), (Some(3), false));
-        assert_eq!(query.select.of(json!({"deviceId": "a"})), json!({"deviceId": "a"}));
+        assert_eq!(query.select.project(json!({"deviceId": "a"})), json!({"deviceId": "a"}));
         let query =
             read("select * from devices.modules where devices.deviceId = 'a' and moduleId = '$edgeAgent'").unwrap();
         assert_eq!((query.of_modules, query.filter), (true, None));
@@ -351,7 +356,7 @@ mod tests {
 
     /// Nothing that is not understood is passed over.
     #[test]
-    fn every_other_query_is_refused_by_name() {
+    fn unsupported_queries_fail_with_reason() {
         for (query, part) in [
             ("", "SELECT … FROM devices"),
             ("SELECT", "SELECT … FROM devices"),

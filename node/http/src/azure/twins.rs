@@ -3,36 +3,37 @@
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
 use actors::device::{
-    Answer, Command, DeviceView, Origin, Section, SectionView, SectionWrite, TwinMatch, TwinView, WriteMode,
+    Command, CommandResponse, DeviceView, SectionView, SectionWrite, TwinMatch, TwinSection, TwinView, WriteMode,
+    WriteOrigin,
 };
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
-use actors::wire::azure::told_version;
-use node_base::stamp;
+use actors::wire::azure::to_azure_version;
+use node_base::rfc3339;
 use serde::Deserialize;
 use serde_json::{json, Map, Value};
 
-use super::super::body::{Body, JSON};
-use super::super::context::{odd_answer, Context};
-use super::super::problem::{Ask, Kind, Problem};
+use super::super::body::{HttpRequestBody, JSON};
+use super::super::context::{unexpected_reply, HttpRequestContext};
+use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::devices::{authentication_type, connection_state, last_activity, read};
-use super::{if_match, is_patch, no_module, stale, IfMatch};
+use super::{etag_mismatch, if_match, is_patch, reject_module, AzureIfMatch};
 
 /// What is written of a twin. Other members are read over: clients send back what they were told.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct TwinBody {
+pub struct AzureTwinBody {
     module_id: Option<String>,
     tags: Option<Map<String, Value>>,
-    properties: Option<Properties>,
+    properties: Option<AzureTwinProperties>,
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Properties {
+struct AzureTwinProperties {
     desired: Option<Map<String, Value>>,
 }
 
-impl TwinBody {
+impl AzureTwinBody {
     /// Whether a new device's twin is like this without being written.
     pub(super) fn is_empty(&self) -> bool {
         let properties = self.properties.as_ref();
@@ -42,17 +43,21 @@ impl TwinBody {
     }
 }
 
-pub async fn get(context: Context, id: web::Path<String>) -> Result<HttpResponse, Problem> {
-    whole(&context, &context.device(&id)?).await
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    twin_response(&context, &context.device(&id)?).await
 }
 
 /// As [`patch`], by clients that cannot send PATCH.
-pub async fn post(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn post(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     match is_patch(&context.request) {
         true => patch(context, id, body).await,
         false => {
             let detail = "a twin is changed with PATCH, or with POST and X-HTTP-Method-Override: PATCH";
-            let mut problem = Problem::new(Kind::MethodNotAllowed, detail);
+            let mut problem = HttpProblem::new(ProblemKind::MethodNotAllowed, detail);
             problem.allow = Some("GET, PATCH, PUT".to_owned());
             Err(problem)
         }
@@ -60,33 +65,46 @@ pub async fn post(context: Context, id: web::Path<String>, body: Body) -> Result
 }
 
 /// A merge: null takes a member away, what is not named stays.
-pub async fn patch(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn patch(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     write(&context, &id, &body, WriteMode::Merge).await
 }
 
 /// Both sections become what is named; what is not named is gone.
-pub async fn put(context: Context, id: web::Path<String>, body: Body) -> Result<HttpResponse, Problem> {
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
     write(&context, &id, &body, WriteMode::Replace).await
 }
 
-async fn write(context: &Context, id: &str, body: &Body, mode: WriteMode) -> Result<HttpResponse, Problem> {
+async fn write(
+    context: &HttpRequestContext,
+    id: &str,
+    body: &HttpRequestBody,
+    mode: WriteMode,
+) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(id)?;
-    let body: TwinBody = body.object(&[JSON])?;
+    let body: AzureTwinBody = body.object(&[JSON])?;
     change(context, &device, body, mode, &if_match(context.headers())).await?;
-    whole(context, &device).await
+    twin_response(context, &device).await
 }
 
 pub(super) async fn change(
-    context: &Context,
+    context: &HttpRequestContext,
     device: &DeviceKey,
-    body: TwinBody,
+    body: AzureTwinBody,
     mode: WriteMode,
-    condition: &IfMatch,
-) -> Result<(), Problem> {
-    no_module(body.module_id.as_deref())?;
+    condition: &AzureIfMatch,
+) -> Result<(), HttpProblem> {
+    reject_module(body.module_id.as_deref())?;
     let condition = match condition {
-        IfMatch::Unasked | IfMatch::Any => None,
-        IfMatch::Tag(tag) => Some(read_tag(tag).ok_or_else(stale)?),
+        AzureIfMatch::Absent | AzureIfMatch::Any => None,
+        AzureIfMatch::Tag(tag) => Some(read_tag(tag).ok_or_else(etag_mismatch)?),
     };
     let desired = body
         .properties
@@ -96,8 +114,8 @@ pub(super) async fn change(
             desired.retain(|name, _| name != "$metadata" && name != "$version");
             desired
         });
-    let sections = [(Section::Tags, body.tags), (Section::Desired, desired)];
-    let named = sections.into_iter().filter_map(|(section, given)| {
+    let sections = [(TwinSection::Tags, body.tags), (TwinSection::Desired, desired)];
+    let section_writes = sections.into_iter().filter_map(|(section, given)| {
         let given = match (given, mode) {
             (None, WriteMode::Merge) => return None,
             (given, _) => given.unwrap_or_default(),
@@ -109,24 +127,26 @@ pub(super) async fn change(
         })
     });
     let command = Command::UpdateTwin {
-        origin: Origin::Operator,
-        writes: named.collect(),
+        origin: WriteOrigin::Operator,
+        writes: section_writes.collect(),
         condition,
     };
-    context.call(device, command, Ask::Write).await.map(drop)
+    context.call(device, command, AccessKind::Write).await.map(drop)
 }
 
-async fn whole(context: &Context, device: &DeviceKey) -> Result<HttpResponse, Problem> {
+async fn twin_response(context: &HttpRequestContext, device: &DeviceKey) -> Result<HttpResponse, HttpProblem> {
     let view = read(context, device).await?;
     let twin = read_twin(context, device).await?;
     let tag = format!("\"{}\"", tag(&twin));
-    Ok(HttpResponse::Ok().insert_header((ETAG, tag)).json(told(&view, &twin)?))
+    Ok(HttpResponse::Ok()
+        .insert_header((ETAG, tag))
+        .json(twin_json(&view, &twin)?))
 }
 
-pub(super) async fn read_twin(context: &Context, device: &DeviceKey) -> Result<TwinView, Problem> {
-    match context.call(device, Command::ReadTwin, Ask::Read).await?.answer {
-        Answer::Twin(twin) => Ok(*twin),
-        other => Err(odd_answer(&other)),
+pub(super) async fn read_twin(context: &HttpRequestContext, device: &DeviceKey) -> Result<TwinView, HttpProblem> {
+    match context.call(device, Command::ReadTwin, AccessKind::Read).await?.answer {
+        CommandResponse::Twin(twin) => Ok(*twin),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
@@ -145,20 +165,20 @@ fn read_tag(text: &str) -> Option<TwinMatch> {
 }
 
 /// The twin with what the service says of its device.
-pub(super) fn told(view: &DeviceView, twin: &TwinView) -> Result<Value, Problem> {
+pub(super) fn twin_json(view: &DeviceView, twin: &TwinView) -> Result<Value, HttpProblem> {
     let [tags, desired, reported] = &twin.sections;
     Ok(json!({
         "deviceId": view.id,
         "etag": tag(twin),
         "deviceEtag": view.etag.to_string(),
         "status": view.status,
-        "statusUpdateTime": stamp::text(view.updated_at),
+        "statusUpdateTime": rfc3339::text(view.updated_at),
         "connectionState": connection_state(view),
         "lastActivityTime": last_activity(view),
         "cloudToDeviceMessageCount": view.messages,
         "modelId": twin.model.as_deref().unwrap_or_default(),
         "authenticationType": authentication_type(view),
-        "version": told_version(twin.twin_version),
+        "version": to_azure_version(twin.twin_version),
         "tags": document(tags)?,
         "properties": {
             "desired": properties(desired, view.created_at)?,
@@ -169,13 +189,13 @@ pub(super) fn told(view: &DeviceView, twin: &TwinView) -> Result<Value, Problem>
 }
 
 /// With its version, and when it last changed.
-fn properties(section: &SectionView, created: Timestamp) -> Result<Map<String, Value>, Problem> {
+fn properties(section: &SectionView, created: Timestamp) -> Result<Map<String, Value>, HttpProblem> {
     let mut document = document(section)?;
-    let at = stamp::text(section.updated_at.unwrap_or(created));
-    let version = told_version(section.version);
+    let at = rfc3339::text(section.updated_at.unwrap_or(created));
+    let version = to_azure_version(section.version);
     let change = match section.section {
-        Section::Desired => json!({ "$lastUpdated": at, "$lastUpdatedVersion": version }),
-        Section::Reported | Section::Tags => json!({ "$lastUpdated": at }),
+        TwinSection::Desired => json!({ "$lastUpdated": at, "$lastUpdatedVersion": version }),
+        TwinSection::Reported | TwinSection::Tags => json!({ "$lastUpdated": at }),
     };
     document.insert("$metadata".into(), metadata(&document, &change));
     document.insert("$version".into(), version.into());
@@ -197,10 +217,13 @@ fn metadata(document: &Map<String, Value>, change: &Value) -> Value {
     Value::Object(of_members.chain(own).collect())
 }
 
-fn document(section: &SectionView) -> Result<Map<String, Value>, Problem> {
+fn document(section: &SectionView) -> Result<Map<String, Value>, HttpProblem> {
     serde_json::from_str(&section.json).map_err(|error| {
         tracing::error!(section = section.section.name(), %error, "a stored twin section is no JSON object");
-        Problem::new(Kind::Internal, "a stored twin section is no JSON object, report it")
+        HttpProblem::new(
+            ProblemKind::Internal,
+            "a stored twin section is no JSON object, report it",
+        )
     })
 }
 
@@ -210,22 +233,26 @@ mod tests {
 
     /// Clients of .NET read `Reported["battery"].GetLastUpdated()`, and nested objects by it.
     #[test]
-    fn metadata_is_told_of_every_level() {
+    fn metadata_is_present_at_every_level() {
         let view = |section| SectionView {
             section,
             version: 4,
             updated_at: Some(Timestamp(0)),
             json: r#"{"battery":{"level":80,"cells":[1,{"a":2}]},"on":true}"#.into(),
         };
-        let told = |section| Value::Object(properties(&view(section), Timestamp(0)).unwrap());
-        for section in [Section::Reported, Section::Desired] {
-            let told = told(section);
-            assert_eq!(told["$version"], 5);
+        let rendered = |section| Value::Object(properties(&view(section), Timestamp(0)).unwrap());
+        for section in [TwinSection::Reported, TwinSection::Desired] {
+            let rendered = rendered(section);
+            assert_eq!(rendered["$version"], 5);
             for member in ["", "/battery", "/battery/level", "/battery/cells", "/on"] {
-                let of_member = told.pointer(&format!("/$metadata{member}")).unwrap();
+                let of_member = rendered.pointer(&format!("/$metadata{member}")).unwrap();
                 assert!(of_member["$lastUpdated"].is_string(), "{section:?} {member}");
                 let version = &of_member["$lastUpdatedVersion"];
-                assert_eq!(version.as_u64(), (section == Section::Desired).then_some(5), "{member}");
+                assert_eq!(
+                    version.as_u64(),
+                    (section == TwinSection::Desired).then_some(5),
+                    "{member}"
+                );
             }
         }
     }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use actors::device::jobs::{ShareState, EVERYBODY};
-use actors::device::{JobId, Why};
-use cluster::api::ShareTold;
-use cluster::catalog::jobs::{JobTallies, Stage, Tally};
-use cluster::catalog::plan::WHOLE;
-use cluster::catalog::Job;
+use actors::device::jobs::{ExecutionState, POSITIONS_END};
+use actors::device::{ExecutionReason, JobId};
+use cluster::api::JobExecutionEntry;
+use cluster::catalog::jobs::{JobStage, JobTallies, JobTotals};
+use cluster::catalog::plan::PPM_SCALE;
+use cluster::catalog::JobRecord;
 use cluster::jobs::{has_enough_shards, progress};
-use node_base::{clock, stamp};
+use node_base::{clock, rfc3339};
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -64,32 +64,32 @@ pub struct WaveView {
 }
 
 impl JobView {
-    pub fn new(id: JobId, job: &Job, tally: &Tally) -> Self {
-        let (state, why) = progress::told(job, tally, clock::now());
-        let mut told: Value = serde_json::from_str(&job.told).unwrap_or_default();
-        let counts = ShareState::ALL.map(|state| (state.name(), tally.counts.of(state)));
+    pub fn new(id: JobId, job: &JobRecord, tally: &JobTotals) -> Self {
+        let (state, why) = progress::status(job, tally, clock::now());
+        let mut spec: Value = serde_json::from_str(&job.request_json).unwrap_or_default();
+        let counts = ExecutionState::ALL.map(|state| (state.name(), tally.counts.in_state(state)));
         let reasons = tally.counts.0.iter();
         let waves = job.plan.waves.iter().enumerate().map(|(at, wave)| WaveView {
-            share: f64::from(wave.share) / f64::from(WHOLE),
+            share: f64::from(wave.share) / f64::from(PPM_SCALE),
             min: wave.min,
             rate: wave.rate.map(|rate| rate.to_string()),
             rate_per_min: wave.rate.map(|rate| rate.per_hour() / 60),
-            opened_at: job.waves.get(at).copied().map(stamp::text),
+            opened_at: job.waves.get(at).copied().map(rfc3339::text),
         });
         Self {
             id: id.to_string(),
             name: job.name.clone(),
             state,
             why,
-            created_at: stamp::text(job.created),
-            until: stamp::text(job.plan.until),
-            ended_at: job.ended.map(stamp::text),
+            created_at: rfc3339::text(job.created),
+            until: rfc3339::text(job.plan.until),
+            ended_at: job.ended.map(rfc3339::text),
             by: job.by.clone(),
-            condition: told.get_mut("where").map(Value::take).filter(|told| !told.is_null()),
-            work: told.get_mut("do").map(Value::take).unwrap_or_default(),
-            addressed: tally.counts.all(),
+            condition: spec.get_mut("where").map(Value::take).filter(|spec| !spec.is_null()),
+            work: spec.get_mut("do").map(Value::take).unwrap_or_default(),
+            addressed: tally.counts.total(),
             unknown: job.unknown,
-            open: job.opened as f64 / EVERYBODY as f64,
+            open: job.opened as f64 / POSITIONS_END as f64,
             counts: counts.into_iter().collect(),
             reasons: reasons.map(|(why, count)| (reason(*why), *count)).collect(),
             waves: waves.collect(),
@@ -99,7 +99,7 @@ impl JobView {
     }
 
     /// Marks counts that leave out devices, and names the missing shards in `why`.
-    pub fn mark_partial(&mut self, job: &Job, tally: &Tally, counted: &JobTallies) {
+    pub fn mark_partial(&mut self, job: &JobRecord, tally: &JobTotals, counted: &JobTallies) {
         self.missing_shards = counted.missing.iter().map(|shard| shard.0).collect();
         self.partial = !counted.missing.is_empty() || !job.is_addressed(counted.shard_count);
         if counted.missing.is_empty() {
@@ -110,8 +110,8 @@ impl JobView {
             std::mem::take(&mut self.why),
             format!("counts are partial (unavailable shards: {})", shards.join(", ")),
         ];
-        if job.stage == Stage::Running && self.state != "paused" {
-            if job.opened < EVERYBODY && !has_enough_shards(counted.missing.len(), counted.shard_count) {
+        if job.stage == JobStage::Running && self.state != "paused" {
+            if job.opened < POSITIONS_END && !has_enough_shards(counted.missing.len(), counted.shard_count) {
                 self.state = "held";
                 notes.push("no wave opens until half of the shards answer".to_owned());
             } else if tally.counts.open() == 0 {
@@ -124,7 +124,7 @@ impl JobView {
     }
 }
 
-fn reason(why: Why) -> String {
+fn reason(why: ExecutionReason) -> String {
     format!("{}/{}", why.state().name(), why.name())
 }
 
@@ -138,7 +138,8 @@ pub struct JobList {
 
 /// What has become of one device.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ShareView {
+#[schema(as = ShareView)]
+pub struct JobExecutionView {
     pub device: String,
     /// `waiting`, `sent`, `working`, `done`, `refused`, `failed`, `missed` or `cancelled`.
     pub state: &'static str,
@@ -150,30 +151,32 @@ pub struct ShareView {
     pub receipt: String,
 }
 
-impl From<ShareTold> for ShareView {
-    fn from(told: ShareTold) -> Self {
+impl From<JobExecutionEntry> for JobExecutionView {
+    fn from(entry: JobExecutionEntry) -> Self {
         Self {
-            device: told.device.to_string(),
-            state: told.share.state().name(),
-            why: told.share.why.name(),
-            since: stamp::text(told.share.since),
-            detail: told.share.detail,
-            receipt: told.receipt.to_string(),
+            device: entry.device.to_string(),
+            state: entry.execution.state().name(),
+            why: entry.execution.reason.name(),
+            since: rfc3339::text(entry.execution.since),
+            detail: entry.execution.detail,
+            receipt: entry.receipt.to_string(),
         }
     }
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ShareList {
+#[schema(as = ShareList)]
+pub struct JobExecutionList {
     /// In the order of the device ids.
-    pub items: Vec<ShareView>,
+    pub items: Vec<JobExecutionView>,
     /// `cursor` of the next page; null on the last.
     pub next: Option<String>,
 }
 
 /// Whom a job would address.
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub struct Rehearsal {
+#[schema(as = Rehearsal)]
+pub struct JobDryRun {
     pub addressed: u64,
     /// Of those, not connected at the moment.
     pub unreachable_now: u64,

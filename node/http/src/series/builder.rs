@@ -6,10 +6,10 @@ use actors::event_time::TimeError;
 use actors::expr::{self, lookup};
 use actors::time::Timestamp;
 use cluster::api::TelemetryRow;
-use node_base::series::Series;
+use node_base::series::SeriesAggregator;
 use serde_json::Value;
 
-use super::{Question, SeriesPoint, SeriesView};
+use super::{SeriesPoint, SeriesQuery, SeriesView};
 
 /// Messages that are searched for the names that a hint suggests.
 const SAMPLED_MESSAGES_MAX: u64 = 20;
@@ -17,7 +17,7 @@ const SUGGESTIONS_MAX: usize = 12;
 const SUGGESTION_BYTES_MAX: usize = 100;
 
 struct ValueSeries {
-    series: Series,
+    series: SeriesAggregator,
     /// Messages that have the value, of any type and at any time.
     present: u64,
     not_numbers: u64,
@@ -25,7 +25,7 @@ struct ValueSeries {
 }
 
 pub(super) struct SeriesBuilder<'a> {
-    question: &'a Question,
+    query: &'a SeriesQuery,
     /// In the order of the query's values.
     values: Vec<ValueSeries>,
     messages: u64,
@@ -35,15 +35,15 @@ pub(super) struct SeriesBuilder<'a> {
 }
 
 impl<'a> SeriesBuilder<'a> {
-    pub fn new(question: &'a Question) -> Self {
-        let values = question.values.iter().map(|_| ValueSeries {
-            series: Series::new(question.plan),
+    pub fn new(query: &'a SeriesQuery) -> Self {
+        let values = query.values.iter().map(|_| ValueSeries {
+            series: SeriesAggregator::new(query.plan),
             present: 0,
             not_numbers: 0,
             unreadable_times: 0,
         });
         Self {
-            question,
+            query,
             values: values.collect(),
             messages: 0,
             suggestions: BTreeSet::new(),
@@ -52,10 +52,10 @@ impl<'a> SeriesBuilder<'a> {
     }
 
     pub fn add(&mut self, rows: &[TelemetryRow]) {
-        let question = self.question;
+        let query = self.query;
         let is_selected = |row: &&TelemetryRow| {
-            let stream = question.stream.as_ref();
-            row.enqueued_at >= question.stored.0 && stream.is_none_or(|stream| *stream == row.telemetry.stream)
+            let stream = query.stream.as_ref();
+            row.enqueued_at >= query.stored.0 && stream.is_none_or(|stream| *stream == row.telemetry.stream)
         };
         for row in rows.iter().filter(is_selected) {
             self.messages += 1;
@@ -66,7 +66,7 @@ impl<'a> SeriesBuilder<'a> {
                 collect_numbers("body", &body, &mut self.suggestions);
             }
             let time = self.time_of(row, &body);
-            for (value, name) in self.values.iter_mut().zip(&question.values) {
+            for (value, name) in self.values.iter_mut().zip(&query.values) {
                 let number = match lookup(&body, &name.steps[1..]) {
                     None | Some(Value::Null) => continue,
                     Some(Value::Number(number)) => number.as_f64(),
@@ -81,46 +81,39 @@ impl<'a> SeriesBuilder<'a> {
                         self.time_error = Some(error);
                     }
                     (Ok(at), Some(number)) => value.series.add(at, number),
-                    (Ok(at), None) => {
-                        value.not_numbers += u64::from((question.plan.from..question.plan.to).contains(&at))
-                    }
+                    (Ok(at), None) => value.not_numbers += u64::from((query.plan.from..query.plan.to).contains(&at)),
                 }
             }
         }
     }
 
     fn time_of(&self, row: &TelemetryRow, body: &Value) -> Result<Timestamp, TimeError> {
-        let Some(source) = &self.question.time else {
+        let Some(source) = &self.query.time else {
             return Ok(row.enqueued_at);
         };
-        let own = source.read(&row.telemetry, |name| {
-            expr::Value::of_json(lookup(body, &name.steps[1..]))
+        let event_time = source.read(&row.telemetry, |name| {
+            expr::ExprValue::of_json(lookup(body, &name.steps[1..]))
         })?;
-        Ok(own.unwrap_or(row.enqueued_at))
+        Ok(event_time.unwrap_or(row.enqueued_at))
     }
 
     pub fn finish(mut self, device: &str) -> Vec<SeriesView> {
-        let question = self.question;
-        let values = std::mem::take(&mut self.values).into_iter().zip(&question.values);
+        let query = self.query;
+        let values = std::mem::take(&mut self.values).into_iter().zip(&query.values);
         let views = values.map(|(value, name)| SeriesView {
             device: device.to_owned(),
             value: name.to_string(),
             hint: self.hint(&name.to_string(), &value),
             not_numbers: value.not_numbers,
-            unreadable_times: question.time.as_ref().map(|_| value.unreadable_times),
-            points: value
-                .series
-                .points(question.fill)
-                .iter()
-                .map(SeriesPoint::from)
-                .collect(),
+            unreadable_times: query.time.as_ref().map(|_| value.unreadable_times),
+            points: value.series.points(query.fill).iter().map(SeriesPoint::from).collect(),
         });
         views.collect()
     }
 
     fn hint(&self, name: &str, value: &ValueSeries) -> Option<String> {
         if self.messages == 0 {
-            let of_stream = if self.question.stream.is_some() {
+            let of_stream = if self.query.stream.is_some() {
                 " of this stream"
             } else {
                 ""
@@ -134,7 +127,7 @@ impl<'a> SeriesBuilder<'a> {
                 false => format!("no message has {name}; messages have {}", known.join(", ")),
             });
         }
-        let (source, error) = self.question.time.as_ref().zip(self.time_error)?;
+        let (source, error) = self.query.time.as_ref().zip(self.time_error)?;
         let count = value.unreadable_times;
         (count > 0).then(|| format!("{count} messages with {name} were left out: {}", source.describe(error)))
     }

@@ -4,28 +4,28 @@ use std::sync::Arc;
 
 use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
-use cluster::catalog::{Catalog, NodeRecord, Stage};
-use cluster::config::Secret;
+use cluster::catalog::{Catalog, NodeRecord, NodeStage};
+use cluster::config::ClusterSecret;
 use cluster::images::ImageStore;
 use node_base::clock::now;
 use node_base::config::Artifacts;
 use node_base::view::TENANT_HEADER;
-use node_images::{Handout, LinkKey, Parts};
+use node_images::{ImageServer, ImageServerDeps, LinkKey};
 use reqwest::Response;
 use serde_json::json;
 
-use super::fake::Fake;
-use super::{edge_before, read, send, Edge};
+use super::fake::FakeBackend;
+use super::{read, send, test_server_for, TestServer};
 
 /// An edge that keeps images in a directory.
-struct Images {
-    edge: Edge,
-    handout: Arc<Handout>,
+struct ArtifactTestServer {
+    edge: TestServer,
+    handout: Arc<ImageServer>,
     dir: tempfile::TempDir,
 }
 
-fn images(settings: Artifacts) -> Images {
-    let fake = Arc::new(Fake::default());
+fn images(settings: Artifacts) -> ArtifactTestServer {
+    let fake = Arc::new(FakeBackend::default());
     let node = NodeRecord {
         uuid: 1,
         boot: 1,
@@ -35,28 +35,28 @@ fn images(settings: Artifacts) -> Images {
         http: String::new(),
         peer: String::new(),
         draining: false,
-        stage: Stage::Member,
+        stage: NodeStage::Member,
     };
     *fake.catalog.lock().unwrap() = Arc::new(Catalog {
         nodes: [(1, node)].into(),
         ..Catalog::default()
     });
     let dir = tempfile::tempdir().unwrap();
-    let parts = Parts {
-        store: Arc::new(ImageStore::alone(dir.path()).unwrap()),
+    let parts = ImageServerDeps {
+        store: Arc::new(ImageStore::standalone(dir.path()).unwrap()),
         images: fake.images.subscribe(),
         tenants: fake.tenants.subscribe(),
         jobs: tokio::sync::watch::channel(Arc::default()).1,
-        key: LinkKey::derived_from(&Secret(b"of the tests".to_vec())),
+        key: LinkKey::derived_from(&ClusterSecret(b"of the tests".to_vec())),
     };
-    let handout = Handout::new(parts, &settings);
+    let handout = ImageServer::new(parts, &settings);
     let images = handout.clone();
-    let edge = edge_before(fake, |config| config.images = Some(images));
-    Images { edge, handout, dir }
+    let edge = test_server_for(fake, |config| config.images = Some(images));
+    ArtifactTestServer { edge, handout, dir }
 }
 
-impl Images {
-    async fn add(&self, query: &str, bytes: &[u8]) -> super::Answer {
+impl ArtifactTestServer {
+    async fn add(&self, query: &str, bytes: &[u8]) -> super::TestResponse {
         let request = self.edge.request("POST", &format!("/artifacts{query}"));
         send(request.body(bytes.to_vec())).await
     }
@@ -91,7 +91,7 @@ fn firmware() -> Vec<u8> {
 }
 
 #[actix_web::test]
-async fn an_image_is_stored_once_and_fetched_in_any_parts() {
+async fn image_is_deduplicated_and_supports_range_requests() {
     let images = images(Artifacts::default());
     let all = firmware();
     let added = images.add("?name=pump%202.4.1", &all).await.expect(201).json();
@@ -112,14 +112,14 @@ async fn an_image_is_stored_once_and_fetched_in_any_parts() {
 
     let url = images.link(&id).await;
     assert!(url.starts_with(&images.edge.url("/artifacts/")), "{url}");
-    let whole = images.get(&url, &[]).await;
-    let tag = whole.headers()["etag"].to_str().unwrap().to_owned();
+    let full = images.get(&url, &[]).await;
+    let tag = full.headers()["etag"].to_str().unwrap().to_owned();
     assert_eq!(tag, format!("\"{}\"", &id["sha256:".len()..]));
     assert_eq!(
-        (whole.status().as_u16(), whole.content_length()),
+        (full.status().as_u16(), full.content_length()),
         (200, Some(all.len() as u64))
     );
-    assert_eq!(whole.bytes().await.unwrap(), all);
+    assert_eq!(full.bytes().await.unwrap(), all);
 
     let size = all.len();
     for (range, if_range, expected) in [
@@ -140,14 +140,14 @@ async fn an_image_is_stored_once_and_fetched_in_any_parts() {
         let status = if expected.is_some() { 206 } else { 200 };
         assert_eq!(part.status().as_u16(), status, "{range}");
         if let Some(expected) = &expected {
-            let told = format!("bytes {}-{}/{size}", expected.start, expected.end - 1);
-            assert_eq!(part.headers()["content-range"], told, "{range}");
+            let content_range = format!("bytes {}-{}/{size}", expected.start, expected.end - 1);
+            assert_eq!(part.headers()["content-range"], content_range, "{range}");
         }
         assert_eq!(part.bytes().await.unwrap(), all[expected.unwrap_or(0..size)], "{range}");
     }
-    let behind = images.get(&url, &[("range", "bytes=163840-")]).await;
-    assert_eq!(behind.headers()["content-range"], "bytes */163840");
-    read(behind).await.problem(416, "range-not-satisfiable");
+    let past_end = images.get(&url, &[("range", "bytes=163840-")]).await;
+    assert_eq!(past_end.headers()["content-range"], "bytes */163840");
+    read(past_end).await.problem(416, "range-not-satisfiable");
     let known = images.get(&url, &[("if-none-match", &tag)]).await;
     assert_eq!(known.status().as_u16(), 304);
 
@@ -170,21 +170,21 @@ async fn an_image_is_stored_once_and_fetched_in_any_parts() {
 }
 
 #[actix_web::test]
-async fn a_link_lets_nobody_in_once_it_was_changed_or_has_ended() {
+async fn tampered_or_expired_link_is_rejected() {
     let images = images(Artifacts::default());
     let id = images.add("", b"firmware").await.expect(201).json()["artifact"].clone();
     let id = ImageId::parse(id.as_str().unwrap()).unwrap();
     let link = |tenant, until| images.handout.link(&images.edge.url(""), (TenantId(tenant), id), until);
     let good = link(1, now().plus_millis(60_000));
     assert_eq!(images.get(&good, &[]).await.status().as_u16(), 200);
-    let ended = read(images.get(&link(1, Timestamp(1_000)), &[]).await).await;
-    let ended = ended.problem(403, "link-refused");
+    let expired = read(images.get(&link(1, Timestamp(1_000)), &[]).await).await;
+    let expired = expired.problem(403, "link-refused");
     assert!(
-        ended["detail"]
+        expired["detail"]
             .as_str()
             .unwrap()
             .contains("ended at 1970-01-01T00:00:01"),
-        "{ended}"
+        "{expired}"
     );
     let later = good.replace("?until=1", "?until=2");
     assert_ne!(later, good);
@@ -200,7 +200,7 @@ async fn a_link_lets_nobody_in_once_it_was_changed_or_has_ended() {
 }
 
 #[actix_web::test]
-async fn what_is_not_the_image_is_not_kept() {
+async fn invalid_upload_is_not_stored() {
     let images = images(Artifacts::default());
     let other = "07".repeat(32);
     images
@@ -227,8 +227,8 @@ async fn what_is_not_the_image_is_not_kept() {
     );
     socket.write_all(head.as_bytes()).await.unwrap();
     socket.write_all(&vec![7; 3 << 20]).await.unwrap();
-    let begun = || images.files().iter().any(|name| name.ends_with(".upload"));
-    while !begun() {
+    let started = || images.files().iter().any(|name| name.ends_with(".upload"));
+    while !started() {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     drop(socket);
@@ -242,7 +242,7 @@ async fn what_is_not_the_image_is_not_kept() {
 }
 
 #[actix_web::test]
-async fn bounds_of_images_hold() {
+async fn image_limits_are_enforced() {
     let images = images(Artifacts {
         bytes_max: 10,
         downloads_max: 1,
@@ -250,7 +250,7 @@ async fn bounds_of_images_hold() {
         ..Artifacts::default()
     });
     images.add("", b"eleven byte").await.problem(409, "cluster-conflict");
-    images.handout.set(&Artifacts {
+    images.handout.apply_settings(&Artifacts {
         bytes_per_sec: 1_000,
         ..Artifacts::default()
     });
@@ -264,7 +264,7 @@ async fn bounds_of_images_hold() {
 }
 
 #[actix_web::test]
-async fn a_tenant_has_a_share_of_the_uploads_and_downloads() {
+async fn uploads_and_downloads_are_limited_per_tenant() {
     let images = images(Artifacts {
         downloads_max: 4,
         bytes_per_sec: 1_000,

@@ -2,44 +2,44 @@
 
 use std::time::Duration;
 
-use ::cluster::api::{MethodAnswer, MethodError};
+use ::cluster::api::{DeviceMethodResponse, MethodError};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use serde_json::{json, Value};
 
 use super::policies::hub;
-use super::{json as as_json, send, Answer, Edge};
+use super::{json as as_json, send, TestResponse, TestServer};
 
-struct Owner(Edge, Value);
+struct OwnerClient(TestServer, Value);
 
-async fn owner() -> Owner {
+async fn owner() -> OwnerClient {
     let edge = hub();
     let policy = edge.policy("iothubowner", "").await;
-    Owner(edge, policy)
+    OwnerClient(edge, policy)
 }
 
-impl Owner {
-    async fn ask(&self, method: &str, path: &str, body: &Value) -> Answer {
+impl OwnerClient {
+    async fn call(&self, method: &str, path: &str, body: &Value) -> TestResponse {
         let body = if body.is_null() {
             String::new()
         } else {
             body.to_string()
         };
         let path = format!("{path}?api-version=2021-04-12");
-        self.0.by(&self.1, method, &path, &body).await
+        self.0.send_signed(&self.1, method, &path, &body).await
     }
 
-    async fn matching(&self, method: &str, path: &str, (tag, body): (&str, &Value)) -> Answer {
+    async fn call_if_match(&self, method: &str, path: &str, (tag, body): (&str, &Value)) -> TestResponse {
         let key = self.1["primary_key"].as_str().unwrap();
         let token = super::policies::signed(key, "iothubowner", "hub.test", 60);
-        let request = self.0.bare(method, path).header("Authorization", token);
+        let request = self.0.anonymous(method, path).header("Authorization", token);
         send(as_json(request.header("If-Match", tag), &body.to_string())).await
     }
 }
 
-impl Answer {
+impl TestResponse {
     /// An error in the form that the SDKs read.
     #[track_caller]
-    fn refused(&self, status: u16, code: &str) {
+    fn assert_azure_error(&self, status: u16, code: &str) {
         assert_eq!(self.status, status, "{}", self.text);
         assert_eq!(self.header("iothub-errorcode"), Some(code), "{}", self.text);
         assert!(self.header("content-type").unwrap().starts_with("application/json"));
@@ -58,37 +58,37 @@ fn sas(primary: &str) -> Value {
 async fn devices_are_created_read_changed_and_deleted() {
     let hub = owner().await;
     let key = "cHVtcC1rZXktb2YtMTYtYnl0ZXMtYW5kLW1vcmU=";
-    let made = hub.ask("PUT", "/devices/pump", &sas(key)).await.expect(200).json();
-    let keys = &made["authentication"]["symmetricKey"];
+    let created = hub.call("PUT", "/devices/pump", &sas(key)).await.expect(200).json();
+    let keys = &created["authentication"]["symmetricKey"];
     assert_eq!(keys["primaryKey"], key);
     assert!(keys["secondaryKey"].as_str().unwrap().len() > 20);
-    hub.ask("PUT", "/devices/pump", &sas(key))
+    hub.call("PUT", "/devices/pump", &sas(key))
         .await
-        .refused(409, "DeviceAlreadyExists");
-    let read = hub.ask("GET", "/devices/pump", &Value::Null).await.expect(200);
-    assert_eq!(read.json(), made);
-    let etag = made["etag"].as_str().unwrap();
+        .assert_azure_error(409, "DeviceAlreadyExists");
+    let read = hub.call("GET", "/devices/pump", &Value::Null).await.expect(200);
+    assert_eq!(read.json(), created);
+    let etag = created["etag"].as_str().unwrap();
     assert_eq!(read.header("etag"), Some(format!("\"{etag}\"").as_str()));
 
     // What is not named stays, keys included.
     let disable = json!({"deviceId": "pump", "status": "disabled"});
-    hub.matching("PUT", "/devices/pump", ("\"999\"", &disable))
+    hub.call_if_match("PUT", "/devices/pump", ("\"999\"", &disable))
         .await
-        .refused(412, "PreconditionFailed");
+        .assert_azure_error(412, "PreconditionFailed");
     let changed = hub
-        .matching("PUT", "/devices/pump", (etag, &disable))
+        .call_if_match("PUT", "/devices/pump", (etag, &disable))
         .await
         .expect(200)
         .json();
     assert_eq!(
         (&changed["status"], &changed["authentication"]),
-        (&json!("disabled"), &made["authentication"])
+        (&json!("disabled"), &created["authentication"])
     );
     let thumbprint = "AB".repeat(20);
     let x509 = json!({"deviceId": "pump", "authentication": {
         "type": "selfSigned", "x509Thumbprint": {"primaryThumbprint": thumbprint, "secondaryThumbprint": null}}});
     let changed = hub
-        .matching("PUT", "/devices/pump", ("\"*\"", &x509))
+        .call_if_match("PUT", "/devices/pump", ("\"*\"", &x509))
         .await
         .expect(200)
         .json();
@@ -99,27 +99,27 @@ async fn devices_are_created_read_changed_and_deleted() {
     );
     assert_eq!(changed["status"], "disabled");
 
-    let listed = hub.ask("GET", "/devices/", &Value::Null).await.expect(200).json();
+    let listed = hub.call("GET", "/devices/", &Value::Null).await.expect(200).json();
     assert_eq!(listed[0]["deviceId"], "pump");
-    hub.matching("DELETE", "/devices/pump", (etag, &Value::Null))
+    hub.call_if_match("DELETE", "/devices/pump", (etag, &Value::Null))
         .await
-        .refused(412, "PreconditionFailed");
-    hub.matching("DELETE", "/devices/pump", ("\"*\"", &Value::Null))
+        .assert_azure_error(412, "PreconditionFailed");
+    hub.call_if_match("DELETE", "/devices/pump", ("\"*\"", &Value::Null))
         .await
         .expect(204);
-    hub.ask("GET", "/devices/pump", &Value::Null)
+    hub.call("GET", "/devices/pump", &Value::Null)
         .await
-        .refused(404, "DeviceNotFound");
-    hub.matching("PUT", "/devices/pump", ("*", &sas(key)))
+        .assert_azure_error(404, "DeviceNotFound");
+    hub.call_if_match("PUT", "/devices/pump", ("*", &sas(key)))
         .await
-        .refused(404, "DeviceNotFound");
-    hub.matching("DELETE", "/devices/pump", ("*", &Value::Null))
+        .assert_azure_error(404, "DeviceNotFound");
+    hub.call_if_match("DELETE", "/devices/pump", ("*", &Value::Null))
         .await
-        .refused(404, "DeviceNotFound");
+        .assert_azure_error(404, "DeviceNotFound");
 }
 
 #[actix_web::test]
-async fn what_is_no_device_here_is_refused() {
+async fn invalid_device_is_rejected() {
     let hub = owner().await;
     for (path, body) in [
         ("/devices/pump", json!({"deviceId": "other"})),
@@ -133,10 +133,12 @@ async fn what_is_no_device_here_is_refused() {
         ("/devices/pump", json!([])),
         ("/devices/no%2Fslash", json!({})),
     ] {
-        hub.ask("PUT", path, &body).await.refused(400, "ArgumentInvalid");
+        hub.call("PUT", path, &body)
+            .await
+            .assert_azure_error(400, "ArgumentInvalid");
     }
     assert_eq!(
-        hub.ask("GET", "/devices", &Value::Null).await.expect(200).json(),
+        hub.call("GET", "/devices", &Value::Null).await.expect(200).json(),
         json!([])
     );
 }
@@ -145,9 +147,9 @@ async fn what_is_no_device_here_is_refused() {
 #[actix_web::test]
 async fn twins_are_merged_and_replaced() {
     let hub = owner().await;
-    hub.ask("PUT", "/devices/pump", &json!({})).await.expect(200);
+    hub.call("PUT", "/devices/pump", &json!({})).await.expect(200);
     let patch = json!({"tags": {"site": "north"}, "properties": {"desired": {"rate": 5, "deep": {"a": 1}}}});
-    let twin = hub.ask("PATCH", "/twins/pump", &patch).await.expect(200).json();
+    let twin = hub.call("PATCH", "/twins/pump", &patch).await.expect(200).json();
     assert_eq!(twin["tags"], json!({"site": "north"}));
     let desired = &twin["properties"]["desired"];
     assert_eq!((&desired["rate"], &desired["$version"]), (&json!(5), &json!(2)));
@@ -160,38 +162,38 @@ async fn twins_are_merged_and_replaced() {
     back["properties"]["desired"]["deep"] = json!({"a": null, "b": 2});
     let tag = twin["etag"].as_str().unwrap();
     let changed = hub
-        .matching("PATCH", "/twins/pump", (tag, &back))
+        .call_if_match("PATCH", "/twins/pump", (tag, &back))
         .await
         .expect(200)
         .json();
     assert_eq!(changed["properties"]["desired"]["deep"], json!({"b": 2}));
-    hub.matching("PATCH", "/twins/pump", (tag, &patch))
+    hub.call_if_match("PATCH", "/twins/pump", (tag, &patch))
         .await
-        .refused(412, "PreconditionFailed");
-    hub.matching("PATCH", "/twins/pump", ("nonsense", &patch))
+        .assert_azure_error(412, "PreconditionFailed");
+    hub.call_if_match("PATCH", "/twins/pump", ("nonsense", &patch))
         .await
-        .refused(412, "PreconditionFailed");
+        .assert_azure_error(412, "PreconditionFailed");
     let put = json!({"properties": {"desired": {"only": 1}}});
     let replaced = hub
-        .matching("PUT", "/twins/pump", ("\"*\"", &put))
+        .call_if_match("PUT", "/twins/pump", ("\"*\"", &put))
         .await
         .expect(200)
         .json();
     assert_eq!(replaced["tags"], json!({}));
     assert_eq!(replaced["properties"]["desired"].as_object().unwrap().len(), 3);
-    hub.ask("GET", "/twins/nobody", &Value::Null)
+    hub.call("GET", "/twins/nobody", &Value::Null)
         .await
-        .refused(404, "DeviceNotFound");
+        .assert_azure_error(404, "DeviceNotFound");
     let wrong = json!({"tags": "north"});
-    hub.ask("PATCH", "/twins/pump", &wrong)
+    hub.call("PATCH", "/twins/pump", &wrong)
         .await
-        .refused(400, "ArgumentInvalid");
+        .assert_azure_error(400, "ArgumentInvalid");
 }
 
 #[actix_web::test]
-async fn methods_are_called_and_each_end_is_told() {
+async fn method_outcomes_are_reported() {
     let hub = owner().await;
-    hub.ask("PUT", "/devices/pump", &json!({})).await.expect(200);
+    hub.call("PUT", "/devices/pump", &json!({})).await.expect(200);
     let call =
         json!({"methodName": "blink", "payload": "", "responseTimeoutInSeconds": 10, "connectTimeoutInSeconds": 0});
     let path = "/twins/pump/methods";
@@ -199,17 +201,17 @@ async fn methods_are_called_and_each_end_is_told() {
         (MethodError::NotConnected, 404, "DeviceNotOnline"),
         (MethodError::Unknown, 504, "GatewayTimeout"),
     ] {
-        hub.0.fake.calls.lock().unwrap().answers.push_back(Err(end));
-        hub.ask("POST", path, &call).await.refused(status, code);
+        hub.0.fake.calls.lock().unwrap().results.push_back(Err(end));
+        hub.call("POST", path, &call).await.assert_azure_error(status, code);
     }
-    let answer = MethodAnswer {
+    let answer = DeviceMethodResponse {
         status: 418,
         payload: "[1]".into(),
     };
-    hub.0.fake.calls.lock().unwrap().answers.push_back(Ok(answer));
-    let told = hub.ask("POST", path, &call).await.expect(200);
-    assert_eq!(told.json(), json!({"status": 418, "payload": [1]}));
-    let (device, name, payload, timeout) = hub.0.fake.calls.lock().unwrap().asked.pop().unwrap();
+    hub.0.fake.calls.lock().unwrap().results.push_back(Ok(answer));
+    let response = hub.call("POST", path, &call).await.expect(200);
+    assert_eq!(response.json(), json!({"status": 418, "payload": [1]}));
+    let (device, name, payload, timeout) = hub.0.fake.calls.lock().unwrap().requests.pop().unwrap();
     assert_eq!(
         device,
         DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("pump").unwrap())
@@ -220,18 +222,20 @@ async fn methods_are_called_and_each_end_is_told() {
         "it is answered before the client gives up"
     );
     let wrong = json!({"methodName": "blink", "responseTimeoutInSeconds": 1});
-    hub.ask("POST", path, &wrong).await.refused(400, "ArgumentInvalid");
+    hub.call("POST", path, &wrong)
+        .await
+        .assert_azure_error(400, "ArgumentInvalid");
 }
 
 #[actix_web::test]
-async fn queries_come_in_pages_and_devices_are_counted() {
+async fn queries_are_paginated_and_devices_counted() {
     let hub = owner().await;
     for (id, status) in [("a", "enabled"), ("b", "disabled"), ("c", "enabled")] {
         let body = json!({"deviceId": id, "status": status});
-        hub.ask("PUT", &format!("/devices/{id}"), &body).await.expect(200);
+        hub.call("PUT", &format!("/devices/{id}"), &body).await.expect(200);
     }
     let count = hub
-        .ask("GET", "/statistics/devices", &Value::Null)
+        .call("GET", "/statistics/devices", &Value::Null)
         .await
         .expect(200)
         .json();
@@ -240,17 +244,17 @@ async fn queries_come_in_pages_and_devices_are_counted() {
         json!({"totalDeviceCount": 3, "enabledDeviceCount": 2, "disabledDeviceCount": 1})
     );
     let connected = hub
-        .ask("GET", "/statistics/service", &Value::Null)
+        .call("GET", "/statistics/service", &Value::Null)
         .await
         .expect(200)
         .json();
     assert_eq!(connected, json!({"connectedDeviceCount": 0}));
 
     let key = hub.1["primary_key"].as_str().unwrap();
-    let page_of = |query: &str, most: &str, next: Option<String>| {
+    let page_of = |query: &str, max_items: &str, next: Option<String>| {
         let token = super::policies::signed(key, "iothubowner", "hub.test", 60);
-        let request = hub.0.bare("POST", "/devices/query").header("Authorization", token);
-        let request = request.header("x-ms-max-item-count", most);
+        let request = hub.0.anonymous("POST", "/devices/query").header("Authorization", token);
+        let request = request.header("x-ms-max-item-count", max_items);
         let request = match next {
             Some(next) => request.header("x-ms-continuation", next),
             None => request,
@@ -267,9 +271,11 @@ async fn queries_come_in_pages_and_devices_are_counted() {
     let found = first.as_array().unwrap().iter().chain(last.as_array().unwrap());
     let ids: Vec<&str> = found.map(|twin| twin["deviceId"].as_str().unwrap()).collect();
     assert_eq!(ids, ["a", "b", "c"]);
-    page(Some("nonsense".into())).await.refused(400, "ArgumentInvalid");
+    page(Some("nonsense".into()))
+        .await
+        .assert_azure_error(400, "ArgumentInvalid");
     let tags = json!({"tags": {"site": "north"}});
-    hub.ask("PATCH", "/twins/b", &tags).await.expect(200);
+    hub.call("PATCH", "/twins/b", &tags).await.expect(200);
     for (query, expected) in [
         (
             "SELECT deviceId AS id, tags.site FROM devices WHERE tags.site = 'north'",
@@ -293,7 +299,7 @@ async fn queries_come_in_pages_and_devices_are_counted() {
             json!([]),
         ),
     ] {
-        let answer = hub.ask("POST", "/devices/query", &json!({ "query": query })).await;
+        let answer = hub.call("POST", "/devices/query", &json!({ "query": query })).await;
         let answer = answer.expect(200);
         assert_eq!(answer.header("x-ms-item-type"), Some("Raw"));
         assert_eq!(answer.json(), expected, "{query}");
@@ -309,17 +315,17 @@ async fn queries_come_in_pages_and_devices_are_counted() {
     assert_eq!(last.json(), json!([{"deviceId": "b"}]));
     assert_eq!(last.header("x-ms-continuation"), None);
     let other = json!({"query": "SELECT * FROM devices WHERE lastActivityTime > '2026'"});
-    hub.ask("POST", "/devices/query", &other)
+    hub.call("POST", "/devices/query", &other)
         .await
-        .refused(400, "ArgumentInvalid");
+        .assert_azure_error(400, "ArgumentInvalid");
 }
 
 /// Some may fail while others are done, and each that did is named.
 #[actix_web::test]
-async fn many_devices_come_in_one_request() {
+async fn bulk_request_reports_partial_failures() {
     let hub = owner().await;
     let all = json!([{"id": "a", "importMode": "create"}, {"id": "b", "importMode": "Create", "status": "disabled"}]);
-    let done = hub.ask("POST", "/devices", &all).await.expect(200).json();
+    let done = hub.call("POST", "/devices", &all).await.expect(200).json();
     assert_eq!(done["isSuccessful"], true);
     let mixed = json!([
         {"id": "a", "importMode": "create"},
@@ -327,7 +333,7 @@ async fn many_devices_come_in_one_request() {
         {"id": "b", "importMode": "delete"},
         {"id": "b", "importMode": "shrink"},
     ]);
-    let done = hub.ask("POST", "/devices", &mixed).await.expect(400).json();
+    let done = hub.call("POST", "/devices", &mixed).await.expect(400).json();
     let errors: Vec<_> = done["errors"]
         .as_array()
         .unwrap()
@@ -336,12 +342,12 @@ async fn many_devices_come_in_one_request() {
         .collect();
     assert_eq!(errors, ["DeviceAlreadyExists", "ArgumentInvalid"]);
     assert_eq!(
-        hub.ask("GET", "/twins/a", &Value::Null).await.expect(200).json()["tags"],
+        hub.call("GET", "/twins/a", &Value::Null).await.expect(200).json()["tags"],
         json!({"t": 1})
     );
-    hub.ask("GET", "/devices/b", &Value::Null)
+    hub.call("GET", "/devices/b", &Value::Null)
         .await
-        .refused(404, "DeviceNotFound");
+        .assert_azure_error(404, "DeviceNotFound");
 }
 
 /// One after the other, the commits would take far longer than the request's deadline.
@@ -351,31 +357,31 @@ async fn a_full_bulk_request_succeeds_with_slow_commits() {
     for _ in 0..200 {
         hub.0
             .fake
-            .trouble(super::fake::Trouble::Late(Duration::from_millis(300)));
+            .inject_fault(super::fake::InjectedCallFault::Delay(Duration::from_millis(300)));
     }
     let device = |number| json!({"id": format!("pump-{number}"), "tags": {"site": "north"}});
     let all = Value::Array((0..100).map(device).collect());
-    let done = hub.ask("POST", "/devices", &all).await.expect(200).json();
+    let done = hub.call("POST", "/devices", &all).await.expect(200).json();
     assert_eq!(done["isSuccessful"], true);
 }
 
 #[actix_web::test]
-async fn a_device_of_many_is_created_with_its_twin() {
+async fn bulk_create_includes_twin() {
     let hub = owner().await;
     let twin = json!({"tags": {"site": "north"}, "properties": {"desired": {"rate": 5}}});
     let mut new = twin.clone();
     new["id"] = "a".into();
     new["importMode"] = "create".into();
-    let done = hub.ask("POST", "/devices", &json!([new])).await.expect(200).json();
+    let done = hub.call("POST", "/devices", &json!([new])).await.expect(200).json();
     assert_eq!(done["isSuccessful"], true);
-    let told = hub.ask("GET", "/twins/a", &Value::Null).await.expect(200).json();
-    assert_eq!(told["tags"], twin["tags"]);
-    assert_eq!(told["properties"]["desired"]["rate"], 5);
+    let response = hub.call("GET", "/twins/a", &Value::Null).await.expect(200).json();
+    assert_eq!(response["tags"], twin["tags"]);
+    assert_eq!(response["properties"]["desired"]["rate"], 5);
 }
 
 /// A refusal of all of them means that nothing was done.
 #[actix_web::test]
-async fn rights_are_looked_at_before_the_first_of_many() {
+async fn bulk_permissions_are_checked_up_front() {
     let hub = owner().await;
     let registry = hub.0.policy("registryReadWrite", "").await;
     let path = "/devices?api-version=2021-04-12";
@@ -383,20 +389,20 @@ async fn rights_are_looked_at_before_the_first_of_many() {
         json!([{"id": "a", "importMode": "create"}, {"id": "a", "importMode": "updateTwin", "tags": {"t": 1}}]),
         json!([{"id": "a", "importMode": "create", "tags": {"t": 1}}]),
     ] {
-        let refused = hub.0.by(&registry, "POST", path, &all.to_string()).await;
-        refused.refused(401, "IotHubUnauthorizedAccess");
-        hub.ask("GET", "/devices/a", &Value::Null)
+        let response = hub.0.send_signed(&registry, "POST", path, &all.to_string()).await;
+        response.assert_azure_error(401, "IotHubUnauthorizedAccess");
+        hub.call("GET", "/devices/a", &Value::Null)
             .await
-            .refused(404, "DeviceNotFound");
+            .assert_azure_error(404, "DeviceNotFound");
     }
     let plain = json!([{"id": "a", "importMode": "create", "tags": {}}]);
-    let done = hub.0.by(&registry, "POST", path, &plain.to_string()).await;
+    let done = hub.0.send_signed(&registry, "POST", path, &plain.to_string()).await;
     done.expect(200);
 }
 
 /// Nobody takes what is not there for a missing device.
 #[actix_web::test]
-async fn what_is_not_spoken_is_said_in_the_same_words() {
+async fn unsupported_operations_use_azure_error_format() {
     let hub = owner().await;
     for (method, path) in [
         ("PUT", "/devices/pump/modules/m"),
@@ -406,114 +412,125 @@ async fn what_is_not_spoken_is_said_in_the_same_words() {
         ("GET", "/digitaltwins/pump"),
         ("POST", "/devices/pump/files"),
     ] {
-        hub.ask(method, path, &json!({})).await.refused(501, "NotImplemented");
+        hub.call(method, path, &json!({}))
+            .await
+            .assert_azure_error(501, "NotImplemented");
     }
-    send(hub.0.bare("GET", "/devices/pump"))
+    send(hub.0.anonymous("GET", "/devices/pump"))
         .await
-        .refused(401, "IotHubUnauthorizedAccess");
+        .assert_azure_error(401, "IotHubUnauthorizedAccess");
     for path in ["/devices/pump", "/twins/pump"] {
-        hub.ask("POST", path, &json!({})).await.refused(405, "ArgumentInvalid");
+        hub.call("POST", path, &json!({}))
+            .await
+            .assert_azure_error(405, "ArgumentInvalid");
     }
-    hub.ask("PUT", "/devices/pump", &json!({})).await.expect(200);
-    let modules = hub.ask("GET", "/devices/pump/modules", &Value::Null).await;
+    hub.call("PUT", "/devices/pump", &json!({})).await.expect(200);
+    let modules = hub.call("GET", "/devices/pump/modules", &Value::Null).await;
     assert_eq!(modules.expect(200).json(), json!([]));
 }
 
 /// Azure's SDK for Java writes states with a capital, and cannot send PATCH.
 #[actix_web::test]
-async fn back_ends_in_java_write_as_they_can() {
+async fn java_sdk_requests_are_accepted() {
     let hub = owner().await;
-    for (id, said, status) in [
+    for (id, value, status) in [
         ("a", "Enabled", "enabled"),
         ("b", "Disabled", "disabled"),
         ("c", "enabled", "enabled"),
     ] {
-        let body = json!({"deviceId": id, "status": said, "authentication": {
+        let body = json!({"deviceId": id, "status": value, "authentication": {
             "type": "sas", "symmetricKey": {"primaryKey": null, "secondaryKey": null}}});
-        let made = hub
-            .ask("PUT", &format!("/devices/{id}"), &body)
+        let created = hub
+            .call("PUT", &format!("/devices/{id}"), &body)
             .await
             .expect(200)
             .json();
-        assert_eq!(made["status"], status, "{said}");
+        assert_eq!(created["status"], status, "{value}");
     }
-    hub.ask("PUT", "/devices/d", &json!({"status": "on"}))
+    hub.call("PUT", "/devices/d", &json!({"status": "on"}))
         .await
-        .refused(400, "ArgumentInvalid");
+        .assert_azure_error(400, "ArgumentInvalid");
 
     let key = hub.1["primary_key"].as_str().unwrap();
-    let post = |path: &str, header: &str, said: &str| {
+    let post = |path: &str, header: &str, value: &str| {
         let token = super::policies::signed(key, "iothubowner", "hub.test", 60);
         let request = hub
             .0
-            .bare("POST", path)
+            .anonymous("POST", path)
             .header("Authorization", token)
-            .header(header, said);
+            .header(header, value);
         send(as_json(request, r#"{"tags":{"site":"north"}}"#))
     };
     const OVERRIDE: &str = "X-HTTP-Method-Override";
     let twin = post("/twins/a", OVERRIDE, "PATCH").await.expect(200).json();
     assert_eq!(twin["tags"]["site"], "north");
     // No other method hides behind POST, and none does at our own paths.
-    for (path, said) in [
+    for (path, value) in [
         ("/twins/a", "PUT"),
         ("/devices/a", "DELETE"),
         ("/api/v1/devices/a/twin", "PATCH"),
     ] {
-        assert_eq!(post(path, OVERRIDE, said).await.status, 405, "{path} {said}");
+        assert_eq!(post(path, OVERRIDE, value).await.status, 405, "{path} {value}");
     }
 }
 
 /// What is meant for a part of a device is not done to the device.
 #[actix_web::test]
-async fn a_module_is_no_device() {
+async fn module_operations_do_not_affect_device() {
     let hub = owner().await;
-    hub.ask("PUT", "/devices/edge", &json!({})).await.expect(200);
-    let before = hub.ask("GET", "/twins/edge", &Value::Null).await.text;
+    hub.call("PUT", "/devices/edge", &json!({})).await.expect(200);
+    let before = hub.call("GET", "/twins/edge", &Value::Null).await.text;
     for mode in ["create", "update", "delete", "updateTwin", "deleteIfMatchETag"] {
         let one = json!([{"id": "edge", "moduleId": "camera", "importMode": mode, "eTag": "*", "twinETag": "*",
             "status": "disabled", "tags": {"t": 1}}]);
-        let answer = hub.ask("POST", "/devices", &one).await.expect(400);
+        let answer = hub.call("POST", "/devices", &one).await.expect(400);
         assert_eq!(answer.header("iothub-errorcode"), Some("BulkRegistryOperationFailure"));
-        let told = answer.json();
-        assert_eq!(told["errors"][0]["deviceId"], "edge", "{mode}");
-        assert_eq!(hub.ask("GET", "/twins/edge", &Value::Null).await.text, before, "{mode}");
+        let response = answer.json();
+        assert_eq!(response["errors"][0]["deviceId"], "edge", "{mode}");
+        assert_eq!(
+            hub.call("GET", "/twins/edge", &Value::Null).await.text,
+            before,
+            "{mode}"
+        );
     }
     let module = json!({"deviceId": "edge", "moduleId": "camera", "status": "disabled", "tags": {"t": 1}});
     for path in ["/devices/edge", "/twins/edge"] {
-        hub.matching("PUT", path, ("*", &module))
+        hub.call_if_match("PUT", path, ("*", &module))
             .await
-            .refused(400, "ArgumentInvalid");
+            .assert_azure_error(400, "ArgumentInvalid");
     }
-    assert_eq!(hub.ask("GET", "/twins/edge", &Value::Null).await.text, before);
+    assert_eq!(hub.call("GET", "/twins/edge", &Value::Null).await.text, before);
     // As clients send back what they read of a device.
     let device = json!({"deviceId": "edge", "moduleId": null, "tags": {"t": 1}});
-    hub.ask("PATCH", "/twins/edge", &device).await.expect(200);
+    hub.call("PATCH", "/twins/edge", &device).await.expect(200);
 }
 
 /// A program that copies the registry copies what devices prove themselves with, if it may see that.
 #[actix_web::test]
-async fn lists_have_keys_for_whoever_may_see_them() {
+async fn lists_include_keys_only_if_permitted() {
     let hub = owner().await;
     let key = "cHVtcC1rZXktb2YtMTYtYnl0ZXMtYW5kLW1vcmU=";
-    hub.ask("PUT", "/devices/pump", &sas(key)).await.expect(200);
+    hub.call("PUT", "/devices/pump", &sas(key)).await.expect(200);
     let x509 =
         json!({"authentication": {"type": "selfSigned", "x509Thumbprint": {"primaryThumbprint": "AB".repeat(20)}}});
-    hub.ask("PUT", "/devices/valve", &x509).await.expect(200);
-    let read = |id| hub.ask("GET", id, &Value::Null);
+    hub.call("PUT", "/devices/valve", &x509).await.expect(200);
+    let read = |id| hub.call("GET", id, &Value::Null);
     let [pump, valve] = [read("/devices/pump").await.json(), read("/devices/valve").await.json()];
     assert_eq!(read("/devices").await.expect(200).json(), json!([pump, valve]));
     assert_eq!(pump["authentication"]["symmetricKey"]["primaryKey"], key);
 
     let reader = hub.0.policy("registryRead", "").await;
-    let listed = hub.0.by(&reader, "GET", "/devices?api-version=2021-04-12", "").await;
+    let listed = hub
+        .0
+        .send_signed(&reader, "GET", "/devices?api-version=2021-04-12", "")
+        .await;
     assert!(!listed.expect(200).text.contains(key));
 }
 
 #[actix_web::test]
-async fn messages_that_wait_are_counted() {
+async fn queued_messages_are_counted() {
     let hub = owner().await;
-    hub.ask("PUT", "/devices/pump", &json!({})).await.expect(200);
+    hub.call("PUT", "/devices/pump", &json!({})).await.expect(200);
     for _ in 0..2 {
         let sent = hub
             .0
@@ -522,7 +539,7 @@ async fn messages_that_wait_are_counted() {
         assert!(sent.status < 300, "{}", sent.text);
     }
     for path in ["/devices/pump", "/twins/pump"] {
-        let told = hub.ask("GET", path, &Value::Null).await.expect(200).json();
-        assert_eq!(told["cloudToDeviceMessageCount"], 2, "{path}");
+        let response = hub.call("GET", path, &Value::Null).await.expect(200).json();
+        assert_eq!(response["cloudToDeviceMessageCount"], 2, "{path}");
     }
 }

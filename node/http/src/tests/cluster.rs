@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering;
 use cluster::api::ClusterStatus;
 use serde_json::json;
 
-use super::{edge, send};
+use super::{send, test_server};
 
 /// Tools may read the answer with the cluster's own types.
 #[actix_web::test]
 async fn the_cluster_shows_its_nodes_and_shards() {
-    let edge = edge();
-    let answer = edge.get("/cluster").await.expect(200);
-    let body = answer.json();
+    let edge = test_server();
+    let response = edge.get("/cluster").await.expect(200);
+    let body = response.json();
     assert_eq!((&body["epoch"], &body["answered_by"]), (&json!(7), &json!(1)));
     let node = &body["nodes"][1];
     assert_eq!(
@@ -25,7 +25,7 @@ async fn the_cluster_shows_its_nodes_and_shards() {
         (&json!(3), &json!(1), &json!(1))
     );
     assert_eq!((&shard["voters"], &shard["learners"]), (&json!([1, 2, 3]), &json!([])));
-    let status: ClusterStatus = serde_json::from_str(&answer.text).unwrap();
+    let status: ClusterStatus = serde_json::from_str(&response.text).unwrap();
     let status = serde_json::to_value(status).unwrap();
     for part in ["epoch", "nodes", "shards", "catalog", "replication", "next_node"] {
         assert_eq!(status[part], body[part], "{part}");
@@ -36,8 +36,8 @@ async fn the_cluster_shows_its_nodes_and_shards() {
 }
 
 #[actix_web::test]
-async fn a_receipt_tells_what_became_of_a_write() {
-    let edge = edge();
+async fn receipt_reports_write_state() {
+    let edge = test_server();
     edge.create("lamp").await;
     let stored = send(edge.request("POST", "/devices/lamp/telemetry").body("1"))
         .await
@@ -61,8 +61,8 @@ async fn a_receipt_tells_what_became_of_a_write() {
 }
 
 #[actix_web::test]
-async fn digests_come_per_replica() {
-    let edge = edge();
+async fn digests_are_reported_per_replica() {
+    let edge = test_server();
     let body = edge.get("/cluster/shards/2/digest?index=5").await.expect(200).json();
     assert_eq!((&body["shard"], &body["index"]), (&json!(2), &json!(5)));
     assert_eq!(body["replicas"][0]["digest"], body["replicas"][1]["digest"]);
@@ -82,10 +82,10 @@ async fn digests_come_per_replica() {
 }
 
 #[actix_web::test]
-async fn a_scrub_is_asked_of_a_node_that_is_there() {
-    let edge = edge();
-    let answer = send(edge.request("POST", "/cluster/nodes/2/scrub")).await.expect(202);
-    assert_eq!(answer.json(), json!({"running": true, "passes": 1, "bytes": 2}));
+async fn scrub_requires_existing_node() {
+    let edge = test_server();
+    let response = send(edge.request("POST", "/cluster/nodes/2/scrub")).await.expect(202);
+    assert_eq!(response.json(), json!({"running": true, "passes": 1, "bytes": 2}));
     send(edge.request("POST", "/cluster/nodes/9/scrub"))
         .await
         .problem(404, "node-not-found");
@@ -93,7 +93,7 @@ async fn a_scrub_is_asked_of_a_node_that_is_there() {
 
 #[actix_web::test]
 async fn draining_a_node_is_idempotent() {
-    let edge = edge();
+    let edge = test_server();
     for _ in 0..2 {
         let body = send(edge.request("POST", "/cluster/nodes/2/drain"))
             .await
@@ -118,8 +118,8 @@ async fn draining_a_node_is_idempotent() {
 
 #[actix_web::test]
 async fn readiness_follows_the_cluster_and_liveness_does_not() {
-    let edge = edge();
-    let probe = async |path| send(edge.bare("GET", path)).await;
+    let edge = test_server();
+    let probe = async |path| send(edge.anonymous("GET", path)).await;
     probe("/readyz").await.expect(200);
     edge.fake.draining.store(true, Ordering::Relaxed);
     edge.fake.leaderless.store(true, Ordering::Relaxed);
@@ -134,8 +134,8 @@ async fn readiness_follows_the_cluster_and_liveness_does_not() {
 }
 
 #[actix_web::test]
-async fn nodes_come_and_go_by_request() {
-    let edge = edge();
+async fn nodes_are_added_and_removed() {
+    let edge = test_server();
     let node =
         r#"{"uuid":"2a","zone":"a","version":"1","mqtt":"127.0.0.1:1","http":"127.0.0.1:2","peer":"127.0.0.1:3"}"#;
     let admitted = edge.send_json("POST", "/cluster/nodes", node).await.expect(201).json();
@@ -166,13 +166,16 @@ async fn nodes_come_and_go_by_request() {
 
 /// A join token is good for joining, and for nothing else.
 #[actix_web::test]
-async fn a_join_token_opens_one_path_only() {
-    let edge = edge();
+async fn join_token_only_authorizes_join() {
+    let edge = test_server();
     let node =
         r#"{"uuid":"2a","zone":"a","version":"1","mqtt":"127.0.0.1:1","http":"127.0.0.1:2","peer":"127.0.0.1:3"}"#;
-    let with = |method: &str, path: &str| edge.bare(method, &format!("/api/v1{path}")).bearer_auth("hfj-a1-b2");
-    let judged = send(super::json(with("POST", "/cluster/nodes"), node)).await;
-    judged.problem(403, "join-refused");
+    let with = |method: &str, path: &str| {
+        edge.anonymous(method, &format!("/api/v1{path}"))
+            .bearer_auth("hfj-a1-b2")
+    };
+    let response = send(super::json(with("POST", "/cluster/nodes"), node)).await;
+    response.problem(403, "join-refused");
     for (method, path) in [
         ("GET", "/cluster"),
         ("POST", "/cluster/rebalance"),

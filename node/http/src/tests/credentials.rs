@@ -2,26 +2,29 @@
 
 use serde_json::json;
 
-use super::{edge, json as as_json, send};
+use super::{json as as_json, send, test_server};
 
 const PATH: &str = "/devices/lamp/credentials";
 
 #[actix_web::test]
-async fn keys_are_made_replaced_and_rotated_one_by_one() {
-    let edge = edge();
+async fn keys_are_generated_replaced_and_rotated() {
+    let edge = test_server();
     edge.get(PATH).await.problem(404, "device-not-found");
     edge.create("lamp").await;
     assert_eq!(edge.get(PATH).await.expect(200).json(), json!({"type": "none"}));
 
-    let made = edge.send_json("PUT", PATH, r#"{"type":"keys"}"#).await.expect(200);
-    assert!(made.header("x-holdfast-receipt").is_some());
-    assert_eq!(made.header("cache-control"), Some("no-store"));
-    let first = made.json();
+    let created = edge.send_json("PUT", PATH, r#"{"type":"keys"}"#).await.expect(200);
+    assert!(created.header("x-holdfast-receipt").is_some());
+    assert_eq!(created.header("cache-control"), Some("no-store"));
+    let first = created.json();
     let key = |answer: &serde_json::Value, name: &str| answer[name].as_str().unwrap().to_owned();
     assert_eq!(key(&first, "primary_key").len(), 44, "32 bytes in base64");
     assert_ne!(key(&first, "primary_key"), key(&first, "secondary_key"));
     let read = edge.get(PATH).await.expect(200);
-    assert_eq!((read.json(), read.header("etag")), (first.clone(), made.header("etag")));
+    assert_eq!(
+        (read.json(), read.header("etag")),
+        (first.clone(), created.header("etag"))
+    );
 
     let rotate = format!("{PATH}/rotate");
     let rotated = edge
@@ -32,7 +35,7 @@ async fn keys_are_made_replaced_and_rotated_one_by_one() {
     assert_eq!(key(&rotated.json(), "secondary_key"), key(&first, "secondary_key"));
     let stale = edge
         .request("PUT", PATH)
-        .header("If-Match", made.header("etag").unwrap());
+        .header("If-Match", created.header("etag").unwrap());
     send(as_json(stale, r#"{"type":"none"}"#))
         .await
         .problem(412, "precondition-failed");
@@ -45,40 +48,40 @@ async fn keys_are_made_replaced_and_rotated_one_by_one() {
 
 /// A device shows what kind it has to prove; the secrets are shown to who asks for them only.
 #[actix_web::test]
-async fn secrets_are_no_part_of_the_device() {
-    let edge = edge();
+async fn device_responses_omit_secrets() {
+    let edge = test_server();
     edge.create("lamp").await;
-    let made = edge.send_json("PUT", PATH, r#"{"type":"keys"}"#).await.json();
+    let created = edge.send_json("PUT", PATH, r#"{"type":"keys"}"#).await.json();
     let device = edge.get("/devices/lamp").await;
     assert_eq!(device.json()["credentials"], "keys");
-    let key = made["primary_key"].as_str().unwrap();
+    let key = created["primary_key"].as_str().unwrap();
     assert!(!device.text.contains(key));
     assert!(!edge.get("/devices").await.text.contains(key));
-    send(edge.bare("GET", &format!("/api/v1{PATH}")))
+    send(edge.anonymous("GET", &format!("/api/v1{PATH}")))
         .await
         .problem(401, "unauthenticated");
 }
 
 #[actix_web::test]
-async fn certificates_are_named_by_thumbprint_or_authority() {
-    let edge = edge();
+async fn certificate_credentials_use_thumbprint_or_ca() {
+    let edge = test_server();
     edge.create("lamp").await;
     let sha1 = "AA:".repeat(19) + "AA";
     let body = json!({"type": "thumbprints", "primary_thumbprint": sha1, "secondary_thumbprint": "0b".repeat(32)});
-    let told = edge.send_json("PUT", PATH, &body.to_string()).await.expect(200).json();
-    assert_eq!(told["primary_thumbprint"], "aa".repeat(20));
-    assert_eq!(told["secondary_thumbprint"], "0b".repeat(32));
+    let response = edge.send_json("PUT", PATH, &body.to_string()).await.expect(200).json();
+    assert_eq!(response["primary_thumbprint"], "aa".repeat(20));
+    assert_eq!(response["secondary_thumbprint"], "0b".repeat(32));
     let rotate = format!("{PATH}/rotate");
-    let refused = edge.send_json("POST", &rotate, r#"{"key":"primary"}"#).await;
-    refused.problem(409, "conflict");
-    let told = edge.send_json("PUT", PATH, r#"{"type":"authority"}"#).await.expect(200);
-    assert_eq!(told.json(), json!({"type": "authority"}));
+    let rejected = edge.send_json("POST", &rotate, r#"{"key":"primary"}"#).await;
+    rejected.problem(409, "conflict");
+    let response = edge.send_json("PUT", PATH, r#"{"type":"authority"}"#).await.expect(200);
+    assert_eq!(response.json(), json!({"type": "authority"}));
     assert_eq!(edge.get("/devices/lamp").await.json()["credentials"], "authority");
 }
 
 #[actix_web::test]
-async fn what_cannot_be_a_credential_is_refused() {
-    let edge = edge();
+async fn invalid_credentials_are_rejected() {
+    let edge = test_server();
     edge.create("lamp").await;
     for body in [
         r#"{}"#,
@@ -92,8 +95,8 @@ async fn what_cannot_be_a_credential_is_refused() {
         r#"{"type":"thumbprints","primary_thumbprint":"abcd"}"#,
         r#"{"type":"authority","primary_key":"x"}"#,
     ] {
-        let refused = edge.send_json("PUT", PATH, body).await;
-        assert_eq!(refused.status, 400, "{body}: {}", refused.text);
+        let response = edge.send_json("PUT", PATH, body).await;
+        assert_eq!(response.status, 400, "{body}: {}", response.text);
     }
     let rotate = format!("{PATH}/rotate");
     for body in ["{}", r#"{"key":"both"}"#] {

@@ -1,14 +1,14 @@
 //! Registration: creating, changing, listing and deleting devices.
 
 use actors::device::{Command, OpenSession};
-use actors::id::{DeviceId, DeviceKey, Gateway, TenantId};
+use actors::id::{DeviceId, DeviceKey, GatewayId, TenantId};
 use serde_json::json;
 
-use super::{edge, json as as_json, send};
+use super::{json as as_json, send, test_server};
 
 #[actix_web::test]
-async fn a_device_lives_from_put_to_delete() {
-    let edge = edge();
+async fn device_lifecycle_from_put_to_delete() {
+    let edge = test_server();
     let created = edge.create("lamp").await;
     assert!(created.header("x-holdfast-receipt").is_some());
     assert_eq!(created.header("location"), Some("/api/v1/devices/lamp"));
@@ -55,8 +55,8 @@ async fn a_device_lives_from_put_to_delete() {
 
 /// Two writers that read the same version: one wins, the other learns it.
 #[actix_web::test]
-async fn a_stale_etag_writes_nothing() {
-    let edge = edge();
+async fn stale_etag_is_rejected() {
+    let edge = test_server();
     let etag = edge.create("lamp").await.header("etag").unwrap().to_owned();
     let write = |method, tag: &str, body| {
         let request = edge.request(method, "/devices/lamp").header("If-Match", tag);
@@ -85,7 +85,7 @@ async fn a_stale_etag_writes_nothing() {
 
 #[actix_web::test]
 async fn creation_can_be_conditional() {
-    let edge = edge();
+    let edge = test_server();
     let put = |name: &'static str, value: &'static str| {
         send(as_json(edge.request("PUT", "/devices/lamp").header(name, value), "{}"))
     };
@@ -104,8 +104,8 @@ async fn creation_can_be_conditional() {
 }
 
 #[actix_web::test]
-async fn device_bodies_are_checked_and_errors_name_the_place() {
-    let edge = edge();
+async fn invalid_bodies_report_error_location() {
+    let edge = test_server();
     let put = |body: &'static str| edge.send_json("PUT", "/devices/lamp", body);
     let problem = put(r#"{"status":"enabled","colour":"red"}"#)
         .await
@@ -126,8 +126,8 @@ async fn device_bodies_are_checked_and_errors_name_the_place() {
 }
 
 #[actix_web::test]
-async fn device_ids_may_hold_every_allowed_character_and_no_other() {
-    let edge = edge();
+async fn device_id_characters_are_validated() {
+    let edge = test_server();
     // As written in a path, and as the device is then called.
     for (path, id) in [
         ("a-._:=@,;!()'$*", "a-._:=@,;!()'$*"),
@@ -146,19 +146,19 @@ async fn device_ids_may_hold_every_allowed_character_and_no_other() {
 }
 
 #[actix_web::test]
-async fn the_connection_of_a_device_shows() {
-    let edge = edge();
+async fn device_connection_is_reported() {
+    let edge = test_server();
     edge.create("lamp").await;
     let key = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp").unwrap());
     let open = Command::OpenSession(Box::new(OpenSession {
-        gateway: Gateway { node: 2, boot: 9 },
+        gateway: GatewayId { node: 2, boot: 9 },
         clean_start: true,
         expiry_secs: 60,
         keep_alive_secs: 30,
         protocol: 4,
         will: None,
         via: None,
-        proof: actors::device::Proof::Nothing,
+        proof: actors::device::AuthProof::Nothing,
         connect_id: 0,
         model: None,
     }));
@@ -177,8 +177,8 @@ async fn the_connection_of_a_device_shows() {
 }
 
 #[actix_web::test]
-async fn pages_follow_the_cursor_until_every_device_was_seen_once() {
-    let edge = edge();
+async fn pagination_returns_each_device_once() {
+    let edge = test_server();
     for n in 0..25 {
         edge.create(&format!("pump-{n:02}")).await;
     }
@@ -208,7 +208,7 @@ async fn pages_follow_the_cursor_until_every_device_was_seen_once() {
 
 #[actix_web::test]
 async fn devices_are_listed_by_any_condition() {
-    let edge = edge();
+    let edge = test_server();
     for (id, tags) in [
         ("pump-1", r#"{"site":"north","floor":3}"#),
         ("pump-2", r#"{"site":"south"}"#),
@@ -250,8 +250,8 @@ async fn devices_are_listed_by_any_condition() {
 
 /// The shape of the device, with null for what it lacks; numbers keep all their digits.
 #[actix_web::test]
-async fn a_list_tells_the_fields_that_are_selected() {
-    let edge = edge();
+async fn list_returns_selected_fields() {
+    let edge = test_server();
     edge.create("pump-1").await;
     edge.create("pump-2").await;
     let tags = r#"{"site":"north","sim":89490200001234567890,"place":{"room":7,"floor":1}}"#;
@@ -282,8 +282,8 @@ async fn a_list_tells_the_fields_that_are_selected() {
 }
 
 #[actix_web::test]
-async fn an_answer_says_of_what_moment_it_speaks_and_waits_for_a_write() {
-    let edge = edge();
+async fn list_reports_as_of_and_waits_for_receipt() {
+    let edge = test_server();
     let receipt = edge
         .create("lamp")
         .await
@@ -296,12 +296,12 @@ async fn an_answer_says_of_what_moment_it_speaks_and_waits_for_a_write() {
         async move { edge.get(&path).await }
     };
     let page = list(&receipt).await.expect(200).json();
-    let place: Vec<usize> = receipt.split('-').map(|part| part.parse().unwrap()).collect();
+    let receipt_parts: Vec<usize> = receipt.split('-').map(|part| part.parse().unwrap()).collect();
     assert_eq!(
         page["as_of"].as_array().unwrap().len(),
         usize::from(super::fake::SHARDS)
     );
-    assert!(page["as_of"][place[0]].as_u64().unwrap() >= place[2] as u64);
+    assert!(page["as_of"][receipt_parts[0]].as_u64().unwrap() >= receipt_parts[2] as u64);
     // Nothing has been written there, nobody knows yet, there is no such shard, it is no receipt.
     list("0-1-999999-0").await.problem(400, "bad-parameter");
     list("0-2-1-0").await.problem(503, "unavailable");
@@ -311,7 +311,7 @@ async fn an_answer_says_of_what_moment_it_speaks_and_waits_for_a_write() {
 
 #[actix_web::test]
 async fn devices_are_counted() {
-    let edge = edge();
+    let edge = test_server();
     for (id, tags) in [
         ("pump-1", r#"{"site":"north","floor":3}"#),
         ("pump-2", r#"{"site":"south"}"#),
@@ -323,15 +323,15 @@ async fn devices_are_counted() {
             .await
             .expect(200);
     }
-    let ask = |body: &str| {
+    let query = |body: &str| {
         let body = body.to_owned();
         let edge = &edge;
         async move { edge.send_json("POST", "/query", &body).await }
     };
-    let told = |answer: serde_json::Value| {
+    let without_as_of = |answer: serde_json::Value| {
         let mut answer = answer;
-        let moment = answer.as_object_mut().unwrap().remove("as_of").unwrap();
-        assert_eq!(moment.as_array().unwrap().len(), usize::from(super::fake::SHARDS));
+        let as_of = answer.as_object_mut().unwrap().remove("as_of").unwrap();
+        assert_eq!(as_of.as_array().unwrap().len(), usize::from(super::fake::SHARDS));
         answer
     };
     for (body, expected) in [
@@ -348,9 +348,9 @@ async fn devices_are_counted() {
             ]}),
         ),
     ] {
-        assert_eq!(told(ask(body).await.expect(200).json()), expected, "{body}");
+        assert_eq!(without_as_of(query(body).await.expect(200).json()), expected, "{body}");
     }
-    let listed = ask(r#"{"where":"tags.floor = 3","select":"id","limit":1}"#)
+    let listed = query(r#"{"where":"tags.floor = 3","select":"id","limit":1}"#)
         .await
         .expect(200)
         .json();
@@ -365,19 +365,19 @@ async fn devices_are_counted() {
         (r#"{"where":"stauts = 1"}"#, "bad-filter"),
         (r#"{"were":"id = 'a'"}"#, "unknown-field"),
     ] {
-        ask(body).await.problem(400, kind);
+        query(body).await.problem(400, kind);
     }
     // Where nodes cannot count, devices are listed, as far as nodes can tell what they are.
     edge.fake.upgrading.store(true, std::sync::atomic::Ordering::Relaxed);
-    let answer = ask(r#"{"by":["status"]}"#).await.expect(200).json();
+    let answer = query(r#"{"by":["status"]}"#).await.expect(200).json();
     assert_eq!(answer["groups"], json!([{"status": "enabled", "count": 4}]));
-    ask(r#"{"by":["tags.site"]}"#).await.problem(409, "cluster-conflict");
+    query(r#"{"by":["tags.site"]}"#).await.problem(409, "cluster-conflict");
 }
 
 /// What all versions can answer is answered while the nodes are upgraded one by one.
 #[actix_web::test]
-async fn conditions_wait_until_all_nodes_know_them() {
-    let edge = edge();
+async fn new_conditions_require_feature_level() {
+    let edge = test_server();
     edge.create("lamp").await;
     edge.fake.upgrading.store(true, std::sync::atomic::Ordering::Relaxed);
     edge.get("/devices?where=tags.a=1")
@@ -391,7 +391,7 @@ async fn conditions_wait_until_all_nodes_know_them() {
 
 #[actix_web::test]
 async fn list_parameters_are_checked() {
-    let edge = edge();
+    let edge = test_server();
     for n in 0..3 {
         edge.create(&format!("lamp-{n}")).await;
     }
@@ -427,8 +427,8 @@ async fn list_parameters_are_checked() {
 /// A child names its gateway; null and a PUT without one take it away.
 #[actix_web::test]
 async fn a_device_names_its_gateway() {
-    let edge = edge();
-    let gateway = |answer: &super::Answer| answer.json()["gateway"].clone();
+    let edge = test_server();
+    let gateway = |answer: &super::TestResponse| answer.json()["gateway"].clone();
     let put = edge
         .send_json("PUT", "/devices/meter", r#"{"gateway":"hub"}"#)
         .await
@@ -438,11 +438,11 @@ async fn a_device_names_its_gateway() {
     let listed = edge.get("/devices?filter=gateway%3Dhub").await.expect(200).json();
     assert_eq!(listed["items"].as_array().unwrap().len(), 1);
     assert_eq!(listed["items"][0]["id"], "meter");
-    let kept = edge
+    let unchanged = edge
         .send_json("PATCH", "/devices/meter", r#"{"status":"enabled"}"#)
         .await
         .expect(200);
-    assert_eq!(gateway(&kept), "hub", "what a PATCH leaves out stays");
+    assert_eq!(gateway(&unchanged), "hub", "what a PATCH leaves out stays");
     let removed = edge
         .send_json("PATCH", "/devices/meter", r#"{"gateway":null}"#)
         .await
@@ -463,8 +463,8 @@ async fn a_device_names_its_gateway() {
 
 /// No way to change a device leads past the audit log.
 #[actix_web::test]
-async fn every_change_says_who_asks() {
-    let edge = edge();
+async fn every_change_is_audited() {
+    let edge = test_server();
     let message = r#"{"message_id":"m1","payload":{"a":1}}"#;
     for (method, path, body) in [
         ("PUT", "/devices/lamp", "{}"),
@@ -484,21 +484,23 @@ async fn every_change_says_who_asks() {
         ("POST", "/devices/lamp/messages/dead/m1/replay", ""),
         ("DELETE", "/devices/lamp", ""),
     ] {
-        edge.fake.asked.lock().unwrap().clear();
+        edge.fake.commands.lock().unwrap().clear();
         match body {
             "" => drop(send(edge.request(method, path)).await),
             body => drop(edge.send_json(method, path, body).await),
         }
-        let asked = edge.fake.asked.lock().unwrap();
-        let untold = |command: &&Command| {
-            let looks = matches!(command, Command::ReadDevice | Command::ReadTwin | Command::ReadMessages);
-            !looks && !matches!(command, Command::Audited { .. })
+        let commands = edge.fake.commands.lock().unwrap();
+        let is_unaudited = |command: &&Command| {
+            let is_read = matches!(command, Command::ReadDevice | Command::ReadTwin | Command::ReadMessages);
+            !is_read && !matches!(command, Command::Audited { .. })
         };
-        assert!(!asked.is_empty(), "{method} {path} asked the device for nothing");
-        assert_eq!(asked.iter().find(untold), None, "{method} {path}");
-        let Some(Command::Audited { by, .. }) = asked.iter().find(|command| matches!(command, Command::Audited { .. }))
+        assert!(!commands.is_empty(), "{method} {path} asked the device for nothing");
+        assert_eq!(commands.iter().find(is_unaudited), None, "{method} {path}");
+        let Some(Command::Audited { by, .. }) = commands
+            .iter()
+            .find(|command| matches!(command, Command::Audited { .. }))
         else {
-            panic!("{method} {path}: {asked:?}");
+            panic!("{method} {path}: {commands:?}");
         };
         assert_eq!((by.who.as_str(), by.from.as_str()), ("config", "127.0.0.1"));
         assert!(

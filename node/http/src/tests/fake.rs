@@ -7,107 +7,108 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::device::{
-    answer, apply, decide, device_view, Answer, Command, DeviceState, Event, KeyCare, Message, Policy, Section,
+    answer, apply, decide, device_view, CloudToDeviceMessage, Command, CommandResponse, DeviceState, Event,
+    KeyProtection, Policy, TwinSection,
 };
 use actors::expr::{DeviceFacts, Expr};
 use actors::id::{DeviceKey, NodeId, ShardId, TenantId};
 use actors::level::Level;
-use actors::ports::{CallError, CallResult, Reply};
+use actors::ports::{CallError, CallReply, CallResult};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::admin::*;
 use cluster::api::*;
-use cluster::audit::{AuditAsk, AuditTold, ChainId, Found, Head, Search};
+use cluster::audit::{AuditChainHead, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId};
 use cluster::catalog::images::ImageRefusal;
 use cluster::catalog::policy::WhichKey;
 use cluster::catalog::tenants::TenantRefusal;
 use cluster::catalog::{
-    Access, ApiToken, Catalog, EnrollmentGroup, ImageChange, Images, PolicyChange, TenantChange, Tenants,
+    AccessControl, ApiToken, Catalog, EnrollmentGroup, ImageChange, ImageRegistry, PolicyChange, TenantChange, Tenants,
 };
-use cluster::fitness::{Fitness, Reason, Unfit};
-use cluster::requests::images::HeldImages;
-use cluster::requests::protocol::{Ask, AskResult, Told};
+use cluster::fitness::{NodeHealth, NodeHealthIssue, UnhealthyReason};
+use cluster::requests::images::ListStoredImages;
+use cluster::requests::protocol::{AnyRequest, AnyResponse, RpcResult};
 use futures::future::LocalBoxFuture;
 use futures::FutureExt as _;
 use node_base::backend::Backend;
-use node_live::source::Source;
+use node_live::source::LiveSource;
 use tokio::sync::watch;
 
 pub const SHARDS: u16 = 4;
 
 /// What the next call meets instead of the device.
-pub enum Trouble {
+pub enum InjectedCallFault {
     Error(CallError),
     /// The device, after so long.
-    Late(Duration),
+    Delay(Duration),
     /// None: the next trouble is for the call after it.
-    Nothing,
+    PassThrough,
     /// No answer, ever.
-    Silence,
+    Hang,
     Panic,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct FakeDevice {
     state: DeviceState,
     rows: Vec<TelemetryRow>,
-    contents: BTreeMap<u64, Message>,
+    contents: BTreeMap<u64, CloudToDeviceMessage>,
     feedback: Vec<FeedbackRow>,
 }
 
-impl Kept {
-    fn document(&self, section: Section) -> Result<serde_json::Value, serde_json::Error> {
+impl FakeDevice {
+    fn document(&self, section: TwinSection) -> Result<serde_json::Value, serde_json::Error> {
         let json = self.state.twin.section(section).json.as_deref();
         serde_json::from_str(json.unwrap_or("{}"))
     }
 }
 
 #[derive(Default)]
-struct World {
-    devices: BTreeMap<DeviceKey, Kept>,
+struct FakeClusterState {
+    devices: BTreeMap<DeviceKey, FakeDevice>,
     index: u64,
     now_ms: u64,
     draining: BTreeSet<NodeId>,
-    trouble: VecDeque<Trouble>,
+    faults: VecDeque<InjectedCallFault>,
     groups: BTreeMap<(TenantId, String), EnrollmentGroup>,
 }
 
 /// Method calls that came, and what becomes of the next ones.
 #[derive(Default)]
-pub struct Calls {
-    pub asked: Vec<(DeviceKey, String, String, Duration)>,
-    pub answers: VecDeque<MethodResult>,
+pub struct RecordedMethodCalls {
+    pub requests: Vec<(DeviceKey, String, String, Duration)>,
+    pub results: VecDeque<MethodResult>,
 }
 
 #[derive(Default)]
-pub struct Fake {
-    world: Mutex<World>,
-    pub calls: Mutex<Calls>,
+pub struct FakeBackend {
+    state: Mutex<FakeClusterState>,
+    pub calls: Mutex<RecordedMethodCalls>,
     /// Every command that came over HTTP.
-    pub asked: Mutex<Vec<Command>>,
+    pub commands: Mutex<Vec<Command>>,
     /// How long the last of them might take.
-    pub left: Mutex<Duration>,
+    pub last_timeout: Mutex<Duration>,
     pub draining: AtomicBool,
     pub leaderless: AtomicBool,
     /// Some nodes speak the first feature level only.
     pub upgrading: AtomicBool,
     /// Just started, and not caught up.
     pub behind: AtomicBool,
-    pub access: watch::Sender<Arc<Access>>,
+    pub access: watch::Sender<Arc<AccessControl>>,
     pub catalog: Mutex<Arc<Catalog>>,
     pub tenants: watch::Sender<Arc<Tenants>>,
-    pub images: watch::Sender<Arc<Images>>,
+    pub images: watch::Sender<Arc<ImageRegistry>>,
 }
 
-impl Fake {
-    pub fn trouble(&self, trouble: Trouble) {
-        self.world.lock().unwrap().trouble.push_back(trouble);
+impl FakeBackend {
+    pub fn inject_fault(&self, inject_fault: InjectedCallFault) {
+        self.state.lock().unwrap().faults.push_back(inject_fault);
     }
 
     /// Changes who may ask what.
-    fn change<T>(&self, change: impl FnOnce(&mut Access) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut AccessControl) -> T) -> T {
         let mut changed = None;
         self.access
             .send_modify(|access| changed = Some(change(Arc::make_mut(access))));
@@ -115,10 +116,10 @@ impl Fake {
     }
 
     /// All that there is of a tenant.
-    pub fn all_of(&self, tenant: TenantId) -> String {
-        let world = self.world.lock().unwrap();
-        let devices: Vec<_> = world.devices.iter().filter(|(key, _)| key.tenant == tenant).collect();
-        let groups: Vec<_> = world.groups.iter().filter(|((of, _), _)| *of == tenant).collect();
+    pub fn dump_tenant(&self, tenant: TenantId) -> String {
+        let state = self.state.lock().unwrap();
+        let devices: Vec<_> = state.devices.iter().filter(|(key, _)| key.tenant == tenant).collect();
+        let groups: Vec<_> = state.groups.iter().filter(|((of, _), _)| *of == tenant).collect();
         let access = self.access.borrow();
         let tokens: Vec<_> = access
             .tokens
@@ -138,11 +139,11 @@ impl Fake {
     }
 
     /// As the catalog does, but for its bounds.
-    fn change_policies(&self, change: PolicyChange) -> Result<AdminDone, Denied> {
-        let change = change.stamped(node_base::clock::now(), None);
-        let (tenant, name) = change.about();
+    fn change_policies(&self, change: PolicyChange) -> Result<AnyAdminResponse, AdminRejection> {
+        let change = change.with_requester(node_base::clock::now(), None);
+        let (tenant, name) = change.target();
         let at = (tenant, name.to_owned());
-        let denied = |kind| Denied {
+        let denied = |kind| AdminRejection {
             kind,
             reason: format!("policy {} is there, or is not", at.1),
         };
@@ -151,7 +152,7 @@ impl Fake {
                 (PolicyChange::Create { policy, .. }, None) => {
                     access.policies.insert(at.clone(), *policy);
                 }
-                (PolicyChange::Create { .. }, Some(_)) => return Err(denied(DeniedKind::Conflict)),
+                (PolicyChange::Create { .. }, Some(_)) => return Err(denied(AdminRejectionKind::Conflict)),
                 (PolicyChange::Renew { which, key, .. }, Some(policy)) => match which {
                     WhichKey::Primary => policy.primary = key,
                     WhichKey::Secondary => policy.secondary = key,
@@ -159,89 +160,91 @@ impl Fake {
                 (PolicyChange::Delete { .. }, Some(_)) => {
                     access.policies.remove(&at);
                 }
-                (_, None) => return Err(denied(DeniedKind::NotFound)),
+                (_, None) => return Err(denied(AdminRejectionKind::NotFound)),
             }
-            Ok(AdminDone::Policy(access.policies.get(&at).cloned().map(Box::new)))
+            Ok(AnyAdminResponse::Policy(
+                access.policies.get(&at).cloned().map(Box::new),
+            ))
         })
     }
 
     /// Adds a tenant, or says why not.
-    fn change_tenants(&self, change: &TenantChange) -> Result<AdminDone, Denied> {
+    fn change_tenants(&self, change: &TenantChange) -> Result<AnyAdminResponse, AdminRejection> {
         let (TenantChange::Create { name, .. } | TenantChange::Set { name, .. }) = change;
-        let changed = self.tenants.borrow().changed(change);
-        let changed = changed.map_err(|refusal| Denied {
+        let changed = self.tenants.borrow().with_change(change);
+        let changed = changed.map_err(|refusal| AdminRejection {
             kind: match refusal {
-                TenantRefusal::Missing(_) => DeniedKind::NotFound,
-                TenantRefusal::Stale(_) => DeniedKind::Stale,
-                TenantRefusal::Taken(_) => DeniedKind::Conflict,
-                TenantRefusal::Invalid(_) => DeniedKind::Invalid,
+                TenantRefusal::Missing(_) => AdminRejectionKind::NotFound,
+                TenantRefusal::Stale(_) => AdminRejectionKind::Stale,
+                TenantRefusal::Taken(_) => AdminRejectionKind::Conflict,
+                TenantRefusal::Invalid(_) => AdminRejectionKind::Invalid,
             },
             reason: refusal.to_string(),
         })?;
-        let tenant = changed.named(name).cloned().expect("it was changed");
+        let tenant = changed.by_name(name).cloned().expect("it was changed");
         self.tenants.send_replace(Arc::new(changed));
-        Ok(AdminDone::TenantChanged(Box::new(tenant)))
+        Ok(AnyAdminResponse::TenantChanged(Box::new(tenant)))
     }
 
-    fn change_images(&self, change: ImageChange) -> Result<AdminDone, Denied> {
-        let mut images = Images::clone(&self.images.borrow());
-        let (tenant, id) = change.about();
+    fn change_images(&self, change: ImageChange) -> Result<AnyAdminResponse, AdminRejection> {
+        let mut images = ImageRegistry::clone(&self.images.borrow());
+        let (tenant, id) = change.key();
         let before = images.get(tenant, id).cloned();
-        images.apply(change).map_err(|refusal| Denied {
+        images.apply(change).map_err(|refusal| AdminRejection {
             kind: match refusal {
-                ImageRefusal::Missing => DeniedKind::NotFound,
-                _ => DeniedKind::Conflict,
+                ImageRefusal::Missing => AdminRejectionKind::NotFound,
+                _ => AdminRejectionKind::Conflict,
             },
             reason: refusal.to_string(),
         })?;
         let after = images.get(tenant, id).cloned();
         self.images.send_replace(Arc::new(images));
-        Ok(AdminDone::Image(ImageChanged {
-            was_known: before.is_some(),
+        Ok(AnyAdminResponse::Image(ImageChanged {
+            existed: before.is_some(),
             image: before.or(after).expect("it is there, or was"),
         }))
     }
 
     /// How many have not been met yet.
-    pub fn troubles(&self) -> usize {
-        self.world.lock().unwrap().trouble.len()
+    pub fn pending_faults(&self) -> usize {
+        self.state.lock().unwrap().faults.len()
     }
 
     /// Runs a command that did not come over HTTP.
     pub fn run(&self, key: &DeviceKey, command: &Command) -> CallResult {
-        self.world.lock().unwrap().run(key, command)
+        self.state.lock().unwrap().run(key, command)
     }
 
     /// The next trouble, as the future every question shares.
-    fn meet<'a, T: 'a>(
+    fn call_with_fault<'a, T: 'a>(
         &'a self,
         deadline: Duration,
-        answer: impl FnOnce(&mut World) -> Result<T, CallError> + 'a,
+        call: impl FnOnce(&mut FakeClusterState) -> Result<T, CallError> + 'a,
     ) -> LocalBoxFuture<'a, Result<T, CallError>> {
         assert!(deadline <= Duration::from_secs(60));
         async move {
-            let trouble = self.world.lock().unwrap().trouble.pop_front();
-            match trouble {
-                Some(Trouble::Error(error)) => Err(error),
-                Some(Trouble::Late(by)) => {
+            let fault = self.state.lock().unwrap().faults.pop_front();
+            match fault {
+                Some(InjectedCallFault::Error(error)) => Err(error),
+                Some(InjectedCallFault::Delay(by)) => {
                     tokio::time::sleep(by).await;
-                    answer(&mut self.world.lock().unwrap())
+                    call(&mut self.state.lock().unwrap())
                 }
-                Some(Trouble::Silence) => futures::future::pending().await,
-                Some(Trouble::Panic) => panic!("as the test asked"),
-                Some(Trouble::Nothing) | None => answer(&mut self.world.lock().unwrap()),
+                Some(InjectedCallFault::Hang) => futures::future::pending().await,
+                Some(InjectedCallFault::Panic) => panic!("as the test asked"),
+                Some(InjectedCallFault::PassThrough) | None => call(&mut self.state.lock().unwrap()),
             }
         }
         .boxed_local()
     }
 }
 
-impl World {
+impl FakeClusterState {
     fn run(&mut self, key: &DeviceKey, command: &Command) -> CallResult {
         self.now_ms += 1;
         let now = Timestamp(1_700_000_000_000 + self.now_ms);
-        let kept = self.devices.entry(key.clone()).or_default();
-        let before = kept.state.clone();
+        let stored = self.devices.entry(key.clone()).or_default();
+        let before = stored.state.clone();
         let policy = Policy {
             open_devices: true,
             ..Policy::default()
@@ -264,8 +267,8 @@ impl World {
                 ..
             } = event
             {
-                let queued = kept.state.messages().queued(*number).expect("decided events fit");
-                kept.feedback.push(FeedbackRow {
+                let queued = stored.state.messages().queued(*number).expect("decided events fit");
+                stored.feedback.push(FeedbackRow {
                     seq: *feedback_seq,
                     message_id: queued.id.to_string(),
                     outcome: *outcome,
@@ -274,11 +277,11 @@ impl World {
                     deliveries: queued.deliveries,
                 });
             }
-            apply(&mut kept.state, event, now).expect("decided events apply");
+            apply(&mut stored.state, event, now).expect("decided events apply");
             match event {
                 Event::TelemetryRecorded(recorded) => {
                     receipt.seq = recorded.seq;
-                    kept.rows.push(TelemetryRow {
+                    stored.rows.push(TelemetryRow {
                         seq: recorded.seq,
                         enqueued_at: now,
                         receipt,
@@ -287,27 +290,27 @@ impl World {
                     });
                 }
                 Event::MessageQueued(queued) => {
-                    kept.contents.insert(queued.number, queued.message.clone());
+                    stored.contents.insert(queued.number, queued.message.clone());
                 }
-                Event::DeviceDeleted => kept.rows.clear(),
+                Event::DeviceDeleted => stored.rows.clear(),
                 _ => {}
             }
         }
-        Ok(Reply {
-            answer: answer(&key.device, &before, &kept.state, command, &events),
+        Ok(CallReply {
+            answer: answer(&key.device, &before, &stored.state, command, &events),
             receipt: (!events.is_empty()).then_some(receipt),
         })
     }
 
     fn telemetry(&mut self, key: &DeviceKey, query: &TelemetryQuery) -> Result<TelemetryPage, CallError> {
         self.run(key, &Command::ReadDevice)?;
-        let kept = &self.devices[key];
-        let wanted = |row: &&TelemetryRow| {
+        let stored = &self.devices[key];
+        let matches = |row: &&TelemetryRow| {
             row.seq > query.after_seq
                 && query.from.is_none_or(|from| row.enqueued_at >= from)
                 && query.to.is_none_or(|to| row.enqueued_at < to)
         };
-        let mut rows: Vec<_> = kept.rows.iter().filter(wanted).cloned().collect();
+        let mut rows: Vec<_> = stored.rows.iter().filter(matches).cloned().collect();
         let more = rows.len() > query.limit as usize;
         rows.truncate(query.limit as usize);
         let next = rows.last().filter(|_| more).map(|row| row.seq);
@@ -316,8 +319,8 @@ impl World {
 
     fn messages(&mut self, key: &DeviceKey, query: &MessageQuery) -> Result<MessagePage, CallError> {
         self.run(key, &Command::ReadMessages)?;
-        let kept = &self.devices[key];
-        let messages = kept.state.messages();
+        let stored = &self.devices[key];
+        let messages = stored.state.messages();
         let row = |number, row, state, enqueued_at, expires_at, deliveries| MessageRow {
             number,
             state,
@@ -325,7 +328,7 @@ impl World {
             expires_at,
             deliveries,
             receipt: "0-1-1-0".parse().expect("a receipt"),
-            message: kept.contents[&row].clone(),
+            message: stored.contents[&row].clone(),
         };
         let queue = messages.queue.iter().map(|q| {
             let expires_at = Some(q.expires_at);
@@ -372,13 +375,13 @@ impl World {
     }
 
     /// Those of a tenant for which the condition is true, with their twins.
-    fn that_fit(&self, tenant: TenantId, filter: Option<&Expr>) -> Vec<FoundDevice> {
+    fn matching_devices(&self, tenant: TenantId, filter: Option<&Expr>) -> Vec<FoundDevice> {
         let of_tenant = self.devices.iter().filter(|(key, _)| key.tenant == tenant);
-        let found = of_tenant.filter_map(|(key, kept)| {
-            let view = device_view(&key.device, &kept.state)?;
-            let fits = filter.is_none_or(|filter| filter.selects(&view, |section| kept.document(section)).unwrap());
-            let twin = answer(&key.device, &kept.state, &kept.state, &Command::ReadTwin, &[]);
-            let Answer::Twin(twin) = twin else { return None };
+        let found = of_tenant.filter_map(|(key, stored)| {
+            let view = device_view(&key.device, &stored.state)?;
+            let fits = filter.is_none_or(|filter| filter.selects(&view, |section| stored.document(section)).unwrap());
+            let twin = answer(&key.device, &stored.state, &stored.state, &Command::ReadTwin, &[]);
+            let CommandResponse::Twin(twin) = twin else { return None };
             fits.then_some(FoundDevice {
                 view,
                 twin: Some(*twin),
@@ -388,7 +391,7 @@ impl World {
     }
 
     fn find(&self, query: &DeviceQuery, with_twins: bool) -> FoundPage {
-        let mut devices = self.that_fit(query.tenant, query.filter.as_ref());
+        let mut devices = self.matching_devices(query.tenant, query.filter.as_ref());
         devices.retain(|found| query.after.as_ref().is_none_or(|after| found.view.id > *after));
         let more = devices.len() > query.limit as usize;
         devices.truncate(query.limit as usize);
@@ -407,21 +410,21 @@ impl World {
             as_of: vec![self.index; usize::from(SHARDS)],
             ..DeviceCount::default()
         };
-        for found in self.that_fit(query.tenant, query.filter.as_ref()) {
-            let kept = &self.devices[&DeviceKey::new(query.tenant, found.view.id.clone())];
+        for found in self.matching_devices(query.tenant, query.filter.as_ref()) {
+            let stored = &self.devices[&DeviceKey::new(query.tenant, found.view.id.clone())];
             let mut facts = DeviceFacts::new(&found.view);
-            let mut read = |section| kept.document(section);
+            let mut read = |section| stored.document(section);
             let labels = query
                 .by
                 .iter()
-                .map(|name| facts.ask(&mut read, |facts| name.label(facts)));
+                .map(|name| facts.evaluate_lazily(&mut read, |facts| name.label(facts)));
             tally.add(labels.collect::<Result<_, _>>().unwrap(), 1);
         }
         tally
     }
 
     fn status(&self) -> ClusterStatus {
-        let shard = |id| ShardStatus {
+        let shard = |id| ShardGroupStatus {
             id,
             leader: Some(1),
             term: 1,
@@ -433,7 +436,7 @@ impl World {
             fault: None,
             target: vec![1, 2, 3],
         };
-        let node = |id| NodeStatus {
+        let node = |id| ClusterNodeStatus {
             id,
             zone: format!("zone-{id}"),
             state: if self.draining.contains(&id) {
@@ -442,7 +445,7 @@ impl World {
                 NodeState::Up
             },
             version: "0.1.0".into(),
-            level: Level::SPOKEN,
+            level: Level::MAX_SUPPORTED,
             mqtt: "127.0.0.1:18830".into(),
             http: "127.0.0.1:18831".into(),
             peer: "127.0.0.1:18832".into(),
@@ -464,13 +467,13 @@ impl World {
             replication: 3,
             moving: None,
             next_node: 4,
-            level: Level::SPOKEN,
+            level: Level::MAX_SUPPORTED,
             tokens: Vec::new(),
         }
     }
 }
 
-impl Source for Fake {
+impl LiveSource for FakeBackend {
     fn shards(&self) -> u16 {
         SHARDS
     }
@@ -494,7 +497,7 @@ impl Source for Fake {
     }
 }
 
-impl Backend for Fake {
+impl Backend for FakeBackend {
     fn shard_of(&self, device: &DeviceKey) -> ShardId {
         device.shard(SHARDS)
     }
@@ -505,9 +508,9 @@ impl Backend for Fake {
         command: Command,
         deadline: Duration,
     ) -> LocalBoxFuture<'a, CallResult> {
-        self.asked.lock().unwrap().push(command.clone());
-        *self.left.lock().unwrap() = deadline;
-        self.meet(deadline, move |world| world.run(device, &command))
+        self.commands.lock().unwrap().push(command.clone());
+        *self.last_timeout.lock().unwrap() = deadline;
+        self.call_with_fault(deadline, move |state| state.run(device, &command))
     }
 
     fn telemetry<'a>(
@@ -516,7 +519,7 @@ impl Backend for Fake {
         query: TelemetryQuery,
         deadline: Duration,
     ) -> LocalBoxFuture<'a, Result<TelemetryPage, CallError>> {
-        self.meet(deadline, move |world| world.telemetry(device, &query))
+        self.call_with_fault(deadline, move |state| state.telemetry(device, &query))
     }
 
     fn messages<'a>(
@@ -525,7 +528,7 @@ impl Backend for Fake {
         query: MessageQuery,
         deadline: Duration,
     ) -> LocalBoxFuture<'a, Result<MessagePage, CallError>> {
-        self.meet(deadline, move |world| world.messages(device, &query))
+        self.call_with_fault(deadline, move |state| state.messages(device, &query))
     }
 
     fn feedback<'a>(
@@ -534,7 +537,7 @@ impl Backend for Fake {
         page: (u64, u32),
         deadline: Duration,
     ) -> LocalBoxFuture<'a, Result<FeedbackPage, CallError>> {
-        self.meet(deadline, move |world| world.feedback(device, page))
+        self.call_with_fault(deadline, move |state| state.feedback(device, page))
     }
 
     fn find_devices(
@@ -545,8 +548,8 @@ impl Backend for Fake {
     ) -> LocalBoxFuture<'_, Result<FoundPage, CallError>> {
         // As nodes of the first version do.
         let upgrading = self.upgrading.load(Ordering::Relaxed);
-        self.meet(deadline, move |world| {
-            let mut page = world.find(&query, with_twins && !upgrading);
+        self.call_with_fault(deadline, move |state| {
+            let mut page = state.find(&query, with_twins && !upgrading);
             page.as_of.retain(|_| !upgrading);
             Ok(page)
         })
@@ -561,13 +564,13 @@ impl Backend for Fake {
             !self.upgrading.load(Ordering::Relaxed),
             "nodes of the first version cannot count"
         );
-        self.meet(deadline, move |world| Ok(world.count(&query)))
+        self.call_with_fault(deadline, move |state| Ok(state.count(&query)))
     }
 
     fn receipt(&self, receipt: Receipt, deadline: Duration) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>> {
-        self.meet(deadline, move |world| {
+        self.call_with_fault(deadline, move |state| {
             Ok(match receipt.term {
-                1 if receipt.index <= world.index => ReceiptState::Committed,
+                1 if receipt.index <= state.index => ReceiptState::Committed,
                 1 => ReceiptState::Absent,
                 _ => ReceiptState::Unknown,
             })
@@ -576,20 +579,20 @@ impl Backend for Fake {
 
     fn invoke<'a>(
         &'a self,
-        _: Option<By>,
+        _: Option<AuditOrigin>,
         device: &'a DeviceKey,
         (name, payload): (&'a str, String),
         timeout: Duration,
     ) -> LocalBoxFuture<'a, MethodResult> {
-        let asked = (device.clone(), name.to_owned(), payload, timeout);
+        let request = (device.clone(), name.to_owned(), payload, timeout);
         let mut calls = self.calls.lock().unwrap();
-        calls.asked.push(asked);
-        let answer = calls.answers.pop_front().unwrap_or(Err(MethodError::NotConnected));
+        calls.requests.push(request);
+        let answer = calls.results.pop_front().unwrap_or(Err(MethodError::NotConnected));
         async move { answer }.boxed_local()
     }
 
     fn status(&self) -> LocalBoxFuture<'_, ClusterStatus> {
-        async { self.world.lock().unwrap().status() }.boxed_local()
+        async { self.state.lock().unwrap().status() }.boxed_local()
     }
 
     fn digest(
@@ -597,17 +600,17 @@ impl Backend for Fake {
         shard: ShardId,
         index: Option<u64>,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<ReplicaDigest>, CallError>> {
-        self.meet(deadline, move |world| {
-            let applied = Some(index.unwrap_or(world.index));
+    ) -> LocalBoxFuture<'_, Result<Vec<ReplicaStateDigest>, CallError>> {
+        self.call_with_fault(deadline, move |state| {
+            let applied = Some(index.unwrap_or(state.index));
             let digest = Some(format!("{:032x}", shard.0));
-            let answers = |node| ReplicaDigest {
+            let answers = |node| ReplicaStateDigest {
                 node,
                 applied,
                 digest: digest.clone(),
                 error: None,
             };
-            let silent = ReplicaDigest {
+            let silent = ReplicaStateDigest {
                 node: 3,
                 applied: None,
                 digest: None,
@@ -619,49 +622,53 @@ impl Backend for Fake {
 
     fn admin(
         &self,
-        _: Option<By>,
-        ask: AdminAsk,
+        _: Option<AuditOrigin>,
+        ask: AnyAdminRequest,
         deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<AdminDone, Denied>, CallError>> {
-        self.meet(deadline, move |world| {
-            let missing = || Denied {
-                kind: DeniedKind::NotFound,
+    ) -> LocalBoxFuture<'_, Result<Result<AnyAdminResponse, AdminRejection>, CallError>> {
+        self.call_with_fault(deadline, move |state| {
+            let missing = || AdminRejection {
+                kind: AdminRejectionKind::NotFound,
                 reason: "there is no such group".into(),
             };
             Ok(match ask {
-                AdminAsk::PutEnrollment(PutEnrollment { tenant, id, group, .. }) => {
-                    world.groups.insert((tenant, id.clone()), (*group).clone());
-                    Ok(AdminDone::Enrollments(vec![(id, *group)]))
+                AnyAdminRequest::PutEnrollment(PutEnrollment { tenant, id, group, .. }) => {
+                    state.groups.insert((tenant, id.clone()), (*group).clone());
+                    Ok(AnyAdminResponse::Enrollments(vec![(id, *group)]))
                 }
-                AdminAsk::DropEnrollment(DropEnrollment { tenant, id }) => match world.groups.remove(&(tenant, id)) {
-                    Some(_) => Ok(EnrollmentDropped.into()),
-                    None => Err(missing()),
-                },
-                AdminAsk::ReadEnrollments(ReadEnrollments { tenant, id }) => {
-                    let wanted =
+                AnyAdminRequest::DropEnrollment(DeleteEnrollment { tenant, id }) => {
+                    match state.groups.remove(&(tenant, id)) {
+                        Some(_) => Ok(EnrollmentDeleted.into()),
+                        None => Err(missing()),
+                    }
+                }
+                AnyAdminRequest::ReadEnrollments(ReadEnrollments { tenant, id }) => {
+                    let matches =
                         |known: &(TenantId, String)| known.0 == tenant && id.as_ref().is_none_or(|id| *id == known.1);
-                    let found = world.groups.iter().filter(|(known, _)| wanted(known));
+                    let found = state.groups.iter().filter(|(known, _)| matches(known));
                     let found: Vec<_> = found.map(|((_, id), group)| (id.clone(), group.clone())).collect();
                     match id.is_some() && found.is_empty() {
                         true => Err(missing()),
-                        false => Ok(AdminDone::Enrollments(found)),
+                        false => Ok(AnyAdminResponse::Enrollments(found)),
                     }
                 }
-                AdminAsk::Remove(Remove { node: 3, dead: true }) => Ok(Removing { node: 3 }.into()),
-                AdminAsk::Rebalance(_) => Ok(AdminDone::from(Rebalancing {
+                AnyAdminRequest::Remove(RemoveNode { node: 3, dead: true }) => {
+                    Ok(NodeRemovalStarted { node: 3 }.into())
+                }
+                AnyAdminRequest::Rebalance(_) => Ok(AnyAdminResponse::from(RebalanceStarted {
                     replicas: 19,
                     replication: 3,
                 })),
-                AdminAsk::Admit(newcomer) if newcomer.token.is_some() => Err(Denied {
-                    kind: DeniedKind::Forbidden,
+                AnyAdminRequest::Admit(newcomer) if newcomer.token.is_some() => Err(AdminRejection {
+                    kind: AdminRejectionKind::Forbidden,
                     reason: "no such token".into(),
                 }),
-                AdminAsk::Admit(newcomer) => Ok(AdminDone::Admitted(Admitted {
+                AnyAdminRequest::Admit(newcomer) => Ok(AnyAdminResponse::Admitted(NodeAdmitted {
                     node: newcomer.wanted.unwrap_or(4),
                     shards: SHARDS,
                     peers: vec![(1, "127.0.0.1:1".into())],
                 })),
-                AdminAsk::AddApiToken(AddApiToken { id, life_ms, token }) => {
+                AnyAdminRequest::AddApiToken(AddApiToken { id, life_ms, token }) => {
                     let created = node_base::clock::now();
                     let token = ApiToken {
                         created,
@@ -671,26 +678,28 @@ impl Backend for Fake {
                     self.change(|access| access.tokens.insert(id, token.clone()));
                     Ok(ApiTokenAdded { token }.into())
                 }
-                AdminAsk::ChangeTenant(change) => self.change_tenants(&change),
-                AdminAsk::ChangeImage(change) => self.change_images(change),
-                AdminAsk::ChangePolicy(change) => self.change_policies(change),
-                AdminAsk::ReadPolicy(ReadPolicy { tenant, name }) => match self.access.borrow().policy(tenant, &name) {
-                    Some(policy) => Ok(AdminDone::Policy(Some(Box::new(policy.clone())))),
-                    None => Err(missing()),
-                },
-                AdminAsk::RevokeApiToken(RevokeApiToken { id, tenant }) => match self.change(|access| {
+                AnyAdminRequest::ChangeTenant(change) => self.change_tenants(&change),
+                AnyAdminRequest::ChangeImage(change) => self.change_images(change),
+                AnyAdminRequest::ChangePolicy(change) => self.change_policies(change),
+                AnyAdminRequest::ReadPolicy(ReadPolicy { tenant, name }) => {
+                    match self.access.borrow().policy(tenant, &name) {
+                        Some(policy) => Ok(AnyAdminResponse::Policy(Some(Box::new(policy.clone())))),
+                        None => Err(missing()),
+                    }
+                }
+                AnyAdminRequest::RevokeApiToken(RevokeApiToken { id, tenant }) => match self.change(|access| {
                     let known = access.tokens.get(&id)?;
                     let mine = tenant.is_none() || known.tenant == tenant;
                     mine.then(|| access.tokens.remove(&id)).flatten()
                 }) {
                     Some(_) => Ok(TokenRevoked.into()),
-                    None => Err(Denied {
-                        kind: DeniedKind::NotFound,
+                    None => Err(AdminRejection {
+                        kind: AdminRejectionKind::NotFound,
                         reason: "there is no such token".into(),
                     }),
                 },
-                _ => Err(Denied {
-                    kind: DeniedKind::Conflict,
+                _ => Err(AdminRejection {
+                    kind: AdminRejectionKind::Conflict,
                     reason: "too few nodes would be left".into(),
                 }),
             })
@@ -699,15 +708,15 @@ impl Backend for Fake {
 
     fn set_draining(
         &self,
-        _: Option<By>,
+        _: Option<AuditOrigin>,
         (node, draining): (NodeId, bool),
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<(), CallError>> {
-        self.meet(deadline, move |world| {
+        self.call_with_fault(deadline, move |state| {
             if draining {
-                world.draining.insert(node);
+                state.draining.insert(node);
             } else {
-                world.draining.remove(&node);
+                state.draining.remove(&node);
             }
             Ok(())
         })
@@ -716,23 +725,23 @@ impl Backend for Fake {
     fn level(&self) -> Level {
         match self.upgrading.load(Ordering::Relaxed) {
             true => Level::FIRST,
-            false => Level::SPOKEN,
+            false => Level::MAX_SUPPORTED,
         }
     }
 
-    fn raise_level(&self, _: By, deadline: Duration) -> LocalBoxFuture<'_, Result<Level, CallError>> {
-        self.meet(deadline, |_| Ok(Level::SPOKEN))
+    fn raise_level(&self, _: AuditOrigin, deadline: Duration) -> LocalBoxFuture<'_, Result<Level, CallError>> {
+        self.call_with_fault(deadline, |_| Ok(Level::MAX_SUPPORTED))
     }
 
-    fn ask(&self, _node: NodeId, ask: Ask, deadline: Duration) -> LocalBoxFuture<'_, AskResult> {
-        self.meet(deadline, move |_| match ask {
-            Ask::Scrub(_) => Ok(Told::from(ScrubReport {
+    fn ask(&self, _node: NodeId, ask: AnyRequest, deadline: Duration) -> LocalBoxFuture<'_, RpcResult> {
+        self.call_with_fault(deadline, move |_| match ask {
+            AnyRequest::StartScrub(_) => Ok(AnyResponse::from(ScrubReport {
                 running: true,
                 passes: 1,
                 bytes: 2,
             })),
-            Ask::Flush(_) => Ok(Told::from(())),
-            Ask::HeldImages(HeldImages(ids)) => Ok(Told::from(ids)),
+            AnyRequest::StartFlush(_) => Ok(AnyResponse::from(())),
+            AnyRequest::ListStoredImages(ListStoredImages(ids)) => Ok(AnyResponse::from(ids)),
             _ => Err(CallError::Unknown),
         })
     }
@@ -741,11 +750,16 @@ impl Backend for Fake {
         1
     }
 
-    fn key_care(&self) -> KeyCare {
-        KeyCare::default()
+    fn key_protection(&self) -> KeyProtection {
+        KeyProtection::default()
     }
 
-    fn audit(&self, _: AuditAsk, _: Option<NodeId>, _: Duration) -> LocalBoxFuture<'_, Result<AuditTold, CallError>> {
+    fn audit(
+        &self,
+        _: AuditReadRequest,
+        _: Option<NodeId>,
+        _: Duration,
+    ) -> LocalBoxFuture<'_, Result<AuditReadResponse, CallError>> {
         async { Err(CallError::Unknown) }.boxed_local()
     }
 
@@ -754,19 +768,19 @@ impl Backend for Fake {
         _: Vec<TenantId>,
         _: Option<NodeId>,
         _: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<(ChainId, Head)>, CallError>> {
+    ) -> LocalBoxFuture<'_, Result<Vec<(ChainId, AuditChainHead)>, CallError>> {
         async { Ok(Vec::new()) }.boxed_local()
     }
 
-    fn audit_search(&self, _: Search, _: Duration) -> LocalBoxFuture<'_, Result<Found, CallError>> {
-        async { Ok(Found::default()) }.boxed_local()
+    fn audit_search(&self, _: AuditSearch, _: Duration) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>> {
+        async { Ok(AuditSearchResult::default()) }.boxed_local()
     }
 
     fn catalog(&self) -> Arc<Catalog> {
         self.catalog.lock().unwrap().clone()
     }
 
-    fn access(&self) -> watch::Receiver<Arc<Access>> {
+    fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         self.access.subscribe()
     }
 
@@ -778,12 +792,12 @@ impl Backend for Fake {
         self.draining.load(Ordering::Relaxed)
     }
 
-    fn unready(&self) -> Vec<Unfit> {
-        let fitness = Fitness::default();
-        let note = |reason, is: &AtomicBool| fitness.note(reason, is.load(Ordering::Relaxed).then(String::new));
-        note(Reason::Draining, &self.draining);
-        note(Reason::Leaderless, &self.leaderless);
-        fitness.now()
+    fn unready_reasons(&self) -> Vec<NodeHealthIssue> {
+        let fitness = NodeHealth::default();
+        let note = |reason, is: &AtomicBool| fitness.report(reason, is.load(Ordering::Relaxed).then(String::new));
+        note(UnhealthyReason::Draining, &self.draining);
+        note(UnhealthyReason::Leaderless, &self.leaderless);
+        fitness.current()
     }
 
     fn caught_up(&self) -> bool {

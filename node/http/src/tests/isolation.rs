@@ -13,9 +13,9 @@ use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::json;
 
-use super::{edge, json, send, Answer, Edge};
-use crate::auth::Needs;
-use crate::routes::{API, AZURE};
+use super::{json, send, test_server, TestResponse, TestServer};
+use crate::auth::AuthRequirement;
+use crate::router::{API, AZURE};
 
 /// `HOLDFAST_REQUESTS` asks more.
 const REQUESTS: usize = 4_000;
@@ -27,17 +27,18 @@ const SECRET: &str = "zeta-keeps-this-to-itself";
 const KEY: &str = "emV0YS1rZWVwcy1pdHMta2V5cw==";
 
 /// What the victim has that others may know the names of.
-struct Known {
+struct VictimIdentifiers {
     receipt: String,
     cursor: String,
     token: String,
 }
 
 /// Fills the victim's tenant: a device that has the name of another's, and one of its own.
-async fn fill(edge: &Edge) -> Known {
-    let zeta = edge.token_of("zeta", "owner").await;
-    let put = |path: &str, body: String| json(edge.with(&zeta, "PUT", path), &body);
-    let post = |path: &str, body: String| json(edge.with(&zeta, "POST", path), &body).header("Idempotency-Key", "zkey");
+async fn populate_victim(edge: &TestServer) -> VictimIdentifiers {
+    let zeta = edge.tenant_token("zeta", "owner").await;
+    let put = |path: &str, body: String| json(edge.request_as(&zeta, "PUT", path), &body);
+    let post =
+        |path: &str, body: String| json(edge.request_as(&zeta, "POST", path), &body).header("Idempotency-Key", "zkey");
     for id in ["lamp", "zeta-own", "hub"] {
         let device = format!("/devices/{id}");
         send(put(&device, "{}".into())).await.expect(201);
@@ -67,7 +68,7 @@ async fn fill(edge: &Edge) -> Known {
         .await
         .expect(200);
     let token = json!({"name": SECRET, "role": "auditor"}).to_string();
-    send(json(edge.with(&zeta, "POST", "/tokens"), &token))
+    send(json(edge.request_as(&zeta, "POST", "/tokens"), &token))
         .await
         .expect(201);
     let group = json!({"primary_key": KEY, "secondary_key": KEY, "desired": {"secret": SECRET}});
@@ -75,57 +76,57 @@ async fn fill(edge: &Edge) -> Known {
     let policy = json!({"rights": ["ServiceConnect"], "primary_key": KEY, "secondary_key": KEY});
     send(put("/policies/zpolicy", policy.to_string())).await.expect(201);
     // Both are in its own answers, so that their absence elsewhere means something.
-    let own = send(edge.with(&zeta, "GET", "/devices/lamp/credentials"))
+    let own = send(edge.request_as(&zeta, "GET", "/devices/lamp/credentials"))
         .await
         .expect(200);
     assert!(own.text.contains(KEY));
-    let own = send(edge.with(&zeta, "GET", "/devices/lamp/telemetry"))
+    let own = send(edge.request_as(&zeta, "GET", "/devices/lamp/telemetry"))
         .await
         .expect(200);
     assert!(own.text.contains(SECRET));
-    let page = send(edge.with(&zeta, "GET", "/devices?limit=1"))
+    let page = send(edge.request_as(&zeta, "GET", "/devices?limit=1"))
         .await
         .expect(200)
         .json();
-    Known {
+    VictimIdentifiers {
         receipt: own.json()["items"][0]["receipt"].as_str().unwrap().to_owned(),
         cursor: page["next"].as_str().unwrap().to_owned(),
         token: zeta.split('-').nth(1).unwrap().to_owned(),
     }
 }
 
-/// So many of [`strangers`] have a tenant's token; the others have the cluster's own.
-const OF_TENANTS: usize = 4;
+/// So many of [`other_callers`] have a tenant's token; the others have the cluster's own.
+const TENANT_CALLERS: usize = 4;
 
 /// Who asks, and which tenant it names by right.
-struct Who {
+struct TestCaller {
     token: String,
     named: Option<&'static str>,
 }
 
 /// Every credential that is not the victim's.
-async fn strangers(edge: &Edge) -> Vec<Who> {
+async fn other_callers(edge: &TestServer) -> Vec<TestCaller> {
     let mut all = Vec::new();
     for role in ["owner", "operator", "developer", "auditor"] {
-        let token = edge.token_of("acme", role).await;
-        all.push(Who { token, named: None });
+        let token = edge.tenant_token("acme", role).await;
+        all.push(TestCaller { token, named: None });
     }
     // The cluster's own, when they mean somebody else: the other tenant, or nobody in particular.
-    let within = Permissions::of(Permission::ALL).within_tenants();
+    let within = Permissions::of(Permission::ALL).tenant_scoped();
     let (_, token) = edge.token("owner", &within.names()).await;
-    all.push(Who {
+    all.push(TestCaller {
         token,
         named: Some("acme"),
     });
     let tokens = Permissions::of(&[Permission::TokensRead, Permission::TokensWrite]);
     let (_, token) = edge.token("owner", &within.without(tokens).names()).await;
-    all.push(Who { token, named: None });
+    all.push(TestCaller { token, named: None });
     all
 }
 
 #[derive(Clone, Debug)]
-struct Request {
-    who: usize,
+struct GeneratedRequest {
+    caller: usize,
     route: usize,
     id: String,
     more: &'static str,
@@ -139,7 +140,7 @@ fn pick(list: &[&'static str]) -> impl Strategy<Value = &'static str> {
     proptest::sample::select(list.to_vec())
 }
 
-fn requests(routes: usize, known: &Known) -> impl Strategy<Value = Request> {
+fn requests(routes: usize, known: &VictimIdentifiers) -> impl Strategy<Value = GeneratedRequest> {
     let own = pick(&["lamp", "zeta-own", "child", "hub", "zgroup", "zpolicy"]);
     let tricks = pick(&[
         "zeta",
@@ -242,9 +243,9 @@ fn requests(routes: usize, known: &Known) -> impl Strategy<Value = Request> {
         r#"[{"id":"lamp","importMode":"delete"}]"#,
     ]));
     let how = (0..6usize, 0..routes, any::<bool>());
-    (how, ids, more, queries, headers, bodies).prop_map(|((who, route, is_merge), id, more, query, header, body)| {
-        Request {
-            who,
+    (how, ids, more, queries, headers, bodies).prop_map(|((caller, route, is_merge), id, more, query, header, body)| {
+        GeneratedRequest {
+            caller,
             route,
             id,
             more,
@@ -257,11 +258,16 @@ fn requests(routes: usize, known: &Known) -> impl Strategy<Value = Request> {
 }
 
 /// Of the API and of Azure's beside it.
-fn route(number: usize) -> &'static (Method, &'static str, Needs) {
+fn route(number: usize) -> &'static (Method, &'static str, AuthRequirement) {
     API.get(number).unwrap_or_else(|| &AZURE[number - API.len()])
 }
 
-async fn ask(edge: &Edge, who: &Who, known: &Known, request: &Request) -> Answer {
+async fn send_request(
+    edge: &TestServer,
+    caller: &TestCaller,
+    known: &VictimIdentifiers,
+    request: &GeneratedRequest,
+) -> TestResponse {
     let (method, path, _) = route(request.route);
     let path = path
         .replace("{id}", &request.id)
@@ -269,16 +275,16 @@ async fn ask(edge: &Edge, who: &Who, known: &Known, request: &Request) -> Answer
         .replace("{name}", request.more)
         .replace("{message_id}", request.more)
         .replace("{receipt}", &known.receipt);
-    let mut asked = edge
-        .bare(method.as_str(), &format!("{path}{}", request.query))
-        .bearer_auth(&who.token);
-    if let Some(named) = who.named {
-        asked = asked.header(TENANT_HEADER, named);
+    let mut builder = edge
+        .anonymous(method.as_str(), &format!("{path}{}", request.query))
+        .bearer_auth(&caller.token);
+    if let Some(named) = caller.named {
+        builder = builder.header(TENANT_HEADER, named);
     }
     match request.header {
         // By right: of the cluster's own tokens the one that names the victim is no stranger.
-        Some((TENANT_HEADER, value)) if value.trim() == "zeta" && request.who >= OF_TENANTS => {}
-        Some((name, value)) => asked = asked.header(name, value),
+        Some((TENANT_HEADER, value)) if value.trim() == "zeta" && request.caller >= TENANT_CALLERS => {}
+        Some((name, value)) => builder = builder.header(name, value),
         None => {}
     }
     if let Some(body) = request.body {
@@ -286,12 +292,12 @@ async fn ask(edge: &Edge, who: &Who, known: &Known, request: &Request) -> Answer
             true => "application/merge-patch+json",
             false => "application/json",
         };
-        asked = asked.header("Content-Type", kind).body(body);
+        builder = builder.header("Content-Type", kind).body(body);
     }
-    match asked.build() {
+    match builder.build() {
         Ok(built) => super::read(edge.client.execute(built).await.unwrap()).await,
         // No client can say it.
-        Err(_) => Answer {
+        Err(_) => TestResponse {
             status: 0,
             headers: Default::default(),
             text: String::new(),
@@ -304,15 +310,15 @@ fn from_environment<T: std::str::FromStr>(name: &str) -> Option<T> {
 }
 
 #[actix_web::test]
-async fn nothing_that_is_asked_reaches_another_tenant() {
-    let edge = edge();
+async fn no_request_crosses_tenants() {
+    let edge = test_server();
     edge.tenant("acme").await;
     edge.tenant("zeta").await;
-    let victim = edge.fake.tenants.borrow().named("zeta").unwrap().id;
+    let victim = edge.fake.tenants.borrow().by_name("zeta").unwrap().id;
     assert_eq!(victim, TenantId(3), "the tricks name it by its number");
-    let known = fill(&edge).await;
-    let strangers = strangers(&edge).await;
-    let before = edge.fake.all_of(victim);
+    let known = populate_victim(&edge).await;
+    let non_victim_callers = other_callers(&edge).await;
+    let before = edge.fake.dump_tenant(victim);
     assert!(before.contains(SECRET));
 
     let seed = from_environment("HOLDFAST_SEED").unwrap_or(SEED);
@@ -322,7 +328,7 @@ async fn nothing_that_is_asked_reaches_another_tenant() {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let requests = requests(API.len() + AZURE.len(), &known);
-    let mut answered = [0; 6];
+    let mut successes = [0; 6];
     for number in 0..count {
         let request = requests.new_tree(&mut runner).unwrap().current();
         let &(_, path, needs) = route(request.route);
@@ -330,28 +336,31 @@ async fn nothing_that_is_asked_reaches_another_tenant() {
         if path == "/api/v1/events" {
             continue;
         }
-        let who = &strangers[request.who];
-        let answer = ask(&edge, who, &known, &request).await;
-        let what = format!(
+        let caller = &non_victim_callers[request.caller];
+        let response = send_request(&edge, caller, &known, &request).await;
+        let description = format!(
             "seed {seed}, request {number}: {request:?} at {path} ({needs:?}): {}",
-            answer.text
+            response.text
         );
-        let told = format!("{} {:?}", answer.text, answer.headers);
-        assert!(!told.contains(SECRET) && !told.contains(KEY), "it was told: {what}");
-        assert_eq!(edge.fake.all_of(victim), before, "it was changed: {what}");
-        assert_ne!(answer.status, 500, "{what}");
-        answered[request.who] += usize::from((200..300).contains(&answer.status));
+        let response_text = format!("{} {:?}", response.text, response.headers);
+        assert!(
+            !response_text.contains(SECRET) && !response_text.contains(KEY),
+            "it was told: {description}"
+        );
+        assert_eq!(edge.fake.dump_tenant(victim), before, "it was changed: {description}");
+        assert_ne!(response.status, 500, "{description}");
+        successes[request.caller] += usize::from((200..300).contains(&response.status));
     }
-    let asked = edge
+    let called = edge
         .fake
         .calls
         .lock()
         .unwrap()
-        .asked
+        .requests
         .iter()
         .any(|(key, ..)| key.tenant == victim);
-    assert!(!asked, "a method of the victim's device was called");
+    assert!(!called, "a method of the victim's device was called");
     // They were no idle knocks: each did a lot in its own tenant.
-    assert!(answered.iter().all(|count| *count > 5), "{answered:?}");
-    assert!(matches!(API[0].2, Needs::Token(_)));
+    assert!(successes.iter().all(|count| *count > 5), "{successes:?}");
+    assert!(matches!(API[0].2, AuthRequirement::Token(_)));
 }

@@ -2,29 +2,29 @@
 
 use std::time::Duration;
 
-use ::cluster::api::{MethodAnswer, MethodError, MethodResult};
+use ::cluster::api::{DeviceMethodResponse, MethodError, MethodResult};
 use actors::device::Refusal;
 use serde_json::json;
 
 use super::*;
 
-impl Edge {
-    async fn invoke(&self, path: &str, body: &str, answer: MethodResult) -> Answer {
-        self.fake.calls.lock().unwrap().answers.push_back(answer);
+impl TestServer {
+    async fn invoke(&self, path: &str, body: &str, answer: MethodResult) -> TestResponse {
+        self.fake.calls.lock().unwrap().results.push_back(answer);
         self.send_json("POST", path, body).await
     }
 }
 
-fn answered(status: i32, payload: &str) -> MethodResult {
-    Ok(MethodAnswer {
+fn method_response(status: i32, payload: &str) -> MethodResult {
+    Ok(DeviceMethodResponse {
         status,
         payload: payload.to_owned(),
     })
 }
 
 #[actix_web::test]
-async fn a_call_is_put_as_it_came_and_its_answer_given_back() {
-    let edge = edge();
+async fn call_and_response_are_passed_through() {
+    let edge = test_server();
     let path = "/devices/lamp/methods/blink";
     let rows = [
         (r#"{"payload":{"n":1.50},"timeout_ms":5}"#, r#"{"n":1.50}"#, 5),
@@ -34,30 +34,30 @@ async fn a_call_is_put_as_it_came_and_its_answer_given_back() {
     ];
     for (body, payload, timeout_ms) in rows {
         let answer = edge
-            .invoke(path, body, answered(299, r#"{"done":2.50}"#))
+            .invoke(path, body, method_response(299, r#"{"done":2.50}"#))
             .await
             .expect(200);
         assert_eq!(answer.text, r#"{"status":299,"payload":{"done":2.50}}"#);
-        let (device, name, given, timeout) = edge.fake.calls.lock().unwrap().asked.pop().unwrap();
+        let (device, name, given, timeout) = edge.fake.calls.lock().unwrap().requests.pop().unwrap();
         assert_eq!(
             (device.device.as_str(), name.as_str(), given.as_str()),
             ("lamp", "blink", payload)
         );
         assert_eq!(timeout, Duration::from_millis(timeout_ms), "{body}");
     }
-    edge.invoke(&format!("{path}?timeout_ms=700"), "", answered(200, "null"))
+    edge.invoke(&format!("{path}?timeout_ms=700"), "", method_response(200, "null"))
         .await
         .expect(200);
     assert_eq!(
-        edge.fake.calls.lock().unwrap().asked.pop().unwrap().3,
+        edge.fake.calls.lock().unwrap().requests.pop().unwrap().3,
         Duration::from_millis(700)
     );
 }
 
 /// 404 and `not-delivered` say that nothing was sent; `unknown` that it was.
 #[actix_web::test]
-async fn each_end_of_a_call_has_its_problem() {
-    let edge = edge();
+async fn each_method_error_maps_to_a_problem() {
+    let edge = test_server();
     let rows = [
         (MethodError::Refused(Refusal::NotRegistered), 404, "device-not-found"),
         (MethodError::Refused(Refusal::Disabled), 409, "device-disabled"),
@@ -73,7 +73,7 @@ async fn each_end_of_a_call_has_its_problem() {
         ),
         (MethodError::Unknown, 504, "unknown"),
         (
-            MethodError::BadAnswer {
+            MethodError::InvalidResponse {
                 reason: "no JSON object".into(),
             },
             502,
@@ -87,8 +87,8 @@ async fn each_end_of_a_call_has_its_problem() {
 }
 
 #[actix_web::test]
-async fn bad_calls_are_refused_before_anything_is_sent() {
-    let edge = edge();
+async fn invalid_calls_are_rejected_before_sending() {
+    let edge = test_server();
     let large = json!({ "payload": "x".repeat(128 * 1024) }).to_string();
     let rows = [
         ("/devices/lamp/methods/res", "{}", 400, "bad-method-name"),
@@ -111,7 +111,7 @@ async fn bad_calls_are_refused_before_anything_is_sent() {
     for (path, body, status, name) in rows {
         edge.send_json("POST", path, body).await.problem(status, name);
     }
-    assert!(edge.fake.calls.lock().unwrap().asked.is_empty());
+    assert!(edge.fake.calls.lock().unwrap().requests.is_empty());
     edge.get("/devices/lamp/methods/a")
         .await
         .problem(405, "method-not-allowed");

@@ -4,12 +4,12 @@ mod artifacts;
 mod azure;
 mod cluster;
 mod credentials;
+mod device_auth;
 mod devices;
-mod edge;
+mod failures;
 pub(crate) mod fake;
 mod isolation;
 mod methods;
-mod own;
 mod policies;
 mod registrations;
 mod series;
@@ -17,85 +17,85 @@ mod session;
 mod shares;
 mod telemetry;
 mod tenants;
+mod test_server;
 mod tokens;
-mod trouble;
 mod twin;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use node_base::observe::metrics::Metrics;
+use node_base::observe::metrics::MetricsExporter;
 use reqwest::header::HeaderMap;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 
 use super::problem::{PROBLEM_JSON, TYPE_PREFIX};
-use super::{serve, HttpConfig, HttpServer, Token};
-use fake::Fake;
+use super::{serve, HttpConfig, HttpServer, OperatorToken};
+use fake::FakeBackend;
 
 const TOKEN: &str = "operator-token-of-the-tests";
 
 /// A running server, its client and its cluster.
-struct Edge {
+struct TestServer {
     server: HttpServer,
     client: Client,
-    fake: Arc<Fake>,
+    fake: Arc<FakeBackend>,
 }
 
 /// One answer, read to the end.
-struct Answer {
+struct TestResponse {
     status: u16,
     headers: HeaderMap,
     text: String,
 }
 
-fn edge() -> Edge {
-    edge_with(|_| ())
+fn test_server() -> TestServer {
+    test_server_with(|_| ())
 }
 
-fn edge_with(change: impl FnOnce(&mut HttpConfig)) -> Edge {
-    edge_before(Arc::new(Fake::default()), change)
+fn test_server_with(change: impl FnOnce(&mut HttpConfig)) -> TestServer {
+    test_server_for(Arc::new(FakeBackend::default()), change)
 }
 
-fn edge_before(fake: Arc<Fake>, change: impl FnOnce(&mut HttpConfig)) -> Edge {
-    let token = Token::new(TOKEN).unwrap();
+fn test_server_for(fake: Arc<FakeBackend>, change: impl FnOnce(&mut HttpConfig)) -> TestServer {
+    let token = OperatorToken::new(TOKEN).unwrap();
     let mut config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), token);
     change(&mut config);
-    let (metrics, _) = Metrics::detached().unwrap();
+    let (metrics, _) = MetricsExporter::detached().unwrap();
     let server = serve(config, fake.clone(), fake.clone(), metrics).unwrap();
     let client = Client::builder()
         .no_proxy()
         .timeout(Duration::from_secs(20))
         .build()
         .unwrap();
-    Edge { server, client, fake }
+    TestServer { server, client, fake }
 }
 
-impl Edge {
+impl TestServer {
     fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.server.addr())
     }
 
     /// Without a token.
-    fn bare(&self, method: &str, path: &str) -> RequestBuilder {
+    fn anonymous(&self, method: &str, path: &str) -> RequestBuilder {
         self.client
             .request(Method::from_bytes(method.as_bytes()).unwrap(), self.url(path))
     }
 
     fn request(&self, method: &str, path: &str) -> RequestBuilder {
-        self.bare(method, &format!("/api/v1{path}")).bearer_auth(TOKEN)
+        self.anonymous(method, &format!("/api/v1{path}")).bearer_auth(TOKEN)
     }
 
-    async fn get(&self, path: &str) -> Answer {
+    async fn get(&self, path: &str) -> TestResponse {
         send(self.request("GET", path)).await
     }
 
-    async fn send_json(&self, method: &str, path: &str, body: &str) -> Answer {
+    async fn send_json(&self, method: &str, path: &str, body: &str) -> TestResponse {
         send(json(self.request(method, path), body)).await
     }
 
     /// Registers a device that must not be there yet.
-    async fn create(&self, id: &str) -> Answer {
+    async fn create(&self, id: &str) -> TestResponse {
         self.send_json("PUT", &format!("/devices/{id}"), "{}").await.expect(201)
     }
 }
@@ -104,19 +104,19 @@ fn json(request: RequestBuilder, body: &str) -> RequestBuilder {
     request.header("Content-Type", "application/json").body(body.to_owned())
 }
 
-async fn send(request: RequestBuilder) -> Answer {
+async fn send(request: RequestBuilder) -> TestResponse {
     read(request.send().await.unwrap()).await
 }
 
-async fn read(response: Response) -> Answer {
-    Answer {
+async fn read(response: Response) -> TestResponse {
+    TestResponse {
         status: response.status().as_u16(),
         headers: response.headers().clone(),
         text: response.text().await.unwrap(),
     }
 }
 
-impl Answer {
+impl TestResponse {
     #[track_caller]
     fn expect(self, status: u16) -> Self {
         assert_eq!(self.status, status, "{}", self.text);

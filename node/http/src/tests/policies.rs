@@ -2,23 +2,23 @@
 
 use base64::Engine as _;
 use node_base::clock::now;
-use node_base::identity::Hub;
+use node_base::identity::HubHosts;
 use serde_json::{json, Value};
 
-use super::{edge, edge_with, json, send, Answer, Edge};
+use super::{json, send, test_server, test_server_with, TestResponse, TestServer};
 
 /// An edge whose hub is `hub.test`.
-pub(super) fn hub() -> Edge {
-    edge_with(|config| {
-        config.hub = Hub {
+pub(super) fn hub() -> TestServer {
+    test_server_with(|config| {
+        config.hub = HubHosts {
             hosts: vec!["hub.test".into()],
             is_open: false,
         };
     })
 }
 
-fn decoded(key: &str) -> actors::device::Key {
-    actors::device::Key(base64::engine::general_purpose::STANDARD.decode(key).unwrap())
+fn decoded(key: &str) -> actors::device::SecretKey {
+    actors::device::SecretKey(base64::engine::general_purpose::STANDARD.decode(key).unwrap())
 }
 
 /// As SDKs sign, for this resource and for so many seconds from now.
@@ -31,39 +31,39 @@ pub(super) fn signed(key: &str, policy: &str, resource: &str, secs: i64) -> Stri
     format!("SharedAccessSignature sr={resource}&sig={signature}&se={end}&skn={policy}")
 }
 
-impl Edge {
+impl TestServer {
     /// Makes a policy of the default tenant and returns it with its keys.
     pub(super) async fn policy(&self, name: &str, body: &str) -> Value {
-        let made = self.send_json("PUT", &format!("/policies/{name}"), body).await;
-        made.expect(201).json()
+        let created = self.send_json("PUT", &format!("/policies/{name}"), body).await;
+        created.expect(201).json()
     }
 
     /// Signed by the policy's primary key for the whole hub.
-    pub(super) async fn by(&self, policy: &Value, method: &str, path: &str, body: &str) -> Answer {
+    pub(super) async fn send_signed(&self, policy: &Value, method: &str, path: &str, body: &str) -> TestResponse {
         let key = policy["primary_key"].as_str().unwrap();
         let token = signed(key, policy["name"].as_str().unwrap(), "hub.test", 600);
-        send(json(self.bare(method, path).header("Authorization", token), body)).await
+        send(json(self.anonymous(method, path).header("Authorization", token), body)).await
     }
 }
 
 #[actix_web::test]
-async fn a_policy_tells_its_keys_when_it_is_made_and_to_who_asks_for_them() {
+async fn keys_are_returned_only_on_create_and_on_request() {
     let edge = hub();
-    let made = edge.policy("service", "").await;
-    assert_eq!(made["rights"], json!(["ServiceConnect"]));
-    let key = made["primary_key"].as_str().unwrap().to_owned();
+    let created = edge.policy("service", "").await;
+    assert_eq!(created["rights"], json!(["ServiceConnect"]));
+    let key = created["primary_key"].as_str().unwrap().to_owned();
     assert_eq!(
-        made["connection_string"],
+        created["connection_string"],
         format!("HostName=hub.test;SharedAccessKeyName=service;SharedAccessKey={key}")
     );
     assert_eq!(
-        made["event_hub_connection_string"],
+        created["event_hub_connection_string"],
         format!("Endpoint=sb://hub.test/;SharedAccessKeyName=service;SharedAccessKey={key};EntityPath=telemetry")
     );
     for path in ["/policies", "/policies/service"] {
-        let told = edge.get(path).await.expect(200);
+        let response = edge.get(path).await.expect(200);
         assert!(
-            told.text.contains("ServiceConnect") && !told.text.contains(&key),
+            response.text.contains("ServiceConnect") && !response.text.contains(&key),
             "{path}"
         );
     }
@@ -78,7 +78,7 @@ async fn a_policy_tells_its_keys_when_it_is_made_and_to_who_asks_for_them() {
         .await;
     let renewed = renewed.expect(200).json();
     assert_eq!(renewed["primary_key"], key);
-    assert_ne!(renewed["secondary_key"], made["secondary_key"]);
+    assert_ne!(renewed["secondary_key"], created["secondary_key"]);
     send(edge.request("DELETE", "/policies/service")).await.expect(204);
     for path in ["/policies/service", "/policies/service/keys"] {
         edge.get(path).await.problem(404, "policy-not-found");
@@ -87,32 +87,32 @@ async fn a_policy_tells_its_keys_when_it_is_made_and_to_who_asks_for_them() {
 
 /// The keys of a hub that is moved go on; and what is no policy is refused.
 #[actix_web::test]
-async fn a_policy_takes_keys_over_and_knows_its_rights() {
+async fn policy_imports_keys_and_validates_rights() {
     let edge = hub();
     let key = "bW92ZWQtaGVyZS1mcm9tLWFub3RoZXItaHVi";
     let body = json!({"rights": ["RegistryWrite", "ServiceConnect", "RegistryReadWrite"], "primary_key": key});
-    let made = edge.policy("tools", &body.to_string()).await;
-    assert_eq!(made["primary_key"], key);
-    assert_eq!(made["rights"], json!(["RegistryReadWrite", "ServiceConnect"]));
+    let created = edge.policy("tools", &body.to_string()).await;
+    assert_eq!(created["primary_key"], key);
+    assert_eq!(created["rights"], json!(["RegistryReadWrite", "ServiceConnect"]));
     for (name, body) in [
         ("other", "{}"),
         ("service", r#"{"rights":["Everything"]}"#),
         ("service", r#"{"primary_key":"short"}"#),
         ("service", r#"{"right":"ServiceConnect"}"#),
     ] {
-        let refused = edge.send_json("PUT", &format!("/policies/{name}"), body).await;
-        assert_eq!(refused.status, 400, "{name} {body}: {}", refused.text);
+        let rejected = edge.send_json("PUT", &format!("/policies/{name}"), body).await;
+        assert_eq!(rejected.status, 400, "{name} {body}: {}", rejected.text);
     }
     // An open hub answers to every name, and a closed one without names to none.
-    let made = super::edge().policy("service", "").await;
-    assert_eq!(made["connection_string"], Value::Null);
+    let created = super::test_server().policy("service", "").await;
+    assert_eq!(created["connection_string"], Value::Null);
 }
 
 #[actix_web::test]
-async fn nobody_gets_a_policy_that_may_more_than_they() {
+async fn policy_cannot_exceed_caller_permissions() {
     let edge = hub();
     edge.policy("iothubowner", "").await;
-    let (_, keeper) = edge
+    let (_, token_admin) = edge
         .token("owner", &["tokens:write", "tokens:read", "devices:read"])
         .await;
     for (method, path, body) in [
@@ -121,29 +121,34 @@ async fn nobody_gets_a_policy_that_may_more_than_they() {
         ("GET", "/policies/iothubowner/keys", ""),
         ("POST", "/policies/iothubowner/rotate", r#"{"key":"primary"}"#),
     ] {
-        let refused = send(json(edge.with(&keeper, method, path), body)).await;
-        refused.problem(403, "forbidden");
+        let rejected = send(json(edge.request_as(&token_admin, method, path), body)).await;
+        rejected.problem(403, "forbidden");
     }
-    send(edge.with(&keeper, "PUT", "/policies/registryRead"))
+    send(edge.request_as(&token_admin, "PUT", "/policies/registryRead"))
         .await
         .expect(201);
     for role in ["operator", "developer", "auditor"] {
         let (_, token) = edge.token(role, &[]).await;
-        let refused = send(edge.with(&token, "GET", "/policies/iothubowner/keys")).await;
-        refused.problem(403, "forbidden");
+        let rejected = send(edge.request_as(&token, "GET", "/policies/iothubowner/keys")).await;
+        rejected.problem(403, "forbidden");
     }
 }
 
 /// Each signature that is not exactly right is refused in the same way.
 #[actix_web::test]
-async fn only_a_key_of_the_policy_signs_and_only_for_what_it_says() {
+async fn signature_requires_policy_key_and_matching_resource() {
     let edge = hub();
     edge.create("lamp").await;
     let policy = edge.policy("service", "").await;
     let other = edge.policy("registryRead", "").await;
     let key = |policy: &Value, name: &str| policy[name].as_str().unwrap().to_owned();
     let (primary, secondary) = (key(&policy, "primary_key"), key(&policy, "secondary_key"));
-    let ask = |token: String| send(edge.bare("GET", "/api/v1/devices/lamp").header("Authorization", token));
+    let get = |token: String| {
+        send(
+            edge.anonymous("GET", "/api/v1/devices/lamp")
+                .header("Authorization", token),
+        )
+    };
     for right in [
         signed(&primary, "service", "hub.test", 60),
         signed(&secondary, "service", "HUB.test:8443", 60),
@@ -151,7 +156,7 @@ async fn only_a_key_of_the_policy_signs_and_only_for_what_it_says() {
         signed(&primary, "service", "hub.test/api/v1/devices/lamp", 60),
         signed(&key(&other, "primary_key"), "registryRead", "hub.test", 60),
     ] {
-        ask(right.clone()).await.expect(200);
+        get(right.clone()).await.expect(200);
     }
     for wrong in [
         signed(&primary, "registryRead", "hub.test", 60),
@@ -165,22 +170,22 @@ async fn only_a_key_of_the_policy_signs_and_only_for_what_it_says() {
         signed(&primary, "service", "hub.test", 60).replace("hub.test", "HUB.test"),
         "SharedAccessSignature sr=hub.test".into(),
     ] {
-        let refused = ask(wrong.clone()).await;
-        assert_eq!(refused.status, 401, "{wrong}: {}", refused.text);
+        let rejected = get(wrong.clone()).await;
+        assert_eq!(rejected.status, 401, "{wrong}: {}", rejected.text);
     }
     let renew = edge
         .send_json("POST", "/policies/service/rotate", r#"{"key":"primary"}"#)
         .await;
     renew.expect(200);
-    ask(signed(&primary, "service", "hub.test", 60))
+    get(signed(&primary, "service", "hub.test", 60))
         .await
         .problem(401, "unauthenticated");
-    ask(signed(&secondary, "service", "hub.test", 60)).await.expect(200);
+    get(signed(&secondary, "service", "hub.test", 60)).await.expect(200);
 }
 
 /// What a policy may not, it may not at any path; and none of them hands out rights.
 #[actix_web::test]
-async fn rights_permit_what_they_say_and_nothing_else() {
+async fn rights_grant_only_their_permissions() {
     let edge = hub();
     edge.create("lamp").await;
     let names = ["registryRead", "registryReadWrite", "service", "device"];
@@ -205,11 +210,11 @@ async fn rights_permit_what_they_say_and_nothing_else() {
     ];
     for (at, name) in names.into_iter().enumerate() {
         let policy = edge.policy(name, "").await;
-        for (method, path, body, may) in &rows {
-            let answer = edge.by(&policy, method, path, body).await;
-            let refused = matches!(answer.status, 401 | 403);
+        for (method, path, body, allowed) in &rows {
+            let answer = edge.send_signed(&policy, method, path, body).await;
+            let rejected = matches!(answer.status, 401 | 403);
             assert_eq!(
-                refused, !may[at],
+                rejected, !allowed[at],
                 "{name} {method} {path}: {} {}",
                 answer.status, answer.text
             );
@@ -219,8 +224,8 @@ async fn rights_permit_what_they_say_and_nothing_else() {
 
 /// A tenant's policy is good for that tenant, whatever host, header or name it is given.
 #[actix_web::test]
-async fn a_policy_is_good_for_its_tenant_only() {
-    let edge = edge();
+async fn policy_is_scoped_to_its_tenant() {
+    let edge = test_server();
     for name in ["acme", "zeta"] {
         let body = json!({"name": name, "hosts": [format!("{name}.test")]}).to_string();
         edge.send_json("POST", "/tenants", &body).await.expect(201);
@@ -242,20 +247,20 @@ async fn a_policy_is_good_for_its_tenant_only() {
         .starts_with("HostName=acme.test;"));
     send(of("zeta", "PUT", "/policies/service")).await.expect(201);
     let key = policy["primary_key"].as_str().unwrap();
-    let ask = |host: &str| {
-        edge.bare("GET", "/twins/lamp")
+    let get = |host: &str| {
+        edge.anonymous("GET", "/twins/lamp")
             .header("Authorization", signed(key, "service", host, 60))
     };
-    let told = send(ask("acme.test")).await.expect(200).json();
-    assert_eq!(told["tags"], json!({"of": "acme"}));
+    let response = send(get("acme.test")).await.expect(200).json();
+    assert_eq!(response["tags"], json!({"of": "acme"}));
     for host in ["zeta.test", "hub.test", "acme.test.zeta.test"] {
-        assert_eq!(send(ask(host)).await.status, 401, "{host}");
+        assert_eq!(send(get(host)).await.status, 401, "{host}");
     }
     assert_eq!(
-        send(ask("acme.test").header("Holdfast-Tenant", "zeta")).await.status,
+        send(get("acme.test").header("Holdfast-Tenant", "zeta")).await.status,
         401
     );
     let disable = json(edge.request("PATCH", "/tenants/acme"), r#"{"enabled":false}"#);
     send(disable).await.expect(200);
-    assert_eq!(send(ask("acme.test")).await.status, 401);
+    assert_eq!(send(get("acme.test")).await.status, 401);
 }

@@ -2,12 +2,12 @@
 
 use serde_json::{json, Value};
 
-use super::{edge, Edge};
+use super::{test_server, TestServer};
 
 /// The double's messages come milliseconds behind one another, at this time.
-const WHEN: &str = "from=2023-11-14T22:13:20Z&to=2023-11-14T22:13:21Z&step=1s";
+const TIME_RANGE: &str = "from=2023-11-14T22:13:20Z&to=2023-11-14T22:13:21Z&step=1s";
 
-async fn sent(edge: &Edge, device: &str, bodies: &[&str]) {
+async fn create_with_telemetry(edge: &TestServer, device: &str, bodies: &[&str]) {
     edge.create(device).await;
     for body in bodies {
         let path = format!("/devices/{device}/telemetry");
@@ -18,8 +18,8 @@ async fn sent(edge: &Edge, device: &str, bodies: &[&str]) {
 
 #[actix_web::test]
 async fn numbers_become_points_and_everything_else_is_counted() {
-    let edge = edge();
-    sent(
+    let edge = test_server();
+    create_with_telemetry(
         &edge,
         "lamp",
         &[
@@ -32,27 +32,30 @@ async fn numbers_become_points_and_everything_else_is_counted() {
         ],
     )
     .await;
-    sent(&edge, "pump", &["7", "true"]).await;
-    let path = format!("/telemetry-series?device=lamp&value=body.t&{WHEN}");
-    let told = edge.get(&path).await.expect(200).json();
+    create_with_telemetry(&edge, "pump", &["7", "true"]).await;
+    let path = format!("/telemetry-series?device=lamp&value=body.t&{TIME_RANGE}");
+    let response = edge.get(&path).await.expect(200).json();
     let at = "2023-11-14T22:13:20.000Z";
     let point = json!({"at": at, "count": 3, "avg": 1.5, "min": -4.5, "max": 8.0, "first": 1.0, "last": 8.0});
     let expected = json!([{"device": "lamp", "value": "body.t", "points": [point], "not_numbers": 1}]);
-    assert_eq!(told["series"], expected);
-    assert_eq!(told["step"], "1s");
+    assert_eq!(response["series"], expected);
+    assert_eq!(response["step"], "1s");
 
     let both = edge
-        .get(&format!("/telemetry-series?device=pump&device=lamp&{WHEN}"))
+        .get(&format!("/telemetry-series?device=pump&device=lamp&{TIME_RANGE}"))
         .await;
     let both = both.expect(200).json();
-    let told = both["series"].as_array().unwrap().iter();
-    let told: Vec<(&Value, &Value)> = told.map(|one| (&one["device"], &one["points"][0]["avg"])).collect();
-    assert_eq!(told, [(&json!("pump"), &json!(4.0)), (&json!("lamp"), &Value::Null)]);
+    let response = both["series"].as_array().unwrap().iter();
+    let response: Vec<(&Value, &Value)> = response.map(|one| (&one["device"], &one["points"][0]["avg"])).collect();
+    assert_eq!(
+        response,
+        [(&json!("pump"), &json!(4.0)), (&json!("lamp"), &Value::Null)]
+    );
 }
 
 #[actix_web::test]
 async fn a_backlog_is_charted_at_its_event_times() {
-    let edge = edge();
+    let edge = test_server();
     edge.create("lamp").await;
     for (header, at, t) in [
         ("X-Holdfast-Device-Time", "2023-11-14T11:30:00Z", 3),
@@ -84,9 +87,9 @@ async fn a_backlog_is_charted_at_its_event_times() {
 
 #[actix_web::test]
 async fn a_misspelt_value_gets_a_hint() {
-    let edge = edge();
-    sent(&edge, "lamp", &[r#"{"temp":1,"air":{"h":2},"name":"x"}"#]).await;
-    let path = format!("/telemetry-series?device=lamp&value=body.tmp&{WHEN}");
+    let edge = test_server();
+    create_with_telemetry(&edge, "lamp", &[r#"{"temp":1,"air":{"h":2},"name":"x"}"#]).await;
+    let path = format!("/telemetry-series?device=lamp&value=body.tmp&{TIME_RANGE}");
     let answer = edge.get(&path).await.expect(200).json();
     let hint = answer["series"][0]["hint"].as_str().unwrap();
     assert!(hint.starts_with("no message has body.tmp"), "{hint}");
@@ -94,8 +97,8 @@ async fn a_misspelt_value_gets_a_hint() {
 }
 
 #[actix_web::test]
-async fn a_trial_starts_at_the_registration_and_sorts_a_batch() {
-    let edge = edge();
+async fn backtest_starts_at_registration_and_sorts_batches() {
+    let edge = test_server();
     edge.create("lamp").await;
     let path = "/rules/r/test?from=2023-11-07T00:00:00Z&to=2023-11-14T22:18:00Z";
     let silent = edge
@@ -109,14 +112,15 @@ async fn a_trial_starts_at_the_registration_and_sorts_a_batch() {
     let stored = edge.send_json("POST", "/devices/lamp/telemetry/batch", batch).await;
     assert_eq!(stored.json()["stored"], 2);
     let rule = r#"{"raise":"body.t > 5","hold":"10m","time":"device"}"#;
-    let tried = edge.send_json("POST", path, rule).await.expect(200).json();
-    let times = ["since", "raised_at", "ended_at"].map(|name| tried["items"][0][name].as_str().map(|at| &at[11..16]));
-    assert_eq!(times, [Some("10:00"), Some("10:10"), Some("11:00")], "{tried}");
+    let backtest = edge.send_json("POST", path, rule).await.expect(200).json();
+    let times =
+        ["since", "raised_at", "ended_at"].map(|name| backtest["items"][0][name].as_str().map(|at| &at[11..16]));
+    assert_eq!(times, [Some("10:00"), Some("10:10"), Some("11:00")], "{backtest}");
 }
 
 #[actix_web::test]
-async fn a_question_that_makes_no_sense_is_refused_in_words() {
-    let edge = edge();
+async fn invalid_query_names_the_parameter() {
+    let edge = test_server();
     edge.create("lamp").await;
     for (query, named) in [
         ("", "device"),

@@ -3,21 +3,21 @@
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::json;
 
-use super::{edge, send, Answer, Edge};
+use super::{send, test_server, TestResponse, TestServer};
 
-impl Edge {
+impl TestServer {
     /// As the console asks: with the cookie that the answer has set, and the header that no other page can send.
-    fn browser(&self, signed: &Answer, method: &str, path: &str) -> RequestBuilder {
+    fn browser(&self, signed: &TestResponse, method: &str, path: &str) -> RequestBuilder {
         let cookie = signed.header("set-cookie").unwrap().split(';').next().unwrap();
-        let request = self.bare(method, &format!("/api/v1{path}"));
+        let request = self.anonymous(method, &format!("/api/v1{path}"));
         request.header("Cookie", cookie).header("Holdfast-Console", "1")
     }
 }
 
 #[actix_web::test]
-async fn the_page_runs_nothing_but_itself() {
-    let edge = edge();
-    let page = send(edge.bare("GET", "/")).await.expect(200);
+async fn console_page_has_strict_csp() {
+    let edge = test_server();
+    let page = send(edge.anonymous("GET", "/")).await.expect(200);
     assert!(page.text.starts_with("<!doctype html>"));
     let policy = page.header("content-security-policy").unwrap();
     assert!(
@@ -25,21 +25,21 @@ async fn the_page_runs_nothing_but_itself() {
         "{policy}"
     );
     let etag = page.header("etag").unwrap();
-    let again = send(edge.bare("GET", "/").header("If-None-Match", etag)).await;
+    let again = send(edge.anonymous("GET", "/").header("If-None-Match", etag)).await;
     assert_eq!((again.status, again.text.len()), (StatusCode::NOT_MODIFIED.as_u16(), 0));
-    let packed = send(edge.bare("GET", "/").header("Accept-Encoding", "gzip, br")).await;
-    assert_eq!(packed.header("content-encoding"), Some("gzip"));
-    send(edge.bare("HEAD", "/")).await.expect(200);
+    let compressed = send(edge.anonymous("GET", "/").header("Accept-Encoding", "gzip, br")).await;
+    assert_eq!(compressed.header("content-encoding"), Some("gzip"));
+    send(edge.anonymous("HEAD", "/")).await.expect(200);
 }
 
 #[actix_web::test]
-async fn a_cookie_counts_for_the_console_alone_and_as_long_as_its_token() {
-    let edge = edge();
-    send(edge.bare("POST", "/api/v1/session"))
+async fn cookie_requires_console_header_and_valid_token() {
+    let edge = test_server();
+    send(edge.anonymous("POST", "/api/v1/session"))
         .await
         .problem(401, "unauthenticated");
     let (id, token) = edge.token("auditor", &[]).await;
-    let signed = send(edge.with(&token, "POST", "/session")).await.expect(200);
+    let signed = send(edge.request_as(&token, "POST", "/session")).await.expect(200);
     assert_eq!(signed.json()["role"], "auditor");
     let cookie = signed.header("set-cookie").unwrap();
     for part in ["HttpOnly", "SameSite=Strict", "Path=/", "Max-Age=43200"] {
@@ -59,8 +59,8 @@ async fn a_cookie_counts_for_the_console_alone_and_as_long_as_its_token() {
         .problem(403, "forbidden");
     // Another page of the machine sends the cookie, and cannot send the header.
     let cookie = cookie.split(';').next().unwrap();
-    let stranger = edge.bare("GET", "/api/v1/devices").header("Cookie", cookie);
-    send(stranger).await.problem(401, "unauthenticated");
+    let cross_origin = edge.anonymous("GET", "/api/v1/devices").header("Cookie", cookie);
+    send(cross_origin).await.problem(401, "unauthenticated");
     // It lasts no longer for being used.
     send(edge.browser(&signed, "POST", "/session"))
         .await
@@ -73,18 +73,18 @@ async fn a_cookie_counts_for_the_console_alone_and_as_long_as_its_token() {
 }
 
 #[actix_web::test]
-async fn a_link_signs_in_once_and_does_nothing_else() {
-    let edge = edge();
+async fn link_is_single_use_and_only_signs_in() {
+    let edge = test_server();
     let link = send(edge.request("POST", "/session/link")).await.expect(201).json();
     let (page, code) = link["url"].as_str().unwrap().split_once("/#/sign-in/").unwrap();
     assert_eq!(page, format!("http://{}", edge.server.addr()));
-    send(edge.with(code, "GET", "/devices"))
+    send(edge.request_as(code, "GET", "/devices"))
         .await
         .problem(401, "unauthenticated");
-    let signed = send(edge.with(code, "POST", "/session")).await.expect(200);
+    let signed = send(edge.request_as(code, "POST", "/session")).await.expect(200);
     assert_eq!(signed.json()["who"], "config");
     send(edge.browser(&signed, "GET", "/devices")).await.expect(200);
-    send(edge.with(code, "POST", "/session"))
+    send(edge.request_as(code, "POST", "/session"))
         .await
         .problem(401, "unauthenticated");
     let out = send(edge.browser(&signed, "DELETE", "/session")).await.expect(204);

@@ -7,23 +7,23 @@ use futures::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::fake::Trouble;
-use super::{edge, edge_with, Edge, TOKEN};
-use crate::room::Answers;
+use super::fake::InjectedCallFault;
+use super::{test_server, test_server_with, TestServer, TOKEN};
+use crate::response_budget::ResponseBudget;
 
 const CLOSE: &str = "connection: close";
 
 /// 16 connections for two tenants, so that one gets at most 12. Returns a token of each.
-async fn two_tenants() -> (Edge, String, String) {
-    let edge = edge_with(|config| config.connections_max = 16);
+async fn two_tenants() -> (TestServer, String, String) {
+    let edge = test_server_with(|config| config.connections_max = 16);
     edge.tenant("busy").await;
-    let busy = edge.token_of("busy", "owner").await;
-    let quiet = edge.token_of("default", "owner").await;
+    let busy = edge.tenant_token("busy", "owner").await;
+    let quiet = edge.tenant_token("default", "owner").await;
     (edge, busy, quiet)
 }
 
 /// Sends a GET on a new connection.
-async fn request(edge: &Edge, token: &str, path: &str) -> TcpStream {
+async fn request(edge: &TestServer, token: &str, path: &str) -> TcpStream {
     let mut stream = TcpStream::connect(edge.server.addr()).await.unwrap();
     let head = format!("GET /api/v1/{path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -31,7 +31,7 @@ async fn request(edge: &Edge, token: &str, path: &str) -> TcpStream {
 }
 
 /// The response head of a cheap request, in lower case, and its connection.
-async fn session(edge: &Edge, token: &str) -> (String, TcpStream) {
+async fn session(edge: &TestServer, token: &str) -> (String, TcpStream) {
     let (mut stream, mut head) = (request(edge, token, "session").await, Vec::new());
     while !head.ends_with(b"\r\n\r\n") {
         let byte = tokio::time::timeout(Duration::from_secs(20), stream.read_u8()).await;
@@ -61,8 +61,8 @@ async fn a_tenant_with_many_idle_connections_loses_keep_alive_and_is_still_serve
 
 #[actix_web::test]
 async fn a_single_tenant_keeps_all_its_idle_connections() {
-    let edge = edge_with(|config| config.connections_max = 16);
-    let (token, mut idle) = (edge.token_of("default", "owner").await, Vec::new());
+    let edge = test_server_with(|config| config.connections_max = 16);
+    let (token, mut idle) = (edge.tenant_token("default", "owner").await, Vec::new());
     // One more is that of the client that created the token.
     for _ in 0..15 {
         let (head, stream) = session(&edge, &token).await;
@@ -76,10 +76,10 @@ async fn requests_in_progress_beyond_the_share_get_429_and_other_tenants_are_ser
     let (edge, busy, quiet) = two_tenants().await;
     let mut pending = Vec::new();
     for _ in 0..12 {
-        edge.fake.trouble(Trouble::Silence);
+        edge.fake.inject_fault(InjectedCallFault::Hang);
         pending.push(request(&edge, &busy, "devices/lamp?timeout_ms=60000").await);
         let arrived = async {
-            while edge.fake.troubles() > 0 {
+            while edge.fake.pending_faults() > 0 {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
@@ -95,11 +95,11 @@ async fn requests_in_progress_beyond_the_share_get_429_and_other_tenants_are_ser
 
 #[actix_web::test]
 async fn pages_beyond_the_share_wait_and_other_tenants_do_not() {
-    let edge = edge();
+    let edge = test_server();
     edge.tenant("busy").await;
-    let busy = edge.fake.tenants.borrow().named("busy").unwrap().id;
+    let busy = edge.fake.tenants.borrow().by_name("busy").unwrap().id;
     // Four pages.
-    let answers = Answers::new(32 << 20, edge.fake.tenants.subscribe());
+    let answers = ResponseBudget::new(32 << 20, edge.fake.tenants.subscribe());
     let mut pages: Vec<_> = (0..4).map_while(|_| answers.page(busy).now_or_never()).collect();
     assert_eq!(pages.len(), 3);
     let quiet = answers.page(TenantId::DEFAULT).now_or_never();

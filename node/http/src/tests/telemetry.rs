@@ -4,10 +4,10 @@ use actors::id::ShardId;
 use actors::ports::CallError;
 use serde_json::{json, Value};
 
-use super::fake::Trouble;
-use super::{edge, send, Answer, Edge};
+use super::fake::InjectedCallFault;
+use super::{send, test_server, TestResponse, TestServer};
 
-async fn post(edge: &Edge, headers: &[(&str, &str)], body: impl Into<reqwest::Body>) -> Answer {
+async fn post(edge: &TestServer, headers: &[(&str, &str)], body: impl Into<reqwest::Body>) -> TestResponse {
     let request = edge.request("POST", "/devices/lamp/telemetry");
     let request = headers
         .iter()
@@ -16,8 +16,8 @@ async fn post(edge: &Edge, headers: &[(&str, &str)], body: impl Into<reqwest::Bo
 }
 
 #[actix_web::test]
-async fn what_was_posted_is_read_back_in_order() {
-    let edge = edge();
+async fn telemetry_is_read_back_in_order() {
+    let edge = test_server();
     edge.create("lamp").await;
     let stored = post(
         &edge,
@@ -70,7 +70,7 @@ async fn what_was_posted_is_read_back_in_order() {
 
 #[actix_web::test]
 async fn a_repeated_message_id_is_acknowledged_again_and_stored_once() {
-    let edge = edge();
+    let edge = test_server();
     edge.create("lamp").await;
     post(&edge, &[("Idempotency-Key", "m1")], "1").await.expect(201);
     let again = post(&edge, &[("Idempotency-Key", "m1")], "1").await.expect(200).json();
@@ -95,8 +95,8 @@ async fn a_repeated_message_id_is_acknowledged_again_and_stored_once() {
 
 /// It was stored: no trouble in looking at it makes that "nothing was committed".
 #[actix_web::test]
-async fn a_repetition_is_acknowledged_also_when_the_first_cannot_be_read() {
-    let edge = edge();
+async fn duplicate_is_acknowledged_if_original_is_unreadable() {
+    let edge = test_server();
     edge.create("lamp").await;
     let headers = [("Idempotency-Key", "m1"), ("X-Holdfast-Timeout-Ms", "500")];
     post(&edge, &headers, "1").await.expect(201);
@@ -108,22 +108,22 @@ async fn a_repetition_is_acknowledged_also_when_the_first_cannot_be_read() {
         what: "shard queue".into(),
     };
     for trouble in [
-        Trouble::Error(no_leader),
-        Trouble::Error(overloaded),
-        Trouble::Error(CallError::Unknown),
-        Trouble::Silence,
+        InjectedCallFault::Error(no_leader),
+        InjectedCallFault::Error(overloaded),
+        InjectedCallFault::Error(CallError::Unknown),
+        InjectedCallFault::Hang,
     ] {
-        edge.fake.trouble(Trouble::Nothing);
-        edge.fake.trouble(trouble);
+        edge.fake.inject_fault(InjectedCallFault::PassThrough);
+        edge.fake.inject_fault(trouble);
         let again = post(&edge, &headers, "1").await.expect(200).json();
         assert_eq!((&again["seq"], &again["repeated"]), (&json!(1), &json!(true)));
-        assert_eq!(edge.fake.troubles(), 0, "the read was tried");
+        assert_eq!(edge.fake.pending_faults(), 0, "the read was tried");
     }
 }
 
 #[actix_web::test]
 async fn telemetry_pages_by_seq_and_by_time() {
-    let edge = edge();
+    let edge = test_server();
     edge.create("lamp").await;
     for n in 0..7 {
         post(&edge, &[], n.to_string()).await.expect(201);
@@ -172,8 +172,8 @@ async fn telemetry_pages_by_seq_and_by_time() {
 }
 
 #[actix_web::test]
-async fn unacceptable_telemetry_requests_are_refused_before_anything_is_stored() {
-    let edge = edge();
+async fn invalid_telemetry_is_rejected_before_storing() {
+    let edge = test_server();
     edge.create("lamp").await;
     let long = "x".repeat(129);
     for (name, value, problem) in [
@@ -221,7 +221,7 @@ async fn unacceptable_telemetry_requests_are_refused_before_anything_is_stored()
     post(&edge, &[], "1").await.problem(404, "device-not-found");
 }
 
-async fn batch(edge: &Edge, headers: &[(&str, &str)], body: impl Into<reqwest::Body>) -> Answer {
+async fn batch(edge: &TestServer, headers: &[(&str, &str)], body: impl Into<reqwest::Body>) -> TestResponse {
     let request = edge.request("POST", "/devices/lamp/telemetry/batch");
     let request = headers
         .iter()
@@ -230,8 +230,8 @@ async fn batch(edge: &Edge, headers: &[(&str, &str)], body: impl Into<reqwest::B
 }
 
 #[actix_web::test]
-async fn a_batch_says_what_became_of_each_message() {
-    let edge = edge();
+async fn batch_reports_status_per_message() {
+    let edge = test_server();
     edge.create("lamp").await;
     let body = r#"[{"body":{"t":1.50},"stream":"climate","properties":{"unit":"c"},"message_id":"m"},
         {"body":1,"body_base64":"AA=="}, {"body_base64":"/wA="}, 7, {"body":2,"stream":"a/b"}, {"body":3,"colour":"red"},
@@ -265,8 +265,8 @@ async fn a_batch_says_what_became_of_each_message() {
 }
 
 #[actix_web::test]
-async fn a_batch_may_be_sent_again_under_its_key() {
-    let edge = edge();
+async fn batch_retry_with_key_is_idempotent() {
+    let edge = test_server();
     edge.create("lamp").await;
     let lines = "{\"body\":1}\n\n{\"body\":2}\r\nnonsense\n";
     let headers = [("Content-Type", "application/x-ndjson"), ("Idempotency-Key", "k")];
@@ -287,7 +287,7 @@ async fn a_batch_may_be_sent_again_under_its_key() {
 
 #[actix_web::test]
 async fn a_batch_of_any_size_is_stored_once_under_its_key() {
-    let edge = edge();
+    let edge = test_server();
     edge.create("lamp").await;
     let bodies = |range: std::ops::Range<u32>| {
         let items: Vec<Value> = range.map(|n| json!({ "body": n })).collect();
@@ -307,8 +307,8 @@ async fn a_batch_of_any_size_is_stored_once_under_its_key() {
 
 /// Ids of their own are remembered one by one, and only the latest.
 #[actix_web::test]
-async fn a_batch_names_no_more_messages_than_are_remembered_or_has_a_key() {
-    let edge = edge();
+async fn batch_beyond_dedup_window_requires_key() {
+    let edge = test_server();
     edge.create("lamp").await;
     let named = |count: u32| {
         let item = |n: u32| json!({"body": n, "message_id": n.to_string()});
@@ -319,7 +319,7 @@ async fn a_batch_names_no_more_messages_than_are_remembered_or_has_a_key() {
     batch(&edge, &headers[..1], named(65))
         .await
         .problem(400, "telemetry-invalid");
-    let stored = |answer: Answer| answer.json()["stored"].clone();
+    let stored = |answer: TestResponse| answer.json()["stored"].clone();
     assert_eq!(stored(batch(&edge, &headers[..1], named(64)).await.expect(200)), 64);
     assert_eq!(stored(batch(&edge, &headers[..1], named(64)).await.expect(200)), 0);
     assert_eq!(stored(batch(&edge, &headers, named(200)).await.expect(200)), 136);
@@ -327,8 +327,8 @@ async fn a_batch_names_no_more_messages_than_are_remembered_or_has_a_key() {
 }
 
 #[actix_web::test]
-async fn a_batch_is_bounded() {
-    let edge = edge();
+async fn batch_limits_are_enforced() {
+    let edge = test_server();
     edge.create("lamp").await;
     batch(&edge, &[], "[]").await.problem(400, "invalid-body");
     batch(&edge, &[], "{}").await.problem(400, "invalid-body");

@@ -2,38 +2,38 @@
 
 use std::sync::atomic::Ordering;
 
-use node_base::access::permission::{Permission, Permissions, Role};
+use node_base::access::permission::{AccessRole, Permission, Permissions};
 use serde_json::json;
 
-use super::{edge, json, read, send, Edge};
-use crate::auth::Needs;
-use crate::routes::API;
+use super::{json, read, send, test_server, TestServer};
+use crate::auth::AuthRequirement;
+use crate::router::API;
 
-impl Edge {
+impl TestServer {
     /// Makes a token with the operator's, and returns its id and itself.
     pub(super) async fn token(&self, role: &str, scopes: &[&str]) -> (String, String) {
         let body = json!({"name": "a test", "role": role, "scopes": scopes}).to_string();
-        let made = self.send_json("POST", "/tokens", &body).await.expect(201).json();
-        let text = |name: &str| made[name].as_str().unwrap().to_owned();
+        let created = self.send_json("POST", "/tokens", &body).await.expect(201).json();
+        let text = |name: &str| created[name].as_str().unwrap().to_owned();
         (text("id"), text("token"))
     }
 
-    pub(super) fn with(&self, token: &str, method: &str, path: &str) -> reqwest::RequestBuilder {
-        self.bare(method, &format!("/api/v1{path}")).bearer_auth(token)
+    pub(super) fn request_as(&self, token: &str, method: &str, path: &str) -> reqwest::RequestBuilder {
+        self.anonymous(method, &format!("/api/v1{path}")).bearer_auth(token)
     }
 }
 
 #[actix_web::test]
-async fn a_token_is_shown_once_and_counts_until_it_is_revoked() {
-    let edge = edge();
+async fn token_is_shown_once_and_valid_until_revoked() {
+    let edge = test_server();
     let body = r#"{"name":"ci","role":"developer","scopes":["devices:read"],"ttl_secs":60}"#;
-    let made = edge.send_json("POST", "/tokens", body).await.expect(201).json();
-    assert_eq!(made["permissions"], json!(["devices:read"]));
+    let created = edge.send_json("POST", "/tokens", body).await.expect(201).json();
+    assert_eq!(created["permissions"], json!(["devices:read"]));
     assert_eq!(
-        (&made["created_by"], &made["state"]),
+        (&created["created_by"], &created["state"]),
         (&json!("config"), &json!("valid"))
     );
-    let (id, token) = (made["id"].as_str().unwrap(), made["token"].as_str().unwrap());
+    let (id, token) = (created["id"].as_str().unwrap(), created["token"].as_str().unwrap());
     assert!(token.starts_with(&format!("hft-{id}-")) && token.len() == 4 + 12 + 1 + 64);
 
     let listed = edge.get("/tokens").await.expect(200);
@@ -44,19 +44,19 @@ async fn a_token_is_shown_once_and_counts_until_it_is_revoked() {
     assert!(!stored.contains(secret), "the secret is kept");
 
     edge.create("lamp").await;
-    send(edge.with(token, "GET", "/devices/lamp")).await.expect(200);
+    send(edge.request_as(token, "GET", "/devices/lamp")).await.expect(200);
     let near = format!(
         "{}{}",
         &token[..token.len() - 1],
         if token.ends_with('0') { '1' } else { '0' }
     );
-    send(edge.with(&near, "GET", "/devices/lamp"))
+    send(edge.request_as(&near, "GET", "/devices/lamp"))
         .await
         .problem(401, "unauthenticated");
 
     send(edge.request("DELETE", &format!("/tokens/{id}"))).await.expect(204);
-    let gone = send(edge.with(token, "GET", "/devices/lamp")).await;
-    gone.problem(401, "unauthenticated");
+    let revoked = send(edge.request_as(token, "GET", "/devices/lamp")).await;
+    revoked.problem(401, "unauthenticated");
     send(edge.request("DELETE", &format!("/tokens/{id}")))
         .await
         .problem(404, "token-not-found");
@@ -64,26 +64,26 @@ async fn a_token_is_shown_once_and_counts_until_it_is_revoked() {
 
 /// It may have been revoked while the node was away.
 #[actix_web::test]
-async fn no_token_counts_before_the_node_has_caught_up() {
-    let edge = edge();
+async fn tokens_are_not_accepted_before_catch_up() {
+    let edge = test_server();
     let (_, token) = edge.token("owner", &[]).await;
     edge.fake.behind.store(true, Ordering::Relaxed);
-    send(edge.with(&token, "GET", "/cluster"))
+    send(edge.request_as(&token, "GET", "/cluster"))
         .await
         .problem(503, "not-ready");
     edge.get("/cluster").await.expect(200);
     edge.fake.behind.store(false, Ordering::Relaxed);
-    send(edge.with(&token, "GET", "/cluster")).await.expect(200);
+    send(edge.request_as(&token, "GET", "/cluster")).await.expect(200);
 }
 
 #[actix_web::test]
-async fn a_node_that_is_behind_calls_nothing_unknown() {
-    let edge = edge();
+async fn lagging_node_returns_503_instead_of_401_or_404() {
+    let edge = test_server();
     let (id, token) = edge.token("owner", &[]).await;
     send(edge.request("DELETE", &format!("/tokens/{id}"))).await.expect(204);
-    send(edge.with(&token, "GET", "/devices")).await.expect(401);
+    send(edge.request_as(&token, "GET", "/devices")).await.expect(401);
     edge.fake.behind.store(true, Ordering::Relaxed);
-    send(edge.with(&token, "GET", "/devices"))
+    send(edge.request_as(&token, "GET", "/devices"))
         .await
         .problem(503, "not-ready");
     edge.get("/tenants/acme").await.problem(503, "not-ready");
@@ -91,12 +91,12 @@ async fn a_node_that_is_behind_calls_nothing_unknown() {
 
 /// Each route with each role: let through exactly where the table says so, and told what is missing.
 #[actix_web::test]
-async fn every_route_is_open_to_the_roles_that_have_its_permission_and_to_no_other() {
-    let edge = edge();
-    for role in Role::ALL {
+async fn routes_enforce_role_permissions() {
+    let edge = test_server();
+    for role in AccessRole::ALL {
         let (id, token) = edge.token(role.name(), &[]).await;
         for (method, path, needs) in API {
-            let Needs::Token(permission) = needs else {
+            let AuthRequirement::Token(permission) = needs else {
                 panic!("{method} {path} needs no token");
             };
             let path = path
@@ -108,7 +108,7 @@ async fn every_route_is_open_to_the_roles_that_have_its_permission_and_to_no_oth
             if path == "/api/v1/events" {
                 continue;
             }
-            let answer = send(edge.bare(method.as_str(), &path).bearer_auth(&token)).await;
+            let answer = send(edge.anonymous(method.as_str(), &path).bearer_auth(&token)).await;
             if role.permissions().has(*permission) {
                 assert!(
                     !matches!(answer.status, 401 | 403) || answer.text.contains("drills"),
@@ -126,51 +126,51 @@ async fn every_route_is_open_to_the_roles_that_have_its_permission_and_to_no_oth
 
 #[actix_web::test]
 async fn a_token_that_cannot_read_the_feed_cannot_route_it() {
-    let edge = edge();
+    let edge = test_server();
     let (_, writer) = edge.token("owner", &["messages:write"]).await;
     let route = r#"{"feed":"telemetry","to":"pager"}"#;
-    let refused = send(json(edge.with(&writer, "PUT", "/routes/all"), route)).await;
-    assert_eq!(refused.problem(403, "forbidden")["permission"], "devices:read");
+    let rejected = send(json(edge.request_as(&writer, "PUT", "/routes/all"), route)).await;
+    assert_eq!(rejected.problem(403, "forbidden")["permission"], "devices:read");
 }
 
 #[actix_web::test]
 async fn the_viewer_role_is_stored_as_auditor() {
-    let edge = edge();
+    let edge = test_server();
     let (_, viewer) = edge.token("viewer", &[]).await;
     assert_eq!(edge.get("/tokens").await.json()["items"][0]["role"], "auditor");
-    send(edge.with(&viewer, "GET", "/devices")).await.expect(200);
-    send(edge.with(&viewer, "DELETE", "/devices/d"))
+    send(edge.request_as(&viewer, "GET", "/devices")).await.expect(200);
+    send(edge.request_as(&viewer, "DELETE", "/devices/d"))
         .await
         .problem(403, "forbidden");
 }
 
 #[actix_web::test]
-async fn scopes_narrow_and_nobody_hands_out_more_than_they_have() {
-    let edge = edge();
+async fn scopes_restrict_and_prevent_escalation() {
+    let edge = test_server();
     let (_, reader) = edge.token("owner", &["devices:read", "tokens:write"]).await;
-    send(edge.with(&reader, "GET", "/devices")).await.expect(200);
-    send(edge.with(&reader, "GET", "/cluster"))
+    send(edge.request_as(&reader, "GET", "/devices")).await.expect(200);
+    send(edge.request_as(&reader, "GET", "/cluster"))
         .await
         .problem(403, "forbidden");
     let wider = r#"{"name":"x","role":"auditor"}"#;
-    let refused = send(json(edge.with(&reader, "POST", "/tokens"), wider)).await;
-    assert_eq!(refused.problem(403, "forbidden")["permission"], "cluster:read");
+    let rejected = send(json(edge.request_as(&reader, "POST", "/tokens"), wider)).await;
+    assert_eq!(rejected.problem(403, "forbidden")["permission"], "cluster:read");
     let same = r#"{"name":"x","role":"auditor","scopes":["devices:read"]}"#;
-    let made = send(json(edge.with(&reader, "POST", "/tokens"), same))
+    let created = send(json(edge.request_as(&reader, "POST", "/tokens"), same))
         .await
         .expect(201)
         .json();
-    let maker = reader.split('-').nth(1).unwrap();
-    assert_eq!(made["created_by"], maker);
+    let creator_id = reader.split('-').nth(1).unwrap();
+    assert_eq!(created["created_by"], creator_id);
     let (_, operator) = edge.token("operator", &[]).await;
-    send(json(edge.with(&operator, "POST", "/tokens"), same))
+    send(json(edge.request_as(&operator, "POST", "/tokens"), same))
         .await
         .problem(403, "forbidden");
 }
 
 #[actix_web::test]
-async fn what_makes_no_token_is_named() {
-    let edge = edge();
+async fn invalid_token_request_names_the_field() {
+    let edge = test_server();
     for (body, field) in [
         (r#"{"name":"","role":"owner"}"#, "name"),
         (r#"{"name":" x","role":"owner"}"#, "name"),
@@ -198,15 +198,15 @@ async fn what_makes_no_token_is_named() {
 /// Live events end with the token that opened them.
 #[actix_web::test]
 async fn live_events_end_when_their_token_is_revoked() {
-    let edge = edge();
+    let edge = test_server();
     let (id, token) = edge.token("developer", &["devices:read"]).await;
-    let feed = edge.with(&token, "GET", "/events").send().await.unwrap();
+    let feed = edge.request_as(&token, "GET", "/events").send().await.unwrap();
     assert_eq!(feed.status(), 200);
     send(edge.request("DELETE", &format!("/tokens/{id}"))).await.expect(204);
     // Read to its end, which comes because of the token.
     assert!(read(feed).await.text.starts_with("retry:"));
     let (_, writer) = edge.token("developer", &["devices:write"]).await;
-    send(edge.with(&writer, "GET", "/events"))
+    send(edge.request_as(&writer, "GET", "/events"))
         .await
         .problem(403, "forbidden");
 }
@@ -215,10 +215,10 @@ async fn live_events_end_when_their_token_is_revoked() {
 fn every_permission_is_needed_somewhere() {
     let needed: Vec<Permission> = API
         .iter()
-        .chain(crate::routes::OPEN)
+        .chain(crate::router::OPEN)
         .filter_map(|(_, _, needs)| match needs {
-            Needs::Token(permission) | Needs::Elsewhere(permission) => Some(*permission),
-            Needs::Nothing | Needs::AnyElsewhere => None,
+            AuthRequirement::Token(permission) | AuthRequirement::TokenIfRemote(permission) => Some(*permission),
+            AuthRequirement::Nothing | AuthRequirement::AnyTokenIfRemote => None,
         })
         .collect();
     let all = Permissions::of(Permission::ALL);

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 
-use super::{edge, json as as_json, send};
+use super::{json as as_json, send, test_server};
 
 #[actix_web::test]
 async fn twin_sections_are_patched_replaced_and_read_back() {
-    let edge = edge();
+    let edge = test_server();
     edge.create("lamp").await;
     let empty = edge.get("/devices/lamp/twin").await.expect(200);
     assert_eq!(empty.header("etag"), Some("\"0\""));
@@ -41,8 +41,8 @@ async fn twin_sections_are_patched_replaced_and_read_back() {
 }
 
 #[actix_web::test]
-async fn a_section_is_a_document_with_a_version_of_its_own() {
-    let edge = edge();
+async fn each_section_has_its_own_version() {
+    let edge = test_server();
     edge.create("lamp").await;
     edge.send_json("PUT", "/devices/lamp/twin/tags", r#"{"site":"north"}"#)
         .await
@@ -66,8 +66,8 @@ async fn a_section_is_a_document_with_a_version_of_its_own() {
 }
 
 #[actix_web::test]
-async fn twin_conditions_hold_per_twin_and_per_section() {
-    let edge = edge();
+async fn preconditions_apply_per_twin_and_per_section() {
+    let edge = test_server();
     edge.create("lamp").await;
     edge.send_json("PATCH", "/devices/lamp/twin", r#"{"tags":{"a":1}}"#)
         .await
@@ -101,12 +101,12 @@ async fn twin_conditions_hold_per_twin_and_per_section() {
 }
 
 #[actix_web::test]
-async fn unacceptable_twin_writes_change_nothing() {
-    let edge = edge();
+async fn invalid_twin_writes_change_nothing() {
+    let edge = test_server();
     edge.create("lamp").await;
     let deep = format!("{}1{}", r#"{"a":"#.repeat(11), "}".repeat(11));
     let large = format!(r#"{{"a":"{}"}}"#, "x".repeat(40_000));
-    let abyss = format!("{}1{}", r#"{"a":"#.repeat(5_000), "}".repeat(5_000));
+    let very_deep = format!("{}1{}", r#"{"a":"#.repeat(5_000), "}".repeat(5_000));
     for (body, status, name) in [
         (r#"{"reported":{"a":1}}"#.to_owned(), 403, "section-forbidden"),
         (
@@ -122,7 +122,7 @@ async fn unacceptable_twin_writes_change_nothing() {
         (r#"{"tags":{"a":1},"tags":{}}"#.to_owned(), 400, "invalid-body"),
         (r#"{"tags":{"a":}"#.to_owned(), 400, "malformed-json"),
         (format!(r#"{{"desired":{deep}}}"#), 400, "too-deep"),
-        (format!(r#"{{"desired":{abyss}}}"#), 400, "too-deep"),
+        (format!(r#"{{"desired":{very_deep}}}"#), 400, "too-deep"),
         (format!(r#"{{"desired":{large}}}"#), 413, "too-large"),
     ] {
         for method in ["PATCH", "PUT"] {
@@ -133,7 +133,7 @@ async fn unacceptable_twin_writes_change_nothing() {
     }
     for (body, status, name) in [
         (deep, 400, "too-deep"),
-        (abyss, 400, "too-deep"),
+        (very_deep, 400, "too-deep"),
         (large, 413, "too-large"),
     ] {
         edge.send_json("PUT", "/devices/lamp/twin/tags", &body)

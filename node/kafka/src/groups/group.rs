@@ -11,34 +11,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use actors::feed::Topic;
+use actors::feed::FeedTopic;
 use actors::time::Timestamp;
 use cluster::active_consumers::ConsumerRegistration;
 use rand::Rng as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::error::Code;
-use crate::wire::Reader;
+use crate::error::KafkaErrorCode;
+use crate::wire::KafkaReader;
 
 pub const MEMBERS_MAX: usize = 256;
 /// Silence after which a member is gone, as clients may ask for it.
-const SESSION: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 60);
+const SESSION_TIMEOUT_RANGE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 60);
 /// Consumers of a new group are started one after the other: all of them shall be there when parts are given out.
-const FIRST_GATHERING: Duration = Duration::from_millis(500);
+const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(500);
 /// The longest that a group waits for members who do not come back.
-const GATHERING_MAX: Duration = Duration::from_secs(5 * 60);
+const REBALANCE_TIMEOUT_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Who somebody says they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Claim {
+pub struct MemberIdentity {
     pub generation: i32,
     pub member: String,
     pub instance: Option<String>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Join {
+pub struct JoinGroupRequest {
     /// Empty: a new member.
     pub member: String,
     /// Of a member that keeps its place while it restarts.
@@ -46,7 +46,7 @@ pub struct Join {
     pub session: Duration,
     pub rebalance: Duration,
     /// What kind of group it is meant to be.
-    pub kind: String,
+    pub protocol_type: String,
     /// Ways to divide the work, the best first, each with what the one who divides must know.
     pub protocols: Vec<(String, Vec<u8>)>,
     pub client: String,
@@ -55,7 +55,7 @@ pub struct Join {
 
 /// What a member learns once all are there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinGroupResponse {
     pub code: Option<i16>,
     pub generation: i32,
     pub protocol: String,
@@ -65,48 +65,48 @@ pub struct Joined {
     pub members: Vec<(String, Option<String>, Vec<u8>)>,
 }
 
-pub type Synced = Result<Vec<u8>, Code>;
+pub type SyncGroupResult = Result<Vec<u8>, KafkaErrorCode>;
 
-struct Member {
-    join: Join,
+struct KafkaGroupMember {
+    join: JoinGroupRequest,
     assignment: Vec<u8>,
-    seen: Instant,
-    joining: Option<oneshot::Sender<Joined>>,
-    syncing: Option<oneshot::Sender<Synced>>,
+    last_seen: Instant,
+    joining: Option<oneshot::Sender<JoinGroupResponse>>,
+    syncing: Option<oneshot::Sender<SyncGroupResult>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum RebalanceState {
     /// `until` at the latest, and not before `from`.
-    Gathering {
+    PreparingRebalance {
         from: Instant,
         until: Instant,
     },
-    Dividing,
+    CompletingRebalance,
     Stable,
 }
 
-pub struct Group {
+pub struct KafkaGroup {
     generation: i32,
-    stage: Stage,
+    stage: RebalanceState,
     protocol: String,
     leader: String,
-    members: BTreeMap<String, Member>,
+    members: BTreeMap<String, KafkaGroupMember>,
     /// Gives the group a lag series before its first commit.
     pub registration: Option<ConsumerRegistration>,
 }
 
 /// For whoever asks how a group is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct KafkaGroupDescription {
     pub state: &'static str,
-    pub kind: String,
+    pub protocol_type: String,
     pub protocol: String,
-    pub members: Vec<StandingMember>,
+    pub members: Vec<KafkaMemberDescription>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StandingMember {
+pub struct KafkaMemberDescription {
     pub id: String,
     pub instance: Option<String>,
     pub client: String,
@@ -115,13 +115,13 @@ pub struct StandingMember {
     pub assignment: Vec<u8>,
 }
 
-impl Group {
+impl KafkaGroup {
     /// Generations go on from the time: later ones than those that a former coordinator gave.
     pub fn new(now: Timestamp) -> Self {
         let seconds = now.0 / 1_000 % (i32::MAX as u64 / 2);
         Self {
             generation: i32::try_from(seconds).unwrap_or(0),
-            stage: Stage::Stable,
+            stage: RebalanceState::Stable,
             protocol: String::new(),
             leader: String::new(),
             members: BTreeMap::new(),
@@ -138,142 +138,152 @@ impl Group {
     }
 
     /// The topics to which any member subscribes.
-    pub fn subscribed_topics(&self) -> Vec<Topic> {
+    pub fn subscribed_topics(&self) -> Vec<FeedTopic> {
         let members = self.members.values();
         let topics = members.flat_map(|member| member.join.topics(&self.protocol));
-        topics.collect::<BTreeSet<Topic>>().into_iter().collect()
+        topics.collect::<BTreeSet<FeedTopic>>().into_iter().collect()
     }
 
-    pub fn join(&mut self, join: Join, now: Instant) -> Result<oneshot::Receiver<Joined>, Code> {
-        if !SESSION.contains(&join.session) {
-            return Err(Code::InvalidSessionTimeout);
+    pub fn join(
+        &mut self,
+        join: JoinGroupRequest,
+        now: Instant,
+    ) -> Result<oneshot::Receiver<JoinGroupResponse>, KafkaErrorCode> {
+        if !SESSION_TIMEOUT_RANGE.contains(&join.session) {
+            return Err(KafkaErrorCode::InvalidSessionTimeout);
         }
         let others = self
             .members
             .iter()
             .filter(|(id, _)| **id != join.member)
             .map(|(_, member)| &member.join);
-        let others: Vec<&Join> = others.collect();
-        let shares = |(name, _): &(String, Vec<u8>)| others.iter().all(|other| other.has(name));
-        let is_kind = others.iter().all(|other| other.kind == join.kind);
-        if join.protocols.is_empty() || !is_kind || !join.protocols.iter().any(shares) {
-            return Err(Code::InconsistentGroupProtocol);
+        let others: Vec<&JoinGroupRequest> = others.collect();
+        let is_common = |(name, _): &(String, Vec<u8>)| others.iter().all(|other| other.has(name));
+        let is_kind = others.iter().all(|other| other.protocol_type == join.protocol_type);
+        if join.protocols.is_empty() || !is_kind || !join.protocols.iter().any(is_common) {
+            return Err(KafkaErrorCode::InconsistentGroupProtocol);
         }
-        let same_instance = |(id, member): (&String, &Member)| {
+        let same_instance = |(id, member): (&String, &KafkaGroupMember)| {
             let is_same = join.instance.is_some() && member.join.instance == join.instance;
             (is_same && *id != join.member).then(|| id.clone())
         };
         if let Some(former) = self.members.iter().find_map(same_instance) {
             if !join.member.is_empty() {
-                return Err(Code::FencedInstanceId);
+                return Err(KafkaErrorCode::FencedInstanceId);
             }
             // The same consumer after a restart.
             if let Some(former) = self.members.remove(&former) {
-                former.end(Code::FencedInstanceId);
+                former.fail_pending(KafkaErrorCode::FencedInstanceId);
             }
         }
         let is_new = !self.members.contains_key(&join.member);
         if is_new && self.members.len() >= MEMBERS_MAX {
-            return Err(Code::GroupMaxSizeReached);
+            return Err(KafkaErrorCode::GroupMaxSizeReached);
         }
         // Of a member that the former coordinator knew, the id is as good as any.
         let id = match join.member.is_empty() {
             true => format!("{}-{:032x}", join.client, rand::rng().random::<u128>()),
             false => join.member.clone(),
         };
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let is_unchanged = self
             .members
             .get(&id)
             .is_some_and(|member| member.join.protocols == join.protocols);
-        if self.stage == Stage::Stable && is_unchanged && id != self.leader {
+        if self.stage == RebalanceState::Stable && is_unchanged && id != self.leader {
             let joined = self.joined(&id);
-            let _ = answer.send(joined);
-            return Ok(answered);
+            let _ = sender.send(joined);
+            return Ok(receiver);
         }
-        let begins = self.members.is_empty();
+        let is_first = self.members.is_empty();
         let assignment = self
             .members
             .remove(&id)
             .map(|member| member.assignment)
             .unwrap_or_default();
-        let member = Member {
+        let member = KafkaGroupMember {
             join,
             assignment,
-            seen: now,
-            joining: Some(answer),
+            last_seen: now,
+            joining: Some(sender),
             syncing: None,
         };
         self.members.insert(id, member);
-        self.gather(now, begins);
-        self.divide_if_all_are_there(now);
-        Ok(answered)
+        self.prepare_rebalance(now, is_first);
+        self.try_complete_join(now);
+        Ok(receiver)
     }
 
     /// Everybody has to come again.
-    fn gather(&mut self, now: Instant, begins: bool) {
-        if matches!(self.stage, Stage::Gathering { .. }) {
+    fn prepare_rebalance(&mut self, now: Instant, is_first: bool) {
+        if matches!(self.stage, RebalanceState::PreparingRebalance { .. }) {
             return;
         }
-        let patience = self.members.values().map(|member| member.join.rebalance).max();
-        self.stage = Stage::Gathering {
-            from: now + if begins { FIRST_GATHERING } else { Duration::ZERO },
-            until: now + patience.unwrap_or_default().min(GATHERING_MAX),
+        let timeout = self.members.values().map(|member| member.join.rebalance).max();
+        self.stage = RebalanceState::PreparingRebalance {
+            from: now
+                + if is_first {
+                    INITIAL_REBALANCE_DELAY
+                } else {
+                    Duration::ZERO
+                },
+            until: now + timeout.unwrap_or_default().min(REBALANCE_TIMEOUT_MAX),
         };
         for member in self.members.values_mut() {
             if let Some(syncing) = member.syncing.take() {
-                let _ = syncing.send(Err(Code::RebalanceInProgress));
+                let _ = syncing.send(Err(KafkaErrorCode::RebalanceInProgress));
             }
         }
     }
 
-    fn divide_if_all_are_there(&mut self, now: Instant) {
-        let Stage::Gathering { from, until } = self.stage else {
+    fn try_complete_join(&mut self, now: Instant) {
+        let RebalanceState::PreparingRebalance { from, until } = self.stage else {
             return;
         };
         // Whoever hung up while it waited is gone.
-        let hung_up = |member: &Member| member.joining.as_ref().is_some_and(oneshot::Sender::is_closed);
-        self.members.retain(|_, member| !hung_up(member));
-        let is_there = |member: &Member| member.joining.is_some();
-        if now < until && (now < from || !self.members.values().all(is_there)) {
+        let disconnected = |member: &KafkaGroupMember| member.joining.as_ref().is_some_and(oneshot::Sender::is_closed);
+        self.members.retain(|_, member| !disconnected(member));
+        let has_rejoined = |member: &KafkaGroupMember| member.joining.is_some();
+        if now < until && (now < from || !self.members.values().all(has_rejoined)) {
             return;
         }
-        self.members.retain(|_, member| is_there(member));
+        self.members.retain(|_, member| has_rejoined(member));
         let Some(first) = self.members.keys().next().cloned() else {
-            self.stage = Stage::Stable;
+            self.stage = RebalanceState::Stable;
             return;
         };
         self.generation += 1;
         if !self.members.contains_key(&self.leader) {
             self.leader = first;
         }
-        let wishes = &self.members[&self.leader].join.protocols;
-        let common = wishes
+        let preferred = &self.members[&self.leader].join.protocols;
+        let common = preferred
             .iter()
             .find(|(name, _)| self.members.values().all(|member| member.join.has(name)));
         self.protocol = common.map(|(name, _)| name.clone()).unwrap_or_default();
-        self.stage = Stage::Dividing;
-        let answers: Vec<(String, Joined)> = self.members.keys().map(|id| (id.clone(), self.joined(id))).collect();
-        for (id, joined) in answers {
+        self.stage = RebalanceState::CompletingRebalance;
+        let responses: Vec<(String, JoinGroupResponse)> =
+            self.members.keys().map(|id| (id.clone(), self.joined(id))).collect();
+        for (id, joined) in responses {
             let member = self.members.get_mut(&id).expect("it was just there");
-            (member.seen, member.assignment) = (now, Vec::new());
+            (member.last_seen, member.assignment) = (now, Vec::new());
             if let Some(joining) = member.joining.take() {
                 let _ = joining.send(joined);
             }
         }
     }
 
-    fn joined(&self, id: &str) -> Joined {
-        let told = |(id, member): (&String, &Member)| {
+    fn joined(&self, id: &str) -> JoinGroupResponse {
+        let describe_member = |(id, member): (&String, &KafkaGroupMember)| {
             let metadata = member.join.metadata(&self.protocol);
             (id.clone(), member.join.instance.clone(), metadata)
         };
         let members = if id == self.leader {
-            self.members.iter().map(told).collect()
+            self.members.iter().map(describe_member).collect()
         } else {
             Vec::new()
         };
-        Joined {
+        JoinGroupResponse {
             code: None,
             generation: self.generation,
             protocol: self.protocol.clone(),
@@ -283,123 +293,130 @@ impl Group {
         }
     }
 
-    fn known(&mut self, claim: &Claim, now: Instant) -> Result<&mut Member, Code> {
+    fn validate_member(
+        &mut self,
+        identity: &MemberIdentity,
+        now: Instant,
+    ) -> Result<&mut KafkaGroupMember, KafkaErrorCode> {
         let generation = self.generation;
-        let member = self.members.get_mut(&claim.member).ok_or(Code::UnknownMemberId)?;
-        if claim.generation != generation {
-            return Err(Code::IllegalGeneration);
+        let member = self
+            .members
+            .get_mut(&identity.member)
+            .ok_or(KafkaErrorCode::UnknownMemberId)?;
+        if identity.generation != generation {
+            return Err(KafkaErrorCode::IllegalGeneration);
         }
-        member.seen = now;
+        member.last_seen = now;
         Ok(member)
     }
 
     pub fn sync(
         &mut self,
-        claim: &Claim,
+        identity: &MemberIdentity,
         assignments: Vec<(String, Vec<u8>)>,
         now: Instant,
-    ) -> Result<oneshot::Receiver<Synced>, Code> {
-        let (stage, is_leader) = (self.stage, claim.member == self.leader);
-        let member = self.known(claim, now)?;
-        let (answer, answered) = oneshot::channel();
+    ) -> Result<oneshot::Receiver<SyncGroupResult>, KafkaErrorCode> {
+        let (stage, is_leader) = (self.stage, identity.member == self.leader);
+        let member = self.validate_member(identity, now)?;
+        let (sender, receiver) = oneshot::channel();
         match stage {
-            Stage::Gathering { .. } => return Err(Code::RebalanceInProgress),
-            Stage::Stable => drop(answer.send(Ok(member.assignment.clone()))),
-            Stage::Dividing => member.syncing = Some(answer),
+            RebalanceState::PreparingRebalance { .. } => return Err(KafkaErrorCode::RebalanceInProgress),
+            RebalanceState::Stable => drop(sender.send(Ok(member.assignment.clone()))),
+            RebalanceState::CompletingRebalance => member.syncing = Some(sender),
         }
-        if stage == Stage::Dividing && is_leader {
+        if stage == RebalanceState::CompletingRebalance && is_leader {
             for (id, assignment) in assignments {
                 if let Some(member) = self.members.get_mut(&id) {
                     member.assignment = assignment;
                 }
             }
-            self.stage = Stage::Stable;
+            self.stage = RebalanceState::Stable;
             for member in self.members.values_mut() {
                 if let Some(syncing) = member.syncing.take() {
-                    member.seen = now;
+                    member.last_seen = now;
                     let _ = syncing.send(Ok(member.assignment.clone()));
                 }
             }
         }
-        Ok(answered)
+        Ok(receiver)
     }
 
-    pub fn heartbeat(&mut self, claim: &Claim, now: Instant) -> Code {
-        let is_gathering = matches!(self.stage, Stage::Gathering { .. });
-        match self.known(claim, now) {
-            Ok(_) if is_gathering => Code::RebalanceInProgress,
-            Ok(_) => Code::None,
+    pub fn heartbeat(&mut self, identity: &MemberIdentity, now: Instant) -> KafkaErrorCode {
+        let is_preparing = matches!(self.stage, RebalanceState::PreparingRebalance { .. });
+        match self.validate_member(identity, now) {
+            Ok(_) if is_preparing => KafkaErrorCode::RebalanceInProgress,
+            Ok(_) => KafkaErrorCode::None,
             Err(code) => code,
         }
     }
 
-    pub fn leave(&mut self, member: &str, instance: Option<&str>, now: Instant) -> Code {
-        let is_it = |(id, known): (&String, &Member)| {
-            let by_instance = instance.is_some() && known.join.instance.as_deref() == instance;
+    pub fn leave(&mut self, member: &str, instance: Option<&str>, now: Instant) -> KafkaErrorCode {
+        let matching_id = |(id, candidate): (&String, &KafkaGroupMember)| {
+            let by_instance = instance.is_some() && candidate.join.instance.as_deref() == instance;
             (id == member || by_instance).then(|| id.clone())
         };
-        let Some(id) = self.members.iter().find_map(is_it) else {
-            return Code::UnknownMemberId;
+        let Some(id) = self.members.iter().find_map(matching_id) else {
+            return KafkaErrorCode::UnknownMemberId;
         };
-        self.remove(&id, Code::UnknownMemberId);
-        self.gather(now, false);
-        self.divide_if_all_are_there(now);
-        Code::None
+        self.remove(&id, KafkaErrorCode::UnknownMemberId);
+        self.prepare_rebalance(now, false);
+        self.try_complete_join(now);
+        KafkaErrorCode::None
     }
 
-    pub fn may_commit(&mut self, claim: &Claim, now: Instant) -> Code {
-        let is_dividing = self.stage == Stage::Dividing;
-        if claim.generation < 0 {
+    pub fn may_commit(&mut self, identity: &MemberIdentity, now: Instant) -> KafkaErrorCode {
+        let is_completing = self.stage == RebalanceState::CompletingRebalance;
+        if identity.generation < 0 {
             // Somebody who divides the work without us, while members are at it.
             return if self.is_empty() {
-                Code::None
+                KafkaErrorCode::None
             } else {
-                Code::UnknownMemberId
+                KafkaErrorCode::UnknownMemberId
             };
         }
-        match self.known(claim, now) {
-            Ok(_) if is_dividing => Code::RebalanceInProgress,
-            Ok(_) => Code::None,
+        match self.validate_member(identity, now) {
+            Ok(_) if is_completing => KafkaErrorCode::RebalanceInProgress,
+            Ok(_) => KafkaErrorCode::None,
             Err(code) => code,
         }
     }
 
     pub fn tick(&mut self, now: Instant) {
-        let is_gone = |member: &Member| {
+        let is_expired = |member: &KafkaGroupMember| {
             let waits = member.joining.as_ref().is_some_and(|joining| !joining.is_closed())
                 || member.syncing.as_ref().is_some_and(|syncing| !syncing.is_closed());
-            !waits && now.saturating_duration_since(member.seen) > member.join.session
+            !waits && now.saturating_duration_since(member.last_seen) > member.join.session
         };
-        let gone = self
+        let expired = self
             .members
             .iter()
-            .filter(|(_, member)| is_gone(member))
+            .filter(|(_, member)| is_expired(member))
             .map(|(id, _)| id.clone());
-        let gone: Vec<String> = gone.collect();
-        for id in &gone {
-            self.remove(id, Code::UnknownMemberId);
+        let expired: Vec<String> = expired.collect();
+        for id in &expired {
+            self.remove(id, KafkaErrorCode::UnknownMemberId);
         }
-        if !gone.is_empty() {
-            self.gather(now, false);
+        if !expired.is_empty() {
+            self.prepare_rebalance(now, false);
         }
-        self.divide_if_all_are_there(now);
+        self.try_complete_join(now);
     }
 
-    fn remove(&mut self, id: &str, code: Code) {
+    fn remove(&mut self, id: &str, code: KafkaErrorCode) {
         if let Some(member) = self.members.remove(id) {
-            member.end(code);
+            member.fail_pending(code);
         }
     }
 
     /// Whoever waits learns that it is in vain.
-    pub fn end(&mut self, code: Code) {
+    pub fn fail_pending(&mut self, code: KafkaErrorCode) {
         for (_, member) in std::mem::take(&mut self.members) {
-            member.end(code);
+            member.fail_pending(code);
         }
     }
 
-    pub fn standing(&self) -> Standing {
-        let told = |(id, member): (&String, &Member)| StandingMember {
+    pub fn describe(&self) -> KafkaGroupDescription {
+        let describe_member = |(id, member): (&String, &KafkaGroupMember)| KafkaMemberDescription {
             id: id.clone(),
             instance: member.join.instance.clone(),
             client: member.join.client.clone(),
@@ -407,36 +424,39 @@ impl Group {
             metadata: member.join.metadata(&self.protocol),
             assignment: member.assignment.clone(),
         };
-        Standing {
+        KafkaGroupDescription {
             state: match self.stage {
                 _ if self.is_empty() => "Empty",
-                Stage::Gathering { .. } => "PreparingRebalance",
-                Stage::Dividing => "CompletingRebalance",
-                Stage::Stable => "Stable",
+                RebalanceState::PreparingRebalance { .. } => "PreparingRebalance",
+                RebalanceState::CompletingRebalance => "CompletingRebalance",
+                RebalanceState::Stable => "Stable",
             },
-            kind: self
+            protocol_type: self
                 .members
                 .values()
                 .next()
-                .map(|member| member.join.kind.clone())
+                .map(|member| member.join.protocol_type.clone())
                 .unwrap_or_default(),
             protocol: self.protocol.clone(),
-            members: self.members.iter().map(told).collect(),
+            members: self.members.iter().map(describe_member).collect(),
         }
     }
 }
 
-impl Join {
+impl JoinGroupRequest {
     fn has(&self, protocol: &str) -> bool {
         self.protocols.iter().any(|(name, _)| name == protocol)
     }
 
     /// Every version of the consumer protocol's metadata begins with its version and the subscribed topics.
-    fn topics(&self, protocol: &str) -> Vec<Topic> {
+    fn topics(&self, protocol: &str) -> Vec<FeedTopic> {
         let metadata = self.metadata(protocol);
-        let mut reader = Reader::new(&metadata);
-        let names = reader.i16().and_then(|_| reader.list(Reader::text)).unwrap_or_default();
-        names.iter().filter_map(|name| Topic::named(name)).collect()
+        let mut reader = KafkaReader::new(&metadata);
+        let names = reader
+            .i16()
+            .and_then(|_| reader.list(KafkaReader::text))
+            .unwrap_or_default();
+        names.iter().filter_map(|name| FeedTopic::from_name(name)).collect()
     }
 
     fn metadata(&self, protocol: &str) -> Vec<u8> {
@@ -445,12 +465,12 @@ impl Join {
     }
 }
 
-impl Member {
-    fn end(self, code: Code) {
+impl KafkaGroupMember {
+    fn fail_pending(self, code: KafkaErrorCode) {
         if let Some(joining) = self.joining {
-            let _ = joining.send(Joined {
+            let _ = joining.send(JoinGroupResponse {
                 code: Some(code as i16),
-                ..Joined::default()
+                ..JoinGroupResponse::default()
             });
         }
         if let Some(syncing) = self.syncing {

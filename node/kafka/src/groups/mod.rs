@@ -21,9 +21,9 @@ use node_base::backend::Backend;
 use tokio::sync::{oneshot, Notify};
 use tokio::time::Instant;
 
-use super::error::Code;
-pub use group::{Claim, Join, Joined, Synced};
-use group::{Group, Standing};
+use super::error::KafkaErrorCode;
+pub use group::{JoinGroupRequest, JoinGroupResponse, MemberIdentity, SyncGroupResult};
+use group::{KafkaGroup, KafkaGroupDescription};
 pub use requests::{delete, describe, find, heartbeat, join, leave, list, sync};
 
 /// Groups with members that this node coordinates, of all tenants.
@@ -31,18 +31,18 @@ const GROUPS_MAX: usize = 10_000;
 /// How often time is looked at while there are members.
 const TICK: Duration = Duration::from_millis(100);
 
-pub struct Groups {
+pub struct GroupCoordinator {
     backend: Arc<dyn Backend>,
-    groups: RefCell<BTreeMap<FeedGroupKey, Group>>,
-    filled: Notify,
+    groups: RefCell<BTreeMap<FeedGroupKey, KafkaGroup>>,
+    member_joined: Notify,
 }
 
-impl Groups {
+impl GroupCoordinator {
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         Self {
             backend,
             groups: RefCell::default(),
-            filled: Notify::new(),
+            member_joined: Notify::new(),
         }
     }
 
@@ -50,13 +50,13 @@ impl Groups {
     pub async fn run(&self) {
         loop {
             if self.groups.borrow().is_empty() {
-                self.filled.notified().await;
+                self.member_joined.notified().await;
             }
             tokio::time::sleep(TICK).await;
             let now = Instant::now();
             self.groups.borrow_mut().retain(|key, group| {
-                if !self.is_mine(key) {
-                    group.end(Code::NotCoordinator);
+                if !self.is_coordinator(key) {
+                    group.fail_pending(KafkaErrorCode::NotCoordinator);
                     return false;
                 }
                 group.tick(now);
@@ -65,31 +65,39 @@ impl Groups {
         }
     }
 
-    fn is_mine(&self, key: &FeedGroupKey) -> bool {
+    fn is_coordinator(&self, key: &FeedGroupKey) -> bool {
         self.backend.leader(self.backend.shard_of_group(key)) == Some(self.backend.node())
     }
 
-    fn check(&self, key: &FeedGroupKey) -> Result<(), Code> {
+    fn check(&self, key: &FeedGroupKey) -> Result<(), KafkaErrorCode> {
         if !(1..=GROUP_NAME_BYTES_MAX).contains(&key.name.len()) {
-            return Err(Code::InvalidGroupId);
+            return Err(KafkaErrorCode::InvalidGroupId);
         }
-        if !self.is_mine(key) {
-            return Err(Code::NotCoordinator);
+        if !self.is_coordinator(key) {
+            return Err(KafkaErrorCode::NotCoordinator);
         }
         Ok(())
     }
 
     /// Asks `what` of the group; `Err`: there is none here, or it is not this node's.
-    fn with<T>(&self, key: &FeedGroupKey, what: impl FnOnce(&mut Group) -> T) -> Result<T, Code> {
+    fn with_group<T>(
+        &self,
+        key: &FeedGroupKey,
+        action: impl FnOnce(&mut KafkaGroup) -> T,
+    ) -> Result<T, KafkaErrorCode> {
         self.check(key)?;
         let mut groups = self.groups.borrow_mut();
-        groups.get_mut(key).map(what).ok_or(Code::UnknownMemberId)
+        groups.get_mut(key).map(action).ok_or(KafkaErrorCode::UnknownMemberId)
     }
 
-    pub fn join(&self, key: &FeedGroupKey, join: Join) -> Result<oneshot::Receiver<Joined>, Code> {
+    pub fn join(
+        &self,
+        key: &FeedGroupKey,
+        join: JoinGroupRequest,
+    ) -> Result<oneshot::Receiver<JoinGroupResponse>, KafkaErrorCode> {
         // Not in `check`: a group of this name from an earlier version can still be described and deleted.
         if key.is_dot_segment() {
-            return Err(Code::InvalidGroupId);
+            return Err(KafkaErrorCode::InvalidGroupId);
         }
         self.check(key)?;
         let mut groups = self.groups.borrow_mut();
@@ -98,26 +106,26 @@ impl Groups {
             let usage = groups.keys().map(|other| (other.tenant, 1));
             let limit = SharedLimit::new(GROUPS_MAX as u64);
             if groups.len() >= GROUPS_MAX || !limit.admit(Resource::KafkaGroups, &tenants, (key.tenant, 1), usage) {
-                return Err(Code::GroupMaxSizeReached);
+                return Err(KafkaErrorCode::GroupMaxSizeReached);
             }
         }
         let now = Instant::now();
         let group = groups
             .entry(key.clone())
-            .or_insert_with(|| Group::new(node_base::clock::now()));
-        self.filled.notify_one();
+            .or_insert_with(|| KafkaGroup::new(node_base::clock::now()));
+        self.member_joined.notify_one();
         group.join(join, now)
     }
 
     pub fn sync(
         &self,
         key: &FeedGroupKey,
-        claim: &Claim,
+        identity: &MemberIdentity,
         assignments: Vec<(String, Vec<u8>)>,
-    ) -> Result<oneshot::Receiver<Synced>, Code> {
-        self.with(key, |group| -> Result<_, Code> {
-            let synced = group.sync(claim, assignments, Instant::now())?;
-            if group.is_leader(&claim.member) {
+    ) -> Result<oneshot::Receiver<SyncGroupResult>, KafkaErrorCode> {
+        self.with_group(key, |group| -> Result<_, KafkaErrorCode> {
+            let synced = group.sync(identity, assignments, Instant::now())?;
+            if group.is_leader(&identity.member) {
                 let position = ConsumerPosition::Subscribed(group.subscribed_topics());
                 group.registration = Some(self.backend.active_consumers().register(key.clone(), position));
             }
@@ -125,46 +133,47 @@ impl Groups {
         })?
     }
 
-    pub fn heartbeat(&self, key: &FeedGroupKey, claim: &Claim) -> Code {
-        match self.with(key, |group| group.heartbeat(claim, Instant::now())) {
+    pub fn heartbeat(&self, key: &FeedGroupKey, identity: &MemberIdentity) -> KafkaErrorCode {
+        match self.with_group(key, |group| group.heartbeat(identity, Instant::now())) {
             Ok(code) => code,
             // The former coordinator knew them. They finish what they have, tell how far they came, and come again.
-            Err(Code::UnknownMemberId) if !claim.member.is_empty() => Code::RebalanceInProgress,
+            Err(KafkaErrorCode::UnknownMemberId) if !identity.member.is_empty() => KafkaErrorCode::RebalanceInProgress,
             Err(code) => code,
         }
     }
 
-    pub fn leave(&self, key: &FeedGroupKey, member: &str, instance: Option<&str>) -> Code {
-        self.with(key, |group| group.leave(member, instance, Instant::now()))
+    pub fn leave(&self, key: &FeedGroupKey, member: &str, instance: Option<&str>) -> KafkaErrorCode {
+        self.with_group(key, |group| group.leave(member, instance, Instant::now()))
             .unwrap_or_else(|code| code)
     }
 
     /// Whether whoever claims this may say how far the group has come.
-    pub fn may_commit(&self, key: &FeedGroupKey, claim: &Claim) -> Code {
-        match self.with(key, |group| group.may_commit(claim, Instant::now())) {
+    pub fn may_commit(&self, key: &FeedGroupKey, identity: &MemberIdentity) -> KafkaErrorCode {
+        match self.with_group(key, |group| group.may_commit(identity, Instant::now())) {
             Ok(code) => code,
             // Nobody else was given anything here yet: either it has no members, or those of the former coordinator.
-            Err(Code::UnknownMemberId) => Code::None,
+            Err(KafkaErrorCode::UnknownMemberId) => KafkaErrorCode::None,
             Err(code) => code,
         }
     }
 
     /// As [`Self::may_commit`], but only for a member that this coordinator knows. After a failover it rejoins first.
-    pub fn may_member_commit(&self, key: &FeedGroupKey, claim: &Claim) -> Code {
-        self.with(key, |group| group.may_commit(claim, Instant::now()))
+    pub fn may_member_commit(&self, key: &FeedGroupKey, identity: &MemberIdentity) -> KafkaErrorCode {
+        self.with_group(key, |group| group.may_commit(identity, Instant::now()))
             .unwrap_or_else(|code| code)
     }
 
-    pub fn standing(&self, key: &FeedGroupKey) -> Result<Option<Standing>, Code> {
+    pub fn describe_group(&self, key: &FeedGroupKey) -> Result<Option<KafkaGroupDescription>, KafkaErrorCode> {
         self.check(key)?;
-        Ok(self.groups.borrow().get(key).map(Group::standing))
+        Ok(self.groups.borrow().get(key).map(KafkaGroup::describe))
     }
 
     /// Groups of a tenant with members here, and what kind they are.
     pub fn names(&self, tenant: TenantId) -> Vec<(String, String)> {
         let groups = self.groups.borrow();
-        let mine = groups.iter().filter(|(key, _)| key.tenant == tenant);
-        mine.map(|(key, group)| (key.name.clone(), group.standing().kind))
+        let of_tenant = groups.iter().filter(|(key, _)| key.tenant == tenant);
+        of_tenant
+            .map(|(key, group)| (key.name.clone(), group.describe().protocol_type))
             .collect()
     }
 }

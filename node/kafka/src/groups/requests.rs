@@ -5,28 +5,32 @@ use std::time::Duration;
 use cluster::api::FeedGroupKey;
 use node_base::access::operation::Operation;
 
-use super::group::{Claim, Join, Joined, Standing};
-use crate::brokers::number;
-use crate::connection::Client;
-use crate::error::Code;
+use super::group::{JoinGroupRequest, JoinGroupResponse, KafkaGroupDescription, MemberIdentity};
+use crate::brokers::broker_id;
+use crate::connection::KafkaClient;
+use crate::error::KafkaErrorCode;
 use crate::offsets::DEADLINE;
-use crate::wire::{Malformed, Reader, Writer};
+use crate::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
-fn millis(reader: &mut Reader<'_>) -> Result<Duration, Malformed> {
+fn millis(reader: &mut KafkaReader<'_>) -> Result<Duration, MalformedKafkaRequest> {
     Ok(Duration::from_millis(u64::try_from(reader.i32()?).unwrap_or(0)))
 }
 
 /// Answers of all but the first version begin so.
-fn begin(version: i16, first_with: i16) -> Writer {
-    let mut out = Writer::default();
-    if version >= first_with {
+fn start_response(version: i16, throttle_since: i16) -> KafkaWriter {
+    let mut out = KafkaWriter::default();
+    if version >= throttle_since {
         out.i32(0);
     }
     out
 }
 
 /// Which node coordinates a group.
-pub async fn find(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
+pub async fn find(
+    client: &KafkaClient,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
     let key = client.group(reader.text()?);
     let is_group = version == 0 || reader.i8()? == 0;
     let shared = &client.shared;
@@ -35,20 +39,20 @@ pub async fn find(client: &Client, version: i16, reader: &mut Reader<'_>) -> Res
     let found = leader
         .filter(|_| is_group)
         .and_then(|leader| Some((leader, brokers.get(&leader)?)));
-    let mut out = begin(version, 1);
+    let mut out = start_response(version, 1);
     let code = match (&found, is_group) {
-        (Some(_), _) => Code::None,
-        (None, true) => Code::CoordinatorNotAvailable,
-        (None, false) => Code::InvalidRequest,
+        (Some(_), _) => KafkaErrorCode::None,
+        (None, true) => KafkaErrorCode::CoordinatorNotAvailable,
+        (None, false) => KafkaErrorCode::InvalidRequest,
     };
     out.i16(code as i16);
     if version >= 1 {
-        let why = (!is_group).then_some("there are no transactions here");
-        out.text_or_none(why);
+        let reason = (!is_group).then_some("there are no transactions here");
+        out.text_or_none(reason);
     }
     match found {
         Some((node, broker)) => {
-            out.i32(number(node));
+            out.i32(broker_id(node));
             out.text(&broker.host);
             out.i32(i32::from(broker.port));
         }
@@ -61,32 +65,38 @@ pub async fn find(client: &Client, version: i16, reader: &mut Reader<'_>) -> Res
     Ok(out)
 }
 
-pub async fn join(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
+pub async fn join(
+    client: &KafkaClient,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
     let key = client.group(reader.text()?);
     let session = millis(reader)?;
-    let join = Join {
+    let join = JoinGroupRequest {
         session,
         rebalance: if version >= 1 { millis(reader)? } else { session },
         member: reader.text()?,
         instance: if version >= 5 { reader.text_or_none()? } else { None },
-        kind: reader.text()?,
+        protocol_type: reader.text()?,
         protocols: reader.list(|reader| Ok((reader.text()?, reader.bytes()?)))?,
         client: client.name.borrow().clone(),
         host: client.peer.ip().to_string(),
     };
     let member = join.member.clone();
-    let failed = |code: Code| Joined {
+    let failed = |code: KafkaErrorCode| JoinGroupResponse {
         code: Some(code as i16),
         member: member.clone(),
         generation: -1,
-        ..Joined::default()
+        ..JoinGroupResponse::default()
     };
     let authorized = client.authorize_group(Operation::ConsumeInGroup, &key);
     let joined = match authorized.and_then(|()| client.shared.groups.join(&key, join)) {
-        Ok(answer) => answer.await.unwrap_or_else(|_| failed(Code::NotCoordinator)),
+        Ok(response) => response
+            .await
+            .unwrap_or_else(|_| failed(KafkaErrorCode::NotCoordinator)),
         Err(code) => failed(code),
     };
-    let mut out = begin(version, 2);
+    let mut out = start_response(version, 2);
     out.i16(joined.code.unwrap_or(0));
     out.i32(joined.generation);
     out.text(&joined.protocol);
@@ -102,40 +112,52 @@ pub async fn join(client: &Client, version: i16, reader: &mut Reader<'_>) -> Res
     Ok(out)
 }
 
-fn claim(reader: &mut Reader<'_>, has_instance: bool) -> Result<Claim, Malformed> {
-    Ok(Claim {
+fn member_identity(reader: &mut KafkaReader<'_>, has_instance: bool) -> Result<MemberIdentity, MalformedKafkaRequest> {
+    Ok(MemberIdentity {
         generation: reader.i32()?,
         member: reader.text()?,
         instance: if has_instance { reader.text_or_none()? } else { None },
     })
 }
 
-pub async fn sync(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
+pub async fn sync(
+    client: &KafkaClient,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
     let key = client.group(reader.text()?);
-    let claim = claim(reader, version >= 3)?;
+    let claim = member_identity(reader, version >= 3)?;
     let assignments = reader.list(|reader| Ok((reader.text()?, reader.bytes()?)))?;
     let synced = match client.shared.groups.sync(&key, &claim, assignments) {
-        Ok(answer) => answer.await.unwrap_or(Err(Code::NotCoordinator)),
+        Ok(response) => response.await.unwrap_or(Err(KafkaErrorCode::NotCoordinator)),
         Err(code) => Err(code),
     };
-    let mut out = begin(version, 1);
-    out.i16(synced.as_ref().map_or_else(|code| *code, |_| Code::None) as i16);
+    let mut out = start_response(version, 1);
+    out.i16(synced.as_ref().map_or_else(|code| *code, |_| KafkaErrorCode::None) as i16);
     out.bytes(&synced.unwrap_or_default());
     Ok(out)
 }
 
-pub fn heartbeat(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
+pub fn heartbeat(
+    client: &KafkaClient,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
     let key = client.group(reader.text()?);
-    let claim = claim(reader, version >= 3)?;
-    let mut out = begin(version, 1);
+    let claim = member_identity(reader, version >= 3)?;
+    let mut out = start_response(version, 1);
     out.i16(client.shared.groups.heartbeat(&key, &claim) as i16);
     Ok(out)
 }
 
-pub fn leave(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
+pub fn leave(
+    client: &KafkaClient,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
     let key = client.group(reader.text()?);
     let groups = &client.shared.groups;
-    let mut out = begin(version, 1);
+    let mut out = start_response(version, 1);
     if version < 3 {
         out.i16(groups.leave(&key, &reader.text()?, None) as i16);
         return Ok(out);
@@ -151,28 +173,32 @@ pub fn leave(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<W
     Ok(out)
 }
 
-pub async fn describe(client: &Client, version: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
-    let names = reader.list(Reader::text)?;
-    let mut told = Vec::new();
+pub async fn describe(
+    client: &KafkaClient,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
+    let names = reader.list(KafkaReader::text)?;
+    let mut results = Vec::new();
     for name in names {
         let key = client.group(name);
-        let standing = match client.shared.groups.standing(&key) {
-            Ok(Some(standing)) => Ok(standing),
-            Ok(None) => without_members(client, &key).await,
+        let description = match client.shared.groups.describe_group(&key) {
+            Ok(Some(description)) => Ok(description),
+            Ok(None) => describe_empty(client, &key).await,
             Err(code) => Err(code),
         };
-        told.push((key.name, standing));
+        results.push((key.name, description));
     }
-    let mut out = begin(version, 1);
-    out.list(told, |out, (name, standing)| {
-        let code = standing.as_ref().map_or_else(|code| *code, |_| Code::None);
-        let standing = standing.unwrap_or_default();
+    let mut out = start_response(version, 1);
+    out.list(results, |out, (name, description)| {
+        let code = description.as_ref().map_or_else(|code| *code, |_| KafkaErrorCode::None);
+        let description = description.unwrap_or_default();
         out.i16(code as i16);
         out.text(&name);
-        [standing.state, &standing.kind, &standing.protocol]
+        [description.state, &description.protocol_type, &description.protocol]
             .into_iter()
             .for_each(|text| out.text(text));
-        out.list(standing.members, |out, member| {
+        out.list(description.members, |out, member| {
             out.text(&member.id);
             if version >= 4 {
                 out.text_or_none(member.instance.as_deref());
@@ -190,34 +216,36 @@ pub async fn describe(client: &Client, version: i16, reader: &mut Reader<'_>) ->
 }
 
 /// It may have a place all the same.
-async fn without_members(client: &Client, key: &FeedGroupKey) -> Result<Standing, Code> {
+async fn describe_empty(client: &KafkaClient, key: &FeedGroupKey) -> Result<KafkaGroupDescription, KafkaErrorCode> {
     let found = client.shared.backend.feed_group(key.clone(), DEADLINE).await;
-    let found = found.map_err(|error| Code::of_group(&error))?;
-    Ok(Standing {
+    let found = found.map_err(|error| KafkaErrorCode::from_group_error(&error))?;
+    Ok(KafkaGroupDescription {
         state: if found.is_some() { "Empty" } else { "Dead" },
-        kind: if found.is_some() {
+        protocol_type: if found.is_some() {
             "consumer".to_owned()
         } else {
             String::new()
         },
-        ..Standing::default()
+        ..KafkaGroupDescription::default()
     })
 }
 
 /// Those that this node coordinates: whoever wants all asks each node.
-pub async fn list(client: &Client, version: i16) -> Writer {
+pub async fn list(client: &KafkaClient, version: i16) -> KafkaWriter {
     let (tenant, shared) = (client.tenant, &client.shared);
     let mut groups = shared.groups.names(tenant);
     let stored = shared.backend.feed_groups(tenant, DEADLINE).await;
-    let code = stored.as_ref().map_or_else(Code::of_group, |_| Code::None);
+    let code = stored
+        .as_ref()
+        .map_or_else(KafkaErrorCode::from_group_error, |_| KafkaErrorCode::None);
     let me = Some(shared.backend.node());
     for (key, _) in stored.unwrap_or_default() {
-        let is_mine = shared.backend.leader(shared.backend.shard_of_group(&key)) == me;
-        if is_mine && !groups.iter().any(|(name, _)| *name == key.name) {
+        let is_coordinator = shared.backend.leader(shared.backend.shard_of_group(&key)) == me;
+        if is_coordinator && !groups.iter().any(|(name, _)| *name == key.name) {
             groups.push((key.name, "consumer".to_owned()));
         }
     }
-    let mut out = begin(version, 1);
+    let mut out = start_response(version, 1);
     out.i16(code as i16);
     out.list(groups, |out, (name, kind)| {
         out.text(&name);
@@ -226,35 +254,39 @@ pub async fn list(client: &Client, version: i16) -> Writer {
     out
 }
 
-pub async fn delete(client: &Client, _: i16, reader: &mut Reader<'_>) -> Result<Writer, Malformed> {
-    let mut told = Vec::new();
-    for name in reader.list(Reader::text)? {
+pub async fn delete(
+    client: &KafkaClient,
+    _: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
+    let mut results = Vec::new();
+    for name in reader.list(KafkaReader::text)? {
         let key = client.group(name.clone());
         let authorized = client.authorize_group(Operation::DeleteGroup, &key);
-        let code = match authorized.and_then(|()| client.shared.groups.standing(&key)) {
-            Ok(Some(_)) => Code::NonEmptyGroup,
-            Ok(None) => forget(client, key).await,
+        let code = match authorized.and_then(|()| client.shared.groups.describe_group(&key)) {
+            Ok(Some(_)) => KafkaErrorCode::NonEmptyGroup,
+            Ok(None) => delete_offsets(client, key).await,
             Err(code) => code,
         };
-        told.push((name, code));
+        results.push((name, code));
     }
-    let mut out = Writer::default();
+    let mut out = KafkaWriter::default();
     out.i32(0);
-    out.list(told, |out, (name, code)| {
+    out.list(results, |out, (name, code)| {
         out.text(&name);
         out.i16(code as i16);
     });
     Ok(out)
 }
 
-async fn forget(client: &Client, key: FeedGroupKey) -> Code {
+async fn delete_offsets(client: &KafkaClient, key: FeedGroupKey) -> KafkaErrorCode {
     let backend = &client.shared.backend;
     match backend.feed_group(key.clone(), DEADLINE).await {
-        Ok(None) => Code::GroupIdNotFound,
-        Ok(Some(_)) => match backend.move_group(key, None, DEADLINE).await {
-            Ok(_) => Code::None,
-            Err(error) => Code::of_group(&error),
+        Ok(None) => KafkaErrorCode::GroupIdNotFound,
+        Ok(Some(_)) => match backend.set_group_offsets(key, None, DEADLINE).await {
+            Ok(_) => KafkaErrorCode::None,
+            Err(error) => KafkaErrorCode::from_group_error(&error),
         },
-        Err(error) => Code::of_group(&error),
+        Err(error) => KafkaErrorCode::from_group_error(&error),
     }
 }

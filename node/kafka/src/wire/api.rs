@@ -1,15 +1,15 @@
 //! Which requests are understood, and how each begins.
 
-use super::{Malformed, Reader};
+use super::{KafkaReader, MalformedKafkaRequest};
 
 macro_rules! apis {
     ($( $api:ident $key:literal $first:literal..=$last:literal; )*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(clippy::enum_variant_names)] // as Kafka calls them
-        pub enum Api { $( $api, )* }
+        pub enum KafkaApi { $( $api, )* }
 
         /// Key and versions of each.
-        pub const APIS: &[(Api, i16, i16, i16)] = &[ $( (Api::$api, $key, $first, $last), )* ];
+        pub const APIS: &[(KafkaApi, i16, i16, i16)] = &[ $( (KafkaApi::$api, $key, $first, $last), )* ];
     };
 }
 
@@ -41,9 +41,9 @@ pub const API_VERSIONS: i16 = 18;
 
 /// How a request begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct KafkaRequestHeader {
     /// `None`: it is not understood in this version.
-    pub api: Option<Api>,
+    pub api: Option<KafkaApi>,
     /// For the log.
     pub key: i16,
     pub version: i16,
@@ -52,10 +52,10 @@ pub struct Header {
     pub client: String,
 }
 
-impl Header {
+impl KafkaRequestHeader {
     /// # Errors
     /// It is no request.
-    pub fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub fn read(reader: &mut KafkaReader<'_>) -> Result<Self, MalformedKafkaRequest> {
         let (key, version, correlation) = (reader.i16()?, reader.i16()?, reader.i32()?);
         let known = APIS.iter().find(|(_, known, ..)| *known == key);
         let known = known.filter(|(_, _, first, last)| (*first..=*last).contains(&version));

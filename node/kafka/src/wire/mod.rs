@@ -6,6 +6,6 @@ mod api;
 mod reader;
 mod writer;
 
-pub use api::{Api, Header, APIS, API_VERSIONS};
-pub use reader::{Malformed, Reader};
-pub use writer::Writer;
+pub use api::{KafkaApi, KafkaRequestHeader, APIS, API_VERSIONS};
+pub use reader::{KafkaReader, MalformedKafkaRequest};
+pub use writer::KafkaWriter;

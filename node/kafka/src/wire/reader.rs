@@ -3,82 +3,85 @@
 /// The request is not what it says it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a request ends before {0}, or has no lawful one")]
-pub struct Malformed(pub &'static str);
+pub struct MalformedKafkaRequest(pub &'static str);
 
-pub struct Reader<'a> {
+pub struct KafkaReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> KafkaReader<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    fn take<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {
-        let (head, rest) = self.rest.split_first_chunk().ok_or(Malformed(what))?;
+    fn take<const N: usize>(&mut self, type_name: &'static str) -> Result<[u8; N], MalformedKafkaRequest> {
+        let (head, rest) = self.rest.split_first_chunk().ok_or(MalformedKafkaRequest(type_name))?;
         self.rest = rest;
         Ok(*head)
     }
 
-    pub fn i8(&mut self) -> Result<i8, Malformed> {
+    pub fn i8(&mut self) -> Result<i8, MalformedKafkaRequest> {
         self.take("a byte").map(i8::from_be_bytes)
     }
 
-    pub fn i16(&mut self) -> Result<i16, Malformed> {
+    pub fn i16(&mut self) -> Result<i16, MalformedKafkaRequest> {
         self.take("a short number").map(i16::from_be_bytes)
     }
 
-    pub fn i32(&mut self) -> Result<i32, Malformed> {
+    pub fn i32(&mut self) -> Result<i32, MalformedKafkaRequest> {
         self.take("a number").map(i32::from_be_bytes)
     }
 
-    pub fn i64(&mut self) -> Result<i64, Malformed> {
+    pub fn i64(&mut self) -> Result<i64, MalformedKafkaRequest> {
         self.take("a long number").map(i64::from_be_bytes)
     }
 
-    fn sized(&mut self, length: i64, what: &'static str) -> Result<Option<&'a [u8]>, Malformed> {
+    fn sized(&mut self, length: i64, type_name: &'static str) -> Result<Option<&'a [u8]>, MalformedKafkaRequest> {
         if length == -1 {
             return Ok(None);
         }
-        let length = usize::try_from(length).map_err(|_| Malformed(what))?;
-        let (bytes, rest) = self.rest.split_at_checked(length).ok_or(Malformed(what))?;
+        let length = usize::try_from(length).map_err(|_| MalformedKafkaRequest(type_name))?;
+        let (bytes, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or(MalformedKafkaRequest(type_name))?;
         self.rest = rest;
         Ok(Some(bytes))
     }
 
-    pub fn text_or_none(&mut self) -> Result<Option<String>, Malformed> {
+    pub fn text_or_none(&mut self) -> Result<Option<String>, MalformedKafkaRequest> {
         let length = i64::from(self.i16()?);
         let bytes = self.sized(length, "a text")?;
         let text = bytes.map(|bytes| std::str::from_utf8(bytes).map(str::to_owned));
-        text.transpose().map_err(|_| Malformed("a text"))
+        text.transpose().map_err(|_| MalformedKafkaRequest("a text"))
     }
 
-    pub fn text(&mut self) -> Result<String, Malformed> {
-        self.text_or_none()?.ok_or(Malformed("a text"))
+    pub fn text(&mut self) -> Result<String, MalformedKafkaRequest> {
+        self.text_or_none()?.ok_or(MalformedKafkaRequest("a text"))
     }
 
-    pub fn bytes_or_none(&mut self) -> Result<Option<&'a [u8]>, Malformed> {
+    pub fn bytes_or_none(&mut self) -> Result<Option<&'a [u8]>, MalformedKafkaRequest> {
         let length = i64::from(self.i32()?);
         self.sized(length, "bytes")
     }
 
-    pub fn bytes(&mut self) -> Result<Vec<u8>, Malformed> {
-        Ok(self.bytes_or_none()?.ok_or(Malformed("bytes"))?.to_vec())
+    pub fn bytes(&mut self) -> Result<Vec<u8>, MalformedKafkaRequest> {
+        Ok(self.bytes_or_none()?.ok_or(MalformedKafkaRequest("bytes"))?.to_vec())
     }
 
     /// `None`: a null in place of a list.
     pub fn list_or_none<T>(
         &mut self,
-        mut each: impl FnMut(&mut Self) -> Result<T, Malformed>,
-    ) -> Result<Option<Vec<T>>, Malformed> {
+        mut each: impl FnMut(&mut Self) -> Result<T, MalformedKafkaRequest>,
+    ) -> Result<Option<Vec<T>>, MalformedKafkaRequest> {
         let count = self.i32()?;
         if count == -1 {
             return Ok(None);
         }
-        let count = usize::try_from(count).map_err(|_| Malformed("a list"))?;
+        let count = usize::try_from(count).map_err(|_| MalformedKafkaRequest("a list"))?;
         // Nothing in a list is shorter than a byte.
         if count > self.rest.len() {
-            return Err(Malformed("a list"));
+            return Err(MalformedKafkaRequest("a list"));
         }
         let mut all = Vec::new();
         for _ in 0..count {
@@ -87,7 +90,10 @@ impl<'a> Reader<'a> {
         Ok(Some(all))
     }
 
-    pub fn list<T>(&mut self, each: impl FnMut(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
+    pub fn list<T>(
+        &mut self,
+        each: impl FnMut(&mut Self) -> Result<T, MalformedKafkaRequest>,
+    ) -> Result<Vec<T>, MalformedKafkaRequest> {
         Ok(self.list_or_none(each)?.unwrap_or_default())
     }
 }
@@ -97,18 +103,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_promised_and_not_there_costs_nothing() {
+    fn lengths_beyond_the_input_are_rejected() {
         let huge = i32::MAX.to_be_bytes();
-        assert!(Reader::new(&huge).bytes().is_err());
-        assert!(Reader::new(&huge).list(Reader::i8).is_err());
-        assert!(Reader::new(&[0x7f, 0xff, b'a']).text().is_err());
-        assert!(Reader::new(&(-2i32).to_be_bytes()).bytes().is_err());
-        assert!(Reader::new(&[0, 1, 0xff]).text().is_err(), "no text");
-        assert_eq!(Reader::new(&[0xff, 0xff]).text_or_none(), Ok(None));
-        assert_eq!(Reader::new(&(-1i32).to_be_bytes()).list_or_none(Reader::i8), Ok(None));
+        assert!(KafkaReader::new(&huge).bytes().is_err());
+        assert!(KafkaReader::new(&huge).list(KafkaReader::i8).is_err());
+        assert!(KafkaReader::new(&[0x7f, 0xff, b'a']).text().is_err());
+        assert!(KafkaReader::new(&(-2i32).to_be_bytes()).bytes().is_err());
+        assert!(KafkaReader::new(&[0, 1, 0xff]).text().is_err(), "no text");
+        assert_eq!(KafkaReader::new(&[0xff, 0xff]).text_or_none(), Ok(None));
+        assert_eq!(
+            KafkaReader::new(&(-1i32).to_be_bytes()).list_or_none(KafkaReader::i8),
+            Ok(None)
+        );
         let list = [0, 0, 0, 2, 0, 1, b'a', 0, 0];
         assert_eq!(
-            Reader::new(&list).list(Reader::text),
+            KafkaReader::new(&list).list(KafkaReader::text),
             Ok(vec!["a".to_owned(), String::new()])
         );
     }

@@ -1,11 +1,11 @@
 //! Puts an answer together.
 
 #[derive(Debug, Default)]
-pub struct Writer {
+pub struct KafkaWriter {
     bytes: Vec<u8>,
 }
 
-impl Writer {
+impl KafkaWriter {
     pub fn i8(&mut self, value: i8) {
         self.bytes.extend_from_slice(&value.to_be_bytes());
     }
@@ -73,7 +73,7 @@ impl Writer {
         self.bytes.len()
     }
 
-    pub fn take(self) -> Vec<u8> {
+    pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 }

@@ -7,21 +7,21 @@
 use std::num::NonZeroU16;
 use std::time::Instant;
 
-use actors::device::{Message, TakenMessage};
+use actors::device::{CloudToDeviceMessage, TakenMessage};
 use actors::id::DeviceId;
 
-use super::{Child, Children, Session};
-use crate::mailbox::{Lane, Taken};
-use crate::messages::{ask, bytes_max, SETTLEMENT};
-use crate::reasons::End;
+use super::{ChildSessionState, GatewayChild, GatewayChildren};
+use crate::mailbox::{MessageFetchResult, SessionChannel};
+use crate::messages::{bytes_max, submit_fetch, SETTLEMENT};
+use crate::reasons::DisconnectCause;
 
 /// Messages one child is handed at a time, so that one with many leaves room for the others.
-const AT_ONCE_MAX: usize = 4;
+const FETCH_MAX: usize = 4;
 
-impl Children {
+impl GatewayChildren {
     /// There may be something to ask for.
     pub fn messages_noticed(&mut self, device: &DeviceId) {
-        self.with_messages(device, |messages| messages.noticed());
+        self.with_messages(device, |messages| messages.mark_available());
     }
 
     /// What did not interest the client before may do so now.
@@ -35,118 +35,121 @@ impl Children {
     }
 
     /// It was sent, and nobody will acknowledge it.
-    pub fn message_sent_for_good(&mut self, device: &DeviceId, number: u64, accepted: bool) {
-        self.with_messages(device, |messages| messages.sent_for_good(number, accepted));
+    pub fn message_sent_without_ack(&mut self, device: &DeviceId, number: u64, accepted: bool) {
+        self.with_messages(device, |messages| messages.sent_without_ack(number, accepted));
     }
 
     /// It was sent under this packet id of the connection.
     pub fn message_sent(&mut self, device: &DeviceId, number: u64, packet_id: NonZeroU16) {
-        if let Some(lane) = self.lanes.get(device).copied() {
-            self.sent.insert(packet_id, lane);
+        if let Some(channel) = self.channels.get(device).copied() {
+            self.sent.insert(packet_id, channel);
         }
         self.with_messages(device, |messages| messages.sent_as(number, packet_id));
     }
 
-    fn with_messages(&mut self, device: &DeviceId, change: impl FnOnce(&mut super::Messages)) {
-        let Some(lane) = self.lanes.get(device).copied() else {
+    fn with_messages(&mut self, device: &DeviceId, change: impl FnOnce(&mut super::MessageDeliveryState)) {
+        let Some(channel) = self.channels.get(device).copied() else {
             return;
         };
-        if let Some(child) = self.children.get_mut(&lane) {
+        if let Some(child) = self.children.get_mut(&channel) {
             change(&mut child.messages);
-            self.messaging.insert(lane);
+            self.messaging.insert(channel);
         }
     }
 
     /// The client's answer to a packet that is not about the connection's own device.
     pub fn acknowledged(&mut self, packet_id: NonZeroU16, accepted: bool) {
-        let lane = self.sent.remove(&packet_id);
-        let child = lane.and_then(|lane| Some((lane, self.children.get_mut(&lane)?)));
-        if let Some((lane, child)) = child {
+        let channel = self.sent.remove(&packet_id);
+        let child = channel.and_then(|channel| Some((channel, self.children.get_mut(&channel)?)));
+        if let Some((channel, child)) = child {
             child.messages.acknowledged(packet_id, accepted);
-            self.messaging.insert(lane);
+            self.messaging.insert(channel);
         }
     }
 
     /// The answer to a lane's question; one of a session that is no more is ignored, for what it
     /// brought is handed over again.
-    pub fn messages_taken(&mut self, taken: Taken, now: Instant) {
-        let Some(child) = self.children.get_mut(&taken.lane) else {
+    pub fn messages_taken(&mut self, taken: MessageFetchResult, now: Instant) {
+        let Some(child) = self.children.get_mut(&taken.channel) else {
             return;
         };
-        let Session::Open(guard) = &mut child.session else {
+        let ChildSessionState::Open(guard) = &mut child.session else {
             return;
         };
         if guard.generation != taken.generation {
             return;
         }
-        self.messaging.insert(taken.lane);
+        self.messaging.insert(taken.channel);
         if let Err(end) = child.messages.taken(taken.result, guard, now) {
             let device = child.key.device.clone();
-            self.lost(&device, end == End::TakenOver, now);
+            self.lost(&device, end == DisconnectCause::TakenOver, now);
         }
     }
 
     /// Settles and asks, lane by lane; `room` is what the client's window takes beside what the
     /// connection's own device has asked for.
-    pub fn submit_messages(&mut self, room: usize, now: Instant) {
+    pub fn submit_messages(&mut self, capacity: usize, now: Instant) {
         if self.messaging.is_empty() {
             return;
         }
-        let mut room = self.room_left(room);
-        let (before, behind): (Vec<Lane>, Vec<Lane>) = self.messaging.iter().partition(|lane| **lane <= self.turn);
-        for lane in behind.into_iter().chain(before) {
-            let asked = self.submit_messages_of(lane, room.min(AT_ONCE_MAX), now);
-            room -= asked;
-            if asked > 0 {
-                self.turn = lane;
+        let mut capacity = self.remaining_capacity(capacity);
+        let (before, after): (Vec<SessionChannel>, Vec<SessionChannel>) = self
+            .messaging
+            .iter()
+            .partition(|channel| **channel <= self.last_fetched);
+        for channel in after.into_iter().chain(before) {
+            let requested = self.submit_messages_of(channel, capacity.min(FETCH_MAX), now);
+            capacity -= requested;
+            if requested > 0 {
+                self.last_fetched = channel;
             }
         }
     }
 
     /// When to settle or to ask again; `room` as above.
-    pub fn messages_due_at(&self, room: usize) -> Option<Instant> {
-        let room = self.room_left(room);
-        let due_at = |child: &Child| child.messages.due_at(room > 0 && !child.subscriptions.is_empty());
+    pub fn messages_due_at(&self, capacity: usize) -> Option<Instant> {
+        let capacity = self.remaining_capacity(capacity);
+        let due_at = |child: &GatewayChild| child.messages.due_at(capacity > 0 && !child.subscriptions.is_empty());
         self.messaging_children().filter_map(due_at).min()
     }
 
     /// Of `room`, what lanes have not asked for yet.
-    fn room_left(&self, room: usize) -> usize {
+    fn remaining_capacity(&self, capacity: usize) -> usize {
         let expected: usize = self.messaging_children().map(|child| child.messages.expected()).sum();
-        room.saturating_sub(expected)
+        capacity.saturating_sub(expected)
     }
 
-    fn messaging_children(&self) -> impl Iterator<Item = &Child> {
-        self.messaging.iter().filter_map(|lane| self.children.get(lane))
+    fn messaging_children(&self) -> impl Iterator<Item = &GatewayChild> {
+        self.messaging.iter().filter_map(|channel| self.children.get(channel))
     }
 
     /// Gives how many were asked for.
-    fn submit_messages_of(&mut self, lane: Lane, room: usize, now: Instant) -> usize {
-        let Some(child) = self.children.get_mut(&lane) else {
-            self.messaging.remove(&lane);
+    fn submit_messages_of(&mut self, channel: SessionChannel, capacity: usize, now: Instant) -> usize {
+        let Some(child) = self.children.get_mut(&channel) else {
+            self.messaging.remove(&channel);
             return 0;
         };
-        let Session::Open(guard) = &mut child.session else {
+        let ChildSessionState::Open(guard) = &mut child.session else {
             // It is looked at again once there is a session.
-            self.messaging.remove(&lane);
+            self.messaging.remove(&channel);
             return 0;
         };
         let settlement = child.messages.settlement(guard.generation, now);
-        let mut asked = 0;
-        if room > 0 && !child.subscriptions.is_empty() && child.messages.asks(now) {
-            let wanted = (room, bytes_max(&child.shared));
-            if let Some(take) = child.messages.question(guard, wanted, now) {
-                asked = usize::from(take.count_max);
-                ask(&child.shared, &child.mailbox, lane, &child.key, take);
+        let mut requested = 0;
+        if capacity > 0 && !child.subscriptions.is_empty() && child.messages.is_fetch_due(now) {
+            let limits = (capacity, bytes_max(&child.shared));
+            if let Some(take) = child.messages.start_fetch(guard, limits, now) {
+                requested = usize::from(take.count_max);
+                submit_fetch(&child.shared, &child.mailbox, channel, &child.key, take);
             }
         }
         if let Some(settlement) = settlement {
-            child.submit(lane, SETTLEMENT, 0, settlement);
+            child.submit(channel, SETTLEMENT, 0, settlement);
         }
-        if child.messages.is_quiet() {
-            self.messaging.remove(&lane);
+        if child.messages.is_idle() {
+            self.messaging.remove(&channel);
         }
-        asked
+        requested
     }
 
     /// Something could be sent, were there room in the write buffer.
@@ -155,12 +158,12 @@ impl Children {
     }
 
     /// The next message to send, and to which child.
-    pub fn next_message(&mut self) -> Option<(DeviceId, TakenMessage, Message)> {
-        for lane in &self.messaging {
-            let Some(child) = self.children.get_mut(lane) else {
+    pub fn next_message(&mut self) -> Option<(DeviceId, TakenMessage, CloudToDeviceMessage)> {
+        for channel in &self.messaging {
+            let Some(child) = self.children.get_mut(channel) else {
                 continue;
             };
-            let Session::Open(guard) = &mut child.session else {
+            let ChildSessionState::Open(guard) = &mut child.session else {
                 continue;
             };
             if let Some((taken, message)) = child.messages.next_ready(guard) {

@@ -6,37 +6,40 @@
 use actors::device::{Command, PublishPosition, RejectedMessage, RejectionCommand};
 use actors::ports::CallError;
 
-use super::{After, InFlight, Outcome, State};
+use super::{CompletionAction, InFlightOutcome, InFlightQueue, InFlightState};
 use crate::publish::{refusal_label, refusal_of};
 
-impl After {
+impl CompletionAction {
     /// Records `message` before the answer if it has a reason already, or if the outcome is a rejection.
     pub fn or_rejected(self, message: RejectedMessage) -> Self {
         Self::Sampled(Box::new((self, message)))
     }
 }
 
-impl InFlight {
+impl InFlightQueue {
     /// If the front entry is a finished, rejected publish, turns it into the command that records it.
     pub(super) fn record_front_rejection(&mut self) {
         let Some(entry) = self.entries.front_mut() else {
             return;
         };
-        if !matches!((&entry.after, &entry.state), (After::Sampled(_), State::Done(_))) {
+        if !matches!(
+            (&entry.after, &entry.state),
+            (CompletionAction::Sampled(_), InFlightState::Done(_))
+        ) {
             return;
         }
-        let after = std::mem::replace(&mut entry.after, After::Nothing);
-        let state = std::mem::replace(&mut entry.state, State::Waiting);
-        let (After::Sampled(sampled), State::Done(outcome)) = (after, state) else {
+        let after = std::mem::replace(&mut entry.after, CompletionAction::Nothing);
+        let state = std::mem::replace(&mut entry.state, InFlightState::Waiting);
+        let (CompletionAction::Sampled(sampled), InFlightState::Done(outcome)) = (after, state) else {
             unreachable!("matched above");
         };
         let (after, message) = *sampled;
         let message = match refusal_of(&outcome) {
-            Some(refusal) => message.because(refusal_label(refusal), &refusal.to_string()),
+            Some(refusal) => message.with_reason(refusal_label(refusal), &refusal.to_string()),
             None => message,
         };
         if message.reason.is_empty() {
-            (entry.after, entry.state) = (after, State::Done(outcome));
+            (entry.after, entry.state) = (after, InFlightState::Done(outcome));
             return;
         }
         let position = PublishPosition {
@@ -48,12 +51,12 @@ impl InFlight {
             Box::new(message),
         )));
         entry.ordinal = 0;
-        entry.after = After::Recorded(Box::new((after, outcome)));
+        entry.after = CompletionAction::Recorded(Box::new((after, outcome)));
         self.cursor = 0;
     }
 }
 
 /// Whether the device refused to store the record. The publish must not be acknowledged then.
-pub fn is_unrecorded(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Device(Err(CallError::Refused(_))))
+pub fn is_unrecorded(outcome: &InFlightOutcome) -> bool {
+    matches!(outcome, InFlightOutcome::Device(Err(CallError::Refused(_))))
 }

@@ -4,30 +4,30 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use actors::device::{Answer, Command, Fence, Refusal};
+use actors::device::{Command, CommandResponse, Fence, Refusal};
 use actors::id::ShardId;
-use actors::ports::{CallError, CallResult, Reply};
-use node_base::identity::dialect::To;
+use actors::ports::{CallError, CallReply, CallResult};
+use node_base::identity::dialect::ResponseTarget;
 use proptest::prelude::*;
 
 use super::*;
 
-const PAUSE: Pause = Pause {
+const PAUSE: RetryDelayRange = RetryDelayRange {
     min: Duration::from_millis(20),
     max: Duration::from_millis(200),
 };
 
 fn done() -> CallResult {
-    Ok(Reply {
-        answer: Answer::Done,
+    Ok(CallReply {
+        answer: CommandResponse::Done,
         receipt: None,
     })
 }
 
 /// What a read saw: so many writes.
-fn seen(writes: u64) -> CallResult {
-    Ok(Reply {
-        answer: Answer::Telemetry {
+fn read_result(writes: u64) -> CallResult {
+    Ok(CallReply {
+        answer: CommandResponse::Telemetry {
             seq: writes,
             repeated: false,
         },
@@ -42,8 +42,8 @@ fn not_leader() -> CallResult {
     })
 }
 
-fn write(inflight: &mut InFlight, now: Instant) {
-    inflight.push(After::Nothing, 0, 0, now, |fence| Command::Unsubscribe {
+fn write(inflight: &mut InFlightQueue, now: Instant) {
+    inflight.push(CompletionAction::Nothing, 0, 0, now, |fence| Command::Unsubscribe {
         fence,
         filters: Vec::new(),
     });
@@ -60,12 +60,12 @@ fn ordinal(command: &Command) -> u64 {
 }
 
 /// Carries how many writes the read must have seen.
-fn read_after(writes: u64) -> After {
+fn read_after(writes: u64) -> CompletionAction {
     let to = ResponseTo {
-        to: To::Topic(writes.to_string()),
+        to: ResponseTarget::Topic(writes.to_string()),
         correlation: None,
     };
-    After::TwinRead {
+    CompletionAction::TwinRead {
         to,
         reserved: 0,
         packet_id: None,
@@ -74,20 +74,20 @@ fn read_after(writes: u64) -> After {
 
 /// A device that follows the rule of ordinals, and a network that does not.
 #[derive(Default)]
-struct World {
+struct OrdinalNetworkModel {
     last: u64,
     stored: Vec<u64>,
     /// Sent and not arrived.
-    out: VecDeque<Due>,
+    out: VecDeque<DueCommand>,
     /// Answered and not arrived.
     back: Vec<(u64, u32, CallResult)>,
 }
 
-impl World {
-    fn arrive(&mut self, due: &Due) -> CallResult {
+impl OrdinalNetworkModel {
+    fn arrive(&mut self, due: &DueCommand) -> CallResult {
         let given = ordinal(&due.command);
         if given == 0 {
-            return seen(self.last);
+            return read_result(self.last);
         }
         if given > self.last + 1 {
             let expected = self.last + 1;
@@ -120,18 +120,18 @@ impl World {
 
 proptest! {
     #[test]
-    fn each_command_is_carried_out_once_and_answered_in_order(
+    fn commands_run_once_and_finish_in_order(
         choices in prop::collection::vec((any::<u8>(), any::<u8>(), any::<u8>()), 1..400),
         commands in 1..40u64,
         reads in any::<u64>(),
     ) {
         let mut now = Instant::now();
-        let mut inflight = InFlight::new(1, PAUSE);
-        let mut world = World::default();
+        let mut inflight = InFlightQueue::new(1, PAUSE);
+        let mut model = OrdinalNetworkModel::default();
         let (mut pushed, mut writes) = (0, 0);
         let mut answered = Vec::new();
-        let calm = std::iter::repeat((7u8, 7u8, 0u8));
-        for (network, answer, push) in choices.into_iter().chain(calm).take(5_000) {
+        let reliable = std::iter::repeat((7u8, 7u8, 0u8));
+        for (network, answer, push) in choices.into_iter().chain(reliable).take(5_000) {
             if pushed < commands && push % 2 == 0 {
                 pushed += 1;
                 if reads >> (pushed % 64) & 1 == 1 {
@@ -143,25 +143,25 @@ proptest! {
             }
             now += Duration::from_millis(10);
             while let Some(due) = inflight.due(now) {
-                world.out.push_back(due);
+                model.out.push_back(due);
             }
-            world.step(network);
+            model.step(network);
             // In bursts, so that answers overtake one another.
-            let burst = if answer % 4 == 3 { world.back.len() } else { 0 };
+            let burst = if answer % 4 == 3 { model.back.len() } else { 0 };
             for _ in 0..burst {
-                let at = usize::from(answer) % world.back.len();
-                let (number, attempt, result) = world.back.swap_remove(at);
-                inflight.answered(number, attempt, result, now).unwrap();
+                let at = usize::from(answer) % model.back.len();
+                let (number, attempt, result) = model.back.swap_remove(at);
+                inflight.on_response(number, attempt, result, now).unwrap();
             }
             if answer % 16 == 5 {
                 inflight.leader_changed(now);
             }
             while let Some(finished) = inflight.pop_finished() {
-                let Outcome::Device(Ok(reply)) = finished.outcome else {
+                let InFlightOutcome::Device(Ok(reply)) = finished.outcome else {
                     return Err(TestCaseError::fail("a retryable failure came out"));
                 };
-                if let (After::TwinRead { to, .. }, Answer::Telemetry { seq, .. }) = (&finished.after, &reply.answer) {
-                    let To::Topic(topic) = &to.to else {
+                if let (CompletionAction::TwinRead { to, .. }, CommandResponse::Telemetry { seq, .. }) = (&finished.after, &reply.answer) {
+                    let ResponseTarget::Topic(topic) = &to.to else {
                         unreachable!("read_after made it")
                     };
                     prop_assert!(*seq >= topic.parse::<u64>().unwrap(), "a read did not see the writes before it");
@@ -171,10 +171,10 @@ proptest! {
         }
         prop_assert!(inflight.is_empty(), "{} of {commands} left", inflight.len());
         prop_assert_eq!(answered.len() as u64, commands);
-        let writes: Vec<u64> = (1..=world.last).collect();
-        prop_assert_eq!(&world.stored, &writes);
-        let reads = answered.iter().filter(|after| matches!(after, After::TwinRead { .. })).count();
-        prop_assert_eq!(world.stored.len() + reads, answered.len());
+        let writes: Vec<u64> = (1..=model.last).collect();
+        prop_assert_eq!(&model.stored, &writes);
+        let reads = answered.iter().filter(|after| matches!(after, CompletionAction::TwinRead { .. })).count();
+        prop_assert_eq!(model.stored.len() + reads, answered.len());
     }
 }
 
@@ -182,60 +182,64 @@ proptest! {
 #[test]
 fn stale_session_ends() {
     let now = Instant::now();
-    let mut inflight = InFlight::new(1, PAUSE);
+    let mut inflight = InFlightQueue::new(1, PAUSE);
     write(&mut inflight, now);
     let due = inflight.due(now).unwrap();
     let stale = Refusal::StaleSession {
         given: 1,
         live: Some(2),
     };
-    let end = inflight.answered(due.number, due.attempt, Err(CallError::Refused(stale)), now);
-    assert_eq!(end, Err(End::TakenOver));
+    let end = inflight.on_response(due.number, due.attempt, Err(CallError::Refused(stale)), now);
+    assert_eq!(end, Err(DisconnectCause::TakenOver));
 }
 
 /// The device lacks what it acknowledged: nothing here can mend that, and nothing hides it.
 #[test]
 fn gap_before_the_window_ends() {
     let now = Instant::now();
-    let mut inflight = InFlight::new(1, PAUSE);
+    let mut inflight = InFlightQueue::new(1, PAUSE);
     write(&mut inflight, now);
     let due = inflight.due(now).unwrap();
-    inflight.answered(due.number, due.attempt, done(), now).unwrap();
+    inflight.on_response(due.number, due.attempt, done(), now).unwrap();
     assert!(inflight.pop_finished().is_some());
     write(&mut inflight, now);
     let due = inflight.due(now).unwrap();
     let gap = Refusal::OrdinalGap { given: 2, expected: 1 };
-    let end = inflight.answered(due.number, due.attempt, Err(CallError::Refused(gap)), now);
-    assert_eq!(end, Err(End::Broken("ordinal_lost")));
+    let end = inflight.on_response(due.number, due.attempt, Err(CallError::Refused(gap)), now);
+    assert_eq!(end, Err(DisconnectCause::Broken("ordinal_lost")));
 }
 
 /// Answers to an attempt that was given up change nothing.
 #[test]
-fn late_answers_are_ignored() {
+fn late_responses_are_ignored() {
     let now = Instant::now();
-    let mut inflight = InFlight::new(1, PAUSE);
+    let mut inflight = InFlightQueue::new(1, PAUSE);
     write(&mut inflight, now);
     write(&mut inflight, now);
     let (first, second) = (inflight.due(now).unwrap(), inflight.due(now).unwrap());
     inflight
-        .answered(first.number, first.attempt, not_leader(), now)
+        .on_response(first.number, first.attempt, not_leader(), now)
         .unwrap();
-    inflight.answered(second.number, second.attempt, done(), now).unwrap();
+    inflight
+        .on_response(second.number, second.attempt, done(), now)
+        .unwrap();
     assert!(!inflight.has_finished());
     assert!(inflight.due(now).is_none(), "not before the pause is over");
     let later = now + PAUSE.min;
     let again = inflight.due(later).unwrap();
     assert_eq!(again.number, first.number);
     assert!(inflight.due(later).is_none(), "one goes ahead");
-    inflight.answered(again.number, again.attempt, done(), later).unwrap();
+    inflight
+        .on_response(again.number, again.attempt, done(), later)
+        .unwrap();
     assert_eq!(inflight.due(later).unwrap().number, second.number);
 }
 
 /// A leader that was stopped answers nobody; its successor gets the command.
 #[test]
-fn silence_of_a_former_leader_is_not_waited_out() {
+fn unanswered_command_is_resent_to_new_leader() {
     let now = Instant::now();
-    let mut inflight = InFlight::new(1, PAUSE);
+    let mut inflight = InFlightQueue::new(1, PAUSE);
     write(&mut inflight, now);
     let first = inflight.due(now).unwrap();
     inflight.leader_changed(now);
@@ -249,10 +253,10 @@ fn silence_of_a_former_leader_is_not_waited_out() {
 }
 
 /// Generation, ordinal and DUP of a publish.
-fn told(due: &Due) -> (u64, u64, bool) {
+fn fence_and_dup(due: &DueCommand) -> (u64, u64, bool) {
     match &due.command {
         Command::RecordTelemetry {
-            origin: actors::device::Origin::Session { fence, delivery },
+            origin: actors::device::WriteOrigin::Session { fence, delivery },
             ..
         } => (fence.generation, fence.ordinal, delivery.is_some_and(|d| d.dup)),
         other => panic!("no publish: {other:?}"),
@@ -261,33 +265,38 @@ fn told(due: &Due) -> (u64, u64, bool) {
 
 /// What is not answered is sent in the new session, and only what had been sent is a repetition.
 #[test]
-fn a_new_session_takes_over_what_waits() {
+fn new_session_resends_pending_commands() {
     let now = Instant::now();
-    let mut inflight = InFlight::new(1, PAUSE);
+    let mut inflight = InFlightQueue::new(1, PAUSE);
     for packet_id in 1..=4 {
-        let delivery = Some(actors::device::Delivery {
+        let delivery = Some(actors::device::PublishDelivery {
             packet_id,
             dup: false,
             digest: 0,
         });
-        inflight.push(After::Nothing, 0, 0, now, |fence| Command::RecordTelemetry {
-            origin: actors::device::Origin::Session { fence, delivery },
-            telemetry: actors::device::Telemetry::default(),
+        inflight.push(CompletionAction::Nothing, 0, 0, now, |fence| Command::RecordTelemetry {
+            origin: actors::device::WriteOrigin::Session { fence, delivery },
+            telemetry: actors::device::TelemetryMessage::default(),
         });
     }
     let first = inflight.due(now).unwrap();
     let second = inflight.due(now).unwrap();
     let third = inflight.due(now).unwrap();
-    assert_eq!((told(&first), told(&third)), ((1, 1, false), (1, 3, false)));
+    assert_eq!(
+        (fence_and_dup(&first), fence_and_dup(&third)),
+        ((1, 1, false), (1, 3, false))
+    );
     // Answered out of turn: done, but its own turn has not come.
-    inflight.answered(second.number, second.attempt, done(), now).unwrap();
+    inflight
+        .on_response(second.number, second.attempt, done(), now)
+        .unwrap();
     inflight.renew(7);
-    inflight.answered(third.number, third.attempt, done(), now).unwrap();
+    inflight.on_response(third.number, third.attempt, done(), now).unwrap();
     let again: Vec<_> = std::iter::from_fn(|| inflight.due(now)).collect();
     let expected = [(7, 1, true), (7, 2, true), (7, 3, false)];
-    assert_eq!(again.iter().map(told).collect::<Vec<_>>(), expected);
+    assert_eq!(again.iter().map(fence_and_dup).collect::<Vec<_>>(), expected);
     for due in &again {
-        inflight.answered(due.number, due.attempt, done(), now).unwrap();
+        inflight.on_response(due.number, due.attempt, done(), now).unwrap();
     }
     let finished = std::iter::from_fn(|| inflight.pop_finished()).count();
     assert_eq!((finished, inflight.len()), (4, 0));
@@ -295,22 +304,24 @@ fn a_new_session_takes_over_what_waits() {
 
 /// What is carried out elsewhere is answered in the turn of the connection.
 #[test]
-fn entries_carried_out_elsewhere_keep_their_turn() {
+fn delegated_entries_finish_in_order() {
     let now = Instant::now();
-    let mut inflight = InFlight::new(1, PAUSE);
-    let first = inflight.push_elsewhere(After::Nothing, 0, 0, now);
+    let mut inflight = InFlightQueue::new(1, PAUSE);
+    let first = inflight.push_delegated(CompletionAction::Nothing, 0, 0, now);
     write(&mut inflight, now);
-    let third = inflight.push_elsewhere(After::Nothing, 0, 0, now);
+    let third = inflight.push_delegated(CompletionAction::Nothing, 0, 0, now);
     let due = inflight.due(now).unwrap();
     assert!(inflight.due(now).is_none());
-    inflight.answered(due.number, due.attempt, not_leader(), now).unwrap();
+    inflight
+        .on_response(due.number, due.attempt, not_leader(), now)
+        .unwrap();
     let later = now + PAUSE.max;
     let due = inflight
         .due(later)
         .expect("going back touches only what was sent from here");
-    inflight.answered(due.number, due.attempt, done(), later).unwrap();
-    inflight.settle(third, Outcome::Device(done()));
+    inflight.on_response(due.number, due.attempt, done(), later).unwrap();
+    inflight.settle(third, InFlightOutcome::Device(done()));
     assert!(!inflight.has_finished());
-    inflight.settle(first, Outcome::Device(done()));
+    inflight.settle(first, InFlightOutcome::Device(done()));
     assert_eq!(std::iter::from_fn(|| inflight.pop_finished()).count(), 3);
 }

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::socket::{front, Front};
+use crate::socket::{front, PacketFrame};
 
 /// One packet of each type and version, with as many optional parts as fit.
 fn seeds() -> Vec<Vec<u8>> {
@@ -45,15 +45,15 @@ fn seeds() -> Vec<Vec<u8>> {
 /// Decodes as a connection does: whole packets only.
 fn feed(bytes: &[u8]) {
     let protocols = [
-        Protocol::V3(v3::Codec::new(256 * 1024)),
-        Protocol::V5(v5::Codec::new(256 * 1024, 0)),
+        MqttProtocol::V3(v3::Codec::new(256 * 1024)),
+        MqttProtocol::V5(v5::Codec::new(256 * 1024, 0)),
     ];
     for mut protocol in protocols {
         let mut input = BytesMut::from(bytes);
-        while let Front::Packet {
+        while let PacketFrame::Packet {
             header,
             remaining,
-            whole: true,
+            is_complete: true,
             ..
         } = front(&input)
         {
@@ -99,24 +99,24 @@ fn every_packet_survives_truncation_and_bit_flips() {
 
 /// Whatever a client says that it takes, and however many filters it names.
 #[test]
-fn no_answer_is_larger_than_the_client_takes() {
+fn responses_respect_the_maximum_packet_size() {
     let id = NonZeroU16::MIN;
     for max in 6..=90 {
         let mut codec = v5::Codec::new(256 * 1024, 0);
         codec.set_max_outbound_size(max);
-        let mut protocol = Protocol::V5(codec);
-        let mut check = |answer: &dyn Fn(&mut Protocol, &mut BytesMut) -> bool| {
+        let mut protocol = MqttProtocol::V5(codec);
+        let mut check = |encode: &dyn Fn(&mut MqttProtocol, &mut BytesMut) -> bool| {
             let mut out = BytesMut::new();
-            let is_told = answer(&mut protocol, &mut out);
-            assert_eq!(is_told, !out.is_empty(), "{max}");
+            let is_sent = encode(&mut protocol, &mut out);
+            assert_eq!(is_sent, !out.is_empty(), "{max}");
             assert!(out.len() <= max as usize, "{max}: {out:?}");
-            is_told
+            is_sent
         };
         for filters in [1, 32, 60] {
             let granted = vec![v5::SubscribeAckReason::GrantedQos1; filters];
-            let is_told = check(&|protocol, out| protocol.suback(out, id, granted.clone()));
+            let is_sent = check(&|protocol, out| protocol.suback(out, id, granted.clone()));
             // Three bytes beside the codes, and five for the longest header.
-            assert_eq!(is_told, max as usize >= filters + 8, "{max}");
+            assert_eq!(is_sent, max as usize >= filters + 8, "{max}");
             let done = vec![v5::UnsubscribeAckReason::Success; filters];
             check(&|protocol, out| protocol.unsuback(out, id, done.clone()));
         }
@@ -137,8 +137,8 @@ proptest! {
     fn any_replacement_is_survived(seed in 0..25usize, at in 0..60usize, with in any::<u16>()) {
         let mut bytes = seeds()[seed].clone();
         for (offset, byte) in with.to_be_bytes().into_iter().enumerate() {
-            if let Some(place) = bytes.get_mut(at + offset) {
-                *place = byte;
+            if let Some(slot) = bytes.get_mut(at + offset) {
+                *slot = byte;
             }
         }
         feed(&bytes);

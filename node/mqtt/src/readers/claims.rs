@@ -9,25 +9,25 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use actors::time::Timestamp;
-use cluster::api::FeedPart;
+use cluster::api::FeedPartition;
 
 /// How long a member that is silent keeps its parts.
-const LASTS_MS: u64 = 10_000;
+const CLAIM_TTL_MS: u64 = 10_000;
 
 /// A note: who reads a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
-    pub by: u64,
+pub struct PartitionClaim {
+    pub owner: u64,
     pub until: Timestamp,
     /// Who has asked for it.
     pub next: Option<u64>,
 }
 
-impl Claim {
-    pub fn new(by: u64, now: Timestamp) -> Self {
+impl PartitionClaim {
+    pub fn new(owner: u64, now: Timestamp) -> Self {
         Self {
-            by,
-            until: now.plus_millis(LASTS_MS),
+            owner,
+            until: now.plus_millis(CLAIM_TTL_MS),
             next: None,
         }
     }
@@ -35,69 +35,73 @@ impl Claim {
     /// `None`: nobody's, or somebody's own words.
     pub fn read(note: &str) -> Option<Self> {
         let mut words = note.split(' ');
-        let by = u64::from_str_radix(words.next()?.strip_prefix("by=")?, 16).ok()?;
+        let owner = u64::from_str_radix(words.next()?.strip_prefix("by=")?, 16).ok()?;
         let until = Timestamp(words.next()?.strip_prefix("until=")?.parse().ok()?);
         let next = words
             .next()
             .and_then(|word| u64::from_str_radix(word.strip_prefix("next=")?, 16).ok());
-        Some(Self { by, until, next })
+        Some(Self { owner, until, next })
     }
 }
 
-impl fmt::Display for Claim {
+impl fmt::Display for PartitionClaim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "by={:x} until={}", self.by, self.until.0)?;
+        write!(f, "by={:x} until={}", self.owner, self.until.0)?;
         self.next.map_or(Ok(()), |next| write!(f, " next={next:x}"))
     }
 }
 
 /// What a member does about a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ClaimAction {
     /// It is mine, and stays so.
     Keep,
     /// It is mine, and this one has asked for it.
-    PassTo(u64),
+    HandOver(u64),
     /// It is nobody's.
     Take,
     /// It is this one's, who has more than I do.
-    AskFor(Claim),
+    Request(PartitionClaim),
 }
 
 /// What `me` does about each part; those it leaves alone are not there.
-pub fn plan(me: u64, now: Timestamp, parts: &BTreeMap<FeedPart, Option<Claim>>) -> BTreeMap<FeedPart, Step> {
+pub fn plan(
+    me: u64,
+    now: Timestamp,
+    parts: &BTreeMap<FeedPartition, Option<PartitionClaim>>,
+) -> BTreeMap<FeedPartition, ClaimAction> {
     let mut steps = BTreeMap::new();
     // How many each will have once all is passed on.
-    let mut held = BTreeMap::from([(me, 0)]);
+    let mut counts = BTreeMap::from([(me, 0)]);
     for (part, claim) in parts {
         let Some(claim) = claim.filter(|claim| claim.until > now) else {
             continue;
         };
-        *held.entry(claim.next.unwrap_or(claim.by)).or_insert(0) += 1;
+        *counts.entry(claim.next.unwrap_or(claim.owner)).or_insert(0) += 1;
         match claim.next.filter(|next| *next != me) {
-            _ if claim.by != me => None,
-            Some(next) => steps.insert(*part, Step::PassTo(next)),
-            None => steps.insert(*part, Step::Keep),
+            _ if claim.owner != me => None,
+            Some(next) => steps.insert(*part, ClaimAction::HandOver(next)),
+            None => steps.insert(*part, ClaimAction::Keep),
         };
     }
-    let most = parts.len().div_ceil(held.len());
+    let fair_share = parts.len().div_ceil(counts.len());
     for (part, claim) in parts {
         let is_free = claim.is_none_or(|claim| claim.until <= now);
-        if is_free && held[&me] < most {
-            steps.insert(*part, Step::Take);
-            *held.entry(me).or_default() += 1;
+        if is_free && counts[&me] < fair_share {
+            steps.insert(*part, ClaimAction::Take);
+            *counts.entry(me).or_default() += 1;
         }
     }
     for (part, claim) in parts {
-        let Some(claim) = claim.filter(|claim| claim.until > now && claim.by != me && claim.next.is_none()) else {
+        let Some(claim) = claim.filter(|claim| claim.until > now && claim.owner != me && claim.next.is_none()) else {
             continue;
         };
         // The one with the most first; parts go until it makes no difference.
-        let richest = held.values().copied().max().unwrap_or(0);
-        if held[&claim.by] == richest && richest > held[&me] + 1 {
-            steps.insert(*part, Step::AskFor(claim));
-            *held.entry(claim.by).or_default() -= 1;
-            *held.entry(me).or_default() += 1;
+        let max_count = counts.values().copied().max().unwrap_or(0);
+        if counts[&claim.owner] == max_count && max_count > counts[&me] + 1 {
+            steps.insert(*part, ClaimAction::Request(claim));
+            *counts.entry(claim.owner).or_default() -= 1;
+            *counts.entry(me).or_default() += 1;
         }
     }
     steps
@@ -105,35 +109,35 @@ pub fn plan(me: u64, now: Timestamp, parts: &BTreeMap<FeedPart, Option<Claim>>) 
 
 #[cfg(test)]
 mod tests {
-    use actors::feed::Topic;
+    use actors::feed::FeedTopic;
     use actors::id::ShardId;
     use proptest::prelude::*;
 
     use super::*;
 
     #[test]
-    fn a_note_says_what_it_was_made_of() {
-        let mut claim = Claim::new(0xbeef, Timestamp(5));
-        assert_eq!(Claim::read(&claim.to_string()), Some(claim));
+    fn claim_round_trips_through_note() {
+        let mut claim = PartitionClaim::new(0xbeef, Timestamp(5));
+        assert_eq!(PartitionClaim::read(&claim.to_string()), Some(claim));
         claim.next = Some(7);
-        assert_eq!(Claim::read(&claim.to_string()), Some(claim));
+        assert_eq!(PartitionClaim::read(&claim.to_string()), Some(claim));
         for other in ["", "by=x until=1", "by=1", "kafka's own words"] {
-            assert_eq!(Claim::read(other), None, "{other}");
+            assert_eq!(PartitionClaim::read(other), None, "{other}");
         }
     }
 
     /// One look of a member, and what it writes then; parts are passed on at once.
-    fn look(
+    fn poll_group(
         me: u64,
         now: Timestamp,
-        seen: &BTreeMap<FeedPart, Option<Claim>>,
-        into: &mut BTreeMap<FeedPart, Option<Claim>>,
+        snapshot: &BTreeMap<FeedPartition, Option<PartitionClaim>>,
+        into: &mut BTreeMap<FeedPartition, Option<PartitionClaim>>,
     ) {
-        for (part, step) in plan(me, now, seen) {
+        for (part, step) in plan(me, now, snapshot) {
             let claim = match step {
-                Step::Keep | Step::Take => Claim::new(me, now),
-                Step::PassTo(next) => Claim::new(next, now),
-                Step::AskFor(claim) => Claim {
+                ClaimAction::Keep | ClaimAction::Take => PartitionClaim::new(me, now),
+                ClaimAction::HandOver(next) => PartitionClaim::new(next, now),
+                ClaimAction::Request(claim) => PartitionClaim {
                     next: Some(me),
                     ..claim
                 },
@@ -146,37 +150,37 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
         /// Whoever comes, goes or dies, and whoever looks while another one writes.
         #[test]
-        fn members_come_to_have_equal_parts(
+        fn assignment_converges_to_balance(
             shards in 1..20u16,
-            story in proptest::collection::vec((0..6u64, any::<bool>(), any::<bool>()), 1..40),
+            history in proptest::collection::vec((0..6u64, any::<bool>(), any::<bool>()), 1..40),
             last in proptest::collection::btree_set(0..6u64, 1..5),
         ) {
-            let mut parts: BTreeMap<_, _> = (0..shards).map(|shard| ((Topic::Telemetry, ShardId(shard)), None)).collect();
+            let mut parts: BTreeMap<_, _> = (0..shards).map(|shard| ((FeedTopic::Telemetry, ShardId(shard)), None)).collect();
             let mut now = Timestamp(1_000);
-            for (me, is_late, rests) in story {
-                let seen = parts.clone();
+            for (me, is_late, rests) in history {
+                let snapshot = parts.clone();
                 if is_late {
-                    look((me + 1) % 6, now, &seen, &mut parts);
+                    poll_group((me + 1) % 6, now, &snapshot, &mut parts);
                 }
-                look(me, now, &seen, &mut parts);
+                poll_group(me, now, &snapshot, &mut parts);
                 now = now.plus_millis(if rests { 2_000 } else { 0 });
             }
             // Only these are left; the others are silent.
             for _ in 0..20 {
                 for me in &last {
-                    let seen = parts.clone();
-                    look(*me, now, &seen, &mut parts);
+                    let snapshot = parts.clone();
+                    poll_group(*me, now, &snapshot, &mut parts);
                 }
                 now = now.plus_millis(2_000);
             }
-            let mut held: BTreeMap<u64, usize> = last.iter().map(|me| (*me, 0)).collect();
+            let mut counts: BTreeMap<u64, usize> = last.iter().map(|me| (*me, 0)).collect();
             for claim in parts.values() {
                 let claim = claim.expect("each part is somebody's");
-                prop_assert!(last.contains(&claim.by) && claim.until > now);
-                *held.entry(claim.by).or_default() += 1;
+                prop_assert!(last.contains(&claim.owner) && claim.until > now);
+                *counts.entry(claim.owner).or_default() += 1;
             }
-            let (least, most) = (held.values().min().unwrap(), held.values().max().unwrap());
-            prop_assert!(most - least <= 1, "{:?}", held);
+            let (least, most) = (counts.values().min().unwrap(), counts.values().max().unwrap());
+            prop_assert!(most - least <= 1, "{:?}", counts);
         }
     }
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
-use actors::feed::Topic;
+use actors::feed::FeedTopic;
 use actors::id::{DeviceId, ShardId};
 use actors::wire::topic::{filter_matches, TOPIC_LEN_MAX};
-use cluster::api::{FeedPart, GROUP_NAME_BYTES_MAX};
+use cluster::api::{FeedPartition, GROUP_NAME_BYTES_MAX};
 use node_base::access::internal_group::MQTT_SHARE;
 use rmqtt_codec::v5::SubscribeAckReason;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Filter {
+pub struct SubscriptionFilter {
     pub text: String,
     pub at_least_once: bool,
     /// The client's number for it.
@@ -22,22 +22,22 @@ pub struct Filter {
 ///
 /// # Errors
 /// It is none; how to say so.
-pub fn read(given: &str) -> Result<(&str, Option<&str>), SubscribeAckReason> {
+pub fn read(input: &str) -> Result<(&str, Option<&str>), SubscribeAckReason> {
     let invalid = SubscribeAckReason::TopicFilterInvalid;
-    let Some(rest) = given.strip_prefix(MQTT_SHARE) else {
-        return is_lawful(given).then_some((given, None)).ok_or(invalid);
+    let Some(rest) = input.strip_prefix(MQTT_SHARE) else {
+        return is_valid(input).then_some((input, None)).ok_or(invalid);
     };
     let (group, filter) = rest.split_once('/').ok_or(invalid)?;
     let is_group = !group.is_empty() && !group.contains(['+', '#']);
-    match is_group && is_lawful(filter) {
+    match is_group && is_valid(filter) {
         // It is kept under this name.
-        true if given.len() > GROUP_NAME_BYTES_MAX => Err(SubscribeAckReason::ImplementationSpecificError),
-        true => Ok((filter, Some(given))),
+        true if input.len() > GROUP_NAME_BYTES_MAX => Err(SubscribeAckReason::ImplementationSpecificError),
+        true => Ok((filter, Some(input))),
         false => Err(invalid),
     }
 }
 
-fn is_lawful(filter: &str) -> bool {
+fn is_valid(filter: &str) -> bool {
     let mut levels = filter.split('/').peekable();
     let mut is_level = || {
         let level = levels.next()?;
@@ -47,27 +47,27 @@ fn is_lawful(filter: &str) -> bool {
     are_levels && !filter.is_empty() && filter.len() <= TOPIC_LEN_MAX && !filter.contains('\0')
 }
 
-impl Filter {
+impl SubscriptionFilter {
     pub fn matches(&self, topic: &str) -> bool {
         filter_matches(&self.text, topic)
     }
 
     /// Where there may be something for it: topics are `devices/ID/FEED/…`. None for other trees.
-    pub fn parts(&self, shards: u16, shard_of: impl Fn(DeviceId) -> ShardId) -> BTreeSet<FeedPart> {
+    pub fn partitions(&self, shards: u16, shard_of: impl Fn(DeviceId) -> ShardId) -> BTreeSet<FeedPartition> {
         let mut levels = self.text.split('/');
         let is_root = match levels.next() {
-            Some("#") => return every(Topic::ALL, shards),
+            Some("#") => return all_partitions(FeedTopic::ALL, shards),
             Some(root) => root == "devices" || root == "+",
             None => false,
         };
         let device = if is_root { levels.next() } else { None };
-        let topics: Vec<Topic> = match (device, levels.next()) {
+        let topics: Vec<FeedTopic> = match (device, levels.next()) {
             (None, _) | (Some(_), None) if device != Some("#") => Vec::new(),
-            (Some("#"), _) | (_, Some("+" | "#")) => Topic::ALL.into(),
-            (_, name) => name.and_then(Topic::named).into_iter().collect(),
+            (Some("#"), _) | (_, Some("+" | "#")) => FeedTopic::ALL.into(),
+            (_, name) => name.and_then(FeedTopic::from_name).into_iter().collect(),
         };
         match device {
-            Some("+" | "#") => every(topics, shards),
+            Some("+" | "#") => all_partitions(topics, shards),
             Some(id) => {
                 let shard = DeviceId::parse(id).ok().map(shard_of);
                 shard.map_or_else(BTreeSet::new, |shard| {
@@ -79,7 +79,7 @@ impl Filter {
     }
 }
 
-fn every(topics: impl IntoIterator<Item = Topic>, shards: u16) -> BTreeSet<FeedPart> {
+fn all_partitions(topics: impl IntoIterator<Item = FeedTopic>, shards: u16) -> BTreeSet<FeedPartition> {
     let shards = |topic| (0..shards).map(move |shard| (topic, ShardId(shard)));
     topics.into_iter().flat_map(shards).collect()
 }
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn shared_subscriptions_name_a_group_and_a_filter() {
-        for (given, expected) in [
+        for (input, expected) in [
             ("devices/+/telemetry/#", Some(("devices/+/telemetry/#", None))),
             ("$share/g/devices/#", Some(("devices/#", Some("$share/g/devices/#")))),
             ("$share/g", None),
@@ -101,15 +101,15 @@ mod tests {
             ("devices/a+/x", None),
             ("", None),
         ] {
-            assert_eq!(read(given).ok(), expected, "{given}");
+            assert_eq!(read(input).ok(), expected, "{input}");
         }
         assert!(read(&format!("$share/{}/#", "g".repeat(300))).is_err());
     }
 
     #[test]
-    fn only_feeds_that_can_hold_something_are_read() {
-        use Topic::{Changes, Telemetry};
-        let all = |topics: &[Topic]| every(topics.iter().copied(), 3);
+    fn filter_selects_only_matching_partitions() {
+        use FeedTopic::{Changes, Telemetry};
+        let all = |topics: &[FeedTopic]| all_partitions(topics.iter().copied(), 3);
         for (text, expected) in [
             ("#", all(&[Telemetry, Changes])),
             ("+/+/telemetry", all(&[Telemetry])),
@@ -127,12 +127,12 @@ mod tests {
             ("devices/+/twin/#", BTreeSet::new()),
             ("homeassistant/#", BTreeSet::new()),
         ] {
-            let filter = Filter {
+            let filter = SubscriptionFilter {
                 text: text.into(),
                 at_least_once: false,
                 id: None,
             };
-            assert_eq!(filter.parts(3, |_| ShardId(2)), expected, "{text}");
+            assert_eq!(filter.partitions(3, |_| ShardId(2)), expected, "{text}");
         }
     }
 }

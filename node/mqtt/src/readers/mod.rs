@@ -2,14 +2,14 @@
 //!
 //! They sign in with a token of the API instead of being a device, and subscribe across the tree of all devices. What
 //! they are told comes from the feeds: [`source`] knows how far a subscription has come with them, [`claims`] who of a
-//! shared one reads which shard, [`told`] what a record becomes, and [`session`] serves one client.
+//! shared one reads which shard, [`message`] what a record becomes, and [`session`] serves one client.
 
 mod claims;
 mod filter;
+mod message;
 mod session;
 mod session_store;
 mod source;
-mod told;
 
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
@@ -18,44 +18,44 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use cluster::audit::CLUSTER;
 use node_base::access::operation::Operation;
-use node_base::readers::{ConnectionPermit, Door, Reader, Refused};
+use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal};
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
 use serde_json::json;
 
-use super::connect::Request;
+use super::connect::MqttConnectRequest;
 use super::denial::Denial;
 use super::metrics;
-use super::proto::Protocol;
-use super::reasons::NoEntry;
-use super::shared::Shared;
+use super::proto::MqttProtocol;
+use super::reasons::ConnectRejection;
+use super::shared::GatewayContext;
 
 /// Of one node; each may have some hundred kilobytes on their way.
 pub const READERS_MAX: usize = 256;
 
 /// One of [`READERS_MAX`].
-struct Place {
-    _permit: ConnectionPermit,
+struct MqttReaderSlot {
+    _permit: ConsumerConnectionPermit,
 }
 
-impl Place {
-    fn new(permit: ConnectionPermit) -> Self {
-        metrics::reader_came();
+impl MqttReaderSlot {
+    fn new(permit: ConsumerConnectionPermit) -> Self {
+        metrics::reader_connected();
         Self { _permit: permit }
     }
 }
 
-impl Drop for Place {
+impl Drop for MqttReaderSlot {
     fn drop(&mut self) {
-        metrics::reader_went();
+        metrics::reader_disconnected();
     }
 }
 
 /// A back end that was let in.
-pub struct Reading {
-    _place: Place,
-    protocol: Protocol,
-    signed: Reader,
+pub struct MqttFeedReader {
+    _slot: MqttReaderSlot,
+    protocol: MqttProtocol,
+    principal: FeedPrincipal,
     client_id: String,
     peer: SocketAddr,
     pub keep_alive_secs: u16,
@@ -67,66 +67,78 @@ pub struct Reading {
     is_clean: bool,
 }
 
-impl Reading {
+impl MqttFeedReader {
     fn is_persistent(&self) -> bool {
         self.expiry_secs > 0
     }
 }
 
 /// Where it signs in, if this CONNECT is of one.
-pub(super) fn door<'a>(shared: &'a Shared, request: &Request) -> Option<&'a Arc<Door>> {
+pub(super) fn authenticator<'a>(
+    shared: &'a GatewayContext,
+    request: &MqttConnectRequest,
+) -> Option<&'a Arc<ConsumerAuthenticator>> {
     let password = std::str::from_utf8(request.password.as_deref()?).ok()?;
-    shared.door.as_ref().filter(|door| door.is_token(password))
+    shared
+        .consumer_authenticator
+        .as_ref()
+        .filter(|authenticator| authenticator.is_token(password))
 }
 
 /// # Errors
 /// Says in its own protocol why not.
-pub(super) async fn let_in(
-    shared: &Arc<Shared>,
-    door: &Door,
-    mut protocol: Protocol,
-    request: &Request,
+pub(super) async fn admit_reader(
+    shared: &Arc<GatewayContext>,
+    authenticator: &ConsumerAuthenticator,
+    mut protocol: MqttProtocol,
+    request: &MqttConnectRequest,
     (peer, out): (SocketAddr, &mut BytesMut),
-) -> Result<Reading, (Protocol, NoEntry)> {
+) -> Result<MqttFeedReader, (MqttProtocol, ConnectRejection)> {
     if shared.stopping().is_some() {
-        return Err((protocol, NoEntry::Draining));
+        return Err((protocol, ConnectRejection::Draining));
     }
     if request.auth_method {
-        return Err((protocol, NoEntry::BadAuthMethod));
+        return Err((protocol, ConnectRejection::BadAuthMethod));
     }
     let password = std::str::from_utf8(request.password.as_deref().unwrap_or_default()).unwrap_or_default();
     let user = request.username.as_deref().unwrap_or_default();
-    let signed = door.authenticate(|door| door.let_in(user, password)).await;
-    let signed = match signed.and_then(|signed| signed.authorize(Operation::ReadFeed).map(|()| signed)) {
-        Ok(signed) => signed,
-        Err(Refused::Unavailable) => return Err((protocol, NoEntry::Unavailable)),
-        Err(why) => {
-            tracing::info!(%peer, %why, "a back end was refused");
+    let principal = authenticator
+        .authenticate(|authenticator| authenticator.sign_in(user, password))
+        .await;
+    let principal = match principal.and_then(|principal| principal.authorize(Operation::ReadFeed).map(|()| principal)) {
+        Ok(principal) => principal,
+        Err(ConsumerRejection::Unavailable) => return Err((protocol, ConnectRejection::Unavailable)),
+        Err(reason) => {
+            tracing::info!(%peer, why = %reason, "a back end was refused");
             let denial = Denial {
-                who: "nobody".into(),
-                what: "MQTT CONNECT",
+                actor: "nobody".into(),
+                operation: "MQTT CONNECT",
                 device: &request.client_id,
-                after: json!({ "refused": "not-authorised", "why": why.to_string() }),
+                after: json!({ "refused": "not-authorised", "why": reason.to_string() }),
             };
-            denial.note(shared, CLUSTER, peer.ip().to_canonical());
-            return Err((protocol, NoEntry::NotAuthorised));
+            denial.record(shared, CLUSTER, peer.ip().to_canonical());
+            return Err((protocol, ConnectRejection::NotAuthorised));
         }
     };
-    let Ok(place) = door.admit(signed.tenant, &shared.readers).await.map(Place::new) else {
-        return Err((protocol, NoEntry::Busy));
+    let Ok(slot) = authenticator
+        .admit(principal.tenant, &shared.readers)
+        .await
+        .map(MqttReaderSlot::new)
+    else {
+        return Err((protocol, ConnectRejection::Busy));
     };
     // SUBSCRIBE checks this again, but clients report and retry only a refused CONNECT.
     if !request.client_id.is_empty() {
-        match session_store::authorize((&**shared, door), &signed, &request.client_id, peer).await {
+        match session_store::authorize((&**shared, authenticator), &principal, &request.client_id, peer).await {
             Ok(()) => {}
-            Err(Refused::Denied(_)) => return Err((protocol, NoEntry::NotAuthorised)),
-            Err(_) => return Err((protocol, NoEntry::Unavailable)),
+            Err(ConsumerRejection::Denied(_)) => return Err((protocol, ConnectRejection::NotAuthorised)),
+            Err(_) => return Err((protocol, ConnectRejection::Unavailable)),
         }
     }
     let (client_id, assigned) = match &*request.client_id {
         "" => {
-            let made = format!("reader-{:016x}", rand::random::<u64>());
-            (made.clone(), Some(made.into()))
+            let generated = format!("reader-{:016x}", rand::random::<u64>());
+            (generated.clone(), Some(generated.into()))
         }
         given => (given.to_owned(), None),
     };
@@ -143,10 +155,10 @@ pub(super) async fn let_in(
         shared_subscription_available: true,
         ..v5::ConnectAck::default()
     });
-    Ok(Reading {
-        _place: place,
+    Ok(MqttFeedReader {
+        _slot: slot,
         protocol,
-        signed,
+        principal,
         client_id,
         peer,
         keep_alive_secs: request.keep_alive_secs,

@@ -8,20 +8,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actors::audit::By;
+use actors::audit::AuditOrigin;
 use actors::level::Level;
 use actors::ports::CallError;
-use cluster::api::{FeedCursor, FeedGroupKey, FeedPart, SessionAction, SessionCommit};
-use cluster::audit::Kind;
+use cluster::api::{FeedCursor, FeedGroupKey, FeedPartition, SessionAction, SessionCommit};
+use cluster::audit::AuditRecordKind;
 use node_base::access::internal_group::MQTT_SESSION;
 use node_base::access::operation::Operation;
-use node_base::audit::Told;
+use node_base::audit::AuditDetails;
 use node_base::backend::Backend;
 use node_base::clock::now;
-use node_base::readers::{Door, Reader, Refused};
+use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
 
-use super::Reading;
-use crate::shared::Shared;
+use super::MqttFeedReader;
+use crate::shared::GatewayContext;
 
 /// Added to the expiry while the client is connected, because a node that fails cannot record the disconnection.
 const LEASE_SECS: u64 = 90;
@@ -29,41 +29,43 @@ const LEASE_SECS: u64 = 90;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 const DEADLINE: Duration = Duration::from_secs(5);
 
-type Cursors = BTreeMap<FeedPart, FeedCursor>;
+type Cursors = BTreeMap<FeedPartition, FeedCursor>;
 
 /// Checks that the reader may resume or delete the session of a client id. A denial is logged and audited.
 ///
 /// # Errors
 /// `Denied`: another token owns the session. `Unavailable`: the owner could not be read.
 pub(super) async fn authorize(
-    (shared, door): (&Shared, &Door),
-    reader: &Reader,
+    (shared, authenticator): (&GatewayContext, &ConsumerAuthenticator),
+    reader: &FeedPrincipal,
     client_id: &str,
     peer: SocketAddr,
-) -> Result<(), Refused> {
-    if door.backend.level() < Level::CONSUMER_SESSIONS || reader.authorize(Operation::DeleteGroup).is_ok() {
+) -> Result<(), ConsumerRejection> {
+    if authenticator.backend.level() < Level::CONSUMER_SESSIONS || reader.authorize(Operation::DeleteGroup).is_ok() {
         return Ok(());
     }
     let group = group_of(reader, client_id);
-    let owner = door.backend.session_owner(group.clone(), DEADLINE).await;
-    let Some(owner) = owner.map_err(|_| Refused::Unavailable)? else {
+    let owner = authenticator.backend.session_owner(group.clone(), DEADLINE).await;
+    let Some(owner) = owner.map_err(|_| ConsumerRejection::Unavailable)? else {
         return Ok(());
     };
-    let result = door.authorize_session(reader, &owner).await;
-    if let Err(Refused::Denied(reason)) = &result {
-        tracing::warn!(%peer, client = client_id, token = reader.who(), %reason, "MQTT session takeover denied");
-        let by = By {
-            who: reader.who(),
+    let result = authenticator.authorize_session(reader, &owner).await;
+    if let Err(ConsumerRejection::Denied(reason)) = &result {
+        tracing::warn!(%peer, client = client_id, token = reader.principal_name(), %reason, "MQTT session takeover denied");
+        let by = AuditOrigin {
+            who: reader.principal_name(),
             from: peer.ip().to_canonical().to_string(),
-            node: door.backend.node(),
+            node: authenticator.backend.node(),
             what: "MQTT session takeover".to_owned(),
-            ..By::default()
+            ..AuditOrigin::default()
         };
-        let record = Told {
+        let record = AuditDetails {
             object: format!("group {}", group.name.escape_debug()),
-            ..Told::default()
+            ..AuditDetails::default()
         };
-        shared.desk.note((reader.tenant, Kind::Refused), by, record, now());
+        shared
+            .audit
+            .note((reader.tenant, AuditRecordKind::Refused), by, record, now());
     }
     result
 }
@@ -83,11 +85,11 @@ pub(super) struct SessionStore {
 }
 
 impl SessionStore {
-    pub fn new(backend: Arc<dyn Backend>, reading: &Reading, connection: u64) -> Self {
+    pub fn new(backend: Arc<dyn Backend>, reading: &MqttFeedReader, connection: u64) -> Self {
         Self {
             backend,
-            group: group_of(&reading.signed, &reading.client_id),
-            owner: reading.signed.who(),
+            group: group_of(&reading.principal, &reading.client_id),
+            owner: reading.principal.principal_name(),
             connection,
             expiry_secs: reading.expiry_secs,
             committed_at: Cell::new(None),
@@ -123,7 +125,7 @@ impl SessionStore {
             let commit = self.request(action, ttl_secs, cursors);
             self.backend.commit_session(group, commit, DEADLINE).await?
         } else {
-            self.backend.move_group(group, Some(cursors), DEADLINE).await?
+            self.backend.set_group_offsets(group, Some(cursors), DEADLINE).await?
         };
         if result.is_ok() {
             self.committed_at.set(Some(Instant::now()));
@@ -147,7 +149,7 @@ impl SessionStore {
             let _refused = self.backend.commit_session(group, commit, DEADLINE).await?;
         } else if self.committed_at.get().is_some() {
             let cursors = (expiry_secs > 0).then_some(cursors);
-            let _refused = self.backend.move_group(group, cursors, DEADLINE).await?;
+            let _refused = self.backend.set_group_offsets(group, cursors, DEADLINE).await?;
         }
         Ok(())
     }
@@ -167,7 +169,7 @@ impl SessionStore {
     }
 }
 
-fn group_of(reader: &Reader, client_id: &str) -> FeedGroupKey {
+fn group_of(reader: &FeedPrincipal, client_id: &str) -> FeedGroupKey {
     FeedGroupKey {
         tenant: reader.tenant,
         name: format!("{MQTT_SESSION}{client_id}"),

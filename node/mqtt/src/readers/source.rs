@@ -3,200 +3,211 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors::time::Timestamp;
-use cluster::api::{FeedCursor, FeedGroup, FeedGroupKey, FeedPart};
+use cluster::api::{FeedCursor, FeedGroup, FeedGroupKey, FeedPartition};
 
-use super::claims::{self, Claim, Step};
-use super::filter::Filter;
+use super::claims::{self, ClaimAction, PartitionClaim};
+use super::filter::SubscriptionFilter;
 
 /// Looks of a member at its group before it passes a part on, although messages of it are unacknowledged.
-const PATIENCE: u32 = 3;
+const HANDOVER_POLLS_MAX: u32 = 3;
 
 /// What one client wants to hear: all filters that it does not share are one source, and each that it shares is one.
 #[derive(Debug, Default)]
-pub struct Source {
-    pub filters: Vec<Filter>,
+pub struct SubscriptionSource {
+    pub filters: Vec<SubscriptionFilter>,
     /// Where how far it has come is kept; `None`: nowhere, and the next connection begins with what is new.
     pub group: Option<FeedGroupKey>,
     pub is_shared: bool,
-    pub parts: BTreeMap<FeedPart, Part>,
+    pub parts: BTreeMap<FeedPartition, PartitionState>,
 }
 
 /// Of one feed of one shard.
 #[derive(Debug, Default)]
-pub struct Part {
+pub struct PartitionState {
     /// The record that comes next.
     pub next: u64,
     /// Those before it that the client has not got yet, as far as is known.
-    waiting: BTreeSet<u64>,
+    unacked: BTreeSet<u64>,
     /// Tells reads that were begun before the last leap from later ones.
-    pub leap: u64,
-    pub is_read: bool,
+    pub epoch: u64,
+    pub is_fetching: bool,
     /// Somebody has asked for it, so many looks ago.
-    asked: Option<u32>,
-    saved: Option<u64>,
+    handover_polls: Option<u32>,
+    committed: Option<u64>,
 }
 
-impl Part {
-    pub fn from(next: u64, leap: u64) -> Self {
+impl PartitionState {
+    pub fn from(next: u64, epoch: u64) -> Self {
         Self {
             next,
-            leap,
+            epoch,
             ..Self::default()
         }
     }
 
-    pub fn sends(&mut self, number: u64) {
-        self.waiting.insert(number);
+    pub fn mark_pending(&mut self, number: u64) {
+        self.unacked.insert(number);
     }
 
-    pub fn sent(&mut self, number: u64) {
-        self.waiting.remove(&number);
+    pub fn mark_acked(&mut self, number: u64) {
+        self.unacked.remove(&number);
     }
 
     /// Where whoever comes after this connection has to go on.
     fn cursor(&self) -> u64 {
         // During a replay, `next` can be before the unacknowledged records.
-        self.waiting.first().map_or(self.next, |first| self.next.min(*first))
+        self.unacked.first().map_or(self.next, |first| self.next.min(*first))
     }
 
-    pub fn wants_more(&self) -> bool {
-        !self.is_read && self.asked.is_none()
+    pub fn needs_fetch(&self) -> bool {
+        !self.is_fetching && self.handover_polls.is_none()
     }
 }
 
 /// What comes of a look at a group.
 #[derive(Debug, Default, PartialEq)]
-pub struct Tended {
+pub struct ReconcileOutcome {
     /// To be written.
-    pub cursors: BTreeMap<FeedPart, FeedCursor>,
+    pub cursors: BTreeMap<FeedPartition, FeedCursor>,
     /// Somebody else goes on with this session.
-    pub is_lost: bool,
+    pub is_taken_over: bool,
     /// Parts were taken: whether that counts shows at the next look.
-    pub is_growing: bool,
+    pub has_new_claims: bool,
 }
 
-impl Source {
+impl SubscriptionSource {
     /// The parts in which there can be something.
-    pub fn wanted(&self, of: impl Fn(&Filter) -> BTreeSet<FeedPart>) -> BTreeSet<FeedPart> {
+    pub fn needed_partitions(
+        &self,
+        of: impl Fn(&SubscriptionFilter) -> BTreeSet<FeedPartition>,
+    ) -> BTreeSet<FeedPartition> {
         self.filters.iter().flat_map(of).collect()
     }
 
     /// Compares with how the group stands. `leap` tells new parts from former ones.
-    pub fn tend(&mut self, me: u64, now: Timestamp, group: &FeedGroup, leap: u64) -> Tended {
+    pub fn reconcile(&mut self, me: u64, now: Timestamp, group: &FeedGroup, epoch: u64) -> ReconcileOutcome {
         match self.is_shared {
-            true => self.tend_shared(me, now, group, leap),
-            false => self.tend_own(me, now, group, leap),
+            true => self.reconcile_shared(me, now, group, epoch),
+            false => self.reconcile_exclusive(me, now, group, epoch),
         }
     }
 
-    fn tend_own(&mut self, me: u64, now: Timestamp, group: &FeedGroup, leap: u64) -> Tended {
-        let mut tended = Tended::default();
+    fn reconcile_exclusive(&mut self, me: u64, now: Timestamp, group: &FeedGroup, epoch: u64) -> ReconcileOutcome {
+        let mut outcome = ReconcileOutcome::default();
         for (at, part) in &mut self.parts {
-            let kept = group.cursors.get(at);
-            match kept.map(|cursor| (cursor, Claim::read(&cursor.note))) {
-                Some((_, Some(claim))) if claim.by != me => tended.is_lost = true,
+            let stored = group.cursors.get(at);
+            match stored.map(|cursor| (cursor, PartitionClaim::read(&cursor.metadata))) {
+                Some((_, Some(claim))) if claim.owner != me => outcome.is_taken_over = true,
                 // An operator has set it.
-                Some((cursor, None)) => *part = Part::from(cursor.next, leap),
+                Some((cursor, None)) => *part = PartitionState::from(cursor.next, epoch),
                 _ => {}
             }
             let cursor = part.cursor();
-            if part.saved.replace(cursor) != Some(cursor) {
-                tended.cursors.insert(*at, cursor_of(cursor, Claim::new(me, now)));
+            if part.committed.replace(cursor) != Some(cursor) {
+                outcome
+                    .cursors
+                    .insert(*at, cursor_of(cursor, PartitionClaim::new(me, now)));
             }
         }
-        tended
+        outcome
     }
 
-    fn tend_shared(&mut self, me: u64, now: Timestamp, group: &FeedGroup, leap: u64) -> Tended {
+    fn reconcile_shared(&mut self, me: u64, now: Timestamp, group: &FeedGroup, epoch: u64) -> ReconcileOutcome {
         let notes = group
             .cursors
             .iter()
-            .map(|(part, cursor)| (*part, Claim::read(&cursor.note)));
+            .map(|(part, cursor)| (*part, PartitionClaim::read(&cursor.metadata)));
         let notes: BTreeMap<_, _> = notes.collect();
         let steps = claims::plan(me, now, &notes);
         // Another one has it now, or an operator has set it.
         self.parts
-            .retain(|at, _| matches!(steps.get(at), Some(Step::Keep | Step::PassTo(_))));
-        let mut tended = Tended::default();
+            .retain(|at, _| matches!(steps.get(at), Some(ClaimAction::Keep | ClaimAction::HandOver(_))));
+        let mut outcome = ReconcileOutcome::default();
         for (at, step) in steps {
-            let kept = group.cursors[&at].next;
+            let stored = group.cursors[&at].next;
             let (next, claim) = match step {
-                Step::Keep => {
-                    let part = self.parts.entry(at).or_insert_with(|| Part::from(kept, leap));
-                    (part.cursor(), Claim::new(me, now))
+                ClaimAction::Keep => {
+                    let part = self
+                        .parts
+                        .entry(at)
+                        .or_insert_with(|| PartitionState::from(stored, epoch));
+                    (part.cursor(), PartitionClaim::new(me, now))
                 }
-                Step::PassTo(next) => {
-                    let part = self.parts.entry(at).or_insert_with(|| Part::from(kept, leap));
-                    let looks = part.asked.map_or(0, |looks| looks + 1);
-                    part.asked = Some(looks);
+                ClaimAction::HandOver(next) => {
+                    let part = self
+                        .parts
+                        .entry(at)
+                        .or_insert_with(|| PartitionState::from(stored, epoch));
+                    let polls = part.handover_polls.map_or(0, |polls| polls + 1);
+                    part.handover_polls = Some(polls);
                     let cursor = part.cursor();
-                    if part.waiting.is_empty() || looks >= PATIENCE {
+                    if part.unacked.is_empty() || polls >= HANDOVER_POLLS_MAX {
                         self.parts.remove(&at);
-                        (cursor, Claim::new(next, now))
+                        (cursor, PartitionClaim::new(next, now))
                     } else {
                         let next = Some(next);
                         (
                             cursor,
-                            Claim {
+                            PartitionClaim {
                                 next,
-                                ..Claim::new(me, now)
+                                ..PartitionClaim::new(me, now)
                             },
                         )
                     }
                 }
-                Step::Take => {
-                    tended.is_growing = true;
-                    (kept, Claim::new(me, now))
+                ClaimAction::Take => {
+                    outcome.has_new_claims = true;
+                    (stored, PartitionClaim::new(me, now))
                 }
-                Step::AskFor(claim) => (
-                    kept,
-                    Claim {
+                ClaimAction::Request(claim) => (
+                    stored,
+                    PartitionClaim {
                         next: Some(me),
                         ..claim
                     },
                 ),
             };
-            tended.cursors.insert(at, cursor_of(next, claim));
+            outcome.cursors.insert(at, cursor_of(next, claim));
         }
-        tended
+        outcome
     }
 
     /// How far it has come, for whoever goes on.
-    pub fn farewell(&self) -> BTreeMap<FeedPart, FeedCursor> {
-        let cursor = |part: &Part| FeedCursor {
+    pub fn final_offsets(&self) -> BTreeMap<FeedPartition, FeedCursor> {
+        let cursor = |part: &PartitionState| FeedCursor {
             next: part.cursor(),
-            note: String::new(),
+            metadata: String::new(),
         };
         self.parts.iter().map(|(at, part)| (*at, cursor(part))).collect()
     }
 }
 
-pub fn cursor_of(next: u64, claim: Claim) -> FeedCursor {
+pub fn cursor_of(next: u64, claim: PartitionClaim) -> FeedCursor {
     FeedCursor {
         next,
-        note: claim.to_string(),
+        metadata: claim.to_string(),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use actors::feed::Topic;
+    use actors::feed::FeedTopic;
     use actors::id::ShardId;
 
     use super::*;
 
-    const AT: FeedPart = (Topic::Telemetry, ShardId(0));
+    const AT: FeedPartition = (FeedTopic::Telemetry, ShardId(0));
 
-    fn look(source: &mut Source, me: u64, now: u64, group: &mut FeedGroup) -> Tended {
-        let tended = source.tend(me, Timestamp(now), group, now);
-        group.cursors.extend(tended.cursors.clone());
-        tended
+    fn poll_group(source: &mut SubscriptionSource, me: u64, now: u64, group: &mut FeedGroup) -> ReconcileOutcome {
+        let outcome = source.reconcile(me, Timestamp(now), group, now);
+        group.cursors.extend(outcome.cursors.clone());
+        outcome
     }
 
     fn group(next: u64) -> FeedGroup {
         let cursor = FeedCursor {
             next,
-            note: String::new(),
+            metadata: String::new(),
         };
         FeedGroup {
             cursors: [(AT, cursor)].into(),
@@ -205,57 +216,61 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_passed_on_once_all_that_was_sent_has_arrived() {
-        let shared = || Source {
+    fn handover_waits_for_acknowledgements() {
+        let shared = || SubscriptionSource {
             is_shared: true,
-            ..Source::default()
+            ..SubscriptionSource::default()
         };
         let (mut one, mut two, mut group) = (shared(), shared(), group(5));
-        assert!(look(&mut one, 1, 1_000, &mut group).is_growing);
-        look(&mut one, 1, 1_100, &mut group);
+        assert!(poll_group(&mut one, 1, 1_000, &mut group).has_new_claims);
+        poll_group(&mut one, 1, 1_100, &mut group);
         let part = one.parts.get_mut(&AT).unwrap();
         assert_eq!(part.next, 5);
-        (part.next, part.waiting) = (9, [7, 8].into());
+        (part.next, part.unacked) = (9, [7, 8].into());
         // Somebody else had to have more than one part to be asked; this one is asked by hand.
-        let claim = Claim {
+        let claim = PartitionClaim {
             next: Some(2),
-            ..Claim::new(1, Timestamp(1_200))
+            ..PartitionClaim::new(1, Timestamp(1_200))
         };
         group.cursors.insert(AT, cursor_of(5, claim));
-        look(&mut one, 1, 1_300, &mut group);
-        assert!(!one.parts[&AT].wants_more());
-        look(&mut two, 2, 1_400, &mut group);
+        poll_group(&mut one, 1, 1_300, &mut group);
+        assert!(!one.parts[&AT].needs_fetch());
+        poll_group(&mut two, 2, 1_400, &mut group);
         assert!(two.parts.is_empty(), "it is read twice");
-        one.parts.get_mut(&AT).unwrap().sent(7);
-        one.parts.get_mut(&AT).unwrap().sent(8);
-        look(&mut one, 1, 1_500, &mut group);
-        look(&mut two, 2, 1_600, &mut group);
+        one.parts.get_mut(&AT).unwrap().mark_acked(7);
+        one.parts.get_mut(&AT).unwrap().mark_acked(8);
+        poll_group(&mut one, 1, 1_500, &mut group);
+        poll_group(&mut two, 2, 1_600, &mut group);
         assert!(one.parts.is_empty());
         assert_eq!(two.parts[&AT].next, 9);
     }
 
     #[test]
-    fn a_session_goes_on_where_its_client_got_everything() {
-        let mut session = Source::default();
-        session.parts.insert(AT, Part::from(5, 0));
+    fn session_resumes_at_first_unacked_record() {
+        let mut session = SubscriptionSource::default();
+        session.parts.insert(AT, PartitionState::from(5, 0));
         let mut group = group(5);
-        group.cursors.insert(AT, cursor_of(5, Claim::new(1, Timestamp(0))));
+        group
+            .cursors
+            .insert(AT, cursor_of(5, PartitionClaim::new(1, Timestamp(0))));
         let part = session.parts.get_mut(&AT).unwrap();
-        part.sends(6);
+        part.mark_pending(6);
         part.next = 9;
-        look(&mut session, 1, 1_000, &mut group);
+        poll_group(&mut session, 1, 1_000, &mut group);
         assert_eq!(group.cursors[&AT].next, 6);
         // An operator sets it back, and another connection takes it over.
         group.cursors.insert(
             AT,
             FeedCursor {
                 next: 2,
-                note: String::new(),
+                metadata: String::new(),
             },
         );
-        look(&mut session, 1, 2_000, &mut group);
+        poll_group(&mut session, 1, 2_000, &mut group);
         assert_eq!(session.parts[&AT].next, 2);
-        group.cursors.insert(AT, cursor_of(2, Claim::new(3, Timestamp(0))));
-        assert!(look(&mut session, 1, 3_000, &mut group).is_lost);
+        group
+            .cursors
+            .insert(AT, cursor_of(2, PartitionClaim::new(3, Timestamp(0))));
+        assert!(poll_group(&mut session, 1, 3_000, &mut group).is_taken_over);
     }
 }

@@ -5,22 +5,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use actors::device::{
-    answer, apply, decide, Answer, Command, DeviceState, Event, Message, Origin, Policy, TakenMessage,
-    TelemetryRecorded,
+    answer, apply, decide, CloudToDeviceMessage, Command, CommandResponse, DeviceState, Event, Policy, TakenMessage,
+    TelemetryRecorded, WriteOrigin,
 };
-use actors::id::{DeviceId, DeviceKey, Gateway, NodeId, ShardId, TenantId};
+use actors::id::{DeviceId, DeviceKey, GatewayId, NodeId, ShardId, TenantId};
 use actors::level::Level;
-use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, MessagePushed, Reply, ReplyTo};
+use actors::ports::{CallError, CallReply, CallResult, Downlink, DownlinkBody, MessagePushed, ReplyTo};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::api::{DownlinkSink, MessagesTaken, TakeMessages};
 use cluster::catalog::{TenantChange, TenantSettings, Tenants};
-use node_mqtt::port::{Devices, TakenTo};
+use node_mqtt::port::{DevicePort, FetchCallback};
 use tokio::sync::watch;
 
 /// What becomes of one command instead of what should.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum CommandFault {
     None,
     NotLeader,
     Overloaded,
@@ -31,50 +31,50 @@ pub enum Fault {
 }
 
 #[derive(Default)]
-struct Inner {
+struct FakeDevicesState {
     level: Option<Level>,
     devices: BTreeMap<DeviceKey, DeviceState>,
     rows: Vec<(DeviceKey, TelemetryRecorded)>,
-    contents: BTreeMap<(DeviceKey, u64), Message>,
+    contents: BTreeMap<(DeviceKey, u64), CloudToDeviceMessage>,
     /// For the next questions for messages.
-    take_faults: VecDeque<Fault>,
+    take_faults: VecDeque<CommandFault>,
     taken: u64,
     /// For the next commands with an ordinal.
-    faults: VecDeque<Fault>,
+    faults: VecDeque<CommandFault>,
     /// For the next `OpenSession`s.
-    open_faults: VecDeque<Fault>,
+    open_faults: VecDeque<CommandFault>,
     held: Vec<(ReplyTo, CallResult)>,
     /// Answers to questions for messages, likewise.
-    held_takes: Vec<(TakenTo, Result<MessagesTaken, CallError>)>,
+    held_takes: Vec<(FetchCallback, Result<MessagesTaken, CallError>)>,
     index: u64,
     submitted: u64,
     announced: u64,
 }
 
-pub struct Fake {
-    inner: Mutex<Inner>,
+pub struct FakeDevices {
+    inner: Mutex<FakeDevicesState>,
     sink: Arc<dyn DownlinkSink>,
     policy: Policy,
-    /// Answers wait for [`Fake::release`].
+    /// Answers wait for [`FakeDevices::release`].
     hold: AtomicBool,
     full: AtomicBool,
     draining: AtomicBool,
     drained: AtomicBool,
     /// The node has just started.
     behind: AtomicBool,
-    deaf_to_catalog: AtomicBool,
+    catalog_unreachable: AtomicBool,
     leader: AtomicU64,
     changes: watch::Sender<u64>,
     tenants: watch::Sender<Arc<Tenants>>,
 }
 
-const GATEWAY: Gateway = Gateway { node: 1, boot: 7 };
+const GATEWAY: GatewayId = GatewayId { node: 1, boot: 7 };
 
 pub fn key(id: &str) -> DeviceKey {
     DeviceKey::new(TenantId::DEFAULT, DeviceId::parse(id).unwrap())
 }
 
-impl Fake {
+impl FakeDevices {
     pub fn new(sink: Arc<dyn DownlinkSink>) -> Arc<Self> {
         let policy = Policy {
             auto_register: true,
@@ -90,7 +90,7 @@ impl Fake {
             draining: AtomicBool::new(false),
             drained: AtomicBool::new(false),
             behind: AtomicBool::new(false),
-            deaf_to_catalog: AtomicBool::new(false),
+            catalog_unreachable: AtomicBool::new(false),
             leader: AtomicU64::new(1),
             changes: watch::Sender::new(0),
             tenants: watch::Sender::default(),
@@ -131,15 +131,15 @@ impl Fake {
             .collect()
     }
 
-    pub fn fail_next(&self, faults: impl IntoIterator<Item = Fault>) {
+    pub fn fail_next(&self, faults: impl IntoIterator<Item = CommandFault>) {
         self.inner.lock().unwrap().faults.extend(faults);
     }
 
-    pub fn fail_next_open(&self, faults: impl IntoIterator<Item = Fault>) {
+    pub fn fail_next_open(&self, faults: impl IntoIterator<Item = CommandFault>) {
         self.inner.lock().unwrap().open_faults.extend(faults);
     }
 
-    pub fn fail_next_take(&self, faults: impl IntoIterator<Item = Fault>) {
+    pub fn fail_next_take(&self, faults: impl IntoIterator<Item = CommandFault>) {
         self.inner.lock().unwrap().take_faults.extend(faults);
     }
 
@@ -194,8 +194,8 @@ impl Fake {
         self.behind.store(!caught_up, Ordering::SeqCst);
     }
 
-    pub fn set_hears_catalog(&self, hears: bool) {
-        self.deaf_to_catalog.store(!hears, Ordering::SeqCst);
+    pub fn set_catalog_reachable(&self, is_reachable: bool) {
+        self.catalog_unreachable.store(!is_reachable, Ordering::SeqCst);
     }
 
     pub fn change_leader(&self) {
@@ -211,9 +211,9 @@ impl Fake {
     /// As above, in any tenant.
     pub fn operate_on(&self, key: &DeviceKey, command: Command) -> CallResult {
         let mut inner = self.inner.lock().unwrap();
-        let (result, notes) = self.run(&mut inner, key, &command);
+        let (result, downlinks) = self.run(&mut inner, key, &command);
         drop(inner);
-        notes.into_iter().for_each(|note| self.sink.deliver(note));
+        downlinks.into_iter().for_each(|downlink| self.sink.deliver(downlink));
         result
     }
 
@@ -226,7 +226,7 @@ impl Fake {
             ..TenantSettings::default()
         };
         let (name, at) = (name.to_owned(), Timestamp(1));
-        let change = match tenants.named(&name) {
+        let change = match tenants.by_name(&name) {
             None => TenantChange::Create {
                 name: name.clone(),
                 settings,
@@ -239,14 +239,14 @@ impl Fake {
                 at,
             },
         };
-        let changed = tenants.changed(&change).unwrap();
-        let id = changed.named(&name).unwrap().id;
+        let changed = tenants.with_change(&change).unwrap();
+        let id = changed.by_name(&name).unwrap().id;
         self.tenants.send_replace(Arc::new(changed));
         id
     }
 
     /// All that there is of a tenant's devices.
-    pub fn all_of(&self, tenant: TenantId) -> String {
+    pub fn dump_tenant(&self, tenant: TenantId) -> String {
         let inner = self.inner.lock().unwrap();
         let devices: Vec<_> = inner.devices.iter().filter(|(key, _)| key.tenant == tenant).collect();
         let rows: Vec<_> = inner.rows.iter().filter(|(key, _)| key.tenant == tenant).collect();
@@ -264,26 +264,26 @@ impl Fake {
         self.run(&mut inner, &key(id), &command).0.unwrap();
     }
 
-    fn fault(inner: &mut Inner, command: &Command) -> Fault {
+    fn fault(inner: &mut FakeDevicesState, command: &Command) -> CommandFault {
         let queue = match command {
             Command::OpenSession(_) => &mut inner.open_faults,
             Command::Subscribe { .. }
             | Command::Unsubscribe { .. }
             | Command::Rejections(_)
             | Command::RecordTelemetry {
-                origin: Origin::Session { .. },
+                origin: WriteOrigin::Session { .. },
                 ..
             }
             | Command::UpdateTwin {
-                origin: Origin::Session { .. },
+                origin: WriteOrigin::Session { .. },
                 ..
             } => &mut inner.faults,
-            _ => return Fault::None,
+            _ => return CommandFault::None,
         };
-        queue.pop_front().unwrap_or(Fault::None)
+        queue.pop_front().unwrap_or(CommandFault::None)
     }
 
-    fn run(&self, inner: &mut Inner, key: &DeviceKey, command: &Command) -> (CallResult, Vec<Downlink>) {
+    fn run(&self, inner: &mut FakeDevicesState, key: &DeviceKey, command: &Command) -> (CallResult, Vec<Downlink>) {
         let before = inner.devices.get(key).cloned().unwrap_or_default();
         let now = Timestamp(1_700_000_000_000);
         let events = match decide(key, &before, command, &self.policy, now) {
@@ -312,52 +312,52 @@ impl Fake {
             index: inner.index,
             seq,
         });
-        let reply = Reply {
+        let reply = CallReply {
             answer: answer(&key.device, &before, &after, command, &events),
             receipt,
         };
-        (Ok(reply), notes(key, (&before, &after), &events))
+        (Ok(reply), downlinks(key, (&before, &after), &events))
     }
 }
 
 /// The notes that follow from a change, as the device actors send them.
-fn notes(key: &DeviceKey, (before, after): (&DeviceState, &DeviceState), events: &[Event]) -> Vec<Downlink> {
+fn downlinks(key: &DeviceKey, (before, after): (&DeviceState, &DeviceState), events: &[Event]) -> Vec<Downlink> {
     let Some((gateway, session)) = before.connected_via().zip(before.session.as_deref()) else {
         return Vec::new();
     };
-    let note = |body| Downlink {
+    let downlink = |body| Downlink {
         gateway,
         key: key.clone(),
         generation: session.generation,
         body,
     };
-    let mut notes = Vec::new();
+    let mut downlinks = Vec::new();
     for event in events {
         match event {
-            Event::SessionOpened(_) => notes.push(note(DownlinkBody::TakenOver)),
-            Event::StatusChanged { .. } | Event::DeviceDeleted => notes.push(note(DownlinkBody::NotAuthorised)),
+            Event::SessionOpened(_) => downlinks.push(downlink(DownlinkBody::TakenOver)),
+            Event::StatusChanged { .. } | Event::DeviceDeleted => downlinks.push(downlink(DownlinkBody::NotAuthorised)),
             Event::GatewayAssigned { gateway } if session.via.is_some() && session.via != *gateway => {
-                notes.push(note(DownlinkBody::NotAuthorised));
+                downlinks.push(downlink(DownlinkBody::NotAuthorised));
             }
-            Event::TwinSectionChanged(changed) if changed.section == actors::device::Section::Desired => {
+            Event::TwinSectionChanged(changed) if changed.section == actors::device::TwinSection::Desired => {
                 let json = format!(r#"{{"changed":true,"$version":{}}}"#, changed.section_version);
-                notes.push(note(DownlinkBody::DesiredChanged {
+                downlinks.push(downlink(DownlinkBody::DesiredChanged {
                     json,
                     qos: actors::device::Qos::AtLeastOnce,
                     version: changed.section_version,
                 }));
             }
-            Event::MessageQueued(queued) => notes.push(note(message(after, queued.number, &queued.message))),
-            Event::DeadLetterReplayed { .. } | Event::MessagesNudged { next: Some(_) } => {
-                notes.push(note(DownlinkBody::MessagesWaiting));
+            Event::MessageQueued(queued) => downlinks.push(downlink(message(after, queued.number, &queued.message))),
+            Event::DeadLetterReplayed { .. } | Event::DeliveryReminded { next: Some(_) } => {
+                downlinks.push(downlink(DownlinkBody::MessagesWaiting));
             }
             _ => {}
         }
     }
-    notes
+    downlinks
 }
 
-fn message(after: &DeviceState, number: u64, message: &Message) -> DownlinkBody {
+fn message(after: &DeviceState, number: u64, message: &CloudToDeviceMessage) -> DownlinkBody {
     let queue = &after.messages().queue;
     let at = queue
         .iter()
@@ -373,9 +373,9 @@ fn message(after: &DeviceState, number: u64, message: &Message) -> DownlinkBody 
     }))
 }
 
-impl Devices for Fake {
+impl DevicePort for FakeDevices {
     fn level(&self) -> Level {
-        self.inner.lock().unwrap().level.unwrap_or(Level::SPOKEN)
+        self.inner.lock().unwrap().level.unwrap_or(Level::MAX_SUPPORTED)
     }
 
     fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo) {
@@ -385,18 +385,18 @@ impl Devices for Fake {
             inner.announced += 1;
         }
         let fault = Self::fault(&mut inner, &command);
-        let (result, notes) = match fault {
-            Fault::None => self.run(&mut inner, &device, &command),
-            Fault::NotLeader => {
+        let (result, downlinks) = match fault {
+            CommandFault::None => self.run(&mut inner, &device, &command),
+            CommandFault::NotLeader => {
                 let not_leader = CallError::NotLeader {
                     shard: ShardId(0),
                     leader: None,
                 };
                 (Err(not_leader), Vec::new())
             }
-            Fault::Overloaded => (Err(CallError::Overloaded { what: "test".into() }), Vec::new()),
-            Fault::UnknownLost => (Err(CallError::Unknown), Vec::new()),
-            Fault::UnknownCommitted => (Err(CallError::Unknown), self.run(&mut inner, &device, &command).1),
+            CommandFault::Overloaded => (Err(CallError::Overloaded { what: "test".into() }), Vec::new()),
+            CommandFault::UnknownLost => (Err(CallError::Unknown), Vec::new()),
+            CommandFault::UnknownCommitted => (Err(CallError::Unknown), self.run(&mut inner, &device, &command).1),
         };
         let hold = self.hold.load(Ordering::SeqCst) && !matches!(command, Command::OpenSession(_));
         if hold {
@@ -405,14 +405,14 @@ impl Devices for Fake {
         }
         drop(inner);
         reply.send(result);
-        notes.into_iter().for_each(|note| self.sink.deliver(note));
+        downlinks.into_iter().for_each(|downlink| self.sink.deliver(downlink));
     }
 
-    fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: TakenTo) {
+    fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback) {
         let mut inner = self.inner.lock().unwrap();
         inner.taken += 1;
         let fault = inner.take_faults.pop_front();
-        if fault == Some(Fault::UnknownLost) {
+        if fault == Some(CommandFault::UnknownLost) {
             return reply(Err(CallError::Unknown));
         }
         let command = Command::TakeMessages {
@@ -421,11 +421,11 @@ impl Devices for Fake {
             count_max: take.count_max,
         };
         let (result, _) = self.run(&mut inner, &device, &command);
-        if fault == Some(Fault::UnknownCommitted) {
+        if fault == Some(CommandFault::UnknownCommitted) {
             return reply(Err(CallError::Unknown));
         }
         let result = result.map(|done| {
-            let Answer::MessagesTaken { taken, more, ended } = done.answer else {
+            let CommandResponse::MessagesTaken { taken, more, ended } = done.answer else {
                 return MessagesTaken::default();
             };
             let content = |taken: TakenMessage| {
@@ -460,7 +460,7 @@ impl Devices for Fake {
         self.changes.subscribe()
     }
 
-    fn gateway(&self) -> Gateway {
+    fn gateway(&self) -> GatewayId {
         GATEWAY
     }
 
@@ -480,12 +480,12 @@ impl Devices for Fake {
         !self.behind.load(Ordering::SeqCst)
     }
 
-    fn hears_catalog(&self) -> bool {
-        !self.deaf_to_catalog.load(Ordering::SeqCst)
+    fn is_catalog_reachable(&self) -> bool {
+        !self.catalog_unreachable.load(Ordering::SeqCst)
     }
 }
 
 /// Only so that tests need not name the answer's fields.
 pub fn is_done(result: &CallResult) -> bool {
-    matches!(result, Ok(reply) if !matches!(reply.answer, Answer::Refused(_)))
+    matches!(result, Ok(reply) if !matches!(reply.answer, CommandResponse::Refused(_)))
 }

@@ -1,4 +1,4 @@
-//! A gateway over [`Fake`] devices, and clients that speak MQTT byte by byte.
+//! A gateway over [`FakeDevices`] devices, and clients that speak MQTT byte by byte.
 #![allow(dead_code, clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod fake;
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use actors::shell::LivePolicy;
 use bytes::BytesMut;
-use node_base::gate::Gates;
-use node_base::identity::{Authenticator, Hub, Mode};
-use node_images::Handout;
-use node_mqtt::{Gateway, GatewayConfig, Limits, Registry};
+use node_base::identity::{Authenticator, HubHosts, SecurityMode};
+use node_base::limiter::ShardLimiters;
+use node_images::ImageServer;
+use node_mqtt::{GatewayConfig, MqttGateway, MqttLimits, Registry};
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::{v3, v5};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,31 +21,31 @@ use tokio::net::TcpStream;
 use tokio_util::codec::{Decoder, Encoder};
 
 #[allow(unused_imports)]
-pub use fake::{key, Fake, Fault};
+pub use fake::{key, CommandFault, FakeDevices};
 
 /// Longest wait for a condition: generous, for the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub struct Bench {
-    pub gateway: Gateway,
-    pub fake: Arc<Fake>,
+pub struct GatewayFixture {
+    pub gateway: MqttGateway,
+    pub fake: Arc<FakeDevices>,
     pub policy: LivePolicy,
 }
 
 /// Runs a test against a gateway on two arbiters.
-pub fn with_gateway<F: Future<Output = ()>>(limits: Limits, test: impl FnOnce(Bench) -> F) {
+pub fn with_gateway<F: Future<Output = ()>>(limits: MqttLimits, test: impl FnOnce(GatewayFixture) -> F) {
     with_images(None, limits, test);
 }
 
 /// As [`with_gateway`], against one that hands out images of firmware.
 pub fn with_images<F: Future<Output = ()>>(
-    images: Option<Arc<Handout>>,
-    limits: Limits,
-    test: impl FnOnce(Bench) -> F,
+    images: Option<Arc<ImageServer>>,
+    limits: MqttLimits,
+    test: impl FnOnce(GatewayFixture) -> F,
 ) {
     actix_rt::System::new().block_on(async {
         let registry = Registry::new();
-        let fake = Fake::new(registry.clone());
+        let fake = FakeDevices::new(registry.clone());
         let arbiters: Vec<_> = (0..2).map(|_| actix_rt::Arbiter::new()).collect();
         let policy = LivePolicy::default();
         let config = GatewayConfig {
@@ -58,21 +58,21 @@ pub fn with_images<F: Future<Output = ()>>(
             registrar: None,
             images,
             authenticator: Authenticator {
-                mode: Mode::Development,
-                hub: Hub {
+                mode: SecurityMode::Development,
+                hub: HubHosts {
                     is_open: true,
-                    ..Hub::default()
+                    ..HubHosts::default()
                 },
                 authority: Default::default(),
             },
             registry,
-            gates: Gates::new(16),
-            desk: node_base::audit::Desk::new(),
-            door: None,
+            gates: ShardLimiters::new(16),
+            audit: node_base::audit::AuditBuffer::new(),
+            consumer_auth: None,
         };
         let handles = arbiters.iter().map(actix_rt::Arbiter::handle).collect();
-        let gateway = Gateway::start(config, fake.clone(), handles).unwrap();
-        test(Bench { gateway, fake, policy }).await;
+        let gateway = MqttGateway::start(config, fake.clone(), handles).unwrap();
+        test(GatewayFixture { gateway, fake, policy }).await;
         for arbiter in &arbiters {
             arbiter.stop();
         }
@@ -80,22 +80,22 @@ pub fn with_images<F: Future<Output = ()>>(
 }
 
 /// Waits until `condition` holds.
-pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+pub async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "never: {what}");
+        assert!(tokio::time::Instant::now() < deadline, "never: {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// A connection on which anything may be sent.
-pub struct Raw {
+pub struct RawConnection {
     pub stream: TcpStream,
     pub received: BytesMut,
 }
 
-impl Raw {
-    pub async fn connect(bench: &Bench) -> Self {
+impl RawConnection {
+    pub async fn connect(bench: &GatewayFixture) -> Self {
         Self {
             stream: TcpStream::connect(bench.gateway.address()).await.unwrap(),
             received: BytesMut::new(),
@@ -111,7 +111,7 @@ impl Raw {
     pub async fn until_closed(&mut self) -> Vec<u8> {
         let mut all = self.received.split().to_vec();
         let read = self.stream.read_to_end(&mut all);
-        tokio::time::timeout(PATIENCE, read)
+        tokio::time::timeout(WAIT_TIMEOUT, read)
             .await
             .expect("the server closes")
             .expect("gently");
@@ -119,17 +119,17 @@ impl Raw {
     }
 
     /// As above, where a reset cannot be told from the test's own haste.
-    pub async fn until_gone(&mut self) -> Vec<u8> {
+    pub async fn until_closed_or_reset(&mut self) -> Vec<u8> {
         let mut all = self.received.split().to_vec();
-        let _ = tokio::time::timeout(PATIENCE, self.stream.read_to_end(&mut all))
+        let _ = tokio::time::timeout(WAIT_TIMEOUT, self.stream.read_to_end(&mut all))
             .await
             .expect("the server closes");
         all
     }
 
-    async fn more(&mut self) -> bool {
+    async fn read_more(&mut self) -> bool {
         let read = self.stream.read_buf(&mut self.received);
-        tokio::time::timeout(PATIENCE, read)
+        tokio::time::timeout(WAIT_TIMEOUT, read)
             .await
             .expect("the server answers")
             .is_ok_and(|n| n > 0)
@@ -138,15 +138,19 @@ impl Raw {
 
 /// An MQTT 5 client.
 pub struct Client5 {
-    pub raw: Raw,
+    pub raw: RawConnection,
     codec: v5::Codec,
 }
 
 impl Client5 {
     /// Connects with clean start unless `adjust` says otherwise; returns the CONNACK too.
-    pub async fn open(bench: &Bench, id: &str, adjust: impl FnOnce(&mut v5::Connect)) -> (Self, v5::ConnectAck) {
+    pub async fn open(
+        bench: &GatewayFixture,
+        id: &str,
+        adjust: impl FnOnce(&mut v5::Connect),
+    ) -> (Self, v5::ConnectAck) {
         let mut client = Self {
-            raw: Raw::connect(bench).await,
+            raw: RawConnection::connect(bench).await,
             codec: v5::Codec::default(),
         };
         let mut connect = v5::Connect {
@@ -163,7 +167,7 @@ impl Client5 {
         }
     }
 
-    pub async fn connected(bench: &Bench, id: &str) -> Self {
+    pub async fn connected(bench: &GatewayFixture, id: &str) -> Self {
         let (client, ack) = Self::open(bench, id, |_| {}).await;
         assert_eq!(ack.reason_code, v5::ConnectAckReason::Success);
         client
@@ -186,7 +190,7 @@ impl Client5 {
             if let Some((packet, _)) = self.codec.decode(&mut self.raw.received).unwrap() {
                 return Some(packet);
             }
-            if !self.raw.more().await {
+            if !self.raw.read_more().await {
                 return None;
             }
         }
@@ -205,7 +209,7 @@ impl Client5 {
     }
 
     /// The reason of the server's DISCONNECT, which must be all that still comes.
-    pub async fn goodbye(&mut self) -> v5::DisconnectReasonCode {
+    pub async fn disconnect_reason(&mut self) -> v5::DisconnectReasonCode {
         match self.next().await {
             Some(v5::Packet::Disconnect(bye)) => {
                 assert!(self.next().await.is_none(), "nothing follows a DISCONNECT");
@@ -216,7 +220,7 @@ impl Client5 {
     }
 
     pub async fn subscribe(&mut self, filters: &[(&str, QoS)]) -> Vec<v5::SubscribeAckReason> {
-        self.ask_to_subscribe(filters).await;
+        self.send_subscribe(filters).await;
         match self.next().await {
             Some(v5::Packet::SubscribeAck(ack)) => ack.status,
             other => panic!("SUBACK expected, got {other:?}"),
@@ -224,7 +228,7 @@ impl Client5 {
     }
 
     /// Without waiting for the answer.
-    pub async fn ask_to_subscribe(&mut self, filters: &[(&str, QoS)]) {
+    pub async fn send_subscribe(&mut self, filters: &[(&str, QoS)]) {
         let topic_filters = filters.iter().map(|(filter, qos)| {
             let options = v5::SubscriptionOptions {
                 qos: *qos,
@@ -275,14 +279,18 @@ pub fn publish5(packet_id: u16, topic: &str, body: &str) -> v5::Packet {
 
 /// An MQTT 3.1.1 client.
 pub struct Client3 {
-    pub raw: Raw,
+    pub raw: RawConnection,
     codec: v3::Codec,
 }
 
 impl Client3 {
-    pub async fn open(bench: &Bench, id: &str, adjust: impl FnOnce(&mut v3::Connect)) -> (Self, v3::ConnectAck) {
+    pub async fn open(
+        bench: &GatewayFixture,
+        id: &str,
+        adjust: impl FnOnce(&mut v3::Connect),
+    ) -> (Self, v3::ConnectAck) {
         let mut client = Self {
-            raw: Raw::connect(bench).await,
+            raw: RawConnection::connect(bench).await,
             codec: v3::Codec::default(),
         };
         let mut connect = v3::Connect {
@@ -299,7 +307,7 @@ impl Client3 {
         }
     }
 
-    pub async fn connected(bench: &Bench, id: &str) -> Self {
+    pub async fn connected(bench: &GatewayFixture, id: &str) -> Self {
         let (client, ack) = Self::open(bench, id, |_| {}).await;
         assert_eq!(ack.return_code, v3::ConnectAckReason::ConnectionAccepted);
         client
@@ -316,7 +324,7 @@ impl Client3 {
             if let Some((packet, _)) = self.codec.decode(&mut self.raw.received).unwrap() {
                 return Some(packet);
             }
-            if !self.raw.more().await {
+            if !self.raw.read_more().await {
                 return None;
             }
         }

@@ -9,17 +9,17 @@ mod tables;
 use std::fmt::Write;
 
 use super::junit::escape;
-use super::numbers::{grouped, millis, rate, stretch, Latency};
+use super::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
 use super::page::{foot, head};
-use super::{Report, Series, Verdict};
-use crate::audit::Fact;
-use crate::drive::tally::Counts;
+use super::{ReportSeries, SimulatorReport, SimulatorVerdict};
+use crate::audit::AuditInvariant;
+use crate::drive::stats::LoadCounters;
 
-pub fn page(report: &Report, series: &Series) -> String {
+pub fn page(report: &SimulatorReport, series: &ReportSeries) -> String {
     let mut out = head(&report.run.name);
     banner(report, &mut out);
     tiles(report, &mut out);
-    notices(report, &mut out);
+    warning_boxes(report, &mut out);
     over_time::charts(report, series, &mut out);
     tables::results(report, &mut out);
     tables::audit(report, &mut out);
@@ -28,11 +28,11 @@ pub fn page(report: &Report, series: &Series) -> String {
     out + foot()
 }
 
-fn banner(report: &Report, out: &mut String) {
+fn banner(report: &SimulatorReport, out: &mut String) {
     let (class, word) = match report.verdict {
-        Verdict::Pass => ("pass", "Passed"),
-        Verdict::Violation => ("fail", "Failed"),
-        Verdict::HarnessFailure => ("none", "No verdict"),
+        SimulatorVerdict::Pass => ("pass", "Passed"),
+        SimulatorVerdict::Violation => ("fail", "Failed"),
+        SimulatorVerdict::HarnessFailure => ("none", "No verdict"),
     };
     let run = &report.run;
     let loop_mode = match run.loop_mode.as_str() {
@@ -51,26 +51,32 @@ fn banner(report: &Report, out: &mut String) {
         escape(&run.description),
         loop_mode,
         grouped(u64::from(run.devices)),
-        escape(&when(run.begin_unix_us)),
-        stretch(run.ended_us.unwrap_or(0)),
+        escape(&format_timestamp(run.begin_unix_us)),
+        format_duration(run.ended_us.unwrap_or(0)),
         run.seed,
         escape(&run.version),
     );
 }
 
-fn when(unix_us: u64) -> String {
-    let moment = time::OffsetDateTime::from_unix_timestamp((unix_us / 1_000_000) as i64);
+fn format_timestamp(unix_us: u64) -> String {
+    let timestamp = time::OffsetDateTime::from_unix_timestamp((unix_us / 1_000_000) as i64);
     let format = time::macros::format_description!("[year]-[month]-[day] [hour]:[minute] UTC");
-    moment
+    timestamp
         .ok()
-        .and_then(|moment| moment.format(&format).ok())
+        .and_then(|timestamp| timestamp.format(&format).ok())
         .unwrap_or_default()
 }
 
-fn tiles(report: &Report, out: &mut String) {
+fn tiles(report: &SimulatorReport, out: &mut String) {
     let counts = &report.counts;
-    let lost = report.audit.as_ref().map(|audit| audit.count(Fact::AckedSurvive));
-    let doubled = report.audit.as_ref().map(|audit| audit.count(Fact::StoredOnce));
+    let lost = report
+        .audit
+        .as_ref()
+        .map(|audit| audit.count(AuditInvariant::AckedSurvive));
+    let duplicated = report
+        .audit
+        .as_ref()
+        .map(|audit| audit.count(AuditInvariant::StoredOnce));
     let number = |value: Option<u64>| value.map_or("not audited".to_owned(), grouped);
     let tiles = [
         (
@@ -79,7 +85,7 @@ fn tiles(report: &Report, out: &mut String) {
             format!("{}/s on average", rate(report.acked_per_second)),
         ),
         ("lost", number(lost), "acknowledged and not stored".into()),
-        ("stored twice", number(doubled), "under one message id".into()),
+        ("stored twice", number(duplicated), "under one message id".into()),
         (
             "latency p50",
             measured(&report.latency_ms, report.latency_ms.p50),
@@ -121,14 +127,14 @@ fn tiles(report: &Report, out: &mut String) {
     out.push_str("</section>\n");
 }
 
-fn measured(latency: &Latency, ms: f64) -> String {
+fn measured(latency: &LatencyPercentiles, ms: f64) -> String {
     match latency.count {
         0 => "not measured".into(),
         _ => millis(ms),
     }
 }
 
-fn opened(counts: &Counts) -> String {
+fn opened(counts: &LoadCounters) -> String {
     let opened = format!("{} opened", grouped(counts.connects));
     match counts.tls_full + counts.tls_resumed {
         0 => opened,
@@ -136,7 +142,7 @@ fn opened(counts: &Counts) -> String {
     }
 }
 
-fn notices(report: &Report, out: &mut String) {
+fn warning_boxes(report: &SimulatorReport, out: &mut String) {
     for warning in &report.warnings {
         let _ = writeln!(out, "<p class=\"notice\">{}</p>", escape(warning));
     }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::over_time::bands;
 use super::tables::table;
 use crate::leak_detection::Trend;
-use crate::report::charts::{chart, Chart, Line};
+use crate::report::charts::{chart, Chart, ChartLine};
 use crate::report::junit::escape;
 use crate::report::numbers::{millis, rate};
-use crate::report::{Report, Series};
+use crate::report::{ReportSeries, SimulatorReport};
 
-pub fn charts(report: &Report, series: &Series, out: &mut String) {
+pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String) {
     let end_us = report.run.ended_us.unwrap_or(report.run.planned_us).max(1);
     let bands = bands(report, series);
     let mut ids: Vec<u64> = series.nodes.iter().map(|sample| sample.node).collect();
@@ -21,8 +21,8 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
     }
     out.push_str("<h2>The nodes, by their own figures</h2>\n");
     let classes = ["c1", "c2", "c3", "c4", "c5", "c6"];
-    let figure = |name: &str, scale: f64| -> Vec<Line> {
-        let one = |(at, node): (usize, &u64)| Line {
+    let metric_lines = |name: &str, scale: f64| -> Vec<ChartLine> {
+        let one = |(at, node): (usize, &u64)| ChartLine {
             name: format!("node {node}"),
             class: classes[at % classes.len()],
             fill: false,
@@ -35,7 +35,7 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
         };
         ids.iter().enumerate().map(one).collect()
     };
-    let mut draw = |title: &str, hint: &str, logarithmic, unit: fn(f64) -> String, lines: Vec<Line>| {
+    let mut draw = |title: &str, hint: &str, logarithmic, unit: fn(f64) -> String, lines: Vec<ChartLine>| {
         out.push_str(&chart(&Chart {
             title,
             hint,
@@ -52,21 +52,21 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
         "a gap: the node did not answer",
         false,
         |v| format!("{v:.0} MiB"),
-        figure("memory", 1.0 / 1_048_576.0),
+        metric_lines("memory", 1.0 / 1_048_576.0),
     );
     draw(
         "Connections",
         "open device connections of each node",
         false,
         rate,
-        figure("connections", 1.0),
+        metric_lines("connections", 1.0),
     );
     draw(
         "CPU",
         "cores in use",
         false,
         |v| format!("{v:.2}"),
-        differences(figure("cpu", 1.0)),
+        counter_rates(metric_lines("cpu", 1.0)),
     );
     draw(
         "Stages of a write",
@@ -76,21 +76,21 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
         stages(series),
     );
     let rows = report.growth.iter().map(|growth| {
-        let word = match growth.trend {
+        let label = match growth.trend {
             Trend::Unknown => "<span class=\"soft\">too short</span>",
             Trend::Flat => "<span class=\"ok\">flat</span>",
             Trend::Grows | Trend::Falls if growth.hours_left.is_some() => "<span class=\"no\">will end</span>",
             Trend::Grows => "grows",
             Trend::Falls => "falls",
         };
-        vec![escape(&growth.text), word.to_owned()]
+        vec![escape(&growth.text), label.to_owned()]
     });
     table("Growth", &["", ""], rows.collect(), out);
 }
 
 /// Of counters, how much each second.
-fn differences(lines: Vec<Line>) -> Vec<Line> {
-    let one = |mut line: Line| {
+fn counter_rates(lines: Vec<ChartLine>) -> Vec<ChartLine> {
+    let one = |mut line: ChartLine| {
         let mut before: Option<(u64, f64)> = None;
         for (at, value) in &mut line.points {
             let now = value.map(|value| (*at, value));
@@ -105,7 +105,7 @@ fn differences(lines: Vec<Line>) -> Vec<Line> {
     lines.into_iter().map(one).collect()
 }
 
-fn stages(series: &Series) -> Vec<Line> {
+fn stages(series: &ReportSeries) -> Vec<ChartLine> {
     let mut names: Vec<&String> = series.nodes.iter().flat_map(|sample| sample.stages.keys()).collect();
     names.sort();
     names.dedup();
@@ -119,7 +119,7 @@ fn stages(series: &Series) -> Vec<Line> {
                 *slot = slot.max(*p99);
             }
         }
-        Line {
+        ChartLine {
             name: (*name).clone(),
             class: classes[at % classes.len()],
             fill: false,

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use crate::drive::tally::Tally;
+use crate::drive::stats::LoadStats;
 use crate::leak_detection::NodeSample;
-use crate::report::charts::{chart, heat_map, Band, Chart, HeatMap, Line};
+use crate::report::charts::{chart, heat_map, Chart, ChartBand, ChartLine, HeatMap};
 use crate::report::numbers::{millis, rate};
-use crate::report::{Report, Series};
-use crate::run::window::Window;
+use crate::report::{ReportSeries, SimulatorReport};
+use crate::run::window::StatsWindow;
 
 /// Columns of a chart; more windows are added up.
 const COLUMNS: usize = 240;
 
 /// From, to, what was counted between, and the last window of it.
-type Column<'a> = (u64, u64, Tally, &'a Window);
+type ChartColumn<'a> = (u64, u64, LoadStats, &'a StatsWindow);
 
 /// Windows added up until there are few enough for a chart.
-fn coarse(windows: &[Window]) -> Vec<Column<'_>> {
+fn downsample(windows: &[StatsWindow]) -> Vec<ChartColumn<'_>> {
     let size = windows.len().div_ceil(COLUMNS).max(1);
-    let add = |chunk: &'_ [Window]| {
-        let mut tally = Tally::default();
+    let add = |chunk: &'_ [StatsWindow]| {
+        let mut tally = LoadStats::default();
         chunk.iter().for_each(|window| window.add_to(&mut tally));
         (chunk[0].from_us, chunk[chunk.len() - 1].to_us, tally)
     };
@@ -32,9 +32,9 @@ fn coarse(windows: &[Window]) -> Vec<Column<'_>> {
         .collect()
 }
 
-pub fn charts(report: &Report, series: &Series, out: &mut String) {
+pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String) {
     let end_us = report.run.ended_us.unwrap_or(report.run.planned_us).max(1);
-    let columns = coarse(&series.windows);
+    let columns = downsample(&series.windows);
     if columns.is_empty() {
         out.push_str("<p class=\"notice\">There are no figures over time.</p>");
         return;
@@ -46,7 +46,7 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
         .iter()
         .map(|note| (note.at_us, note.text.clone()))
         .collect();
-    let line = |name: &str, class, fill, value: &dyn Fn(&Column<'_>) -> Option<f64>| Line {
+    let line = |name: &str, class, fill, value: &dyn Fn(&ChartColumn<'_>) -> Option<f64>| ChartLine {
         name: name.to_owned(),
         class,
         fill,
@@ -55,32 +55,34 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
             .map(|column| ((column.0 + column.1) / 2, value(column)))
             .collect(),
     };
-    let per_second = |count: u64, column: &Column<'_>| Some(count as f64 / ((column.1 - column.0).max(1) as f64 / 1e6));
+    let per_second =
+        |count: u64, column: &ChartColumn<'_>| Some(count as f64 / ((column.1 - column.0).max(1) as f64 / 1e6));
     let quantile = |quantile: f64| {
-        move |column: &Column<'_>| {
+        move |column: &ChartColumn<'_>| {
             let latency = &column.2.latency;
             (!latency.is_empty()).then(|| latency.value_at_quantile(quantile) as f64 / 1e3)
         }
     };
-    let draw = |out: &mut String, title: &str, hint: &str, logarithmic, unit: fn(f64) -> String, lines: Vec<Line>| {
-        out.push_str(&chart(&Chart {
-            title,
-            hint,
-            end_us,
-            lines,
-            bands: &bands,
-            marks: &marks,
-            logarithmic,
-            unit,
-        }));
-    };
+    let draw =
+        |out: &mut String, title: &str, hint: &str, logarithmic, unit: fn(f64) -> String, lines: Vec<ChartLine>| {
+            out.push_str(&chart(&Chart {
+                title,
+                hint,
+                end_us,
+                lines,
+                bands: &bands,
+                marks: &marks,
+                logarithmic,
+                unit,
+            }));
+        };
     let unserved = |value: &dyn Fn(u64, u64) -> f64| {
-        let long_us = end_us as f64 / series.unserved.len().max(1) as f64;
+        let bucket_us = end_us as f64 / series.unserved.len().max(1) as f64;
         let point = |(at, count): (usize, &u64)| {
-            let middle_us = ((at as f64 + 0.5) * long_us) as u64;
+            let middle_us = ((at as f64 + 0.5) * bucket_us) as u64;
             (middle_us, (*count > 0).then(|| value(middle_us, *count)))
         };
-        Line {
+        ChartLine {
             name: "never served, by when it was due".into(),
             class: "c4",
             fill: false,
@@ -90,7 +92,7 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
             },
         }
     };
-    let per_stretch = series.unserved.len() as f64 / (end_us as f64 / 1e6);
+    let buckets_per_second = series.unserved.len() as f64 / (end_us as f64 / 1e6);
     draw(
         out,
         "Throughput",
@@ -98,7 +100,7 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
         false,
         rate,
         vec![
-            unserved(&|_, count| count as f64 * per_stretch),
+            unserved(&|_, count| count as f64 * buckets_per_second),
             line("acknowledged", "c1", true, &|c| per_second(c.2.counts.acked, c)),
             line("sent", "c2", false, &|c| per_second(c.2.counts.sent, c)),
             line("refused", "bad", false, &|c| per_second(c.2.counts.refused, c)),
@@ -186,11 +188,11 @@ pub fn charts(report: &Report, series: &Series, out: &mut String) {
     );
 }
 
-fn errors(columns: &[Column<'_>], all: &BTreeMap<String, u64>) -> Vec<Line> {
+fn errors(columns: &[ChartColumn<'_>], all: &BTreeMap<String, u64>) -> Vec<ChartLine> {
     let mut kinds: Vec<(&String, &u64)> = all.iter().collect();
     kinds.sort_by(|a, b| b.1.cmp(a.1));
     let classes = ["bad", "c2", "c3", "c4", "c5", "c6"];
-    let one = |((kind, _), class): ((&String, &u64), &'static str)| Line {
+    let one = |((kind, _), class): ((&String, &u64), &'static str)| ChartLine {
         name: kind.clone(),
         class,
         fill: false,
@@ -206,8 +208,8 @@ fn errors(columns: &[Column<'_>], all: &BTreeMap<String, u64>) -> Vec<Line> {
 }
 
 /// Phases, faults that somebody told of, and times in which a node did not answer.
-pub fn bands(report: &Report, series: &Series) -> Vec<Band> {
-    let phase = |(at, span): (usize, &crate::plan::curve::PhaseSpan)| Band {
+pub fn bands(report: &SimulatorReport, series: &ReportSeries) -> Vec<ChartBand> {
+    let phase = |(at, span): (usize, &crate::plan::curve::PhaseSpan)| ChartBand {
         from_us: span.start_us,
         to_us: span.end_us,
         class: if at % 2 == 0 { "b0" } else { "b1" },
@@ -216,20 +218,20 @@ pub fn bands(report: &Report, series: &Series) -> Vec<Band> {
             false => format!("{} ({})", span.title, span.kind),
         },
     };
-    let mut bands: Vec<Band> = report.run.phases.iter().enumerate().map(phase).collect();
+    let mut bands: Vec<ChartBand> = report.run.phases.iter().enumerate().map(phase).collect();
     let faults = report.run.notes.iter().filter_map(|note| Some((note, note.until_us?)));
-    bands.extend(faults.map(|(note, until)| Band {
+    bands.extend(faults.map(|(note, until)| ChartBand {
         from_us: note.at_us,
         to_us: until,
         class: "fault",
         title: note.text.clone(),
     }));
-    bands.extend(silences(&series.nodes));
+    bands.extend(unresponsive_bands(&series.nodes));
     bands
 }
 
 /// From the first sample without an answer to the next with one; a single one may be chance.
-fn silences(samples: &[NodeSample]) -> Vec<Band> {
+fn unresponsive_bands(samples: &[NodeSample]) -> Vec<ChartBand> {
     let mut nodes: BTreeMap<u64, Vec<&NodeSample>> = BTreeMap::new();
     for sample in samples {
         nodes.entry(sample.node).or_default().push(sample);
@@ -238,17 +240,17 @@ fn silences(samples: &[NodeSample]) -> Vec<Band> {
     for (node, samples) in nodes {
         let mut rest = &samples[..];
         while let Some(from) = rest.iter().position(|sample| !sample.up) {
-            let long = rest[from..].iter().take_while(|sample| !sample.up).count();
-            let back = rest.get(from + long).or(rest.last());
-            if long > 1 {
-                bands.push(Band {
+            let failed_count = rest[from..].iter().take_while(|sample| !sample.up).count();
+            let recovered = rest.get(from + failed_count).or(rest.last());
+            if failed_count > 1 {
+                bands.push(ChartBand {
                     from_us: rest[from].at_us,
-                    to_us: back.map_or(0, |sample| sample.at_us),
+                    to_us: recovered.map_or(0, |sample| sample.at_us),
                     class: "fault",
                     title: format!("node {node} does not answer"),
                 });
             }
-            rest = &rest[from + long..];
+            rest = &rest[from + failed_count..];
         }
     }
     bands
@@ -259,22 +261,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_does_not_answer_is_a_fault() {
+    fn unresponsive_node_is_shown_as_a_fault() {
         let sample = |at: usize, node, up| NodeSample {
             at_us: at as u64,
             node,
             up,
             ..Default::default()
         };
-        let told = |marks: &str| {
+        let ranges = |marks: &str| {
             let second = marks.bytes().enumerate().map(|(at, mark)| sample(at, 2, mark == b'+'));
             let first = (0..marks.len()).map(|at| sample(at, 1, true));
-            let bands = silences(&first.chain(second).collect::<Vec<_>>());
+            let bands = unresponsive_bands(&first.chain(second).collect::<Vec<_>>());
             assert!(bands.iter().all(|band| band.title == "node 2 does not answer"));
             bands.iter().map(|band| (band.from_us, band.to_us)).collect::<Vec<_>>()
         };
-        assert_eq!(told("++++"), []);
-        assert_eq!(told("+---++-+--"), [(1, 4), (8, 9)]);
-        assert_eq!(told("--+"), [(0, 2)]);
+        assert_eq!(ranges("++++"), []);
+        assert_eq!(ranges("+---++-+--"), [(1, 4), (8, 9)]);
+        assert_eq!(ranges("--+"), [(0, 2)]);
     }
 }

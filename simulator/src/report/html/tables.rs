@@ -3,19 +3,19 @@
 use std::fmt::Write;
 
 use crate::report::junit::escape;
-use crate::report::numbers::{grouped, millis, rate, stretch, Latency};
-use crate::report::{Check, Report};
+use crate::report::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+use crate::report::{SimulatorReport, ThresholdCheck};
 
 /// Violations told on the page; the JSON has more.
-const TOLD: usize = 100;
+const SHOWN_VIOLATIONS_MAX: usize = 100;
 
-pub fn results(report: &Report, out: &mut String) {
+pub fn results(report: &SimulatorReport, out: &mut String) {
     let checks = report.checks.iter().map(|check| {
         vec![
             escape(&check.name),
             escape(&check.limit),
             escape(&check.value),
-            judged(check),
+            check_status(check),
         ]
     });
     table(
@@ -76,8 +76,8 @@ pub fn results(report: &Report, out: &mut String) {
             escape(&phase.title),
             format!(
                 "<span class=\"line\">{} – {}</span>",
-                stretch(phase.start_us),
-                stretch(phase.end_us)
+                format_duration(phase.start_us),
+                format_duration(phase.end_us)
             ),
             grouped(phase.counts.sent),
             grouped(phase.counts.acked),
@@ -106,7 +106,7 @@ pub fn results(report: &Report, out: &mut String) {
         .run
         .notes
         .iter()
-        .map(|note| vec![stretch(note.at_us), escape(&note.text)]);
+        .map(|note| vec![format_duration(note.at_us), escape(&note.text)]);
     table("What happened", &["at", ""], notes.collect(), out);
     let mut errors: Vec<_> = report.errors.iter().collect();
     errors.sort_by(|a, b| b.1.cmp(a.1));
@@ -116,19 +116,23 @@ pub fn results(report: &Report, out: &mut String) {
     table("Errors", &["kind", "how often"], rows.collect(), out);
 }
 
-pub fn audit(report: &Report, out: &mut String) {
+pub fn audit(report: &SimulatorReport, out: &mut String) {
     let Some(audit) = &report.audit else {
-        let why = report.not_audited.as_deref().unwrap_or("it was not asked for");
+        let reason = report.not_audited.as_deref().unwrap_or("it was not asked for");
         let _ = write!(
             out,
             "<section><h2>Audit</h2><p>Nothing was read back: {}.</p></section>",
-            escape(why)
+            escape(reason)
         );
         return;
     };
-    let rows = audit.judged().map(|fact| {
-        let count = audit.count(fact);
-        vec![fact.sentence().to_owned(), grouped(count), mark(count == 0)]
+    let rows = audit.checked_invariants().map(|invariant| {
+        let count = audit.count(invariant);
+        vec![
+            invariant.description().to_owned(),
+            grouped(count),
+            status_label(count == 0),
+        ]
     });
     table(
         "Audit: what was read back against what was recorded",
@@ -154,12 +158,12 @@ pub fn audit(report: &Report, out: &mut String) {
     for remark in &audit.remarks {
         let _ = write!(out, "<p class=\"notice\">{}</p>", escape(remark));
     }
-    let told = audit.violations.iter().take(TOLD).map(|violation| {
+    let violation_rows = audit.violations.iter().take(SHOWN_VIOLATIONS_MAX).map(|violation| {
         vec![
             violation.fact.to_string(),
             escape(&violation.device),
             violation.seq.to_string(),
-            stretch(violation.at_us),
+            format_duration(violation.at_us),
             escape(violation.receipt.as_deref().unwrap_or("–")),
             escape(&violation.what),
         ]
@@ -167,12 +171,12 @@ pub fn audit(report: &Report, out: &mut String) {
     table(
         "Violations",
         &["promise", "device", "seq", "at", "receipt", "what"],
-        told.collect(),
+        violation_rows.collect(),
         out,
     );
 }
 
-fn tls(report: &Report) -> String {
+fn tls(report: &SimulatorReport) -> String {
     let (endpoints, counts) = (&report.run.endpoints, &report.counts);
     let all = endpoints.mqtt.iter().chain(&endpoints.ws).chain(&endpoints.http);
     if all.into_iter().all(|endpoint| endpoint.tls.is_none()) {
@@ -194,7 +198,7 @@ fn tls(report: &Report) -> String {
     )
 }
 
-pub fn configuration(report: &Report, out: &mut String) {
+pub fn configuration(report: &SimulatorReport, out: &mut String) {
     let run = &report.run;
     let list = |addresses: &[crate::drive::endpoints::Endpoint]| {
         let texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -218,7 +222,7 @@ pub fn configuration(report: &Report, out: &mut String) {
                     (workers, 1) => format!("{workers} processes of one thread"),
                     (workers, threads) => format!("{workers} processes of {threads} threads"),
                 },
-                stretch(run.cpu_us)
+                format_duration(run.cpu_us)
             ),
         ],
         vec!["compression".to_owned(), format!("{}", run.compression)],
@@ -256,23 +260,23 @@ pub fn table(title: &str, header: &[&str], rows: Vec<Vec<String>>, out: &mut Str
 }
 
 /// Nothing where nothing was measured.
-fn percentile(latency: &Latency, ms: f64) -> String {
+fn percentile(latency: &LatencyPercentiles, ms: f64) -> String {
     match latency.count {
         0 => "–".to_owned(),
         _ => millis(ms),
     }
 }
 
-fn judged(check: &Check) -> String {
+fn check_status(check: &ThresholdCheck) -> String {
     match (&check.not_judged, check.who) {
-        (Some(why), _) => format!("<span class=\"soft\">not judged: {}</span>", escape(why)),
-        (None, Some(who)) => format!("<span class=\"no\">broken</span> ({who})"),
-        (None, None) => mark(check.holds),
+        (Some(reason), _) => format!("<span class=\"soft\">not judged: {}</span>", escape(reason)),
+        (None, Some(cause)) => format!("<span class=\"no\">broken</span> ({cause})"),
+        (None, None) => status_label(check.holds),
     }
 }
 
-fn mark(holds: bool) -> String {
-    match holds {
+fn status_label(passed: bool) -> String {
+    match passed {
         true => "<span class=\"ok\">holds</span>".into(),
         false => "<span class=\"no\">broken</span>".into(),
     }

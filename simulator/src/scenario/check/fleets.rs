@@ -4,28 +4,28 @@ use std::collections::BTreeSet;
 
 use actors::id::DeviceId;
 
-use super::Check;
+use super::ScenarioValidator;
 use crate::plan::names;
-use crate::profiles::{self, Profile};
+use crate::profiles::{self, DeviceProfile};
 use crate::scenario::limits::{DEVICES_MAX, OFFLINE_QUEUE_MAX, PAYLOAD_BYTES_MAX, RATE_MAX, WINDOW_MAX};
-use crate::scenario::{Fleet, Overflow, Protocol, Scenario, TargetKind};
+use crate::scenario::{DeviceProtocol, LoadScenario, ScenarioFleet, TargetKind, WindowOverflow};
 
-impl Check {
-    pub fn fleets(&mut self, scenario: &Scenario) {
+impl ScenarioValidator {
+    pub fn fleets(&mut self, scenario: &LoadScenario) {
         let (mut names, mut devices, mut rate) = (BTreeSet::new(), 0u64, 0.0);
-        let shipped = profiles::shipped();
+        let builtin = profiles::builtin_profiles();
         for (at, fleet) in scenario.fleet.iter().enumerate() {
             let key = format!("fleet[{at}]");
             if !names.insert(fleet.name.as_str()) {
-                self.refuse(format!("{key}.name"), format!("{:?} is taken", fleet.name));
+                self.reject(format!("{key}.name"), format!("{:?} is taken", fleet.name));
             }
             if fleet.name.is_empty() || fleet.name.len() > 64 {
-                self.refuse(format!("{key}.name"), "is empty or longer than 64 bytes");
+                self.reject(format!("{key}.name"), "is empty or longer than 64 bytes");
             }
             let profile = scenario
                 .profile
                 .get(&fleet.profile)
-                .or_else(|| shipped.get(&fleet.profile));
+                .or_else(|| builtin.get(&fleet.profile));
             let Some(profile) = profile else {
                 let known: Vec<&str> = scenario
                     .profile
@@ -34,36 +34,36 @@ impl Check {
                     .chain(profiles::NAMES)
                     .collect();
                 let reason = format!("{:?} is no profile; there are {}", fleet.profile, known.join(", "));
-                self.refuse(format!("{key}.profile"), reason);
+                self.reject(format!("{key}.profile"), reason);
                 continue;
             };
             let children = profile.gateway.as_ref().map_or(0, |gateway| gateway.children);
             devices += u64::from(fleet.count) * (1 + u64::from(children));
             if devices > DEVICES_MAX || fleet.count == 0 {
                 let reason = format!("makes {devices} devices in all, allowed is 1..={DEVICES_MAX}");
-                self.refuse(format!("{key}.count"), reason);
+                self.reject(format!("{key}.count"), reason);
                 devices = devices.min(DEVICES_MAX);
             }
             self.fleet(&key, fleet, profile, scenario);
-            self.strangers(at, scenario);
+            self.distinct_ids(at, scenario);
             rate += fleet_rate(fleet, profile) * scenario.compression;
             if rate > RATE_MAX {
                 let reason = format!("makes {rate:.0} messages a second in all, allowed is up to {RATE_MAX}");
-                self.refuse(format!("{key}.rate"), reason);
+                self.reject(format!("{key}.rate"), reason);
                 rate = 0.0;
             }
         }
     }
 
-    fn fleet(&mut self, key: &str, fleet: &Fleet, profile: &Profile, scenario: &Scenario) {
+    fn fleet(&mut self, key: &str, fleet: &ScenarioFleet, profile: &DeviceProfile, scenario: &LoadScenario) {
         self.identity(key, fleet);
         self.tenant(&format!("{key}.tenant"), fleet.tenant.as_deref(), scenario.target.kind);
         if let Some(rate) = fleet.rate {
             if rate <= 0.0 || !rate.is_finite() {
-                self.refuse(format!("{key}.rate"), format!("is {rate}, has to be above 0"));
+                self.reject(format!("{key}.rate"), format!("is {rate}, has to be above 0"));
             }
             if fleet.interval.is_some() {
-                self.refuse(format!("{key}.rate"), "and interval exclude one another");
+                self.reject(format!("{key}.rate"), "and interval exclude one another");
             }
         }
         if let Some(interval) = fleet.interval {
@@ -93,8 +93,8 @@ impl Check {
         );
         if let Some(stale) = fleet.stale_after {
             self.range(format!("{key}.stale_after"), stale.as_secs_f64(), 0.0, 3_600.0);
-            if fleet.overflow != Overflow::Drop {
-                self.refuse(format!("{key}.stale_after"), "needs overflow = \"drop\"");
+            if fleet.overflow != WindowOverflow::Drop {
+                self.reject(format!("{key}.stale_after"), "needs overflow = \"drop\"");
             }
         }
         self.range(
@@ -111,7 +111,7 @@ impl Check {
         );
         let joins = fleet.joins.map_or(0, |joins| joins.micros());
         if fleet.leaves.is_some_and(|leaves| leaves.micros() <= joins) {
-            self.refuse(format!("{key}.leaves"), "has to be after joins");
+            self.reject(format!("{key}.leaves"), "has to be after joins");
         }
         if let Some(with) = &fleet.credentials {
             let key = format!("{key}.credentials");
@@ -122,10 +122,10 @@ impl Check {
                 366.0 * 86_400.0,
             );
             if fleet.password.is_some() {
-                self.refuse(key.clone(), "and password exclude one another");
+                self.reject(key.clone(), "and password exclude one another");
             }
             if with.register && scenario.target.kind == TargetKind::Mqtt {
-                self.refuse(
+                self.reject(
                     format!("{key}.register"),
                     "needs a Holdfast; a plain broker has no API to tell keys",
                 );
@@ -137,11 +137,11 @@ impl Check {
         self.protocols(key, fleet, profile, scenario);
     }
 
-    fn identity(&mut self, key: &str, fleet: &Fleet) {
+    fn identity(&mut self, key: &str, fleet: &ScenarioFleet) {
         let pattern = names::pattern(fleet);
         let last = fleet.first.saturating_add(fleet.count.saturating_sub(1));
         if !pattern.contains("${n") {
-            self.refuse(
+            self.reject(
                 format!("{key}.id"),
                 "does not name ${n}, so that all devices would have one id",
             );
@@ -151,25 +151,25 @@ impl Check {
             // Room for the suffix of a gateway's children.
             let id = names::device(fleet, number) + "-c1000";
             if let Err(error) = DeviceId::parse(&id) {
-                self.refuse(format!("{key}.id"), format!("{id:?} is no device id: {error}"));
+                self.reject(format!("{key}.id"), format!("{id:?} is no device id: {error}"));
                 return;
             }
         }
     }
 
     /// Two devices of one id would throw each other out.
-    fn strangers(&mut self, at: usize, scenario: &Scenario) {
+    fn distinct_ids(&mut self, at: usize, scenario: &LoadScenario) {
         let fleet = &scenario.fleet[at];
-        let numbers = |fleet: &Fleet| u64::from(fleet.first)..u64::from(fleet.first) + u64::from(fleet.count);
-        let same = scenario.fleet[..at].iter().find(|other| {
+        let numbers = |fleet: &ScenarioFleet| u64::from(fleet.first)..u64::from(fleet.first) + u64::from(fleet.count);
+        let overlapping = scenario.fleet[..at].iter().find(|other| {
             let (a, b) = (numbers(fleet), numbers(other));
             names::pattern(fleet) == names::pattern(other)
                 && scenario.tenant(fleet) == scenario.tenant(other)
                 && a.start < b.end
                 && b.start < a.end
         });
-        if let Some(other) = same {
-            self.refuse(
+        if let Some(other) = overlapping {
+            self.reject(
                 format!("fleet[{at}].id"),
                 format!(
                     "gives devices the ids of those in fleet {:?}; use another id, or first = {}",
@@ -180,15 +180,15 @@ impl Check {
         }
     }
 
-    fn protocols(&mut self, key: &str, fleet: &Fleet, profile: &Profile, scenario: &Scenario) {
+    fn protocols(&mut self, key: &str, fleet: &ScenarioFleet, profile: &DeviceProfile, scenario: &LoadScenario) {
         let key = format!("{key}.protocols");
         if fleet.protocols.values().all(|weight| *weight == 0) {
-            self.refuse(key.clone(), "has no weight above 0");
+            self.reject(key.clone(), "has no weight above 0");
         }
         let has = |protocol| fleet.protocols.get(&protocol).is_some_and(|weight| *weight > 0);
-        if has(Protocol::Http) {
+        if has(DeviceProtocol::Http) {
             if scenario.target.kind == TargetKind::Mqtt {
-                self.refuse(
+                self.reject(
                     format!("{key}.http"),
                     "needs a Holdfast; a plain broker has no HTTP ingest",
                 );
@@ -199,12 +199,12 @@ impl Check {
                     "profile {:?} needs a connection that the server can talk on",
                     fleet.profile
                 );
-                self.refuse(format!("{key}.http"), reason);
+                self.reject(format!("{key}.http"), reason);
             }
         }
         for at in &fleet.endpoints {
             if *at >= 1_000 {
-                self.refuse(
+                self.reject(
                     key.replace("protocols", "endpoints"),
                     format!("{at} is no place in a list of endpoints"),
                 );
@@ -214,7 +214,7 @@ impl Check {
 }
 
 /// Messages a second of scenario time at factor 1.
-pub fn fleet_rate(fleet: &Fleet, profile: &Profile) -> f64 {
+pub fn fleet_rate(fleet: &ScenarioFleet, profile: &DeviceProfile) -> f64 {
     if let Some(rate) = fleet.rate {
         return rate;
     }

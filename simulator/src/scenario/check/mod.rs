@@ -11,64 +11,64 @@ mod thresholds;
 use std::net::SocketAddr;
 
 use super::limits::{COMPRESSION_MAX, FLEETS_MAX, OPERATOR_RATE_MAX, PHASES_MAX, THREADS_MAX, WORKERS_MAX};
-use super::model::{Scenario, TargetKind};
+use super::model::{LoadScenario, TargetKind};
 use crate::drive::{endpoints, sources, tls};
 
 pub use fleets::fleet_rate;
 pub use profiles::profile_problems;
 
 /// Key and reason.
-pub type Found = (String, String);
+pub type KeyedError = (String, String);
 
 /// Everything that is wrong, in the order of the file's tables.
-pub fn problems(scenario: &Scenario) -> Vec<Found> {
-    let mut check = Check::default();
-    check.whole(scenario);
-    check.target(scenario);
-    check.run(scenario);
+pub fn problems(scenario: &LoadScenario) -> Vec<KeyedError> {
+    let mut validator = ScenarioValidator::default();
+    validator.top_level(scenario);
+    validator.target(scenario);
+    validator.run(scenario);
     for (name, profile) in &scenario.profile {
         for (key, reason) in profile_problems(profile) {
-            check.refuse(format!("profile.{name}.{key}"), reason);
+            validator.reject(format!("profile.{name}.{key}"), reason);
         }
     }
-    check.fleets(scenario);
+    validator.fleets(scenario);
     for (at, phase) in scenario.phase.iter().enumerate() {
-        check.phase(&format!("phase[{at}]"), phase);
+        validator.phase(&format!("phase[{at}]"), phase);
     }
-    check.jobs(scenario);
-    check.found
+    validator.jobs(scenario);
+    validator.errors
 }
 
 #[derive(Default)]
-struct Check {
-    found: Vec<Found>,
+struct ScenarioValidator {
+    errors: Vec<KeyedError>,
 }
 
-impl Check {
-    fn refuse(&mut self, key: impl Into<String>, reason: impl Into<String>) {
-        self.found.push((key.into(), reason.into()));
+impl ScenarioValidator {
+    fn reject(&mut self, key: impl Into<String>, reason: impl Into<String>) {
+        self.errors.push((key.into(), reason.into()));
     }
 
     /// Refuses a number outside its range, and what is no number at all.
     fn range(&mut self, key: impl Into<String>, value: f64, low: f64, high: f64) {
         if !(low..=high).contains(&value) {
-            self.refuse(key, format!("is {value}, allowed is {low}..={high}"));
+            self.reject(key, format!("is {value}, allowed is {low}..={high}"));
         }
     }
 
-    fn whole(&mut self, scenario: &Scenario) {
+    fn top_level(&mut self, scenario: &LoadScenario) {
         if scenario.name.trim().is_empty() || scenario.name.len() > 128 {
-            self.refuse("name", "is empty or longer than 128 bytes");
+            self.reject("name", "is empty or longer than 128 bytes");
         }
         self.range("compression", scenario.compression, 1.0, COMPRESSION_MAX);
         if scenario.fleet.is_empty() || scenario.fleet.len() > FLEETS_MAX {
-            self.refuse(
+            self.reject(
                 "fleet",
                 format!("there are {}, allowed is 1..={FLEETS_MAX}", scenario.fleet.len()),
             );
         }
         if scenario.phase.is_empty() || scenario.phase.len() > PHASES_MAX {
-            self.refuse(
+            self.reject(
                 "phase",
                 format!("there are {}, allowed is 1..={PHASES_MAX}", scenario.phase.len()),
             );
@@ -103,37 +103,37 @@ impl Check {
             1_000.0,
         );
         if scenario.history.bytes_max.is_some_and(|bytes| bytes < 64 << 20) {
-            self.refuse("history.bytes_max", format!("is below the least of {}", 64 << 20));
+            self.reject("history.bytes_max", format!("is below the least of {}", 64 << 20));
         }
     }
 
-    fn target(&mut self, scenario: &Scenario) {
+    fn target(&mut self, scenario: &LoadScenario) {
         let target = &scenario.target;
         for (name, list) in [("mqtt", &target.mqtt), ("ws", &target.ws), ("http", &target.http)] {
             for (at, endpoint) in list.iter().enumerate() {
-                if let Err(reason) = endpoints::read(name, endpoint) {
-                    self.refuse(format!("target.{name}[{at}]"), reason);
+                if let Err(reason) = endpoints::parse_endpoint(name, endpoint) {
+                    self.reject(format!("target.{name}[{at}]"), reason);
                 }
             }
         }
         if target.kind == TargetKind::Mqtt {
             if !target.topic.contains("${device}") {
-                self.refuse(
+                self.reject(
                     "target.topic",
                     "does not name ${device}, so that devices could not be told apart",
                 );
             }
             let operator = &scenario.operator;
             if operator.desired_rate + operator.read_rate + operator.method_rate + operator.firmware_share > 0.0 {
-                self.refuse("operator", "needs a Holdfast; a plain broker has no twins and methods");
+                self.reject("operator", "needs a Holdfast; a plain broker has no twins and methods");
             }
         }
-        if let Some(said) = &target.tls {
-            if let Some(Err(error)) = said.server_name.as_deref().map(tls::server_name) {
-                self.refuse("target.tls.server_name", error.to_string());
+        if let Some(tls_settings) = &target.tls {
+            if let Some(Err(error)) = tls_settings.server_name.as_deref().map(tls::server_name) {
+                self.reject("target.tls.server_name", error.to_string());
             }
-            if said.insecure_accept_any_certificate && said.roots_file.is_some() {
-                self.refuse(
+            if tls_settings.insecure_accept_any_certificate && tls_settings.roots_file.is_some() {
+                self.reject(
                     "target.tls.insecure_accept_any_certificate",
                     "and roots_file exclude one another",
                 );
@@ -141,26 +141,26 @@ impl Check {
         }
         self.tenant("target.tenant", target.tenant.as_deref(), target.kind);
         if target.token.is_some() && target.token_env.is_some() {
-            self.refuse("target.token", "and token_env exclude one another");
+            self.reject("target.token", "and token_env exclude one another");
         }
     }
 
     fn tenant(&mut self, key: &str, tenant: Option<&str>, kind: TargetKind) {
         let Some(tenant) = tenant else { return };
         if kind == TargetKind::Mqtt {
-            self.refuse(key, "needs a Holdfast; a plain broker has no tenants");
+            self.reject(key, "needs a Holdfast; a plain broker has no tenants");
         }
-        let lawful = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        let begins_well = tenant.starts_with(|c: char| c.is_ascii_lowercase());
-        if !begins_well || tenant.len() > 32 || tenant.ends_with('-') || !tenant.chars().all(lawful) {
-            self.refuse(
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let starts_with_letter = tenant.starts_with(|c: char| c.is_ascii_lowercase());
+        if !starts_with_letter || tenant.len() > 32 || tenant.ends_with('-') || !tenant.chars().all(is_allowed) {
+            self.reject(
                 key,
                 format!("{tenant:?} is no tenant: 1 to 32 of a-z, 0-9 and -, beginning with a letter"),
             );
         }
     }
 
-    fn run(&mut self, scenario: &Scenario) {
+    fn run(&mut self, scenario: &LoadScenario) {
         let run = &scenario.run;
         self.range("run.workers", f64::from(run.workers), 1.0, f64::from(WORKERS_MAX));
         self.range("run.threads", f64::from(run.threads), 1.0, f64::from(THREADS_MAX));
@@ -176,14 +176,14 @@ impl Check {
             self.range(key, span.as_secs_f64(), low, high);
         }
         if run.backoff > run.backoff_max {
-            self.refuse("run.backoff", format!("{} is above backoff_max", run.backoff));
+            self.reject("run.backoff", format!("{} is above backoff_max", run.backoff));
         }
         if let Err(reason) = sources::parse(&run.source_addresses) {
-            self.refuse("run.source_addresses", reason);
+            self.reject("run.source_addresses", reason);
         }
         if let Some(address) = &run.metrics {
             if address.parse::<SocketAddr>().is_err() {
-                self.refuse("run.metrics", format!("{address:?} is no ip:port"));
+                self.reject("run.metrics", format!("{address:?} is no ip:port"));
             }
         }
     }

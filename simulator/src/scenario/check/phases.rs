@@ -1,11 +1,11 @@
 //! Phases: which keys belong to which kind, and in which ranges.
 
-use super::Check;
+use super::ScenarioValidator;
 use crate::scenario::limits::FACTOR_MAX;
-use crate::scenario::{Phase, PhaseWord};
+use crate::scenario::{LoadPhase, LoadPhaseKind};
 
-impl Check {
-    pub fn phase(&mut self, key: &str, phase: &Phase) {
+impl ScenarioValidator {
+    pub fn phase(&mut self, key: &str, phase: &LoadPhase) {
         self.range(
             format!("{key}.duration"),
             phase.duration.as_secs_f64(),
@@ -19,7 +19,7 @@ impl Check {
         ];
         for (name, span) in spans {
             if span.is_some_and(|span| span.0.is_zero()) {
-                self.refuse(format!("{key}.{name}"), "is zero");
+                self.reject(format!("{key}.{name}"), "is zero");
             }
         }
         let factors = [
@@ -47,32 +47,32 @@ impl Check {
             ("over", phase.over.is_some()),
         ];
         let (allowed, required): (&[&str], &[&str]) = match phase.kind {
-            PhaseWord::Ramp => (&["from", "to"], &[]),
-            PhaseWord::Steady => (&["factor"], &[]),
-            PhaseWord::Burst => (&["factor", "length", "every"], &["factor", "length", "every"]),
-            PhaseWord::Diurnal => (&["low", "high", "period", "peak"], &[]),
-            PhaseWord::ReconnectStorm => (&["share", "over", "factor"], &[]),
-            PhaseWord::Drain => (&[], &[]),
+            LoadPhaseKind::Ramp => (&["from", "to"], &[]),
+            LoadPhaseKind::Steady => (&["factor"], &[]),
+            LoadPhaseKind::Burst => (&["factor", "length", "every"], &["factor", "length", "every"]),
+            LoadPhaseKind::Diurnal => (&["low", "high", "period", "peak"], &[]),
+            LoadPhaseKind::ReconnectStorm => (&["share", "over", "factor"], &[]),
+            LoadPhaseKind::Drain => (&[], &[]),
         };
         for (name, is_given) in given {
             if is_given && !allowed.contains(&name) {
-                self.refuse(
+                self.reject(
                     format!("{key}.{name}"),
                     format!("does not belong to a phase of kind {}", phase.kind.name()),
                 );
             }
             if !is_given && required.contains(&name) {
-                self.refuse(
+                self.reject(
                     format!("{key}.{name}"),
                     format!("is missing; a {} needs it", phase.kind.name()),
                 );
             }
         }
         if phase.length > phase.every && phase.every.is_some() {
-            self.refuse(format!("{key}.length"), "is above every");
+            self.reject(format!("{key}.length"), "is above every");
         }
         if phase.low > phase.high && phase.high.is_some() {
-            self.refuse(format!("{key}.low"), "is above high");
+            self.reject(format!("{key}.low"), "is above high");
         }
     }
 }

@@ -2,47 +2,47 @@
 
 use actors::id::DeviceId;
 
-use super::{Check, Found};
-use crate::payloads::Template;
-use crate::profiles::Profile;
+use super::{KeyedError, ScenarioValidator};
+use crate::payloads::PayloadTemplate;
+use crate::profiles::DeviceProfile;
 use crate::scenario::limits::{CHILDREN_MAX, OFFLINE_QUEUE_MAX, PAYLOAD_BYTES_MAX, STREAMS_MAX, VARIABLES_MAX};
 
 /// What is wrong in a profile, with keys below it.
-pub fn profile_problems(profile: &Profile) -> Vec<Found> {
-    let mut check = Check::default();
+pub fn profile_problems(profile: &DeviceProfile) -> Vec<KeyedError> {
+    let mut validator = ScenarioValidator::default();
     if profile.qos > 1 {
-        check.refuse("qos", "is neither 0 nor 1");
+        validator.reject("qos", "is neither 0 nor 1");
     }
-    check.range(
+    validator.range(
         "offline_queue",
         f64::from(profile.offline_queue),
         0.0,
         f64::from(OFFLINE_QUEUE_MAX),
     );
     if profile.stream.len() > STREAMS_MAX {
-        check.refuse(
+        validator.reject(
             "stream",
             format!("there are {}, allowed is 0..={STREAMS_MAX}", profile.stream.len()),
         );
     }
     if profile.variables.len() > VARIABLES_MAX {
-        check.refuse(
+        validator.reject(
             "var",
             format!("there are {}, allowed is 0..={VARIABLES_MAX}", profile.variables.len()),
         );
     }
     for (name, variable) in &profile.variables {
         for (key, reason) in variable.problems() {
-            check.refuse(format!("var.{name}.{key}"), reason);
+            validator.reject(format!("var.{name}.{key}"), reason);
         }
     }
-    check.streams(profile);
-    check.machines(profile);
-    check.found
+    validator.streams(profile);
+    validator.behaviors(profile);
+    validator.errors
 }
 
-impl Check {
-    fn streams(&mut self, profile: &Profile) {
+impl ScenarioValidator {
+    fn streams(&mut self, profile: &DeviceProfile) {
         for (at, stream) in profile.stream.iter().enumerate() {
             let key = format!("stream[{at}]");
             self.range(
@@ -52,28 +52,28 @@ impl Check {
                 31_536_000.0,
             );
             self.range(format!("{key}.jitter"), stream.jitter, 0.0, 1.0);
-            if let Err(error) = Template::parse(&stream.payload, &profile.variables) {
-                self.refuse(format!("{key}.payload"), error.to_string());
+            if let Err(error) = PayloadTemplate::parse(&stream.payload, &profile.variables) {
+                self.reject(format!("{key}.payload"), error.to_string());
             }
             if stream.payload.len() > PAYLOAD_BYTES_MAX as usize {
                 let reason = format!("has {} bytes, allowed are {PAYLOAD_BYTES_MAX}", stream.payload.len());
-                self.refuse(format!("{key}.payload"), reason);
+                self.reject(format!("{key}.payload"), reason);
             }
-            if let Some(reason) = stream.size.as_ref().and_then(|size| size.problem()) {
-                self.refuse(format!("{key}.size"), reason);
+            if let Some(reason) = stream.size.as_ref().and_then(|size| size.validation_error()) {
+                self.reject(format!("{key}.size"), reason);
             }
             if stream.intervals.iter().any(|interval| interval.as_secs_f64() < 0.0001) {
-                self.refuse(format!("{key}.intervals"), "holds one below 100us");
+                self.reject(format!("{key}.intervals"), "holds one below 100us");
             }
             if !stream.name.is_empty() && DeviceId::parse(&stream.name).is_err() || stream.name.len() > 64 {
-                self.refuse(
+                self.reject(
                     format!("{key}.name"),
                     "is no stream name: up to 64 characters of device ids",
                 );
             }
             let Some(by) = &stream.by else { continue };
             let Some(variable) = profile.variables.get(&by.variable) else {
-                self.refuse(
+                self.reject(
                     format!("{key}.by.variable"),
                     format!("{:?} is no variable", by.variable),
                 );
@@ -81,27 +81,27 @@ impl Check {
             };
             for state in by.intervals.keys() {
                 if !variable.texts().contains(state) {
-                    self.refuse(
+                    self.reject(
                         format!("{key}.by.intervals.{state}"),
                         format!("is no state of {:?}", by.variable),
                     );
                 }
             }
             if by.intervals.values().any(|interval| interval.as_secs_f64() < 0.0001) {
-                self.refuse(format!("{key}.by.intervals"), "holds one below 100us");
+                self.reject(format!("{key}.by.intervals"), "holds one below 100us");
             }
         }
     }
 
-    fn machines(&mut self, profile: &Profile) {
+    fn behaviors(&mut self, profile: &DeviceProfile) {
         if let Some(connectivity) = &profile.connectivity {
             for (key, dist) in [
                 ("connectivity.online_secs", &connectivity.online_secs),
                 ("connectivity.offline_secs", &connectivity.offline_secs),
             ] {
-                match dist.problem() {
-                    Some(reason) => self.refuse(key, reason),
-                    None if dist.mean() <= 0.0 => self.refuse(key, "has a mean that is not above 0"),
+                match dist.validation_error() {
+                    Some(reason) => self.reject(key, reason),
+                    None if dist.mean() <= 0.0 => self.reject(key, "has a mean that is not above 0"),
                     None => {}
                 }
             }
@@ -112,8 +112,8 @@ impl Check {
         if let Some(methods) = &profile.methods {
             self.range("methods.fail_share", methods.fail_share, 0.0, 1.0);
             self.range("methods.silent_share", methods.silent_share, 0.0, 1.0);
-            if let Some(reason) = methods.delay_secs.problem() {
-                self.refuse("methods.delay_secs", reason);
+            if let Some(reason) = methods.delay_secs.validation_error() {
+                self.reject("methods.delay_secs", reason);
             }
         }
         if let Some(firmware) = &profile.firmware {
@@ -128,7 +128,7 @@ impl Check {
                 self.range(format!("firmware.fail_{step}"), share, 0.0, 1.0);
             }
             if shares.iter().map(|(_, share)| share).sum::<f64>() > 1.0 {
-                self.refuse(
+                self.reject(
                     "firmware",
                     "fails more often than always: its shares are above 1 together",
                 );
@@ -140,7 +140,7 @@ impl Check {
                 1_048_576.0,
             );
             if profile.twin.is_none() {
-                self.refuse("firmware", "needs [twin], where versions are desired and reported");
+                self.reject("firmware", "needs [twin], where versions are desired and reported");
             }
         }
         if let Some(gateway) = &profile.gateway {
@@ -151,19 +151,19 @@ impl Check {
                 f64::from(CHILDREN_MAX),
             );
         }
-        if let Some(bad) = &profile.misbehave {
+        if let Some(misbehave) = &profile.misbehave {
             for (key, share, needs) in [
-                ("flapping", bad.flapping, Some(bad.flap_every)),
-                ("wrong_clock", bad.wrong_clock, None),
-                ("duplicate_id", bad.duplicate_id, None),
-                ("never_acks", bad.never_acks, None),
-                ("slow_reader", bad.slow_reader, Some(bad.slow_for)),
-                ("malformed", bad.malformed, Some(bad.malformed_every)),
-                ("gone", bad.gone, Some(bad.gone_after)),
+                ("flapping", misbehave.flapping, Some(misbehave.flap_every)),
+                ("wrong_clock", misbehave.wrong_clock, None),
+                ("duplicate_id", misbehave.duplicate_id, None),
+                ("never_acks", misbehave.never_acks, None),
+                ("slow_reader", misbehave.slow_reader, Some(misbehave.slow_for)),
+                ("malformed", misbehave.malformed, Some(misbehave.malformed_every)),
+                ("gone", misbehave.gone, Some(misbehave.gone_after)),
             ] {
                 self.range(format!("misbehave.{key}"), share, 0.0, 1.0);
                 if share > 0.0 && needs.is_some_and(|span| span.is_none_or(|span| span.as_secs_f64() < 0.01)) {
-                    self.refuse(format!("misbehave.{key}"), "needs its time, of at least 10ms");
+                    self.reject(format!("misbehave.{key}"), "needs its time, of at least 10ms");
                 }
             }
         }

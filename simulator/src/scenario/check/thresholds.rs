@@ -1,13 +1,13 @@
 //! Thresholds: of the whole run, of single fleets and phases, and those that end a run.
 
-use super::Check;
+use super::ScenarioValidator;
 use crate::scenario::limits::RATE_MAX;
-use crate::scenario::{AbortOn, Limits, Scenario};
+use crate::scenario::{AbortOn, LoadScenario, ScopedThresholds};
 
-impl Check {
-    pub fn thresholds(&mut self, scenario: &Scenario) {
-        let whole = &scenario.thresholds;
-        self.limits("thresholds", &whole.limits());
+impl ScenarioValidator {
+    pub fn thresholds(&mut self, scenario: &LoadScenario) {
+        let overall = &scenario.thresholds;
+        self.limits("thresholds", &overall.limits());
         for (at, fleet) in scenario.fleet.iter().enumerate() {
             if let Some(limits) = &fleet.thresholds {
                 self.limits(&format!("fleet[{at}].thresholds"), limits);
@@ -18,17 +18,17 @@ impl Check {
                 self.limits(&format!("phase[{at}].thresholds"), limits);
             }
         }
-        for (at, on) in whole.abort_on.iter().enumerate() {
-            let (name, is_there) = match on {
-                AbortOn::LatencyP50 => ("latency_p50", whole.latency_p50.is_some()),
-                AbortOn::LatencyP99 => ("latency_p99", whole.latency_p99.is_some()),
-                AbortOn::LatencyP999 => ("latency_p999", whole.latency_p999.is_some()),
-                AbortOn::LatencyMax => ("latency_max", whole.latency_max.is_some()),
-                AbortOn::RefusedShareMax => ("refused_share_max", whole.refused_share_max.is_some()),
-                AbortOn::DisconnectsMax => ("disconnects_max", whole.disconnects_max.is_some()),
+        for (at, on) in overall.abort_on.iter().enumerate() {
+            let (name, is_set) = match on {
+                AbortOn::LatencyP50 => ("latency_p50", overall.latency_p50.is_some()),
+                AbortOn::LatencyP99 => ("latency_p99", overall.latency_p99.is_some()),
+                AbortOn::LatencyP999 => ("latency_p999", overall.latency_p999.is_some()),
+                AbortOn::LatencyMax => ("latency_max", overall.latency_max.is_some()),
+                AbortOn::RefusedShareMax => ("refused_share_max", overall.refused_share_max.is_some()),
+                AbortOn::DisconnectsMax => ("disconnects_max", overall.disconnects_max.is_some()),
             };
-            if !is_there {
-                self.refuse(
+            if !is_set {
+                self.reject(
                     format!("thresholds.abort_on[{at}]"),
                     format!("names {name}, for which there is no threshold"),
                 );
@@ -36,7 +36,7 @@ impl Check {
         }
     }
 
-    fn limits(&mut self, key: &str, limits: &Limits) {
+    fn limits(&mut self, key: &str, limits: &ScopedThresholds) {
         for (name, value, high) in [
             ("throughput_min", limits.throughput_min, RATE_MAX),
             ("refused_share_max", limits.refused_share_max, 1.0),

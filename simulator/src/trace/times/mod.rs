@@ -1,18 +1,18 @@
 //! What the times of a trace mean. All rows are looked at first: a unit, or whether the day or the
 //! month stands first, is rarely told by one alone. What stays unclear is refused.
 
+mod detector;
 mod number;
-mod stamp;
-mod survey;
+mod timestamp;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::table::short;
-use number::Number;
-use stamp::Zone;
+use crate::table::excerpt;
+use number::ExactDecimal;
+use timestamp::TraceTimeZone;
 
-pub use survey::Survey;
+pub use detector::TimeFormatDetector;
 
 /// Years that a clock may show: 1990 to 2100. Seconds since 1970.
 const EPOCH_SECS: std::ops::Range<f64> = 631_152_000.0..4_102_444_800.0;
@@ -20,7 +20,8 @@ const EPOCH_SECS: std::ops::Range<f64> = 631_152_000.0..4_102_444_800.0;
 /// What a scenario says of the times of its trace, where they do not say it themselves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum TimeWord {
+#[schemars(rename = "TimeWord")]
+pub enum TraceTimeFormat {
     Ns,
     Us,
     Ms,
@@ -37,7 +38,7 @@ pub enum TimeWord {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum TraceTimeUnit {
     Nanos,
     Micros,
     Millis,
@@ -47,7 +48,7 @@ pub enum Unit {
     Days,
 }
 
-impl Unit {
+impl TraceTimeUnit {
     pub fn parse(word: &str) -> Option<Self> {
         Some(match word {
             "ns" | "nanos" | "nanosecond" | "nanoseconds" => Self::Nanos,
@@ -85,9 +86,9 @@ impl Unit {
         }
     }
 
-    fn micros(self, number: Number) -> Option<i64> {
+    fn micros(self, number: ExactDecimal) -> Option<i64> {
         match self {
-            Self::Nanos => Number {
+            Self::Nanos => ExactDecimal {
                 decimals: number.decimals + 3,
                 ..number
             }
@@ -107,118 +108,123 @@ impl Unit {
 
 /// How one cell is written; those of a trace are all written alike.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Form {
+enum TraceTimeForm {
     /// Seconds, or whatever the column says, since some beginning.
     Relative,
-    Epoch(Unit),
+    Epoch(TraceTimeUnit),
     /// `250 ms`
-    Measured,
-    Moment,
+    WithUnit,
+    Zoned,
     /// Date and time without a zone, or with the same abbreviation everywhere.
     Local,
     TimeOfDay,
 }
 
-enum Cell<'a> {
-    Number(Number),
-    Measured(Number, Unit),
-    Stamp(stamp::Stamp<'a>),
+enum TraceTimeCell<'a> {
+    Number(ExactDecimal),
+    WithUnit(ExactDecimal, TraceTimeUnit),
+    Stamp(timestamp::TraceTimestamp<'a>),
 }
 
 /// How a column of times is read.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Clock {
+pub struct TraceTimeParser {
     has_decimal_commas: bool,
-    unit: Option<Unit>,
+    unit: Option<TraceTimeUnit>,
     /// Microseconds that are taken off: where the numbers of days begin.
-    begins_us: i64,
+    epoch_offset_us: i64,
     day_first: bool,
-    form: Form,
+    form: TraceTimeForm,
 }
 
-impl Clock {
+impl TraceTimeParser {
     /// Microseconds since 1970, or since whatever the times are counted from.
     pub fn micros(&self, text: &str) -> Option<i64> {
-        match cell(text, self.has_decimal_commas).ok()? {
-            Cell::Number(number) => self.unit?.micros(number)?.checked_sub(self.begins_us),
-            Cell::Measured(number, unit) => unit.micros(number),
-            Cell::Stamp(stamp) => stamp.micros(self.day_first),
+        match parse_cell(text, self.has_decimal_commas).ok()? {
+            TraceTimeCell::Number(number) => self.unit?.micros(number)?.checked_sub(self.epoch_offset_us),
+            TraceTimeCell::WithUnit(number, unit) => unit.micros(number),
+            TraceTimeCell::Stamp(stamp) => stamp.micros(self.day_first),
         }
     }
 
     /// Whether times are those of a calendar, and not counted from some beginning.
     pub fn is_dated(&self) -> bool {
-        !matches!(self.form, Form::Relative | Form::Measured | Form::TimeOfDay)
+        !matches!(
+            self.form,
+            TraceTimeForm::Relative | TraceTimeForm::WithUnit | TraceTimeForm::TimeOfDay
+        )
     }
 
     /// Whether times begin anew at midnight.
     pub fn is_time_of_day(&self) -> bool {
-        self.form == Form::TimeOfDay
+        self.form == TraceTimeForm::TimeOfDay
     }
 
     /// In words: the unit, and what it counts from.
     pub fn unit(&self) -> String {
         match (self.form, self.unit) {
-            (Form::Epoch(_), Some(Unit::Days)) => "days as spreadsheets count them".to_owned(),
-            (Form::Epoch(_), Some(unit)) => format!("{} since 1970", unit.name()),
-            (Form::Relative, Some(unit)) => format!("{} since some beginning", unit.name()),
-            (Form::Measured, _) => "units beside the numbers, since some beginning".to_owned(),
-            (Form::TimeOfDay, _) => "time of day".to_owned(),
+            (TraceTimeForm::Epoch(_), Some(TraceTimeUnit::Days)) => "days as spreadsheets count them".to_owned(),
+            (TraceTimeForm::Epoch(_), Some(unit)) => format!("{} since 1970", unit.name()),
+            (TraceTimeForm::Relative, Some(unit)) => format!("{} since some beginning", unit.name()),
+            (TraceTimeForm::WithUnit, _) => "units beside the numbers, since some beginning".to_owned(),
+            (TraceTimeForm::TimeOfDay, _) => "time of day".to_owned(),
             _ => "date and time".to_owned(),
         }
     }
 
     /// `None`: the times have none, and only their distances count.
     pub fn zone(&self) -> Option<&'static str> {
-        let is_utc =
-            matches!(self.form, Form::Moment) || matches!(self.form, Form::Epoch(_)) && self.unit != Some(Unit::Days);
+        let is_utc = matches!(self.form, TraceTimeForm::Zoned)
+            || matches!(self.form, TraceTimeForm::Epoch(_)) && self.unit != Some(TraceTimeUnit::Days);
         is_utc.then_some("UTC")
     }
 }
 
-fn cell(text: &str, has_decimal_commas: bool) -> Result<Cell<'_>, String> {
+fn parse_cell(text: &str, has_decimal_commas: bool) -> Result<TraceTimeCell<'_>, String> {
     let text = text.strip_prefix('\'').unwrap_or(text).trim();
     let is_compact = matches!(text.len(), 8 | 14 | 17) && (text.starts_with("19") || text.starts_with("20"));
     if is_compact && text.bytes().all(|byte| byte.is_ascii_digit()) {
         // 20260301080000: no unit makes this a time of our days.
-        if let Ok(stamp) = compact(text) {
-            return Ok(Cell::Stamp(stamp));
+        if let Ok(stamp) = parse_compact(text) {
+            return Ok(TraceTimeCell::Stamp(stamp));
         }
     }
     if let Some(number) = number::read(text, has_decimal_commas)? {
-        return Ok(Cell::Number(number));
+        return Ok(TraceTimeCell::Number(number));
     }
     let digits_end = text.rfind(|c: char| c.is_ascii_digit()).map_or(0, |at| at + 1);
     let (number, unit) = text.split_at(digits_end);
-    if let Some(unit) = Unit::parse(&unit.trim().to_lowercase()) {
+    if let Some(unit) = TraceTimeUnit::parse(&unit.trim().to_lowercase()) {
         if let Some(number) = number::read(number.trim(), has_decimal_commas)? {
-            return Ok(Cell::Measured(number, unit));
+            return Ok(TraceTimeCell::WithUnit(number, unit));
         }
     }
-    stamp::read(text).map(Cell::Stamp).map_err(|why| match text {
-        "" => "there is no time".to_owned(),
-        _ => format!("{:?} {why}", short(text)),
-    })
+    timestamp::read(text)
+        .map(TraceTimeCell::Stamp)
+        .map_err(|reason| match text {
+            "" => "there is no time".to_owned(),
+            _ => format!("{:?} {reason}", excerpt(text)),
+        })
 }
 
 /// `20260301`, `20260301080000` and, with milliseconds, `20260301080000250`.
-fn compact(text: &str) -> Result<stamp::Stamp<'_>, &'static str> {
+fn parse_compact(text: &str) -> Result<timestamp::TraceTimestamp<'_>, &'static str> {
     let (date, clock) = text.split_at(8);
     if clock.is_empty() {
-        return stamp::read(date);
+        return timestamp::read(date);
     }
     let (clock, millis) = clock.split_at(6);
-    let mut stamp = stamp::read(date)?;
+    let mut stamp = timestamp::read(date)?;
     let of_day = [&clock[..2], &clock[2..4], &clock[4..]].map(|part| part.parse::<i64>().unwrap_or(99));
     if of_day[0] > 23 || of_day[1] > 59 || of_day[2] > 60 {
         return Err("has no such time of day");
     }
     let seconds = (of_day[0] * 60 + of_day[1]) * 60 + of_day[2];
     stamp.clock_us = seconds * 1_000_000 + millis.parse::<i64>().unwrap_or(0) * 1_000;
-    Ok(stamp::Stamp {
+    Ok(timestamp::TraceTimestamp {
         day: stamp.day,
         clock_us: stamp.clock_us,
-        zone: Zone::None,
+        zone: TraceTimeZone::None,
     })
 }
 

@@ -2,7 +2,7 @@
 
 /// `digits` · 10^-`decimals`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Number {
+pub struct ExactDecimal {
     pub digits: i128,
     pub decimals: u32,
     /// How many places before the point were rounded away: 7 in `1.70921E+12`.
@@ -12,7 +12,7 @@ pub struct Number {
 /// Digits that fit a time in nanoseconds, with as many decimals again.
 const DIGITS_MAX: usize = 30;
 
-impl Number {
+impl ExactDecimal {
     pub fn value(self) -> f64 {
         self.digits as f64 / 10f64.powi(self.decimals as i32)
     }
@@ -27,20 +27,20 @@ impl Number {
 }
 
 /// The digits of `1,772,352`; `None`: these are no groups of three.
-fn grouped(text: &str, separator: char) -> Option<String> {
+fn ungroup(text: &str, separator: char) -> Option<String> {
     let mut groups = text.split(separator);
     let first = groups.next()?;
     let digits = |group: &str| group.bytes().all(|byte| byte.is_ascii_digit());
-    let is_sound =
+    let is_valid =
         (1..=3).contains(&first.len()) && digits(first) && groups.all(|group| group.len() == 3 && digits(group));
-    is_sound.then(|| text.replace(separator, ""))
+    is_valid.then(|| text.replace(separator, ""))
 }
 
 /// `None`: it is no number.
 ///
 /// # Errors
 /// It could be two numbers; says which.
-pub fn read(text: &str, has_decimal_commas: bool) -> Result<Option<Number>, String> {
+pub fn read(text: &str, has_decimal_commas: bool) -> Result<Option<ExactDecimal>, String> {
     let (sign, rest) = match text.strip_prefix(['-', '−']) {
         Some(rest) => (-1, rest),
         None => (1, text.strip_prefix('+').unwrap_or(text)),
@@ -55,7 +55,7 @@ pub fn read(text: &str, has_decimal_commas: bool) -> Result<Option<Number>, Stri
         },
         None => (rest, None),
     };
-    let (whole, fraction) = match point(number, has_decimal_commas) {
+    let (integer, fraction) = match point(number, has_decimal_commas) {
         Ok(Some(at)) => (&number[..at], &number[at + 1..]),
         Ok(None) => (number, ""),
         Err(()) => {
@@ -63,16 +63,16 @@ pub fn read(text: &str, has_decimal_commas: bool) -> Result<Option<Number>, Stri
             return Err(format!("{text:?} may be {point} or {none}; write one of them"));
         }
     };
-    let mut whole = whole.to_owned();
+    let mut integer = integer.to_owned();
     for separator in [',', '.', ' ', '\u{a0}', '\u{202f}', '\'', '’', '_'] {
-        if whole.contains(separator) {
-            let Some(plain) = grouped(&whole, separator) else {
+        if integer.contains(separator) {
+            let Some(plain) = ungroup(&integer, separator) else {
                 return Ok(None);
             };
-            whole = plain;
+            integer = plain;
         }
     }
-    let digits = whole + fraction;
+    let digits = integer + fraction;
     if digits.is_empty() || digits.len() > DIGITS_MAX || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Ok(None);
     }
@@ -91,7 +91,7 @@ pub fn read(text: &str, has_decimal_commas: bool) -> Result<Option<Number>, Stri
             None => return Ok(None),
         },
     };
-    Ok(Some(Number {
+    Ok(Some(ExactDecimal {
         digits: sign * value,
         decimals,
         rounded,
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_all_countries_are_read() {
+    fn parses_numbers_of_all_locales() {
         for (text, commas, digits, decimals) in [
             ("12.5", false, 125, 1),
             ("-0,25", false, -25, 2),

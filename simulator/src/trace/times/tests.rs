@@ -6,21 +6,21 @@ use super::*;
 fn read(
     rows: &[&str],
     separator: char,
-    unit: Option<Unit>,
-    word: Option<TimeWord>,
-) -> Result<(Vec<i64>, Clock), String> {
-    let mut survey = Survey::new(separator, unit, word);
+    unit: Option<TraceTimeUnit>,
+    time_format: Option<TraceTimeFormat>,
+) -> Result<(Vec<i64>, TraceTimeParser), String> {
+    let mut detector = TimeFormatDetector::new(separator, unit, time_format);
     for (at, text) in rows.iter().enumerate() {
-        survey.row(at as u64 + 2, text).map_err(|error| error.to_string())?;
+        detector.row(at as u64 + 2, text).map_err(|error| error.to_string())?;
     }
-    let clock = survey.conclude(1).map_err(|error| error.to_string())?;
-    let times: Vec<i64> = rows.iter().map(|text| clock.micros(text).unwrap()).collect();
-    Ok((times.iter().map(|at| at - times[0]).collect(), clock))
+    let parser = detector.finish(1).map_err(|error| error.to_string())?;
+    let times: Vec<i64> = rows.iter().map(|text| parser.micros(text).unwrap()).collect();
+    Ok((times.iter().map(|at| at - times[0]).collect(), parser))
 }
 
 /// The same second and a half in every unit and form.
 #[test]
-fn units_are_told_by_all_rows() {
+fn unit_is_detected_from_all_rows() {
     for (rows, unit, is_dated) in [
         (["0", "0.25", "1.5"], "seconds since some beginning", false),
         (
@@ -79,42 +79,52 @@ fn units_are_told_by_all_rows() {
             false,
         ),
     ] {
-        let (times, clock) = read(&rows, ',', None, None).unwrap_or_else(|why| panic!("{rows:?}: {why}"));
+        let (times, parser) = read(&rows, ',', None, None).unwrap_or_else(|reason| panic!("{rows:?}: {reason}"));
         assert!(
             times
                 .iter()
                 .zip([0, 250_000, 1_500_000])
-                .all(|(at, wanted)| (at - wanted).abs() < 10),
+                .all(|(at, expected)| (at - expected).abs() < 10),
             "{rows:?}: {times:?}"
         );
-        assert_eq!((clock.unit().as_str(), clock.is_dated()), (unit, is_dated), "{rows:?}");
+        assert_eq!(
+            (parser.unit().as_str(), parser.is_dated()),
+            (unit, is_dated),
+            "{rows:?}"
+        );
     }
 }
 
 #[test]
-fn what_is_said_decides() {
-    let (times, _) = read(&["0", "250"], ',', Some(Unit::Millis), None).unwrap();
+fn explicit_format_takes_precedence() {
+    let (times, _) = read(&["0", "250"], ',', Some(TraceTimeUnit::Millis), None).unwrap();
     assert_eq!(times, [0, 250_000]);
-    let (times, _) = read(&["0", "250"], ',', Some(Unit::Millis), Some(TimeWord::Us)).unwrap();
+    let (times, _) = read(
+        &["0", "250"],
+        ',',
+        Some(TraceTimeUnit::Millis),
+        Some(TraceTimeFormat::Us),
+    )
+    .unwrap();
     assert_eq!(times, [0, 250]);
     let (times, _) = read(
         &["03/04/2026 00:00", "04/04/2026 00:00"],
         ',',
         None,
-        Some(TimeWord::DayFirst),
+        Some(TraceTimeFormat::DayFirst),
     )
     .unwrap();
     assert_eq!(times, [0, 86_400_000_000]);
     // One row that can only be read in one way tells of the others.
     let (times, _) = read(&["12/03/2026 00:00", "13/03/2026 00:00"], ',', None, None).unwrap();
     assert_eq!(times, [0, 86_400_000_000]);
-    let (times, _) = read(&["46082.5", "46083.5"], ',', None, Some(TimeWord::S)).unwrap();
+    let (times, _) = read(&["46082.5", "46083.5"], ',', None, Some(TraceTimeFormat::S)).unwrap();
     assert_eq!(times, [0, 1_000_000]);
 }
 
 #[test]
-fn what_could_be_two_things_or_was_rounded_is_refused() {
-    for (rows, why) in [
+fn ambiguous_or_rounded_times_are_rejected() {
+    for (rows, reason) in [
         (["1.70921E+12", "1.70921E+12"], "line 2: \"1.70921E+12\" was rounded"),
         (["1772350000000", "1772350000000"], "rounded"),
         (["46082.33333", "46082.33334"], "rounded"),
@@ -133,9 +143,9 @@ fn what_could_be_two_things_or_was_rounded_is_refused() {
         (["2026-03-01", ""], "line 3: there is no time"),
     ] {
         let error = read(&rows, ',', None, None).unwrap_err();
-        assert!(error.contains(why), "{rows:?}: {error}");
+        assert!(error.contains(reason), "{rows:?}: {error}");
     }
-    let error = read(&["1772352000250"], ',', Some(Unit::Seconds), None).unwrap_err();
+    let error = read(&["1772352000250"], ',', Some(TraceTimeUnit::Seconds), None).unwrap_err();
     assert!(
         error.contains("milliseconds") && error.contains("says seconds"),
         "{error}"

@@ -3,14 +3,14 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use actors::feed::{FeedId, Record};
-use cluster::api::{FeedFrom, FeedPart, FeedQuery};
+use actors::feed::{DecodedFeedRecord, FeedId};
+use cluster::api::{FeedPartition, FeedQuery, FeedStart};
 
-use super::{Due, ReadDone, Session, OUTPUT_BYTES, PAUSE};
+use super::{FetchedPage, QueuedRecord, SubscriberSession, OUTPUT_BYTES, RETRY_DELAY};
 use crate::metrics;
-use crate::proto::Outgoing;
-use crate::readers::filter::Filter;
-use crate::readers::told::told;
+use crate::proto::OutgoingPublish;
+use crate::readers::filter::SubscriptionFilter;
+use crate::readers::message::record_to_message;
 use crate::socket::Socket;
 
 /// QoS 1 messages without PUBACK, where the client allows as many.
@@ -20,17 +20,17 @@ const PAGE_BYTES: u64 = 64 * 1024;
 /// How long a read waits for something new.
 const WAIT: Duration = Duration::from_secs(10);
 
-impl Session<'_> {
+impl SubscriberSession<'_> {
     pub(super) fn query(
         &self,
-        (topic, shard): FeedPart,
-        from: FeedFrom,
+        (topic, shard): FeedPartition,
+        from: FeedStart,
         (bytes_max, wait): (u64, Duration),
     ) -> FeedQuery {
         FeedQuery {
             shard,
             feed: FeedId {
-                tenant: self.reading.signed.tenant,
+                tenant: self.reading.principal.tenant,
                 topic,
             },
             from,
@@ -40,16 +40,16 @@ impl Session<'_> {
     }
 
     /// Starts a read for each partition that has none pending.
-    pub(super) fn read_on(&mut self) {
-        let mut begun = Vec::new();
+    pub(super) fn start_reads(&mut self) {
+        let mut started = Vec::new();
         for (name, source) in &mut self.sources {
-            for (at, part) in source.parts.iter_mut().filter(|(_, part)| part.wants_more()) {
-                part.is_read = true;
-                begun.push((name.clone(), *at, part.leap, part.next));
+            for (at, part) in source.parts.iter_mut().filter(|(_, part)| part.needs_fetch()) {
+                part.is_fetching = true;
+                started.push((name.clone(), *at, part.epoch, part.next));
             }
         }
-        for (name, part, leap, next) in begun {
-            let query = self.query(part, FeedFrom::Number(next), (PAGE_BYTES, WAIT));
+        for (name, part, epoch, next) in started {
+            let query = self.query(part, FeedStart::Number(next), (PAGE_BYTES, WAIT));
             let backend = self.backend().clone();
             self.reads.push(Box::pin(async move {
                 let mut attempt = 0;
@@ -58,28 +58,33 @@ impl Session<'_> {
                         Ok(page) => break page,
                         Err(_) => attempt += 1,
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 };
-                ReadDone { name, part, leap, page }
+                FetchedPage {
+                    name,
+                    part,
+                    epoch,
+                    page,
+                }
             }));
         }
     }
 
-    pub(super) fn take_page(&mut self, done: ReadDone) {
-        let ReadDone {
+    pub(super) fn enqueue_page(&mut self, done: FetchedPage) {
+        let FetchedPage {
             name,
             part: at,
-            leap,
+            epoch,
             page,
         } = done;
-        let tenant = self.reading.signed.tenant;
+        let tenant = self.reading.principal.tenant;
         let Some(source) = self.sources.get_mut(&name) else {
             return;
         };
-        let Some(part) = source.parts.get_mut(&at).filter(|part| part.leap == leap) else {
+        let Some(part) = source.parts.get_mut(&at).filter(|part| part.epoch == epoch) else {
             return;
         };
-        part.is_read = false;
+        part.is_fetching = false;
         if page.oldest > part.next {
             tracing::warn!(
                 client = self.reading.client_id, shard = %at.1, from = part.next, to = page.oldest,
@@ -88,19 +93,19 @@ impl Session<'_> {
         }
         let delivered = self.delivered.get(&at).filter(|_| !source.is_shared);
         for (number, bytes) in page.records().filter(|(_, bytes)| !bytes.is_empty()) {
-            let Ok(record) = Record::read(at.0, bytes) else {
+            let Ok(record) = DecodedFeedRecord::decode(at.0, bytes) else {
                 tracing::error!(shard = %at.1, number, "a record of a feed cannot be read");
                 continue;
             };
-            let mut outgoing = told(at.1, tenant, &record);
+            let mut outgoing = record_to_message(at.1, tenant, &record);
             let is_repeat = source.filters.iter().any(|filter| {
                 let until = delivered.and_then(|delivered| delivered.get(&filter.text));
                 until.is_some_and(|until| number < *until) && filter.matches(&outgoing.topic)
             });
-            if !is_repeat && grant(&source.filters, &mut outgoing) {
-                part.sends(number);
+            if !is_repeat && apply_filters(&source.filters, &mut outgoing) {
+                part.mark_pending(number);
                 let name = name.clone();
-                self.queue.push_back(Due {
+                self.queue.push_back(QueuedRecord {
                     name,
                     part: at,
                     number,
@@ -118,11 +123,11 @@ impl Session<'_> {
     pub(super) fn send<S>(&mut self, socket: &mut Socket<S>) {
         let window = WINDOW_MAX.min(usize::from(self.reading.receive_maximum));
         while socket.output.len() < OUTPUT_BYTES {
-            let has_room = |due: &mut Due| !due.outgoing.at_least_once || self.sent.len() < window;
-            let Some(due) = self.queue.pop_front_if(has_room) else {
+            let fits_window = |due: &mut QueuedRecord| !due.outgoing.at_least_once || self.sent.len() < window;
+            let Some(due) = self.queue.pop_front_if(fits_window) else {
                 return;
             };
-            let packet_id = due.outgoing.at_least_once.then(|| self.free_id());
+            let packet_id = due.outgoing.at_least_once.then(|| self.next_packet_id());
             let is_sent = self
                 .reading
                 .protocol
@@ -130,7 +135,7 @@ impl Session<'_> {
             match packet_id.filter(|_| is_sent) {
                 Some(packet_id) => drop(self.sent.insert(packet_id, (due.name, due.part, due.number))),
                 // A packet that is larger than the client takes is not sent, and not again.
-                None => self.has_got(&due.name, due.part, due.number),
+                None => self.mark_delivered(&due.name, due.part, due.number),
             }
             if is_sent {
                 metrics::reader_message();
@@ -143,7 +148,7 @@ impl Session<'_> {
         }
     }
 
-    fn free_id(&mut self) -> NonZeroU16 {
+    fn next_packet_id(&mut self) -> NonZeroU16 {
         loop {
             self.last_id = self.last_id.wrapping_add(1);
             if let Some(id) = NonZeroU16::new(self.last_id).filter(|id| !self.sent.contains_key(id)) {
@@ -152,26 +157,26 @@ impl Session<'_> {
         }
     }
 
-    pub(super) fn has_got(&mut self, name: &str, part: FeedPart, number: u64) {
+    pub(super) fn mark_delivered(&mut self, name: &str, part: FeedPartition, number: u64) {
         if let Some(part) = self
             .sources
             .get_mut(name)
             .and_then(|source| source.parts.get_mut(&part))
         {
-            part.sent(number);
+            part.mark_acked(number);
         }
     }
 }
 
 /// Whether one of the filters wants it; then it says how.
-fn grant(filters: &[Filter], outgoing: &mut Outgoing) -> bool {
-    let mut is_wanted = false;
+fn apply_filters(filters: &[SubscriptionFilter], outgoing: &mut OutgoingPublish) -> bool {
+    let mut is_match = false;
     for filter in filters.iter().filter(|filter| filter.matches(&outgoing.topic)) {
-        is_wanted = true;
+        is_match = true;
         outgoing.at_least_once |= filter.at_least_once;
         if let Some(properties) = &mut outgoing.properties {
             properties.subscription_ids.extend(filter.id);
         }
     }
-    is_wanted
+    is_match
 }

@@ -14,115 +14,120 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use cluster::api::{FeedCursor, FeedGroup, FeedPage, FeedPart};
+use cluster::api::{FeedCursor, FeedGroup, FeedPage, FeedPartition};
 use futures::future::LocalBoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use node_base::backend::Backend;
-use node_base::readers::{Door, Refused};
+use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerRejection};
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::session_store::SessionStore;
-use super::source::Source;
-use super::Reading;
-use crate::mailbox::Stop;
+use super::source::SubscriptionSource;
+use super::MqttFeedReader;
+use crate::mailbox::ConnectionStop;
 use crate::metrics;
-use crate::proto::{Incoming, Outgoing};
-use crate::reasons::{End, Violation};
-use crate::shared::Shared;
-use crate::socket::{Front, Socket};
+use crate::proto::{ClientPacket, OutgoingPublish};
+use crate::reasons::{DisconnectCause, ProtocolViolation};
+use crate::shared::GatewayContext;
+use crate::socket::{PacketFrame, Socket};
 
 /// Written and not taken by the client: until it has, no more is read.
 const OUTPUT_BYTES: usize = 128 * 1024;
 /// Between two attempts to read, and to look at a group that has just changed.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Between looks at the groups, the token and the clock.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// For a question about a group or the end of a feed.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// The name of a source: empty for what is not shared, else the filter as it was given.
-type Name = String;
+type SourceName = String;
 
-struct ReadDone {
-    name: Name,
-    part: FeedPart,
-    leap: u64,
+struct FetchedPage {
+    name: SourceName,
+    part: FeedPartition,
+    epoch: u64,
     page: FeedPage,
 }
 
 /// What was seen of the groups, by the names of their sources.
-type Seen = Vec<(Name, FeedGroup)>;
+type PolledGroups = Vec<(SourceName, FeedGroup)>;
 
 /// A message that is on its way, and of which record it tells.
-struct Due {
-    name: Name,
-    part: FeedPart,
+struct QueuedRecord {
+    name: SourceName,
+    part: FeedPartition,
     number: u64,
-    outgoing: Outgoing,
+    outgoing: OutgoingPublish,
 }
 
-enum Woken {
+enum ConsumerWakeup {
     Socket,
-    Page(ReadDone),
-    Seen(Seen),
+    Page(FetchedPage),
+    Groups(PolledGroups),
     Clock,
 }
 
-struct Session<'a> {
-    shared: &'a Shared,
-    door: &'a Door,
-    reading: Reading,
+struct SubscriberSession<'a> {
+    shared: &'a GatewayContext,
+    authenticator: &'a ConsumerAuthenticator,
+    reading: MqttFeedReader,
     /// Tells it from every other connection.
-    me: u64,
+    member_id: u64,
     store: Rc<SessionStore>,
-    sources: BTreeMap<Name, Source>,
-    reads: FuturesUnordered<LocalBoxFuture<'static, ReadDone>>,
-    look: Option<LocalBoxFuture<'static, Seen>>,
-    look_at: Instant,
-    leaps: u64,
+    sources: BTreeMap<SourceName, SubscriptionSource>,
+    reads: FuturesUnordered<LocalBoxFuture<'static, FetchedPage>>,
+    group_poll: Option<LocalBoxFuture<'static, PolledGroups>>,
+    next_poll_at: Instant,
+    last_epoch: u64,
     /// Where the client was when it was here before, until it subscribes to that again.
-    former: Option<BTreeMap<FeedPart, FeedCursor>>,
+    stored_cursors: Option<BTreeMap<FeedPartition, FeedCursor>>,
     /// The offsets at which a persistent session resumed.
-    resumed: BTreeMap<FeedPart, u64>,
+    resumed: BTreeMap<FeedPartition, u64>,
     /// During a replay: the offset up to which each filter, by its text, has had its records already.
-    delivered: BTreeMap<FeedPart, BTreeMap<String, u64>>,
+    delivered: BTreeMap<FeedPartition, BTreeMap<String, u64>>,
     connected_at: Instant,
-    queue: VecDeque<Due>,
-    sent: BTreeMap<NonZeroU16, (Name, FeedPart, u64)>,
+    queue: VecDeque<QueuedRecord>,
+    sent: BTreeMap<NonZeroU16, (SourceName, FeedPartition, u64)>,
     last_id: u16,
-    heard_at: Instant,
+    last_received_at: Instant,
     /// Since when the client has taken nothing of what waits for it.
-    stuck_since: Option<Instant>,
+    stalled_since: Option<Instant>,
     has_logged_publish: bool,
 }
 
-impl Reading {
+impl MqttFeedReader {
     /// Until the client has gone, or has to.
-    pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(self, shared: &Shared, door: &Door, socket: &mut Socket<S>) {
+    pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+        self,
+        shared: &GatewayContext,
+        authenticator: &ConsumerAuthenticator,
+        socket: &mut Socket<S>,
+    ) {
         let now = Instant::now();
-        let me = rand::random();
-        let mut session = Session {
+        let member_id = rand::random();
+        let mut session = SubscriberSession {
             shared,
-            door,
-            store: Rc::new(SessionStore::new(door.backend.clone(), &self, me)),
+            authenticator,
+            store: Rc::new(SessionStore::new(authenticator.backend.clone(), &self, member_id)),
             reading: self,
-            me,
+            member_id,
             sources: BTreeMap::new(),
             reads: FuturesUnordered::new(),
-            look: None,
-            look_at: now + LOOK,
-            leaps: 0,
-            former: None,
+            group_poll: None,
+            next_poll_at: now + POLL_INTERVAL,
+            last_epoch: 0,
+            stored_cursors: None,
             resumed: BTreeMap::new(),
             delivered: BTreeMap::new(),
             connected_at: now,
             queue: VecDeque::new(),
             sent: BTreeMap::new(),
             last_id: 0,
-            heard_at: now,
-            stuck_since: None,
+            last_received_at: now,
+            stalled_since: None,
             has_logged_publish: false,
         };
         let end = session.run(socket).await;
@@ -139,56 +144,56 @@ impl Reading {
     }
 }
 
-impl Session<'_> {
+impl SubscriberSession<'_> {
     fn backend(&self) -> &Arc<dyn Backend> {
-        &self.door.backend
+        &self.authenticator.backend
     }
 
-    async fn run<S: AsyncRead + AsyncWrite + Unpin>(&mut self, socket: &mut Socket<S>) -> End {
+    async fn run<S: AsyncRead + AsyncWrite + Unpin>(&mut self, socket: &mut Socket<S>) -> DisconnectCause {
         loop {
             while let Some(packet) = next_packet(self, socket) {
-                self.heard_at = Instant::now();
-                let taken = match packet {
-                    Ok(packet) => self.take_packet(packet, socket).await,
+                self.last_received_at = Instant::now();
+                let result = match packet {
+                    Ok(packet) => self.handle_packet(packet, socket).await,
                     Err(end) => Err(end),
                 };
-                if let Err(end) = taken {
+                if let Err(end) = result {
                     return end;
                 }
             }
             if socket.ended {
-                return End::Lost;
+                return DisconnectCause::Lost;
             }
             self.send(socket);
-            self.read_on();
-            let has_room = self.queue.is_empty() && socket.output.len() < OUTPUT_BYTES;
+            self.start_reads();
+            let has_capacity = self.queue.is_empty() && socket.output.len() < OUTPUT_BYTES;
             let woken = tokio::select! {
-                () = io(socket, &mut self.stuck_since) => Woken::Socket,
-                Some(done) = self.reads.next(), if has_room => Woken::Page(done),
-                seen = poll_fn(|cx| match &mut self.look {
-                    Some(look) => look.as_mut().poll(cx),
+                () = io(socket, &mut self.stalled_since) => ConsumerWakeup::Socket,
+                Some(done) = self.reads.next(), if has_capacity => ConsumerWakeup::Page(done),
+                groups = poll_fn(|cx| match &mut self.group_poll {
+                    Some(group_poll) => group_poll.as_mut().poll(cx),
                     None => Poll::Pending,
-                }) => Woken::Seen(seen),
-                () = tokio::time::sleep_until(self.look_at.into()) => Woken::Clock,
+                }) => ConsumerWakeup::Groups(groups),
+                () = tokio::time::sleep_until(self.next_poll_at.into()) => ConsumerWakeup::Clock,
             };
             match woken {
-                Woken::Socket => {}
-                Woken::Page(done) => match self.revalidate() {
-                    Ok(()) => self.take_page(done),
+                ConsumerWakeup::Socket => {}
+                ConsumerWakeup::Page(done) => match self.revalidate() {
+                    Ok(()) => self.enqueue_page(done),
                     Err(end) => return end,
                 },
-                Woken::Seen(seen) => {
-                    self.look = None;
-                    if let Err(end) = self.tend(&seen) {
+                ConsumerWakeup::Groups(groups) => {
+                    self.group_poll = None;
+                    if let Err(end) = self.reconcile_groups(&groups) {
                         return end;
                     }
                 }
-                Woken::Clock => {
-                    if let Some(end) = self.has_to_go() {
+                ConsumerWakeup::Clock => {
+                    if let Some(end) = self.disconnect_reason() {
                         return end;
                     }
-                    self.look_at = Instant::now() + LOOK;
-                    self.begin_look();
+                    self.next_poll_at = Instant::now() + POLL_INTERVAL;
+                    self.start_group_poll();
                     if self.store.needs_renewal() {
                         self.commit_session(BTreeMap::new());
                     }
@@ -197,81 +202,83 @@ impl Session<'_> {
         }
     }
 
-    fn revalidate(&self) -> Result<(), End> {
-        self.door
-            .revalidate(&self.reading.signed)
+    fn revalidate(&self) -> Result<(), DisconnectCause> {
+        self.authenticator
+            .revalidate(&self.reading.principal)
             .map_err(|refused| match refused {
-                Refused::Denied(_) => End::NotAuthorised,
-                Refused::Unavailable | Refused::TooManyConnections => End::Unavailable,
+                ConsumerRejection::Denied(_) => DisconnectCause::NotAuthorised,
+                ConsumerRejection::Unavailable | ConsumerRejection::TooManyConnections => DisconnectCause::Unavailable,
             })
     }
 
-    fn has_to_go(&self) -> Option<End> {
+    fn disconnect_reason(&self) -> Option<DisconnectCause> {
         let limits = &self.shared.limits;
         let silence = Duration::from_millis(u64::from(self.reading.keep_alive_secs) * 1_500);
         if let Err(end) = self.revalidate() {
             return Some(end);
         }
         if self.store.is_fenced() {
-            return Some(End::TakenOver);
+            return Some(DisconnectCause::TakenOver);
         }
         if self
-            .stuck_since
+            .stalled_since
             .is_some_and(|since| since.elapsed() > limits.slow_reader_timeout)
         {
-            return Some(End::SlowReader);
+            return Some(DisconnectCause::SlowReader);
         }
-        if !silence.is_zero() && self.heard_at.elapsed() > silence.max(LOOK) {
-            return Some(End::KeepAlive);
+        if !silence.is_zero() && self.last_received_at.elapsed() > silence.max(POLL_INTERVAL) {
+            return Some(DisconnectCause::KeepAlive);
         }
         match self.shared.stopping() {
-            Some(Stop::Draining) if self.shared.devices.drained() => Some(End::Draining),
-            Some(Stop::Draining) | None => None,
-            Some(_) => Some(End::ShuttingDown),
+            Some(ConnectionStop::Draining) if self.shared.devices.drained() => Some(DisconnectCause::Draining),
+            Some(ConnectionStop::Draining) | None => None,
+            Some(_) => Some(DisconnectCause::ShuttingDown),
         }
     }
 
-    async fn take_packet<S>(&mut self, packet: Incoming, socket: &mut Socket<S>) -> Result<(), End> {
+    async fn handle_packet<S>(&mut self, packet: ClientPacket, socket: &mut Socket<S>) -> Result<(), DisconnectCause> {
         let out = &mut socket.output;
-        let is_told = match packet {
-            Incoming::Subscribe(asked) => {
-                let packet_id = asked.packet_id;
-                let status = self.subscribe(asked).await?;
+        let is_encoded = match packet {
+            ClientPacket::SubscribePacket(request) => {
+                let packet_id = request.packet_id;
+                let status = self.subscribe(request).await?;
                 self.reading.protocol.suback(out, packet_id, status)
             }
-            Incoming::Unsubscribe { packet_id, filters } => {
+            ClientPacket::Unsubscribe { packet_id, filters } => {
                 let status = filters.iter().map(|filter| self.unsubscribe(filter)).collect();
                 self.reading.protocol.unsuback(out, packet_id, status)
             }
-            Incoming::PubAck { packet_id, .. } => {
+            ClientPacket::PubAck { packet_id, .. } => {
                 if let Some((name, part, number)) = self.sent.remove(&packet_id) {
-                    self.has_got(&name, part, number);
+                    self.mark_delivered(&name, part, number);
                 }
                 true
             }
-            Incoming::Publish(publish) => self.refuse(&publish, socket)?,
-            Incoming::Ping => {
+            ClientPacket::Publish(publish) => self.reject_publish(&publish, socket)?,
+            ClientPacket::Ping => {
                 self.reading.protocol.pong(out);
                 true
             }
-            Incoming::Disconnect { expiry_secs, with_will } => {
-                return Err(End::Goodbye {
+            ClientPacket::Disconnect { expiry_secs, with_will } => {
+                return Err(DisconnectCause::Goodbye {
                     expiry_secs,
                     with_will,
                     is_answered: true,
                 });
             }
-            Incoming::Connect => return Err(End::Violation(Violation::SecondConnect)),
-            Incoming::Unexpected => return Err(End::Violation(Violation::UnexpectedPacket)),
+            ClientPacket::Connect => return Err(DisconnectCause::ProtocolViolation(ProtocolViolation::SecondConnect)),
+            ClientPacket::Unexpected => {
+                return Err(DisconnectCause::ProtocolViolation(ProtocolViolation::UnexpectedPacket))
+            }
         };
-        match is_told {
+        match is_encoded {
             true => Ok(()),
-            false => Err(End::Violation(Violation::PacketTooLarge)),
+            false => Err(DisconnectCause::ProtocolViolation(ProtocolViolation::PacketTooLarge)),
         }
     }
 
     /// Only devices publish. A PUBACK of MQTT 3.1.1 cannot report a failure, so that connection is closed instead.
-    fn refuse<S>(&mut self, publish: &Publish, socket: &mut Socket<S>) -> Result<bool, End> {
+    fn reject_publish<S>(&mut self, publish: &Publish, socket: &mut Socket<S>) -> Result<bool, DisconnectCause> {
         metrics::publish_dropped("back_end");
         let closes = publish.packet_id.is_some() && !self.reading.protocol.is_v5();
         if !std::mem::replace(&mut self.has_logged_publish, true) || closes {
@@ -282,56 +289,56 @@ impl Session<'_> {
             );
         }
         match (publish.qos, publish.packet_id) {
-            (QoS::ExactlyOnce, _) => Err(End::Violation(Violation::Qos2)),
-            _ if closes => Err(End::NotAuthorised),
+            (QoS::ExactlyOnce, _) => Err(DisconnectCause::ProtocolViolation(ProtocolViolation::Qos2)),
+            _ if closes => Err(DisconnectCause::NotAuthorised),
             (_, Some(packet_id)) => {
-                let no = PublishAckReason::NotAuthorized;
+                let reason = PublishAckReason::NotAuthorized;
                 Ok(self
                     .reading
                     .protocol
-                    .puback(&mut socket.output, packet_id, no, Vec::new()))
+                    .puback(&mut socket.output, packet_id, reason, Vec::new()))
             }
             (_, None) => Ok(true),
         }
     }
 
-    fn leap(&mut self) -> u64 {
-        self.leaps += 1;
-        self.leaps
+    fn next_epoch(&mut self) -> u64 {
+        self.last_epoch += 1;
+        self.last_epoch
     }
 }
 
 /// `None`: there is no whole packet yet.
 fn next_packet<S: AsyncRead + AsyncWrite + Unpin>(
-    session: &mut Session<'_>,
+    session: &mut SubscriberSession<'_>,
     socket: &mut Socket<S>,
-) -> Option<Result<Incoming, End>> {
+) -> Option<Result<ClientPacket, DisconnectCause>> {
     let remaining_max = session.shared.limits.packet_bytes_max;
     let packet = match socket.front() {
-        Front::Malformed => Err(Violation::Malformed),
-        Front::Packet { remaining, .. } if remaining > remaining_max => Err(Violation::PacketTooLarge),
-        Front::Packet { whole: true, .. } => session.reading.protocol.decode(&mut socket.input),
-        Front::Packet { .. } | Front::Partial => return None,
+        PacketFrame::Malformed => Err(ProtocolViolation::Malformed),
+        PacketFrame::Packet { remaining, .. } if remaining > remaining_max => Err(ProtocolViolation::PacketTooLarge),
+        PacketFrame::Packet { is_complete: true, .. } => session.reading.protocol.decode(&mut socket.input),
+        PacketFrame::Packet { .. } | PacketFrame::Partial => return None,
     };
-    Some(packet.map_err(End::Violation))
+    Some(packet.map_err(DisconnectCause::ProtocolViolation))
 }
 
 /// Until something came, or everything was written that waited.
-async fn io<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>, stuck_since: &mut Option<Instant>) {
+async fn io<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>, stalled_since: &mut Option<Instant>) {
     poll_fn(|cx| {
         let before = socket.output.len();
         if before > 0 {
             match socket.poll_flush(cx) {
                 Poll::Ready(Ok(())) => {
-                    *stuck_since = None;
+                    *stalled_since = None;
                     return Poll::Ready(());
                 }
                 Poll::Ready(Err(_)) => {
                     socket.ended = true;
                     return Poll::Ready(());
                 }
-                Poll::Pending if socket.output.len() < before => *stuck_since = Some(Instant::now()),
-                Poll::Pending => _ = stuck_since.get_or_insert_with(Instant::now),
+                Poll::Pending if socket.output.len() < before => *stalled_since = Some(Instant::now()),
+                Poll::Pending => _ = stalled_since.get_or_insert_with(Instant::now),
             }
         }
         // Stop reading from a client that does not read its responses.

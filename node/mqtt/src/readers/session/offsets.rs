@@ -3,55 +3,55 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use cluster::api::{FeedCursor, FeedGroupKey, FeedPart};
+use cluster::api::{FeedCursor, FeedGroupKey, FeedPartition};
 use futures::future::join_all;
 use node_base::clock::now;
 
-use super::{Seen, Session, DEADLINE, PAUSE};
-use crate::reasons::End;
+use super::{PolledGroups, SubscriberSession, DEADLINE, RETRY_DELAY};
+use crate::reasons::DisconnectCause;
 
-impl Session<'_> {
-    pub(super) fn begin_look(&mut self) {
+impl SubscriberSession<'_> {
+    pub(super) fn start_group_poll(&mut self) {
         let groups = self
             .sources
             .iter()
             .filter_map(|(name, source)| Some((name.clone(), source.group.clone()?)));
         let groups: Vec<_> = groups.collect();
-        if self.look.is_some() || groups.is_empty() {
+        if self.group_poll.is_some() || groups.is_empty() {
             return;
         }
         let backend = self.backend().clone();
-        self.look = Some(Box::pin(async move {
-            let looks = groups.into_iter().map(|(name, group)| {
+        self.group_poll = Some(Box::pin(async move {
+            let requests = groups.into_iter().map(|(name, group)| {
                 let backend = &backend;
                 // A failed request is retried next time.
                 async move { Some((name, backend.feed_group(group, DEADLINE).await.ok()??)) }
             });
-            join_all(looks).await.into_iter().flatten().collect()
+            join_all(requests).await.into_iter().flatten().collect()
         }));
     }
 
-    pub(super) fn tend(&mut self, seen: &Seen) -> Result<(), End> {
-        for (name, group) in seen {
-            let leap = self.leap();
+    pub(super) fn reconcile_groups(&mut self, groups: &PolledGroups) -> Result<(), DisconnectCause> {
+        for (name, group) in groups {
+            let epoch = self.next_epoch();
             let Some(source) = self.sources.get_mut(name) else {
                 continue;
             };
-            let tended = source.tend(self.me, now(), group, leap);
+            let outcome = source.reconcile(self.member_id, now(), group, epoch);
             let key = source.group.clone();
-            if tended.is_lost {
-                return Err(End::TakenOver);
+            if outcome.is_taken_over {
+                return Err(DisconnectCause::TakenOver);
             }
-            if tended.is_growing {
-                self.look_at = Instant::now() + PAUSE;
+            if outcome.has_new_claims {
+                self.next_poll_at = Instant::now() + RETRY_DELAY;
             }
-            self.save(key, tended.cursors);
+            self.commit_offsets(key, outcome.cursors);
         }
         Ok(())
     }
 
     /// Commits in the background. After a failure, the next commit or the next consumer covers these offsets.
-    pub(super) fn save(&self, group: Option<FeedGroupKey>, cursors: BTreeMap<FeedPart, FeedCursor>) {
+    pub(super) fn commit_offsets(&self, group: Option<FeedGroupKey>, cursors: BTreeMap<FeedPartition, FeedCursor>) {
         let (Some(group), false) = (group, cursors.is_empty()) else {
             return;
         };
@@ -60,14 +60,14 @@ impl Session<'_> {
         }
         let backend = self.backend().clone();
         actix_rt::spawn(async move {
-            if let Err(error) = backend.move_group(group, Some(cursors), DEADLINE).await {
+            if let Err(error) = backend.set_group_offsets(group, Some(cursors), DEADLINE).await {
                 tracing::debug!(%error, "failed to commit the offsets of a shared subscription");
             }
         });
     }
 
     /// Commits in the background, and renews the session's lease.
-    pub(super) fn commit_session(&self, cursors: BTreeMap<FeedPart, FeedCursor>) {
+    pub(super) fn commit_session(&self, cursors: BTreeMap<FeedPartition, FeedCursor>) {
         let store = self.store.clone();
         actix_rt::spawn(async move {
             if let Err(error) = store.commit(cursors).await {
@@ -77,17 +77,17 @@ impl Session<'_> {
     }
 
     /// At the end of the connection.
-    pub(super) fn commit_final_offsets(&mut self, end: &End) {
+    pub(super) fn commit_final_offsets(&mut self, end: &DisconnectCause) {
         let own = self.sources.remove("");
         for source in self.sources.values() {
-            self.save(source.group.clone(), source.farewell());
+            self.commit_offsets(source.group.clone(), source.final_offsets());
         }
         let expiry_secs = match end {
-            End::TakenOver => return,
-            End::Goodbye { expiry_secs, .. } => *expiry_secs,
+            DisconnectCause::TakenOver => return,
+            DisconnectCause::Goodbye { expiry_secs, .. } => *expiry_secs,
             _ => None,
         };
-        let cursors = own.map(|source| source.farewell()).unwrap_or_default();
+        let cursors = own.map(|source| source.final_offsets()).unwrap_or_default();
         let store = self.store.clone();
         actix_rt::spawn(async move {
             if let Err(error) = store.close(cursors, expiry_secs).await {

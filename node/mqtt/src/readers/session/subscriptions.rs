@@ -6,21 +6,21 @@ use std::time::{Duration, Instant};
 
 use actors::id::DeviceKey;
 use actors::ports::CallError;
-use cluster::api::{FeedCursor, FeedFrom, FeedGroupKey, FeedPart};
+use cluster::api::{FeedCursor, FeedGroupKey, FeedPartition, FeedStart};
 use futures::future::try_join_all;
 use node_base::access::operation::Operation;
 use node_base::clock::now;
-use node_base::readers::Refused;
+use node_base::consumer_auth::ConsumerRejection;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5::{SubscribeAckReason, UnsubscribeAckReason};
 
-use super::{Session, DEADLINE, PAUSE};
-use crate::proto::Subscribe;
-use crate::readers::claims::Claim;
-use crate::readers::filter::{self, Filter};
+use super::{SubscriberSession, DEADLINE, RETRY_DELAY};
+use crate::proto::SubscribePacket;
+use crate::readers::claims::PartitionClaim;
+use crate::readers::filter::{self, SubscriptionFilter};
 use crate::readers::session_store;
-use crate::readers::source::{cursor_of, Part};
-use crate::reasons::End;
+use crate::readers::source::{cursor_of, PartitionState};
+use crate::reasons::DisconnectCause;
 
 /// Subscriptions of one client.
 const FILTERS_MAX: usize = 64;
@@ -40,39 +40,42 @@ impl From<SubscribeAckReason> for SubscribeError {
     }
 }
 
-impl Session<'_> {
-    pub(super) async fn subscribe(&mut self, asked: Subscribe) -> Result<Vec<SubscribeAckReason>, End> {
-        let mut status = Vec::with_capacity(asked.filters.len());
-        for (text, qos) in &asked.filters {
-            let wanted = Filter {
+impl SubscriberSession<'_> {
+    pub(super) async fn subscribe(
+        &mut self,
+        request: SubscribePacket,
+    ) -> Result<Vec<SubscribeAckReason>, DisconnectCause> {
+        let mut status = Vec::with_capacity(request.filters.len());
+        for (text, qos) in &request.filters {
+            let requested = SubscriptionFilter {
                 text: String::new(),
                 at_least_once: *qos != QoS::AtMostOnce,
-                id: NonZeroU32::new(asked.identifier),
+                id: NonZeroU32::new(request.identifier),
             };
-            let granted = match wanted.at_least_once {
+            let granted = match requested.at_least_once {
                 true => SubscribeAckReason::GrantedQos1,
                 false => SubscribeAckReason::GrantedQos0,
             };
-            status.push(match self.add(text, wanted).await {
+            status.push(match self.add(text, requested).await {
                 Ok(()) => granted,
                 Err(SubscribeError::Rejected(reason)) => reason,
                 // Clients reconnect after a disconnection, but few repeat a failed SUBSCRIBE.
                 Err(SubscribeError::Unavailable(error)) => {
                     tracing::info!(%error, "subscription failed because a shard is unavailable");
-                    return Err(End::Unavailable);
+                    return Err(DisconnectCause::Unavailable);
                 }
             });
         }
         Ok(status)
     }
 
-    async fn add(&mut self, text: &str, wanted: Filter) -> Result<(), SubscribeError> {
+    async fn add(&mut self, text: &str, requested: SubscriptionFilter) -> Result<(), SubscribeError> {
         let (filter, share) = filter::read(text)?;
         let operation = match share.is_some() || self.reading.is_persistent() {
             true => Operation::ConsumeInGroup,
             false => Operation::ReadFeed,
         };
-        if self.reading.signed.authorize(operation).is_err() {
+        if self.reading.principal.authorize(operation).is_err() {
             return Err(SubscribeAckReason::NotAuthorized.into());
         }
         if !self.backend().has_feeds() {
@@ -81,24 +84,24 @@ impl Session<'_> {
             );
             return Err(SubscribeAckReason::ImplementationSpecificError.into());
         }
-        let wanted = Filter {
+        let requested = SubscriptionFilter {
             text: filter.to_owned(),
-            ..wanted
+            ..requested
         };
         let name = share.unwrap_or_default().to_owned();
         let count: usize = self.sources.values().map(|source| source.filters.len()).sum();
         let known = self.sources.get(&name);
-        let is_known = known.is_some_and(|source| source.filters.iter().any(|known| known.text == wanted.text));
+        let is_known = known.is_some_and(|source| source.filters.iter().any(|known| known.text == requested.text));
         if count >= FILTERS_MAX && !is_known {
             return Err(SubscribeAckReason::QuotaExceeded.into());
         }
         if share.is_none() {
             self.authorize_session().await?;
         }
-        let needed = self.parts_of(&wanted);
+        let needed = self.partitions_of(&requested);
         match share {
-            Some(_) => self.join(&name, &needed).await,
-            None => self.begin(&needed).await,
+            Some(_) => self.join_group(&name, &needed).await,
+            None => self.init_offsets(&needed).await,
         }
         .map_err(|error| SubscribeError::Unavailable(error.to_string()))?
         .then_some(())
@@ -107,26 +110,26 @@ impl Session<'_> {
             self.replay(&needed);
         }
         let source = self.sources.entry(name).or_default();
-        source.filters.retain(|known| known.text != wanted.text);
-        source.filters.push(wanted);
+        source.filters.retain(|known| known.text != requested.text);
+        source.filters.push(requested);
         Ok(())
     }
 
     /// Another token may have opened the session of this client id since the CONNECT.
     async fn authorize_session(&self) -> Result<(), SubscribeError> {
         let reading = &self.reading;
-        let context = (self.shared, self.door);
-        match session_store::authorize(context, &reading.signed, &reading.client_id, reading.peer).await {
+        let context = (self.shared, self.authenticator);
+        match session_store::authorize(context, &reading.principal, &reading.client_id, reading.peer).await {
             Ok(()) => Ok(()),
-            Err(Refused::Denied(_)) => Err(SubscribeAckReason::NotAuthorized.into()),
+            Err(ConsumerRejection::Denied(_)) => Err(SubscribeAckReason::NotAuthorized.into()),
             Err(error) => Err(SubscribeError::Unavailable(error.to_string())),
         }
     }
 
     /// Clients repeat their subscriptions one by one, and all share the session's offsets. So a further filter reads the
     /// records again that earlier filters have passed since the session resumed.
-    fn replay(&mut self, needed: &BTreeSet<FeedPart>) {
-        let leap = self.leap();
+    fn replay(&mut self, needed: &BTreeSet<FeedPartition>) {
+        let epoch = self.next_epoch();
         let Some(source) = self.sources.get_mut("") else {
             return;
         };
@@ -140,63 +143,67 @@ impl Session<'_> {
                 let until = delivered.entry(filter.text.clone()).or_default();
                 *until = part.next.max(*until);
             }
-            (part.next, part.leap, part.is_read) = (resumed, leap, false);
+            (part.next, part.epoch, part.is_fetching) = (resumed, epoch, false);
         }
     }
 
-    fn parts_of(&self, filter: &Filter) -> BTreeSet<FeedPart> {
-        let (backend, tenant) = (self.backend(), self.reading.signed.tenant);
-        filter.parts(backend.shard_count(), |device| {
+    fn partitions_of(&self, filter: &SubscriptionFilter) -> BTreeSet<FeedPartition> {
+        let (backend, tenant) = (self.backend(), self.reading.principal.tenant);
+        filter.partitions(backend.shard_count(), |device| {
             backend.shard_of(&DeviceKey::new(tenant, device))
         })
     }
 
     /// Sets the start of non-shared subscriptions: the stored offsets of a resumed session, or else the feed's end.
     /// `false`: there are too many groups.
-    async fn begin(&mut self, needed: &BTreeSet<FeedPart>) -> Result<bool, CallError> {
+    async fn init_offsets(&mut self, needed: &BTreeSet<FeedPartition>) -> Result<bool, CallError> {
         let group = self.store.group.clone();
         let known = self.sources.get("");
-        let is_missing = |part: &&FeedPart| known.is_none_or(|source| !source.parts.contains_key(part));
-        let missing: Vec<FeedPart> = needed.iter().filter(is_missing).copied().collect();
-        if self.former.is_none() {
-            let former = self.backend().feed_group(group.clone(), DEADLINE).await?;
-            if former.is_some() && (self.reading.is_clean || !self.reading.is_persistent()) {
+        let is_missing = |part: &&FeedPartition| known.is_none_or(|source| !source.parts.contains_key(part));
+        let missing: Vec<FeedPartition> = needed.iter().filter(is_missing).copied().collect();
+        if self.stored_cursors.is_none() {
+            let stored = self.backend().feed_group(group.clone(), DEADLINE).await?;
+            if stored.is_some() && (self.reading.is_clean || !self.reading.is_persistent()) {
                 // A clean start discards the stored session. So does an expiry of 0, which resumes it one last time.
-                drop(self.backend().move_group(group.clone(), None, DEADLINE).await?);
+                drop(self.backend().set_group_offsets(group.clone(), None, DEADLINE).await?);
             }
-            let former = former.filter(|_| !self.reading.is_clean);
-            let cursors = former.map(|former| former.cursors).unwrap_or_default();
+            let stored = stored.filter(|_| !self.reading.is_clean);
+            let cursors = stored.map(|stored| stored.cursors).unwrap_or_default();
             self.resumed = cursors.iter().map(|(part, cursor)| (*part, cursor.next)).collect();
-            self.former = Some(cursors);
+            self.stored_cursors = Some(cursors);
         }
-        let mut former = self.former.clone().unwrap_or_default();
-        let mut begins = self
-            .ends(missing.iter().filter(|part| !former.contains_key(part)))
+        let mut stored = self.stored_cursors.clone().unwrap_or_default();
+        let mut start_offsets = self
+            .end_offsets(missing.iter().filter(|part| !stored.contains_key(part)))
             .await?;
-        let again = missing
+        let restored = missing
             .iter()
-            .filter_map(|part| Some((*part, former.remove(part)?.next)));
-        begins.extend(again.collect::<Vec<_>>());
-        self.former = Some(former);
-        let leap = self.leap();
-        if self.reading.is_persistent() && !begins.is_empty() {
-            let claim = Claim::new(self.me, now());
-            let cursors = begins.iter().map(|(part, next)| (*part, cursor_of(*next, claim)));
+            .filter_map(|part| Some((*part, stored.remove(part)?.next)));
+        start_offsets.extend(restored.collect::<Vec<_>>());
+        self.stored_cursors = Some(stored);
+        let epoch = self.next_epoch();
+        if self.reading.is_persistent() && !start_offsets.is_empty() {
+            let claim = PartitionClaim::new(self.member_id, now());
+            let cursors = start_offsets
+                .iter()
+                .map(|(part, next)| (*part, cursor_of(*next, claim)));
             if !self.store.commit(cursors.collect()).await? {
                 return Ok(false);
             }
         }
         let source = self.sources.entry(String::new()).or_default();
         source.group = self.reading.is_persistent().then_some(group);
-        source
-            .parts
-            .extend(begins.into_iter().map(|(part, next)| (part, Part::from(next, leap))));
+        source.parts.extend(
+            start_offsets
+                .into_iter()
+                .map(|(part, next)| (part, PartitionState::from(next, epoch))),
+        );
         Ok(true)
     }
 
     /// Sees to it that the group of a shared subscription is known, with all its parts. Who reads them shows when it is
     /// looked at.
-    async fn join(&mut self, name: &str, needed: &BTreeSet<FeedPart>) -> Result<bool, CallError> {
+    async fn join_group(&mut self, name: &str, needed: &BTreeSet<FeedPartition>) -> Result<bool, CallError> {
         let group = self.group(name);
         let known = self
             .backend()
@@ -204,16 +211,16 @@ impl Session<'_> {
             .await?
             .unwrap_or_default();
         let missing = needed.iter().filter(|part| !known.cursors.contains_key(part));
-        let ends = self.ends(missing).await?;
-        if !ends.is_empty() {
+        let end_offsets = self.end_offsets(missing).await?;
+        if !end_offsets.is_empty() {
             let free = |next| FeedCursor {
                 next,
-                note: String::new(),
+                metadata: String::new(),
             };
-            let cursors = ends.into_iter().map(|(part, next)| (part, free(next))).collect();
+            let cursors = end_offsets.into_iter().map(|(part, next)| (part, free(next))).collect();
             if self
                 .backend()
-                .move_group(group.clone(), Some(cursors), DEADLINE)
+                .set_group_offsets(group.clone(), Some(cursors), DEADLINE)
                 .await?
                 .is_err()
             {
@@ -222,21 +229,24 @@ impl Session<'_> {
         }
         let source = self.sources.entry(name.to_owned()).or_default();
         (source.group, source.is_shared) = (Some(group), true);
-        self.look_at = Instant::now();
+        self.next_poll_at = Instant::now();
         Ok(true)
     }
 
     fn group(&self, name: &str) -> FeedGroupKey {
         FeedGroupKey {
-            tenant: self.reading.signed.tenant,
+            tenant: self.reading.principal.tenant,
             name: name.to_owned(),
         }
     }
 
     /// The number that the next record of each part gets.
-    async fn ends(&self, parts: impl Iterator<Item = &FeedPart>) -> Result<BTreeMap<FeedPart, u64>, CallError> {
-        let ends = parts.map(|part| async move {
-            let query = self.query(*part, FeedFrom::End, (0, Duration::ZERO));
+    async fn end_offsets(
+        &self,
+        parts: impl Iterator<Item = &FeedPartition>,
+    ) -> Result<BTreeMap<FeedPartition, u64>, CallError> {
+        let end_offsets = parts.map(|part| async move {
+            let query = self.query(*part, FeedStart::End, (0, Duration::ZERO));
             let mut attempt = 0;
             loop {
                 match self.backend().feed(query.clone(), attempt).await {
@@ -244,10 +254,12 @@ impl Session<'_> {
                     Err(error) if attempt == 20 => return Err(error),
                     Err(_) => attempt += 1,
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         });
-        try_join_all(ends).await.map(|ends| ends.into_iter().collect())
+        try_join_all(end_offsets)
+            .await
+            .map(|end_offsets| end_offsets.into_iter().collect())
     }
 
     pub(super) fn unsubscribe(&mut self, text: &str) -> UnsubscribeAckReason {
@@ -266,10 +278,10 @@ impl Session<'_> {
             false => none,
         };
         match source.filters.is_empty() {
-            true => self.save(source.group.clone(), source.farewell()),
+            true => self.commit_offsets(source.group.clone(), source.final_offsets()),
             false => {
-                let wanted = source.wanted(|filter| self.parts_of(filter));
-                source.parts.retain(|part, _| source.is_shared || wanted.contains(part));
+                let needed = source.needed_partitions(|filter| self.partitions_of(filter));
+                source.parts.retain(|part, _| source.is_shared || needed.contains(part));
                 self.sources.insert(name.to_owned(), source);
             }
         }

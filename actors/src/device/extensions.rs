@@ -1,0 +1,127 @@
+//! What commands and answers have gained since their bytes were fixed. It travels behind them, where all nodes can
+//! read it; those that cannot are told in words that they know.
+
+use serde::{Deserialize, Serialize};
+
+use super::{CloseCause, Command, CommandResponse, Refusal};
+use crate::level::Level;
+
+/// Follows a command from level 1 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandExtension {
+    /// [`super::OpenSession::model`].
+    model: Option<String>,
+}
+
+impl CommandExtension {
+    pub fn extract(command: &Command) -> Self {
+        match command.without_audit() {
+            Command::OpenSession(open) => Self {
+                model: open.model.clone(),
+            },
+            _ => Self::default(),
+        }
+    }
+
+    pub fn merge_into(self, command: &mut Command) {
+        match command {
+            Command::Audited { command, .. } => self.merge_into(command),
+            Command::OpenSession(open) => open.model = self.model,
+            _ => {}
+        }
+    }
+}
+
+/// Follows an answer from level 1 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResponseExtension {
+    /// [`super::DeviceView::messages`].
+    messages: u32,
+    /// [`super::TwinView::model`].
+    model: Option<String>,
+}
+
+impl ResponseExtension {
+    pub fn extract(answer: &CommandResponse) -> Self {
+        match answer {
+            CommandResponse::Device(device) => Self {
+                messages: device.messages,
+                model: None,
+            },
+            CommandResponse::Twin(twin) => Self {
+                messages: 0,
+                model: twin.model.clone(),
+            },
+            _ => Self::default(),
+        }
+    }
+
+    pub fn merge_into(self, answer: &mut CommandResponse) {
+        match answer {
+            CommandResponse::Device(device) => device.messages = self.messages,
+            CommandResponse::Twin(twin) => twin.model = self.model,
+            _ => {}
+        }
+    }
+}
+
+impl Command {
+    /// The same as far as nodes of that level can read what comes of it.
+    pub fn at_level(mut self, level: Level) -> Self {
+        if level >= Level::GOODBYE {
+            return self;
+        }
+        match &mut self {
+            Self::OpenSession(open) => open.model = None,
+            Self::CloseSession { cause, .. } => *cause = cause.downgraded(),
+            _ => {}
+        }
+        self
+    }
+}
+
+impl CloseCause {
+    /// In words of level 0.
+    fn downgraded(self) -> Self {
+        match self {
+            Self::Goodbye { with_will: true, .. } => Self::Abrupt,
+            Self::Goodbye { expiry_secs, .. } => Self::Graceful { expiry_secs },
+            other => other,
+        }
+    }
+}
+
+impl Refusal {
+    /// In words of level 0.
+    pub fn downgraded(&self) -> Self {
+        match self {
+            Self::IdReserved { .. } => Self::GatewayInvalid {
+                reason: self.to_string(),
+            },
+            other => other.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn close_cause_is_downgraded_for_level_0() {
+        let close = |cause| Command::CloseSession { generation: 7, cause };
+        let goodbye = |with_will| CloseCause::Goodbye {
+            expiry_secs: Some(9),
+            with_will,
+            is_answered: true,
+        };
+        for (original, level_0_cause) in [
+            (goodbye(false), CloseCause::Graceful { expiry_secs: Some(9) }),
+            (goodbye(true), CloseCause::Abrupt),
+            (CloseCause::GatewayLost, CloseCause::GatewayLost),
+        ] {
+            assert_eq!(close(original).at_level(Level::FIRST), close(level_0_cause));
+            assert_eq!(close(original).at_level(Level::GOODBYE), close(original));
+        }
+    }
+}

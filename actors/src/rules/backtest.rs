@@ -1,0 +1,175 @@
+//! What a rule would have made of one device's messages: the same step, without anybody who is told.
+
+mod groups;
+
+use std::sync::Arc;
+
+pub use groups::GroupBacktest;
+
+use super::context::RuleInput;
+use super::{evaluate_rules, AlarmTransition, RuleEvalCache, TenantRules};
+use crate::device::{
+    apply, DeviceState, Event, RegistrationStatus, TelemetryMessage, TelemetryRecorded, TwinSection, TwinSectionChanged,
+};
+use crate::expr::{ExprValue, FieldPath, NameRoot};
+use crate::id::DeviceKey;
+use crate::time::{ClockSteps, Timestamp};
+
+/// Looks at what time brings between two messages; a rule that wants more is not worth waiting for.
+const TIMER_EVALUATIONS_MAX: usize = 100_000;
+
+/// An alarm that would have been.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BacktestAlarm {
+    /// When the condition became true.
+    pub since: Timestamp,
+    pub raised_at: Timestamp,
+    /// `None`: it would be open still.
+    pub ended_at: Option<Timestamp>,
+    /// What the rule saw, as a JSON object.
+    pub values: String,
+}
+
+pub struct Backtest {
+    key: DeviceKey,
+    state: DeviceState,
+    cache: RuleEvalCache,
+    rules: Arc<TenantRules>,
+    steps: ClockSteps,
+    /// Values of messages that rules ask for, and whether any had one.
+    pub referenced_fields: Vec<(FieldPath, bool)>,
+    pub alarms: Vec<BacktestAlarm>,
+    /// What the device adds to its group, if the rule has `per`.
+    contribution: groups::GroupContribution,
+}
+
+impl Backtest {
+    /// `documents`: of the twin, in the order of [`TwinSection::ALL`]. `from`: the start of the trial, or the device's
+    /// registration if that is later.
+    pub fn new(key: DeviceKey, documents: [Option<String>; 3], rules: Arc<TenantRules>, from: Timestamp) -> Self {
+        let names = rules.all.iter().flat_map(|rule| rule.names());
+        let mut referenced_fields: Vec<(FieldPath, bool)> = Vec::new();
+        for name in names.filter(|name| name.root == NameRoot::Event) {
+            if !referenced_fields.iter().any(|(known, _)| *known == name) {
+                referenced_fields.push((name, false));
+            }
+        }
+        let mut backtest = Self {
+            referenced_fields,
+            contribution: groups::GroupContribution::new(from),
+            ..Self::unregistered(key, rules)
+        };
+        let registered = Event::DeviceRegistered {
+            status: RegistrationStatus::Enabled,
+            automatic: false,
+        };
+        backtest.apply_event(&registered, from);
+        for (section, json) in TwinSection::ALL.into_iter().zip(documents) {
+            let Some(json) = json else { continue };
+            let changed = TwinSectionChanged {
+                section,
+                ordinal: 0,
+                section_version: 1,
+                json,
+            };
+            backtest.apply_event(&Event::TwinSectionChanged(Box::new(changed)), from);
+        }
+        backtest
+    }
+
+    fn unregistered(key: DeviceKey, rules: Arc<TenantRules>) -> Self {
+        Self {
+            key,
+            state: DeviceState::default(),
+            cache: RuleEvalCache::default(),
+            rules,
+            steps: ClockSteps::default(),
+            referenced_fields: Vec::new(),
+            alarms: Vec::new(),
+            contribution: groups::GroupContribution::default(),
+        }
+    }
+
+    pub fn add_message(&mut self, telemetry: TelemetryMessage, at: Timestamp) {
+        self.add_batch([telemetry], at);
+    }
+
+    /// Evaluates messages that were stored in one commit.
+    pub fn add_batch(&mut self, batch: impl IntoIterator<Item = TelemetryMessage>, at: Timestamp) {
+        self.advance_to(at);
+        let mut events = Vec::new();
+        for telemetry in batch {
+            let recorded = Event::TelemetryRecorded(Box::new(TelemetryRecorded {
+                seq: self.state.telemetry.last_seq + 1,
+                ordinal: 0,
+                will: false,
+                packet: None,
+                message_ids_max: 0,
+                packet_ids_max: 0,
+                telemetry,
+            }));
+            if apply(&mut self.state, &recorded, at).is_ok() {
+                events.push(recorded);
+            }
+        }
+        self.evaluate(&events, at);
+        for (_, input) in events
+            .iter()
+            .filter_map(|event| RuleInput::from_event(event, &self.rules))
+        {
+            for (name, has_value) in self.referenced_fields.iter_mut().filter(|(_, has_value)| !has_value) {
+                *has_value = !matches!(input.value(&name.steps), ExprValue::Null);
+            }
+        }
+    }
+
+    /// Time passes without anything.
+    pub fn advance_to(&mut self, until: Timestamp) {
+        self.record_windows(until);
+        for _ in 0..TIMER_EVALUATIONS_MAX {
+            match self.state.due().rules.filter(|due| *due <= until) {
+                Some(due) => self.evaluate(&[], due),
+                None => return,
+            }
+        }
+    }
+
+    fn apply_event(&mut self, event: &Event, at: Timestamp) {
+        if apply(&mut self.state, event, at).is_ok() {
+            self.evaluate(std::slice::from_ref(event), at);
+        }
+    }
+
+    fn evaluate(&mut self, applied: &[Event], at: Timestamp) {
+        let device = (&self.key, &mut self.state);
+        let events = evaluate_rules(
+            &mut self.cache,
+            device,
+            (applied, false),
+            (&self.rules, &self.steps),
+            at,
+        );
+        self.record_silence(at);
+        self.collect_alarms(events);
+    }
+
+    fn collect_alarms(&mut self, events: Vec<Event>) {
+        for event in events {
+            let Event::AlarmChanged(changed) = event else { continue };
+            match changed.change {
+                AlarmTransition::Raised => self.alarms.push(BacktestAlarm {
+                    since: changed.alarm.since,
+                    raised_at: changed.alarm.raised_at.unwrap_or(changed.alarm.since),
+                    ended_at: None,
+                    values: changed.alarm.values,
+                }),
+                AlarmTransition::Cleared => {
+                    if let Some(last) = self.alarms.last_mut() {
+                        last.ended_at = changed.alarm.ended_at;
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! What a rule sees: the device as it is, what has just come from it, and what was gathered before.
+
+use std::cell::OnceCell;
+
+use serde_json::{json, Value as Json};
+
+use super::rule_set::Tables;
+use super::{Rule, RuleTrigger, TenantRules};
+use crate::device::{device_view, CloseCause, DeviceState, DeviceView, Event, TelemetryRecorded, TwinSection};
+use crate::event_time::TimeError;
+use crate::expr::{value_of, Aggregate, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded, ParsedBody};
+use crate::id::DeviceId;
+use crate::sums::RunningStats;
+use crate::time::Timestamp;
+
+/// What need not be found out again for each message. Can be lost at any time.
+#[derive(Default)]
+pub struct RuleEvalCache(Option<Box<DeviceEvalData>>);
+
+/// What rules may ask of a device beside its messages.
+pub(super) struct DeviceEvalData {
+    cache_key: EvalCacheKey,
+    pub view: DeviceView,
+    /// What rules look at of each; in the order of [`TwinSection::ALL`].
+    documents: [Option<Json>; 3],
+    /// In the order of the rules: whether each concerns the device.
+    pub applicable: Vec<bool>,
+    /// Likewise: the group in which each counts the device.
+    pub groups: Vec<Option<Box<str>>>,
+}
+
+/// While this is the same, so is the rest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct EvalCacheKey {
+    rules: u64,
+    twin: u64,
+    etag: u64,
+    enrolled: Option<Timestamp>,
+    connected: bool,
+}
+
+impl RuleEvalCache {
+    /// Nothing was found out yet.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Whether the device was last looked at with these rules.
+    pub(super) fn is_current_for(&self, rules: &TenantRules) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|cached| cached.cache_key.rules == rules.version)
+    }
+
+    /// `None`: the device is not registered.
+    pub(super) fn get_or_refresh(
+        &mut self,
+        id: &DeviceId,
+        state: &DeviceState,
+        rules: &TenantRules,
+    ) -> Option<&DeviceEvalData> {
+        let registration = state.registration.as_ref()?;
+        let cache_key = EvalCacheKey {
+            rules: rules.version,
+            twin: state.twin.version,
+            etag: registration.etag,
+            enrolled: registration.enrolled.as_ref().map(|enrolled| enrolled.last_at),
+            connected: state.session.as_deref().is_some_and(|session| session.connected),
+        };
+        if self.0.as_ref().is_none_or(|cached| cached.cache_key != cache_key) {
+            self.0 = Some(Box::new(DeviceEvalData::new(
+                cache_key,
+                device_view(id, state)?,
+                state,
+                rules,
+            )));
+        }
+        self.0.as_deref()
+    }
+}
+
+impl DeviceEvalData {
+    fn new(cache_key: EvalCacheKey, view: DeviceView, state: &DeviceState, rules: &TenantRules) -> Self {
+        let document = |section: TwinSection| {
+            let json = state.twin.section(section).json.as_deref();
+            let json = json.filter(|_| rules.members.has(section));
+            Some(
+                json.and_then(|json| rules.members.read(section, json.as_bytes()).ok())
+                    .unwrap_or_default(),
+            )
+        };
+        let mut cached = Self {
+            cache_key,
+            view,
+            documents: TwinSection::ALL.map(document),
+            applicable: Vec::new(),
+            groups: Vec::new(),
+        };
+        let context = EvalContext {
+            subject: EvalSubject::Device(&cached),
+            input: None,
+            sums: &[],
+            tables: &rules.tables,
+        };
+        let applies = |of: &crate::expr::Expr| of.matches(&context) == Ok(true);
+        let applicable = rules
+            .all
+            .iter()
+            .map(|rule| rule.device_filter.as_ref().is_none_or(applies));
+        let applicable: Vec<bool> = applicable.collect();
+        let group = |name: &FieldPath| match context.value(name) {
+            Ok(ExprValue::Null) | Err(_) => None,
+            Ok(ExprValue::Text(text)) => Some(text.as_ref().into()),
+            Ok(value) => Some(value.to_json().into()),
+        };
+        let groups = rules.all.iter().map(|rule| rule.per.as_ref().and_then(group));
+        let groups: Vec<Option<Box<str>>> = groups.collect();
+        let is_counted = |(index, applicable): (usize, bool)| {
+            applicable && (rules.all[index].per.is_none() || groups[index].is_some())
+        };
+        cached.applicable = applicable.into_iter().enumerate().map(is_counted).collect();
+        cached.groups = groups;
+        cached
+    }
+}
+
+/// Something that has come from a device, or happened to it.
+pub(super) enum RuleInput<'a> {
+    Telemetry {
+        recorded: &'a TelemetryRecorded,
+        /// Read when somebody asks.
+        body: OnceCell<ParsedBody>,
+        members: Option<&'a [String]>,
+    },
+    Other(Json),
+}
+
+impl<'a> RuleInput<'a> {
+    /// `None`: rules do not look at it. Names are those of live events.
+    pub fn from_event(event: &'a Event, rules: &'a TenantRules) -> Option<(RuleTrigger, Self)> {
+        let session = |change: &str, extra: Json| {
+            let mut json = json!({ "kind": "session", "change": change });
+            if let (Json::Object(json), Json::Object(extra)) = (&mut json, extra) {
+                json.extend(extra);
+            }
+            Some((RuleTrigger::Session, Self::Other(json)))
+        };
+        let message = |change: &str, number: u64| {
+            let json = json!({ "kind": "message", "change": change, "number": number });
+            Some((RuleTrigger::Message, Self::Other(json)))
+        };
+        match event {
+            Event::TelemetryRecorded(recorded) => Some((
+                RuleTrigger::Telemetry,
+                Self::Telemetry {
+                    recorded,
+                    body: OnceCell::new(),
+                    members: rules.body.as_deref(),
+                },
+            )),
+            Event::TwinSectionChanged(change) => {
+                let body: Json = serde_json::from_str(&change.json).unwrap_or_default();
+                let (section, version) = (change.section.name(), change.section_version);
+                let json = json!({ "kind": "twin", "section": section, "section_version": version, "body": body });
+                Some((RuleTrigger::Twin, Self::Other(json)))
+            }
+            Event::SessionOpened(opened) => session("connected", json!({ "node": opened.gateway.node })),
+            Event::SessionResumed { gateway, .. } => session("resumed", json!({ "node": gateway.node })),
+            Event::SessionExpired { .. } => session("expired", json!({})),
+            Event::SessionClosed { cause, .. } => {
+                let cause = match cause {
+                    CloseCause::Graceful { .. } | CloseCause::Goodbye { with_will: false, .. } => "graceful",
+                    CloseCause::Goodbye { .. } | CloseCause::Abrupt => "abrupt",
+                    CloseCause::GatewayLost => "gateway-lost",
+                };
+                session("disconnected", json!({ "cause": cause }))
+            }
+            Event::MessageQueued(queued) => {
+                let (number, id) = (queued.number, &queued.message.id);
+                let json = json!({ "kind": "message", "change": "queued", "number": number, "message_id": id });
+                Some((RuleTrigger::Message, Self::Other(json)))
+            }
+            Event::MessageSent { number, .. } => message("sent", *number),
+            Event::MessageEnded { number, outcome, .. } => message(outcome.name(), *number),
+            _ => None,
+        }
+    }
+
+    /// The event time for a rule; `None`: the time of storing applies.
+    pub fn event_time(&self, rule: &Rule) -> Result<Option<Timestamp>, TimeError> {
+        match (self, &rule.time) {
+            (Self::Telemetry { recorded, .. }, Some(source)) => {
+                source.read(&recorded.telemetry, |name| self.value(&name.steps))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// What stands under these names.
+    pub fn value(&self, steps: &[String]) -> ExprValue<'_> {
+        let (recorded, body, members) = match self {
+            Self::Other(json) => {
+                return ExprValue::of_json(crate::expr::lookup(json, steps));
+            }
+            Self::Telemetry {
+                recorded,
+                body,
+                members,
+            } => (recorded, body, members),
+        };
+        let telemetry = &recorded.telemetry;
+        match steps {
+            [first, rest @ ..] if first == "body" => {
+                let body = body.get_or_init(|| ParsedBody::read(*members, &telemetry.body));
+                ExprValue::of_json(body.get(*members, rest))
+            }
+            [first] => match first.as_str() {
+                "kind" => ExprValue::of_text(Some("telemetry")),
+                "stream" => ExprValue::of_text(Some(&telemetry.stream)),
+                "content_type" => ExprValue::of_text(telemetry.content_type.as_deref()),
+                "message_id" => ExprValue::of_text(telemetry.message_id.as_deref()),
+                "seq" => ExprValue::Number(crate::expr::ExprNumber::Integer(i128::from(recorded.seq))),
+                _ => ExprValue::Null,
+            },
+            [first, name] if first == "properties" => {
+                let mut properties = telemetry.properties.iter();
+                ExprValue::of_text(
+                    properties
+                        .find(|(cached, _)| cached == name)
+                        .map(|(_, value)| value.as_str()),
+                )
+            }
+            _ => ExprValue::Null,
+        }
+    }
+}
+
+/// What a rule looks at.
+#[derive(Clone, Copy)]
+pub(super) enum EvalSubject<'a> {
+    Device(&'a DeviceEvalData),
+    /// What all its devices have in common: a value, by its name.
+    Group(Option<&'a FieldPath>, &'a str),
+}
+
+pub(super) struct EvalContext<'a> {
+    pub subject: EvalSubject<'a>,
+    pub input: Option<&'a RuleInput<'a>>,
+    /// In the order of what the rule gathers.
+    pub sums: &'a [Option<RunningStats>],
+    pub tables: &'a Tables,
+}
+
+impl ExprSubject for EvalContext<'_> {
+    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
+        let input = |steps: &[String]| self.input.map_or(ExprValue::Null, |input| input.value(steps));
+        match (name.root, name.steps.as_slice()) {
+            (NameRoot::Event, [first]) if first == "device" => {
+                let EvalSubject::Device(cached) = self.subject else {
+                    return Ok(ExprValue::Null);
+                };
+                Ok(ExprValue::of_text(Some(cached.view.id.as_str())))
+            }
+            (NameRoot::Event, steps) => Ok(input(steps)),
+            (NameRoot::Table, [table, column]) => {
+                let Some(table) = self.tables.get(table) else {
+                    return Ok(ExprValue::Null);
+                };
+                let key = table.key.as_ref().map(|key| self.of_device(key));
+                Ok(table.value(key.transpose()?.as_ref(), column))
+            }
+            _ => self.of_device(name),
+        }
+    }
+
+    fn aggregate(&self, aggregate: Aggregate, at: usize) -> ExprValue<'_> {
+        aggregate.evaluate(self.sums.get(at).and_then(Option::as_ref))
+    }
+}
+
+impl EvalContext<'_> {
+    fn of_device(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
+        match self.subject {
+            EvalSubject::Device(cached) => value_of(&cached.view, &cached.documents, name),
+            EvalSubject::Group(group_field, group) if group_field == Some(name) => Ok(ExprValue::of_text(Some(group))),
+            EvalSubject::Group(..) => Ok(ExprValue::Null),
+        }
+    }
+}

@@ -1,0 +1,552 @@
+//! A rule as people write it, checked and made ready. A mistake is found here, and not by 7,000 devices.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde::Deserialize;
+
+use super::action::{self, RuleAction};
+use super::{Severity, SkipCounters, UndecidedCounter};
+use crate::event_time::TimeSource;
+use crate::expr::{AggregateInput, Expr, ExprDialect, FieldPath, NameRoot};
+use crate::time::Timestamp;
+use crate::wire::duration;
+
+/// Rules that remember something of one device; others pass it over.
+pub(super) const RULES_PER_DEVICE_MAX: usize = 32;
+/// Of `then`, and of `after`.
+const ACTIONS_MAX: usize = 8;
+/// Parts of a window, times what is gathered in each.
+const ACCUMULATORS_MAX: u64 = 120;
+pub(super) const PANES_MAX: u64 = 60;
+const LETS_MAX: usize = 16;
+/// How often a rule may read through what it is given.
+const WEIGHT_MAX: usize = 256;
+/// Values that an alarm tells.
+const REPORTED_VALUES_MAX: usize = 8;
+const LATE_MS_DEFAULT: u64 = 60_000;
+pub(super) const DAY_MS: u64 = 86_400_000;
+
+/// What a rule looks at.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RuleTrigger {
+    #[default]
+    Telemetry,
+    Twin,
+    Session,
+    Message,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RuleMode {
+    #[default]
+    Live,
+    Shadow,
+    Off,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RuleSpec {
+    #[serde(default)]
+    on: RuleTrigger,
+    #[serde(rename = "where")]
+    condition: Option<String>,
+    window: Option<RuleWindowSpec>,
+    #[serde(default, rename = "let")]
+    lets: BTreeMap<String, String>,
+    raise: Option<String>,
+    clear: Option<String>,
+    silent: Option<String>,
+    hold: Option<String>,
+    severity: Option<String>,
+    remind: Option<String>,
+    #[serde(default)]
+    latch: bool,
+    #[serde(default)]
+    mode: RuleMode,
+    time: Option<String>,
+    late: Option<String>,
+    early: Option<String>,
+    #[serde(default)]
+    then: Vec<action::ActionSpec>,
+    per: Option<String>,
+    #[serde(default)]
+    after: Vec<action::ActionSpec>,
+    /// For people.
+    #[serde(rename = "about")]
+    _about: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RuleWindowSpec {
+    Tumbling(String),
+    Hopping([String; 2]),
+    Session(String),
+    Last(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RuleWindow {
+    /// Each message is judged by itself.
+    None,
+    Hopping {
+        size_ms: u64,
+        hop_ms: u64,
+    },
+    /// Ends when nothing has come for so long.
+    Session {
+        gap_ms: u64,
+    },
+    Last(usize),
+}
+
+#[derive(Debug)]
+pub struct Rule {
+    pub name: String,
+    /// Of its definition.
+    pub revision: u64,
+    pub on: RuleTrigger,
+    /// What must be true of the device.
+    pub device_filter: Option<Expr>,
+    /// What must be true of the message.
+    pub(super) message_filter: Option<Expr>,
+    pub(super) window: RuleWindow,
+    pub(super) aggregates: Vec<AggregateInput>,
+    pub(super) raise: Option<Expr>,
+    pub(super) clear: Option<Expr>,
+    pub silent_ms: Option<u64>,
+    pub(super) hold_ms: u64,
+    pub severity: Severity,
+    pub(super) latch: bool,
+    /// The interval of reminders for an active alarm.
+    pub remind_ms: Option<u64>,
+    pub shadow: bool,
+    /// The source of the event time; `None`: the rule uses the time of storing.
+    pub time: Option<TimeSource>,
+    /// Whether it uses `lag` or `changed`.
+    pub(super) uses_previous: bool,
+    /// How long it waits for readings that arrive out of order.
+    pub(super) late_ms: Option<u64>,
+    /// … and so far ahead; beyond, a message is taken to bear no time.
+    pub(super) early_ms: u64,
+    pub(super) reported_values: Vec<(String, Expr)>,
+    /// What groups are made by: it looks at all devices together that have the same value here.
+    pub per: Option<FieldPath>,
+    pub then: Vec<RuleAction>,
+    pub after: Vec<RuleAction>,
+    /// It has failed in a way that no rule should, and nobody goes by it on this node.
+    quarantined: AtomicBool,
+    pub undecided: UndecidedCounter,
+    /// Earlier revisions, the newest first, and whether their windows and timers still hold.
+    pub(super) predecessors: Vec<(u64, bool)>,
+    /// The last known edit after which `where` may exclude messages that it selected before; 0: there was none.
+    pub(super) narrowed_at: Timestamp,
+    /// Readings that this node could not evaluate.
+    pub unevaluated: SkipCounters,
+}
+
+/// A duration in milliseconds.
+///
+/// # Errors
+/// It is none, or out of range.
+pub(super) fn parse_duration_in_range(name: &str, text: &str, min: u64, max: u64) -> Result<u64, String> {
+    let parsed = duration::parse(text.trim()).map_err(|error| format!("{name}: {error}"))?;
+    let ms = u64::try_from(parsed.as_millis()).unwrap_or(u64::MAX);
+    let show = |ms| duration::show(std::time::Duration::from_millis(ms));
+    match (min..=max).contains(&ms) {
+        true => Ok(ms),
+        false => Err(format!("{name} is {text}; {} to {} are allowed", show(min), show(max))),
+    }
+}
+
+impl RuleWindowSpec {
+    fn parse(&self) -> Result<RuleWindow, String> {
+        let length = |name: &str, text: &str| parse_duration_in_range(name, text, 1000, 7 * DAY_MS);
+        Ok(match self {
+            Self::Tumbling(size) => {
+                let size_ms = length("window.tumbling", size)?;
+                RuleWindow::Hopping {
+                    size_ms,
+                    hop_ms: size_ms,
+                }
+            }
+            Self::Hopping([size, hop]) => {
+                let (size_ms, hop_ms) = (length("window.hopping", size)?, length("window.hopping", hop)?);
+                if size_ms % hop_ms != 0 || size_ms / hop_ms > PANES_MAX {
+                    return Err(format!(
+                        "window.hopping is how long each window is and how often one ends, as [\"10m\", \"1m\"]: the first \
+                         is a multiple of the second, at most {PANES_MAX} times it"
+                    ));
+                }
+                RuleWindow::Hopping { size_ms, hop_ms }
+            }
+            Self::Session(gap) => RuleWindow::Session {
+                gap_ms: length("window.session", gap)?,
+            },
+            Self::Last(count) => match usize::try_from(*count) {
+                Ok(count @ 2..=60) => RuleWindow::Last(count),
+                _ => return Err("window.last is a number of messages from 2 to 60".to_owned()),
+            },
+        })
+    }
+}
+
+/// Reads one expression of a rule.
+fn expression(key: &str, text: &str, variables: &BTreeMap<String, Expr>) -> Result<Expr, String> {
+    let mut expr = match key {
+        "raise" | "clear" | "where" => Expr::parse(text, ExprDialect::Rule),
+        _ => Expr::formula(text, ExprDialect::Rule),
+    }
+    .map_err(|error| format!("{key}: {error}"))?;
+    expr.substitute(variables).map_err(|name| {
+        let known: Vec<&str> = variables.keys().map(String::as_str).collect();
+        let known = match known.is_empty() {
+            true => String::new(),
+            false => format!("; `let` names {}", known.join(", ")),
+        };
+        format!("{key}: `{name}` is nothing that a rule knows{known}; a value of a message is named as body.{name}")
+    })?;
+    match expr.weight() <= WEIGHT_MAX {
+        true => Ok(expr),
+        false => Err(format!(
+            "{key}: it is too long: names, values and characters of LIKE are {WEIGHT_MAX} at most"
+        )),
+    }
+}
+
+impl Rule {
+    /// # Errors
+    /// Says what is wrong with the text, which is a JSON object.
+    pub fn compile(name: &str, revision: u64, text: &str) -> Result<Option<Self>, String> {
+        let spec: RuleSpec = serde_json::from_str(text).map_err(|error| without_position(&error))?;
+        let none = BTreeMap::new();
+        if spec.lets.len() > LETS_MAX {
+            return Err(format!(
+                "let names {} values, at most {LETS_MAX} are allowed",
+                spec.lets.len()
+            ));
+        }
+        let lets = spec.lets.iter().map(|(name, text)| {
+            let read = expression(&format!("let.{name}"), text, &none)?;
+            Ok((name.clone(), read))
+        });
+        let mut lets = lets.collect::<Result<BTreeMap<_, _>, String>>()?;
+        if spec.per.is_some() && spec.silent.is_some() {
+            lets.insert(SILENT.to_owned(), Expr::member(SILENT));
+        }
+        let condition = spec.condition.as_deref().filter(|text| !text.trim().is_empty());
+        let condition = condition.map(|text| expression("where", text, &none)).transpose()?;
+        if condition.as_ref().is_some_and(Expr::has_aggregates) {
+            return Err(
+                "where: it says which messages count, each by itself; avg() and the like stand in raise".to_owned(),
+            );
+        }
+        let (device_filter, message_filter) = condition.map_or((None, None), Expr::split_device_terms);
+        let read =
+            |key: &str, text: &Option<String>| text.as_ref().map(|text| expression(key, text, &lets)).transpose();
+        let (mut raise, mut clear) = (read("raise", &spec.raise)?, read("clear", &spec.clear)?);
+        let silent = spec.silent.as_deref();
+        let silent_ms = silent
+            .map(|text| parse_duration_in_range("silent", text, 10_000, 90 * DAY_MS))
+            .transpose()?;
+        let per = spec.per.as_deref().map(group).transpose()?;
+        match (&raise, silent_ms) {
+            _ if per.is_some() => {}
+            (None, None) => {
+                return Err("say when it raises an alarm: raise = \"body.t > 80\", or silent = \"10m\"".to_owned())
+            }
+            (Some(_), Some(_)) => return Err("it has raise and silent; write a rule for each".to_owned()),
+            (None, Some(_)) if clear.is_some() || spec.window.is_some() || !lets.is_empty() => {
+                return Err("silent stands without window, let and clear: whatever comes ends the silence".to_owned())
+            }
+            (None, Some(_)) if spec.hold.is_some() => {
+                return Err("silent says how long it lasts; leave out hold".to_owned())
+            }
+            _ => {}
+        }
+        let mut window = spec
+            .window
+            .as_ref()
+            .map_or(Ok(RuleWindow::None), RuleWindowSpec::parse)?;
+        if silent_ms.is_none() {
+            for (key, part) in [("raise", &raise), ("clear", &clear)] {
+                part.as_ref()
+                    .map_or(Ok(()), |part| check_window(key, part, &mut window))?;
+            }
+        }
+        if per.is_some() {
+            check_group(
+                (&raise, silent_ms.is_some(), window),
+                spec.then.iter().chain(&spec.after),
+            )?;
+        }
+        lets.remove(SILENT);
+        let mut reported_values: Vec<(String, Expr)> = lets.into_iter().collect();
+        if reported_values.is_empty() {
+            reported_values = raise.as_ref().map(Expr::facts).unwrap_or_default();
+        }
+        reported_values.truncate(REPORTED_VALUES_MAX);
+        let mut aggregates = Vec::new();
+        for part in [&mut raise, &mut clear].into_iter().flatten() {
+            part.collect_aggregate_inputs(&mut aggregates);
+        }
+        reported_values
+            .iter_mut()
+            .for_each(|(_, part)| part.collect_aggregate_inputs(&mut aggregates));
+        let silent = Expr::member(SILENT);
+        if per.is_some() && silent_ms.is_some() && aggregates.iter().any(|aggregates| aggregates.expr != silent) {
+            return Err("with silent, a group is asked how many of it are: share(silent) or sum(silent)".to_owned());
+        }
+        let late = spec
+            .late
+            .as_deref()
+            .map(|text| parse_duration_in_range("late", text, 0, DAY_MS));
+        let late = late.transpose()?;
+        let hold_ms = spec
+            .hold
+            .map_or(Ok(0), |text| parse_duration_in_range("hold", &text, 0, 30 * DAY_MS))?;
+        let time = spec.time.as_deref().map_or(Ok(None), TimeSource::parse)?;
+        let reads_telemetry = spec.on == RuleTrigger::Telemetry && silent_ms.is_none();
+        if !reads_telemetry && time.as_ref().is_some_and(|source| source.field().is_some()) {
+            return Err("time names a field, which needs on = \"telemetry\" and no silent".to_owned());
+        }
+        let parts = || {
+            raise
+                .iter()
+                .chain(&clear)
+                .chain(reported_values.iter().map(|(_, part)| part))
+        };
+        let uses_previous = parts().any(Expr::uses_previous);
+        let late_ms = time.as_ref().map(|_| match window {
+            RuleWindow::None if hold_ms == 0 && silent_ms.is_none() => late.unwrap_or(0),
+            // The reorder buffer keeps only the values that aggregates gather.
+            RuleWindow::Last(_) if parts().any(|part| message_value(part).is_some()) => 0,
+            _ => late.unwrap_or(LATE_MS_DEFAULT),
+        });
+        let panes = match window {
+            RuleWindow::None | RuleWindow::Session { .. } => 1,
+            RuleWindow::Hopping { size_ms, hop_ms } if per.is_some() => {
+                (size_ms + late_ms.unwrap_or_default()).div_ceil(hop_ms) + GROUP_EXTRA_PANES
+            }
+            RuleWindow::Hopping { size_ms, hop_ms } => size_ms / hop_ms,
+            RuleWindow::Last(count) => count as u64,
+        };
+        if panes * aggregates.len() as u64 > ACCUMULATORS_MAX {
+            return Err(format!(
+                "the window has {panes} parts with {} values each, at most {ACCUMULATORS_MAX} of all are allowed; let it end less \
+                 often, or gather less",
+                aggregates.len()
+            ));
+        }
+        let severity = spec.severity.as_deref().map(|text| {
+            let known = Severity::ALL.map(Severity::name).join(", ");
+            Severity::from_name(text.trim()).ok_or(format!("severity is one of {known}, and not {text:?}"))
+        });
+        let (then, after) = (actions("then", spec.then)?, actions("after", spec.after)?);
+        if (late.is_some() || spec.early.is_some()) && time.is_none() {
+            let reason = "late is for time = \"device\" or a time field, and so is early";
+            return Err(reason.to_owned());
+        }
+        let rule = Self {
+            name: name.to_owned(),
+            revision,
+            on: spec.on,
+            device_filter,
+            message_filter,
+            window,
+            aggregates,
+            raise,
+            clear,
+            silent_ms,
+            hold_ms,
+            severity: severity.transpose()?.unwrap_or_default(),
+            latch: spec.latch,
+            remind_ms: action::reminder_interval(spec.remind.as_deref(), &then)?,
+            shadow: spec.mode == RuleMode::Shadow,
+            time: time.filter(|_| reads_telemetry),
+            uses_previous,
+            late_ms,
+            early_ms: parse_duration_in_range("early", spec.early.as_deref().unwrap_or("5m"), 0, DAY_MS)?,
+            reported_values,
+            per,
+            then,
+            after,
+            quarantined: AtomicBool::new(false),
+            undecided: UndecidedCounter::default(),
+            predecessors: Vec::new(),
+            narrowed_at: Timestamp(0),
+            unevaluated: SkipCounters::default(),
+        };
+        Ok((spec.mode != RuleMode::Off).then_some(rule))
+    }
+
+    /// Who is told, and what is done outside of the device's own commit; at the places of [`super::PendingNotification::action`].
+    pub fn notifications(&self) -> impl Iterator<Item = (usize, &action::NotificationAction)> {
+        let all = self.then.iter().chain(&self.after).enumerate();
+        all.filter_map(|(index, action)| match action {
+            RuleAction::Notify(notification) => Some((index, &**notification)),
+            RuleAction::Execute(_) => None,
+        })
+    }
+
+    /// The tables in which its expressions look up values.
+    pub fn table_names(&self) -> BTreeSet<String> {
+        let lookups = self.names().into_iter().filter(|name| name.root == NameRoot::Table);
+        lookups.filter_map(|name| name.steps.into_iter().next()).collect()
+    }
+
+    pub fn is_quarantined(&self) -> bool {
+        self.quarantined.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn quarantine(&self) {
+        self.quarantined.store(true, Ordering::Relaxed);
+    }
+
+    /// How long a group's windows are, how often one ends, and how long after its end it is judged; in milliseconds.
+    pub(super) fn group_times(&self) -> (u64, u64, u64) {
+        let (size_ms, hop_ms) = match (self.window, self.silent_ms) {
+            (RuleWindow::Hopping { size_ms, hop_ms }, None) => (size_ms, hop_ms),
+            (_, silent_ms) => {
+                let interval = (silent_ms.unwrap_or_default() / 10).clamp(GROUP_HOP_MS_MIN, 60_000);
+                (interval, interval)
+            }
+        };
+        (
+            size_ms,
+            hop_ms,
+            self.late_ms.unwrap_or_default() + GROUP_EVALUATION_DELAY_MS,
+        )
+    }
+
+    /// Whether the device's own record of its telemetry says when the rule heard of it last.
+    pub(super) fn sees_all_telemetry(&self) -> bool {
+        self.on == RuleTrigger::Telemetry && self.message_filter.is_none()
+    }
+
+    pub(super) fn names(&self) -> Vec<FieldPath> {
+        let conditions = [&self.device_filter, &self.message_filter, &self.raise, &self.clear]
+            .into_iter()
+            .flatten();
+        let reported_values = self.reported_values.iter().map(|(_, part)| part);
+        let aggregates = self.aggregates.iter().map(|aggregates| &aggregates.expr);
+        let names = conditions
+            .chain(reported_values)
+            .chain(aggregates)
+            .flat_map(Expr::names);
+        let time = self.time.as_ref().and_then(TimeSource::field).cloned();
+        names.chain(self.per.clone()).chain(time).collect()
+    }
+
+    /// Those members of a body that names lead into; `None`: somebody wants all of it.
+    pub(super) fn body_members(names: &[FieldPath]) -> Option<Vec<String>> {
+        let of_body = names
+            .iter()
+            .filter(|name| name.root == NameRoot::Event && name.steps.first().is_some_and(|step| step == "body"));
+        let members: Option<BTreeSet<String>> = of_body.map(|name| name.steps.get(1).cloned()).collect();
+        members.map(Vec::from_iter)
+    }
+}
+
+/// Windows of groups end no more often.
+const GROUP_HOP_MS_MIN: u64 = 10_000;
+/// So long after its end a group's window is judged: clocks of nodes differ, and messages are still on their way.
+const GROUP_EVALUATION_DELAY_MS: u64 = 2_000;
+/// So many parts more than the window has are remembered for its group: until it is judged, others begin.
+pub(super) const GROUP_EXTRA_PANES: u64 = 2;
+/// Within `share(silent)`: whether a device of the group is.
+const SILENT: &str = "silent";
+
+fn group(text: &str) -> Result<FieldPath, String> {
+    let mut names = FieldPath::parse_list(text, ExprDialect::Device).map_err(|error| format!("per: {error}"))?;
+    match names.pop() {
+        Some(name) if names.is_empty() && !name.is_document() => Ok(name),
+        _ => Err("per is one value of devices, as tags.site".to_owned()),
+    }
+}
+
+fn check_group<'a>(
+    (raise, is_silent, window): (&Option<Expr>, bool, RuleWindow),
+    mut actions: impl Iterator<Item = &'a action::ActionSpec>,
+) -> Result<(), String> {
+    let is_valid = match (raise, is_silent, window) {
+        (Some(raise), true, RuleWindow::None | RuleWindow::Last(_)) => raise.has_aggregates(),
+        (Some(_), false, RuleWindow::Hopping { hop_ms, .. }) if hop_ms < GROUP_HOP_MS_MIN => {
+            return Err("window: those of groups end every 10 s at most".to_owned());
+        }
+        (Some(_), false, RuleWindow::Hopping { .. }) => true,
+        _ => false,
+    };
+    if !is_valid {
+        return Err(
+            "per looks at many devices together: say window = { tumbling = \"5m\" } and raise = \"avg(body.t) > \
+                    80\", or silent = \"10m\" and raise = \"share(silent) > 0.2\""
+                .to_owned(),
+        );
+    }
+    match actions.any(|action| !action.supports_groups()) {
+        true => Err(
+            "a group has no twin and takes no messages; tell webhook, email, mqtt or kafka, or give its devices a job"
+                .to_owned(),
+        ),
+        false => Ok(()),
+    }
+}
+
+/// A value of one message has no place where a window holds many; and some functions need a window.
+fn check_window(key: &str, part: &Expr, window: &mut RuleWindow) -> Result<(), String> {
+    if *window == RuleWindow::None && part.has_aggregates() {
+        if part
+            .facts()
+            .iter()
+            .any(|(_, fact)| fact.has_aggregates() && !fact.needs_two_values())
+        {
+            return Err(format!(
+                "{key}: functions such as avg() are over many messages; say over which: window = {{ tumbling = \"5m\" }}"
+            ));
+        }
+        *window = RuleWindow::Last(2);
+    }
+    let is_timed = matches!(window, RuleWindow::Hopping { .. } | RuleWindow::Session { .. });
+    match message_value(part).filter(|_| is_timed) {
+        Some(text) => Err(format!(
+            "{key}: `{text}` is a value of one message, and a window holds many; write avg({text}), max({text}) or \
+             last({text})"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The first value of a message that `part` uses outside of an aggregate.
+fn message_value(part: &Expr) -> Option<String> {
+    let is_of_message =
+        |fact: &Expr| !fact.has_aggregates() && fact.names().iter().any(|name| name.root == NameRoot::Event);
+    let found = part.facts().into_iter().find(|(_, fact)| is_of_message(fact));
+    found.map(|(text, _)| text)
+}
+
+fn actions(key: &str, spec: Vec<action::ActionSpec>) -> Result<Vec<RuleAction>, String> {
+    if spec.len() > ACTIONS_MAX {
+        return Err(format!(
+            "{key} has {} parts, at most {ACTIONS_MAX} are allowed",
+            spec.len()
+        ));
+    }
+    let compiled = spec.into_iter().map(action::ActionSpec::compile);
+    compiled
+        .collect::<Result<_, _>>()
+        .map_err(|error| format!("{key}: {error}"))
+}
+
+/// Without the place in a text that nobody has written so.
+fn without_position(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    match text.rsplit_once(" at line ") {
+        Some((text, _)) => text.to_owned(),
+        None => text,
+    }
+}

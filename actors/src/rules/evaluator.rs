@@ -1,0 +1,704 @@
+//! What rules make of what happens to a device, and of time that passes without anything.
+//!
+//! Each step is decided on the device as it is after the one before, and becomes an event.
+
+mod edits;
+mod event_time;
+mod event_windows;
+mod reorder;
+mod windows;
+
+use serde_json::json;
+
+use super::alarm::NOTE_BYTES_MAX;
+use super::context::{EvalContext, EvalSubject, RuleInput};
+use super::definition::{RuleWindow, RULES_PER_DEVICE_MAX};
+use super::group::is_group;
+use super::unevaluated::{self, SkipReason};
+use super::verdict::RuleVerdict;
+use super::{
+    Alarm, AlarmChanged, AlarmHistoryEntry, AlarmTransition, DeviceRuleState, Pane, PendingNotification, RecentOutages,
+    Rule, RuleEvalCache, RuleState, RuleStateUpdate, RuleTimers, RuleTrigger, TenantRules,
+};
+use crate::audit::truncate_utf8;
+use crate::device::{apply, DeviceState, Event, RegistrationStatus};
+use crate::expr::Expr;
+use crate::id::DeviceKey;
+use crate::time::{ClockSteps, Timestamp};
+
+/// The longest time that devices get to reconnect after their tenant was enabled.
+pub const RECONNECT_GRACE_MS: u64 = 300_000;
+
+/// What follows from `happened`, which `state` has taken in; it takes in what follows as well. `is_asked`: look at
+/// everything, though nothing has happened.
+pub fn evaluate_rules(
+    cache: &mut RuleEvalCache,
+    device: (&DeviceKey, &mut DeviceState),
+    applied: (&[Event], bool),
+    rules: (&TenantRules, &ClockSteps),
+    now: Timestamp,
+) -> Vec<Event> {
+    evaluate_rules_after_outages(&RecentOutages::NONE, cache, device, applied, rules, now)
+}
+
+/// As [`evaluate_rules`], for a shard that was not always available.
+pub fn evaluate_rules_after_outages(
+    outages: &RecentOutages,
+    cache: &mut RuleEvalCache,
+    device: (&DeviceKey, &mut DeviceState),
+    (applied, is_forced): (&[Event], bool),
+    rules: (&TenantRules, &ClockSteps),
+    now: Timestamp,
+) -> Vec<Event> {
+    let mut evaluator = RuleEvaluator::new(cache, device, rules, now);
+    evaluator.outages = outages;
+    if evaluator.state.rules.is_some() {
+        if !evaluator.cache.is_current_for(evaluator.rules) {
+            evaluator.apply_edits();
+        }
+        evaluator.process_timers();
+    }
+    if is_forced || applied.iter().any(may_change_applicable_rules) {
+        evaluator.refresh_applicable_rules();
+    }
+    if applied.len() > 1 && evaluator.rules.all.iter().any(|rule| rule.time.is_some()) {
+        evaluator.evaluate_batch(applied);
+        return evaluator.events;
+    }
+    for event in applied {
+        if let Some((on, input)) = RuleInput::from_event(event, evaluator.rules) {
+            evaluator.evaluate_input(on, &input, |_, _| true);
+        }
+    }
+    evaluator.events
+}
+
+fn may_change_applicable_rules(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::DeviceRegistered { .. }
+            | Event::StatusChanged { .. }
+            | Event::DeviceDeleted
+            | Event::TwinSectionChanged(_)
+            | Event::SessionOpened(_)
+            | Event::SessionClosed { .. }
+            | Event::Enrolled { .. }
+            | Event::GatewayAssigned { .. }
+    )
+}
+
+/// Sets a rule aside by whose fault the process would otherwise fail again and again.
+struct QuarantineOnPanic<'a>(&'a Rule);
+
+impl Drop for QuarantineOnPanic<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.quarantine();
+            tracing::error!(
+                rule = self.0.name,
+                "a rule fails, and is set aside on this node; change it, or report it"
+            );
+        }
+    }
+}
+
+/// One device at one moment, and what rules make of it.
+pub(super) struct RuleEvaluator<'a> {
+    cache: &'a mut RuleEvalCache,
+    key: &'a DeviceKey,
+    state: &'a mut DeviceState,
+    rules: &'a TenantRules,
+    steps: &'a ClockSteps,
+    outages: &'a RecentOutages,
+    now: Timestamp,
+    pub events: Vec<Event>,
+}
+
+impl<'a> RuleEvaluator<'a> {
+    pub fn new(
+        cache: &'a mut RuleEvalCache,
+        (key, state): (&'a DeviceKey, &'a mut DeviceState),
+        (rules, steps): (&'a TenantRules, &'a ClockSteps),
+        now: Timestamp,
+    ) -> Self {
+        Self {
+            cache,
+            key,
+            state,
+            rules,
+            steps,
+            outages: &RecentOutages::NONE,
+            now,
+            events: Vec::new(),
+        }
+    }
+
+    fn push(&mut self, event: Event) {
+        // Decided on this very state.
+        if apply(self.state, &event, self.now).is_ok() {
+            self.events.push(event);
+        }
+    }
+
+    pub fn track(&self, rule: &str) -> Option<&RuleState> {
+        self.state.rules.as_deref()?.get(rule)
+    }
+
+    fn alarm(&self, rule: &str) -> Option<&Alarm> {
+        self.track(rule)?.alarm.as_deref()
+    }
+
+    /// Whether the device can keep state for the rule. If not, the reading is counted as unevaluated.
+    fn has_capacity(&self, rule: &str) -> bool {
+        let tracks = self.state.rules.as_deref();
+        if tracks.is_none_or(|tracks| tracks.all.len() < RULES_PER_DEVICE_MAX || tracks.get(rule).is_some()) {
+            return true;
+        }
+        if let Some(rule) = self.rules.get(rule) {
+            let device = self.key.device.as_str();
+            rule.unevaluated.record(SkipReason::TooManyRules, device);
+        }
+        false
+    }
+
+    /// When it will have lasted for so long; `None`: it has.
+    fn pending_until(&self, since: Timestamp, for_ms: u64) -> Option<Timestamp> {
+        let since = since.max(self.rules.restore.outage_end(self.now));
+        let passed = self.steps.elapsed_ms(since, self.now);
+        (passed < for_ms).then(|| self.now.plus_millis(for_ms - passed))
+    }
+
+    /// Evaluates the rules that `is_selected` accepts, given their index.
+    fn evaluate_input(&mut self, on: RuleTrigger, input: &RuleInput<'_>, is_selected: impl Fn(usize, &Rule) -> bool) {
+        let rules = self.rules;
+        for (index, rule) in rules.all.iter().enumerate() {
+            if !is_selected(index, rule) || rule.on != on || rule.is_quarantined() {
+                continue;
+            }
+            let _guard = QuarantineOnPanic(rule);
+            let alarm = self
+                .state
+                .rules
+                .as_deref()
+                .and_then(|tracks| tracks.get(&rule.name)?.alarm.as_deref());
+            let Some(device) = self.cache.get_or_refresh(&self.key.device, self.state, rules) else {
+                return;
+            };
+            let context = EvalContext {
+                subject: EvalSubject::Device(device),
+                input: Some(input),
+                sums: &[],
+                tables: &rules.tables,
+            };
+            let selects = |condition: &Expr| unevaluated::selects(rule, condition, &context);
+            if !device.applicable[index] || !rule.message_filter.as_ref().is_none_or(selects) {
+                continue;
+            }
+            if rule.silent_ms.is_some() {
+                self.record_activity(rule);
+            } else if rule.window == RuleWindow::None {
+                let verdict = RuleVerdict::of(rule, &context, false, alarm);
+                if rule.time.is_none() {
+                    self.apply_verdict(rule, verdict);
+                } else {
+                    let shown = reorder::reported_numbers(rule, &context);
+                    self.add_reading(rule, input, verdict, &shown);
+                }
+            } else {
+                let values = rule
+                    .aggregates
+                    .iter()
+                    .map(|gathered| gathered.value(&context).ok().flatten());
+                let values: Vec<Option<f64>> = values.collect();
+                unevaluated::record_unaggregated(rule, &context, &values);
+                self.add_to_window(rule, input, &values);
+            }
+        }
+    }
+
+    /// Something has come that ends a silence.
+    fn record_activity(&mut self, rule: &Rule) {
+        let Some(track) = self.track(&rule.name) else {
+            return self.start_silence_timer(rule);
+        };
+        let head = RuleTimers {
+            last_input_at: Some(self.now),
+            ..track.head
+        };
+        if rule.per.is_some() {
+            // Its group asks for that.
+            if head.until.is_some() || !rule.sees_all_telemetry() {
+                self.update_track(rule, RuleTimers { until: None, ..head }, None);
+            }
+        } else if track.alarm.is_some() {
+            let verdict = RuleVerdict {
+                raise: Some(false),
+                clear: true,
+                ..RuleVerdict::default()
+            };
+            self.update_track(rule, head, None);
+            self.apply_verdict(rule, verdict);
+        } else if !rule.sees_all_telemetry() {
+            self.update_track(rule, head, None);
+        }
+    }
+
+    /// From now on the device's silence is noticed.
+    fn start_silence_timer(&mut self, rule: &Rule) {
+        if !self.has_capacity(&rule.name) {
+            return;
+        }
+        // It may have been silent for long already.
+        let last_active = self.state.telemetry.last_at.filter(|_| rule.sees_all_telemetry());
+        let head = RuleTimers {
+            revision: rule.revision,
+            began_at: last_active.unwrap_or(self.now),
+            last_input_at: last_active.or(Some(self.now)),
+            ..RuleTimers::default()
+        };
+        self.update_track(rule, head, None);
+    }
+
+    fn last_activity(&self, rule: &Rule, head: &RuleTimers) -> Timestamp {
+        let own = head.last_input_at.unwrap_or(head.began_at);
+        match self.state.telemetry.last_at {
+            Some(last) if rule.sees_all_telemetry() => last.max(own),
+            _ => own,
+        }
+    }
+
+    /// When the device will count as silent; `None`: it does. Devices get time to reconnect after an outage, and after
+    /// their tenant was disabled.
+    fn silent_from(&self, last_active: Timestamp, silent_ms: u64) -> Option<Timestamp> {
+        let grace = self.pending_until(self.rules.tenant_changed, silent_ms.min(RECONNECT_GRACE_MS));
+        let outages = self.outages.after(last_active);
+        let after_outages = outages.map(|outage| self.pending_until(outage.end, outage.grace_ms(silent_ms)));
+        self.pending_until(last_active, silent_ms)
+            .max(grace.filter(|_| self.rules.tenant_changed > last_active))
+            .max(after_outages.max().flatten())
+    }
+
+    fn process_timers(&mut self) {
+        let (rules, now) = (self.rules, self.now);
+        let tracks = self.state.rules.as_deref();
+        let is_due = |track: &&RuleState| track.head.due.is_some_and(|due| due <= now);
+        let due: Vec<Box<str>> = tracks
+            .map_or(&[][..], |tracks| &tracks.all)
+            .iter()
+            .filter(is_due)
+            .map(|track| track.rule.clone())
+            .collect();
+        for name in due {
+            match rules.get(&name) {
+                // Its alarms stay as they are: nobody can say that they are over.
+                Some(rule) if rule.is_quarantined() => {}
+                Some(rule) => {
+                    let _guard = QuarantineOnPanic(rule);
+                    self.process_rule_timers(rule);
+                }
+                None => self.detach_rule(&name, "its rule is gone"),
+            }
+        }
+    }
+
+    /// What time has brought to one rule.
+    fn process_rule_timers(&mut self, rule: &Rule) {
+        match rule.window {
+            _ if rule.time.is_some() => self.advance_event_time(rule),
+            RuleWindow::Hopping { size_ms, hop_ms } => self.close_windows(rule, (size_ms, hop_ms)),
+            RuleWindow::Session { gap_ms } => {
+                let last_active = self.track(&rule.name).and_then(|track| track.head.last_input_at);
+                if last_active.is_some_and(|at| self.pending_until(at, gap_ms).is_none()) {
+                    self.evaluate_window(rule, None, (Timestamp(0), Timestamp(u64::MAX)));
+                    let head = self
+                        .track(&rule.name)
+                        .map_or_else(RuleTimers::default, |track| track.head);
+                    let head = RuleTimers {
+                        last_input_at: None,
+                        ..head
+                    };
+                    self.update_track(rule, head, Some((Timestamp(u64::MAX), None)));
+                }
+            }
+            RuleWindow::None | RuleWindow::Last(_) => {}
+        }
+        let silent_ms = rule.silent_ms.filter(|_| !is_group(&self.key.device));
+        if let Some((head, silent_ms)) = self.track(&rule.name).map(|track| track.head).zip(silent_ms) {
+            let last_active = self.last_activity(rule, &head);
+            let is_silent = self.silent_from(last_active.max(head.began_at), silent_ms).is_none();
+            if is_silent && rule.per.is_some() {
+                let until = head.until.or(Some(self.now));
+                self.update_track(rule, RuleTimers { until, ..head }, None);
+            } else if is_silent && self.alarm(&rule.name).is_none() {
+                let verdict = RuleVerdict {
+                    raise: Some(true),
+                    values: json!({ "last_at": last_active.to_string() }).to_string(),
+                    since: Some(last_active),
+                    ..RuleVerdict::default()
+                };
+                self.apply_verdict(rule, verdict);
+            }
+        }
+        match self.alarm(&rule.name).cloned() {
+            // The watermark ends its hold.
+            Some(alarm) if alarm.raised_at.is_none() && rule.time.is_some() => {}
+            Some(alarm) if alarm.raised_at.is_none() => {
+                let verdict = RuleVerdict {
+                    raise: Some(true),
+                    values: alarm.values,
+                    ..RuleVerdict::default()
+                };
+                self.apply_verdict(rule, verdict);
+            }
+            Some(mut alarm) if alarm.snoozed_until.is_some_and(|until| until <= self.now) => {
+                alarm.snoozed_until = None;
+                self.change(&rule.name, alarm, (AlarmTransition::Woke, "", ""));
+            }
+            Some(alarm) if self.next_reminder(rule, &alarm).is_some_and(|at| at <= self.now) => {
+                self.change(&rule.name, alarm, (AlarmTransition::Reminded, "", ""));
+            }
+            _ => {}
+        }
+        if let Some(head) = self.track(&rule.name).map(|track| track.head) {
+            self.update_track(rule, head, None);
+        }
+    }
+
+    fn next_reminder(&self, rule: &Rule, alarm: &Alarm) -> Option<Timestamp> {
+        let interval_ms = rule.remind_ms?;
+        Some(
+            self.pending_until(alarm.last_notified()?, interval_ms)
+                .unwrap_or(self.now),
+        )
+    }
+
+    /// Whom rules concern may have changed, and so may the rules.
+    fn refresh_applicable_rules(&mut self) {
+        let rules = self.rules;
+        let is_enabled = matches!(&self.state.registration, Some(known) if known.status == RegistrationStatus::Enabled);
+        let known = self.cache.get_or_refresh(&self.key.device, self.state, rules);
+        let (applicable, groups) = known
+            .map(|known| (known.applicable.clone(), known.groups.clone()))
+            .unzip();
+        let tracks = self.state.rules.as_deref().map_or(&[][..], |tracks| &tracks.all);
+        let tracked: Vec<(Box<str>, Option<Box<str>>)> = tracks
+            .iter()
+            .map(|track| (track.rule.clone(), track.group.clone()))
+            .collect();
+        for (name, group) in tracked {
+            let index = rules.all.iter().position(|rule| *rule.name == *name);
+            let reason = match (&applicable, index) {
+                (None, Some(index)) if is_group(&self.key.device) && rules.all[index].per.is_some() => continue,
+                (None, _) if !is_group(&self.key.device) => "the device was deleted",
+                (None, _) | (_, None) => "its rule is gone",
+                (Some(applicable), Some(index)) if !applicable[index] => {
+                    "the rule does not concern the device any more"
+                }
+                (_, Some(index)) if rules.all[index].silent_ms.is_some() && !is_enabled => "the device is disabled",
+                (_, Some(index)) if groups.as_ref().is_some_and(|groups| groups[index] != group) => {
+                    "the device is in another group"
+                }
+                _ => continue,
+            };
+            self.detach_rule(&name, reason);
+        }
+        let Some(applicable) = applicable.filter(|_| is_enabled) else {
+            return;
+        };
+        for (rule, _) in rules.all.iter().zip(applicable).filter(|(_, applicable)| *applicable) {
+            if rule.silent_ms.is_some() && !rule.is_quarantined() && self.track(&rule.name).is_none() {
+                self.start_silence_timer(rule);
+            }
+        }
+    }
+
+    /// The rule has nothing to do with the device any more.
+    pub fn detach_rule(&mut self, name: &str, reason: &str) {
+        if let Some(mut alarm) = self.alarm(name).cloned() {
+            alarm.ended_at = Some(self.now);
+            let change = match alarm.raised_at {
+                Some(_) => AlarmTransition::Cleared,
+                None => AlarmTransition::Passed,
+            };
+            self.change(name, alarm, (change, "", reason));
+        }
+        self.push(Event::RuleStateChanged(Box::new(RuleStateUpdate {
+            rule: name.into(),
+            head: None,
+            from: Timestamp(0),
+            pane: None,
+            group: None,
+        })));
+    }
+
+    /// What a verdict does to the rule's alarm.
+    pub fn apply_verdict(&mut self, rule: &Rule, verdict: RuleVerdict) {
+        let now = verdict.at.unwrap_or(self.now);
+        let open = self.alarm(&rule.name);
+        let is_hold_elapsed = |alarm: &Alarm| match verdict.at {
+            Some(at) => alarm.since.plus_millis(rule.hold_ms) <= at,
+            None => self.pending_until(alarm.since, rule.hold_ms).is_none(),
+        };
+        let is_true = verdict.raise == Some(true);
+        let change = match open {
+            None if !is_true || !self.has_capacity(&rule.name) => return,
+            None if rule.hold_ms > 0 => AlarmTransition::Began,
+            None => AlarmTransition::Raised,
+            Some(alarm) if alarm.raised_at.is_none() => match verdict.raise {
+                Some(false) => AlarmTransition::Passed,
+                Some(true) if is_hold_elapsed(alarm) => AlarmTransition::Raised,
+                _ => return,
+            },
+            Some(alarm) if alarm.over_at.is_some() && is_true => AlarmTransition::Returned,
+            Some(alarm) if alarm.over_at.is_some() || !verdict.clear => return,
+            Some(alarm) if rule.latch && alarm.acknowledged.is_none() => AlarmTransition::Latched,
+            Some(_) => AlarmTransition::Cleared,
+        };
+        let mut alarm = open.cloned().unwrap_or_else(|| Alarm {
+            number: self.state.version + 1,
+            severity: rule.severity,
+            shadow: rule.shadow,
+            since: verdict.since.unwrap_or(now),
+            raised_at: None,
+            over_at: None,
+            ended_at: None,
+            acknowledged: None,
+            snoozed_until: None,
+            values: String::new(),
+            steps: Vec::new(),
+            group: verdict.group,
+            notified: Vec::new(),
+        });
+        match change {
+            AlarmTransition::Raised => alarm.raised_at = Some(now),
+            AlarmTransition::Returned => alarm.over_at = None,
+            AlarmTransition::Latched => alarm.over_at = Some(now),
+            AlarmTransition::Passed | AlarmTransition::Cleared => alarm.ended_at = alarm.raised_at.max(Some(now)),
+            _ => {}
+        }
+        if !verdict.values.is_empty() {
+            alarm.values = verdict.values;
+        }
+        self.change(&rule.name, alarm, (change, "", ""));
+    }
+
+    pub fn change(&mut self, rule: &str, alarm: Alarm, (change, by, note): (AlarmTransition, &str, &str)) {
+        let mut alarm = alarm.with_entry(AlarmHistoryEntry {
+            at: self.now,
+            change,
+            by: truncate_utf8(by.to_owned(), NOTE_BYTES_MAX),
+            note: truncate_utf8(note.to_owned(), NOTE_BYTES_MAX),
+        });
+        let rules = self.rules;
+        let definition = rules.get(rule);
+        let notifications = self.owed(rule, &alarm, change);
+        if change == AlarmTransition::Raised {
+            let notified = notifications.iter().filter(|notifications| {
+                !notifications.to.is_empty() && !notifications.is_job() && !notifications.is_deferred()
+            });
+            alarm.notified = notified.map(|notifications| notifications.to.clone()).collect();
+        }
+        self.push(Event::AlarmChanged(Box::new(AlarmChanged {
+            rule: rule.into(),
+            revision: definition.map_or(0, |rule| rule.revision),
+            change,
+            is_retained: alarm.ended_at.is_some()
+                && alarm.raised_at.is_some()
+                && (self.state.registration.is_some() || alarm.group.is_some()),
+            alarm,
+            notifications,
+        })));
+        if let Some((rule, head)) = definition.zip(self.track(rule).map(|track| track.head)) {
+            self.update_track(rule, head, None);
+        }
+    }
+
+    /// Who is told: whoever hears that an alarm was raised also hears of its end.
+    fn owed(&self, rule: &str, alarm: &Alarm, change: AlarmTransition) -> Vec<PendingNotification> {
+        if alarm.shadow {
+            return Vec::new();
+        }
+        let mut recipients: Vec<(usize, String)> = match self.rules.get(rule) {
+            Some(rule) => {
+                let is_notified = |index: usize, is_destination: bool| match change {
+                    AlarmTransition::Raised => index < rule.then.len(),
+                    AlarmTransition::Woke | AlarmTransition::Reminded => index < rule.then.len() && is_destination,
+                    AlarmTransition::Cleared => index >= rule.then.len() || is_destination,
+                    _ => false,
+                };
+                let exists = self.state.registration.is_some() || alarm.group.is_some();
+                let notified = rule.notifications().filter(|(index, notice)| {
+                    let is_destination = notice.target.destination().is_some();
+                    (is_destination || exists) && is_notified(*index, is_destination)
+                });
+                let defers = self.rules.restore.is_paused() && self.state.registration.is_some();
+                let deferred = super::deferred::triggered(rule, change).filter(|_| defers);
+                notified
+                    .map(|(index, notice)| (index, notice.target.address()))
+                    .chain(deferred)
+                    .collect()
+            }
+            None => Vec::new(),
+        };
+        if change == AlarmTransition::Cleared {
+            edits::add_removed_destinations(&mut recipients, alarm);
+        } else if change == AlarmTransition::Reminded {
+            // Reminders do not accumulate during quiet hours or an outage of the destination.
+            let pending = self.state.rules.as_deref().map_or(&[][..], |tracks| &tracks.pending);
+            recipients.retain(|(_, to)| {
+                !pending
+                    .iter()
+                    .any(|owed| &*owed.rule == rule && &*owed.to == to.as_str())
+            });
+        }
+        let last = self
+            .state
+            .rules
+            .as_deref()
+            .map_or(0, |tracks: &DeviceRuleState| tracks.last_notification_number);
+        let owed = (last + 1..)
+            .zip(recipients)
+            .map(|(number, (index, to))| PendingNotification {
+                number,
+                at: self.now,
+                rule: rule.into(),
+                revision: self.rules.get(rule).map_or(0, |rule| rule.revision),
+                action: u8::try_from(index).unwrap_or(u8::MAX),
+                to: to.into(),
+                change,
+                alarm: Box::new(Alarm {
+                    // Alertmanager identifies an alert by its severity too, so the former ones have to be resolved.
+                    steps: alarm
+                        .steps
+                        .iter()
+                        .filter(|step| step.previous_severity().is_some())
+                        .cloned()
+                        .collect(),
+                    notified: Vec::new(),
+                    ..alarm.clone()
+                }),
+                merged: 0,
+            });
+        owed.collect()
+    }
+
+    /// Notes what is remembered, and when it has to be looked at again, unless that was known.
+    fn update_track(&mut self, rule: &Rule, mut head: RuleTimers, panes: Option<(Timestamp, Option<Pane>)>) {
+        head.due = self.due(rule, &head);
+        let is_known = self.track(&rule.name).is_some_and(|track| track.head == head);
+        if is_known && panes.is_none() {
+            return;
+        }
+        let (from, pane) = panes.unwrap_or((Timestamp(0), None));
+        let group = rule.per.as_ref().and_then(|_| self.group(rule));
+        self.push(Event::RuleStateChanged(Box::new(RuleStateUpdate {
+            rule: rule.name.as_str().into(),
+            head: Some(head),
+            from,
+            pane,
+            group,
+        })));
+    }
+
+    /// In which the rule counts the device.
+    fn group(&mut self, rule: &Rule) -> Option<Box<str>> {
+        let index = self
+            .rules
+            .all
+            .iter()
+            .position(|candidate| candidate.name == rule.name)?;
+        let candidate = self.cache.get_or_refresh(&self.key.device, self.state, self.rules)?;
+        candidate.groups[index].clone()
+    }
+
+    fn due(&self, rule: &Rule, head: &RuleTimers) -> Option<Timestamp> {
+        let now = self.now;
+        let alarm = self.alarm(&rule.name);
+        let hold_end = alarm.filter(|alarm| alarm.raised_at.is_none() && rule.time.is_none());
+        let hold_end = hold_end.map(|alarm| self.pending_until(alarm.since, rule.hold_ms).unwrap_or(now));
+        let after = |at: Timestamp, for_ms: u64| self.pending_until(at, for_ms).unwrap_or(now);
+        let window = match rule.window {
+            _ if rule.time.is_some() => self.event_time_due(rule, head),
+            RuleWindow::Hopping { .. } => head.until.map(|until| until.max(now)),
+            RuleWindow::Session { gap_ms } => head.last_input_at.map(|at| after(at, gap_ms)),
+            RuleWindow::None | RuleWindow::Last(_) => None,
+        };
+        let is_awaited = match rule.per {
+            Some(_) => head.until.is_none() && !is_group(&self.key.device),
+            None => alarm.is_none(),
+        };
+        let silence = rule.silent_ms.filter(|_| is_awaited);
+        let silence = silence.map(|silent_ms| {
+            let last_active = self.last_activity(rule, head).max(head.began_at);
+            self.silent_from(last_active, silent_ms).unwrap_or(now)
+        });
+        let snoozed = alarm.and_then(|alarm| alarm.snoozed_until);
+        let reminder = alarm.and_then(|alarm| self.next_reminder(rule, alarm));
+        let earliest = [hold_end, window, silence, snoozed, reminder]
+            .into_iter()
+            .flatten()
+            .min()?;
+        // To look too early does no harm, and each message would move it otherwise.
+        Some(match head.due {
+            Some(scheduled) if now < scheduled && scheduled <= earliest => scheduled,
+            _ => earliest,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::device::{TwinSection, TwinSectionChanged};
+    use crate::id::{DeviceId, TenantId};
+
+    /// Time goes on for a pending alarm, and for one of a rule that has failed it does not.
+    #[test]
+    fn quarantined_rule_leaves_alarms_unchanged() {
+        let text = r#"{"on":"twin","raise":"section = 'tags'","hold":"10s"}"#;
+        let rule = Arc::new(Rule::compile("r", 1, text).unwrap().unwrap());
+        let rules = TenantRules::new(1, vec![rule.clone()], Default::default());
+        let key = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("pump").unwrap());
+        let (mut state, steps) = (DeviceState::default(), ClockSteps::default());
+        let mut step = |event: Option<Event>, at: u64| {
+            event
+                .iter()
+                .for_each(|event| apply(&mut state, event, Timestamp(at)).unwrap());
+            let applied = (event.as_slice(), false);
+            let events = evaluate_rules(
+                &mut RuleEvalCache::default(),
+                (&key, &mut state),
+                applied,
+                (&rules, &steps),
+                Timestamp(at),
+            );
+            let changes = events.iter().filter_map(|event| match event {
+                Event::AlarmChanged(changed) => Some(changed.change),
+                _ => None,
+            });
+            changes.collect::<Vec<_>>()
+        };
+        let status = RegistrationStatus::Enabled;
+        step(
+            Some(Event::DeviceRegistered {
+                status,
+                automatic: false,
+            }),
+            1,
+        );
+        let changed = TwinSectionChanged {
+            section: TwinSection::Tags,
+            ordinal: 0,
+            section_version: 1,
+            json: "{}".into(),
+        };
+        assert_eq!(
+            step(Some(Event::TwinSectionChanged(Box::new(changed))), 1_000),
+            [AlarmTransition::Began]
+        );
+        rule.quarantine();
+        assert_eq!(step(None, 60_000), []);
+    }
+}

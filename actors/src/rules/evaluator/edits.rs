@@ -1,0 +1,223 @@
+//! Applies an edited rule to a device's open alarm, window and deadlines, and clears alarms by hand (`docs/adr/0080`).
+//!
+//! Applying edits is idempotent: state that is up to date yields no event.
+
+use super::super::group::is_group;
+use super::super::{
+    Alarm, AlarmChanged, AlarmHistoryEntry, AlarmState, AlarmTransition, PendingNotification, Rule, RuleTimers,
+    RuleTrigger,
+};
+use super::RuleEvaluator;
+use crate::device::Event;
+use crate::time::Timestamp;
+
+/// Destinations that an alarm remembers over all edits of its rule; the oldest are dropped.
+const NOTIFIED_MAX: usize = 16;
+
+impl<'a> RuleEvaluator<'a> {
+    /// The rules that have state for this device.
+    fn tracked_rules(&self) -> Vec<&'a Rule> {
+        let rules = self.rules;
+        let tracks = self.state.rules.iter().flat_map(|tracks| &tracks.all);
+        let known = tracks.filter_map(|track| rules.get(&track.rule));
+        known
+            .map(|rule| &**rule)
+            .filter(|rule| !rule.is_quarantined())
+            .collect()
+    }
+
+    /// Runs before anything is evaluated with rules that the device has not seen yet.
+    pub fn apply_edits(&mut self) {
+        self.refresh_applicable_rules();
+        for rule in self.tracked_rules() {
+            self.migrate_track(rule);
+            self.migrate_alarm(rule);
+        }
+    }
+
+    fn migrate_track(&mut self, rule: &Rule) {
+        let Some(old) = self.track(&rule.name).map(|track| track.head) else {
+            return;
+        };
+        if old.revision >= rule.revision || is_group(&self.key.device) {
+            return;
+        }
+        let is_same = match old.revision {
+            0 => Some(false),
+            revision => rule.shares_state_with(revision),
+        };
+        let revision = rule.revision;
+        let no_panes = Some((Timestamp(u64::MAX), None));
+        if let Some(silent_ms) = rule.silent_ms {
+            // After a restart the timer is trusted: restarting it would clear true alarms.
+            let mut head = match is_same {
+                Some(false) => self.fresh_silence_timer(rule),
+                _ => RuleTimers { revision, ..old },
+            };
+            let is_silent = self.steps.elapsed_ms(self.last_activity(rule, &head), self.now) >= silent_ms;
+            head.until = head.until.filter(|_| is_silent);
+            self.update_track(rule, head, no_panes);
+            if !is_silent && self.alarm(&rule.name).is_some_and(|alarm| alarm.over_at.is_none()) {
+                self.end_alarm(
+                    &rule.name,
+                    "",
+                    "the rule was edited, and the device is not silent for that long",
+                );
+            }
+        } else if is_same == Some(true) {
+            self.update_track(rule, RuleTimers { revision, ..old }, None);
+        } else if old.revision == 0 {
+            // It holds only an alarm.
+        } else if self.alarm(&rule.name).is_some() || rule.per.is_some() {
+            self.update_track(rule, RuleTimers::default(), no_panes);
+        } else {
+            self.detach_rule(&rule.name, "the rule was edited");
+        }
+    }
+
+    /// A timer for a rule that did not look for the same messages before.
+    fn fresh_silence_timer(&self, rule: &Rule) -> RuleTimers {
+        let last_at = self
+            .state
+            .telemetry
+            .last_at
+            .filter(|_| rule.on == RuleTrigger::Telemetry);
+        let heard_at = last_at.unwrap_or(self.now);
+        RuleTimers {
+            revision: rule.revision,
+            began_at: heard_at,
+            last_input_at: Some(heard_at),
+            ..RuleTimers::default()
+        }
+    }
+
+    fn migrate_alarm(&mut self, rule: &Rule) {
+        let Some(alarm) = self.alarm(&rule.name) else { return };
+        // The messages that raised it may be excluded now, and then none would clear it.
+        let is_older = alarm.steps.first().is_some_and(|step| step.at < rule.narrowed_at);
+        if is_older && rule.silent_ms.is_none() && alarm.over_at.is_none() {
+            return self.end_alarm(&rule.name, "", "the rule was edited, and selects other messages");
+        }
+        let goes_live = alarm.shadow && !rule.shadow;
+        let updated = |alarm: &Alarm| Alarm {
+            severity: rule.severity,
+            shadow: rule.shadow,
+            ..alarm.clone()
+        };
+        match alarm.state() {
+            AlarmState::Pending if (alarm.severity, alarm.shadow) != (rule.severity, rule.shadow) => {
+                let alarm = updated(alarm);
+                self.change(&rule.name, alarm, (AlarmTransition::Began, "", "the rule was edited"));
+            }
+            AlarmState::Pending => {
+                // `hold` may be shorter now.
+                let head = self.track(&rule.name).map(|track| track.head);
+                if let Some(head) = head.filter(|head| head.due.is_some_and(|due| due > self.now)) {
+                    self.update_track(rule, head, None);
+                }
+            }
+            AlarmState::Latched if goes_live || !rule.latch => {
+                self.end_alarm(&rule.name, "", "the rule was edited, and the condition is over");
+            }
+            _ if goes_live => {
+                let alarm = Alarm {
+                    raised_at: Some(self.now),
+                    acknowledged: None,
+                    snoozed_until: None,
+                    ..updated(alarm)
+                };
+                self.change(&rule.name, alarm, (AlarmTransition::Raised, "", "the rule is live now"));
+            }
+            AlarmState::Active if rule.remind_ms.is_some() => {
+                // `remind` may be new or shorter.
+                if let Some(head) = self.track(&rule.name).map(|track| track.head) {
+                    self.update_track(rule, head, None);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Gives raised alarms the severity of their rule. An active alarm is announced to destinations that were added,
+    /// and to all of them if its severity rose. From [`crate::level::Level::ALARM_EDITS`] on.
+    pub fn update_raised_alarms(&mut self) {
+        for rule in self.tracked_rules() {
+            let raised = self.alarm(&rule.name).filter(|alarm| alarm.raised_at.is_some());
+            let Some(mut alarm) = raised.cloned() else { continue };
+            let before = std::mem::replace(&mut alarm.severity, rule.severity);
+            let mut notifications = match alarm.state() == AlarmState::Active && !rule.shadow {
+                true => self.owed(&rule.name, &alarm, AlarmTransition::Raised),
+                false => Vec::new(),
+            };
+            let is_destination = |notifications: &PendingNotification| {
+                !notifications.to.is_empty() && !notifications.is_job() && !notifications.is_deferred()
+            };
+            notifications.retain(|notifications| {
+                is_destination(notifications) && (before < rule.severity || !alarm.notified.contains(&notifications.to))
+            });
+            if before == rule.severity && notifications.is_empty() {
+                continue;
+            }
+            for notifications in &notifications {
+                if !alarm.notified.contains(&notifications.to) {
+                    alarm.notified.push(notifications.to.clone());
+                }
+            }
+            let surplus = alarm.notified.len().saturating_sub(NOTIFIED_MAX);
+            alarm.notified.drain(..surplus);
+            let note = match before == rule.severity {
+                true => "the rule has a new destination".to_owned(),
+                false => AlarmHistoryEntry::severity_note(before, rule.severity),
+            };
+            let step = AlarmHistoryEntry {
+                at: self.now,
+                change: AlarmTransition::Edited,
+                by: String::new(),
+                note,
+            };
+            self.push(Event::AlarmChanged(Box::new(AlarmChanged {
+                rule: rule.name.as_str().into(),
+                revision: rule.revision,
+                change: AlarmTransition::Edited,
+                alarm: alarm.with_entry(step),
+                notifications,
+                is_retained: false,
+            })));
+        }
+    }
+
+    /// Ends the alarm, whatever its condition says. A device that is still silent gets a full period before the next.
+    pub fn clear_manually(&mut self, name: &str, by: &str, note: &str) {
+        let rules = self.rules;
+        let silence = rules
+            .get(name)
+            .filter(|rule| rule.silent_ms.is_some() && rule.per.is_none());
+        if let Some((rule, head)) = silence.zip(self.track(name).map(|track| track.head)) {
+            let began_at = self.now;
+            self.update_track(rule, RuleTimers { began_at, ..head }, None);
+        }
+        self.end_alarm(name, by, note);
+    }
+
+    fn end_alarm(&mut self, name: &str, by: &str, note: &str) {
+        let Some(mut alarm) = self.alarm(name).cloned() else {
+            return;
+        };
+        alarm.ended_at = Some(self.now);
+        let change = match alarm.raised_at {
+            Some(_) => AlarmTransition::Cleared,
+            None => AlarmTransition::Passed,
+        };
+        self.change(name, alarm, (change, by, note));
+    }
+}
+
+/// Adds to the recipients of an all-clear the destinations that were notified of the alarm and have been removed from
+/// the rule since. They belong to no action of the rule.
+pub(super) fn add_removed_destinations(recipients: &mut Vec<(usize, String)>, alarm: &Alarm) {
+    for destination in &alarm.notified {
+        if !recipients.iter().any(|(_, to)| **to == **destination) {
+            recipients.push((usize::from(u8::MAX), destination.to_string()));
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! All rules of all tenants, as the node that decides knows them. Handed to decisions, never to `apply`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
+
+use super::{DeviceRuleState, LookupTable, Rule, RuleState};
+use crate::expr::TwinProjection;
+use crate::id::TenantId;
+use crate::restore::RestoreState;
+use crate::time::Timestamp;
+
+/// Tables by name: what a row is looked up by, and its columns.
+pub type Tables = BTreeMap<String, Arc<LookupTable>>;
+
+#[derive(Clone, Debug, Default)]
+pub struct RuleSet {
+    /// Tells one from another.
+    pub version: u64,
+    /// The version of all definitions that it was read from.
+    pub definitions_version: u64,
+    /// The node's catalog is not confirmed, so it may lack the newest rules.
+    pub is_behind: bool,
+    /// Disabled tenants. Their rules are not evaluated, and their alarms stay as they are.
+    pub disabled: BTreeSet<TenantId>,
+    tenants: BTreeMap<TenantId, Arc<TenantRules>>,
+    restore: RestoreState,
+}
+
+/// The rules of one tenant, in the order of their names.
+#[derive(Debug, Default)]
+pub struct TenantRules {
+    pub version: u64,
+    pub all: Vec<Arc<Rule>>,
+    pub tables: Tables,
+    /// When the tenant was last changed, and so perhaps enabled again.
+    pub tenant_changed: Timestamp,
+    pub restore: RestoreState,
+    /// What of a twin they look at.
+    pub(super) members: TwinProjection,
+    /// Members of a message's body that they look at; `None`: all of it.
+    pub(super) body: Option<Vec<String>>,
+}
+
+impl RuleSet {
+    /// What cannot be read is left out: another version has written it.
+    pub fn new(version: u64, rules: impl IntoIterator<Item = (TenantId, Arc<Rule>)>) -> Self {
+        Self::with_tables(version, rules, BTreeMap::new())
+    }
+
+    pub fn with_tables(
+        version: u64,
+        rules: impl IntoIterator<Item = (TenantId, Arc<Rule>)>,
+        mut tables: BTreeMap<TenantId, Tables>,
+    ) -> Self {
+        let mut by_tenant: BTreeMap<TenantId, Vec<Arc<Rule>>> = BTreeMap::new();
+        for (tenant, rule) in rules {
+            by_tenant.entry(tenant).or_default().push(rule);
+        }
+        let tenants = by_tenant.into_iter().map(|(tenant, all)| {
+            let tables = tables.remove(&tenant).unwrap_or_default();
+            (tenant, Arc::new(TenantRules::new(version, all, tables)))
+        });
+        Self {
+            version,
+            definitions_version: 0,
+            is_behind: false,
+            disabled: BTreeSet::new(),
+            tenants: tenants.collect(),
+            restore: RestoreState::default(),
+        }
+    }
+
+    /// Sets the restore state of a book that was just built and is not shared yet.
+    #[must_use]
+    pub fn with_restore(mut self, restore: RestoreState) -> Self {
+        self.restore = restore;
+        for rules in self.tenants.values_mut() {
+            Arc::get_mut(rules).expect("the book is not shared yet").restore = restore;
+        }
+        self
+    }
+
+    pub fn restore(&self) -> RestoreState {
+        self.restore
+    }
+
+    pub fn for_tenant(&self, tenant: TenantId) -> Option<&Arc<TenantRules>> {
+        self.tenants.get(&tenant)
+    }
+
+    /// Whether a device remembers a rule that may be missing here only because the book is behind.
+    pub fn may_be_missing_rule(&self, tenant: TenantId, tracks: Option<&DeviceRuleState>) -> bool {
+        let is_unknown = |track: &RuleState| {
+            self.for_tenant(tenant)
+                .and_then(|rules| rules.get(&track.rule))
+                .is_none()
+        };
+        self.is_behind && tracks.is_some_and(|tracks| tracks.all.iter().any(is_unknown))
+    }
+
+    pub fn tenants(&self) -> impl Iterator<Item = (TenantId, &Arc<TenantRules>)> {
+        self.tenants.iter().map(|(tenant, rules)| (*tenant, rules))
+    }
+
+    /// Sets [`TenantRules::tenant_changed`] in a book that is not shared yet.
+    pub fn set_tenant_changed(&mut self, tenant: TenantId, at: Timestamp) {
+        if let Some(rules) = self.tenants.get_mut(&tenant).and_then(Arc::get_mut) {
+            rules.tenant_changed = at;
+        }
+    }
+
+    pub fn enabled_tenants(&self) -> impl Iterator<Item = (TenantId, &Arc<TenantRules>)> {
+        self.tenants().filter(|(tenant, _)| !self.disabled.contains(tenant))
+    }
+}
+
+impl PartialEq for RuleSet {
+    fn eq(&self, other: &Self) -> bool {
+        self.version == other.version
+    }
+}
+
+impl Eq for RuleSet {}
+
+impl TenantRules {
+    /// Of a tenant that has none.
+    pub fn none() -> &'static Self {
+        static NONE: LazyLock<TenantRules> = LazyLock::new(TenantRules::default);
+        &NONE
+    }
+
+    pub fn new(version: u64, all: Vec<Arc<Rule>>, tables: Tables) -> Self {
+        let mut names: Vec<_> = all.iter().flat_map(|rule| rule.names()).collect();
+        // Rows of tables are looked up by what stands in a twin.
+        names.extend(tables.values().filter_map(|table| table.key.clone()));
+        let body = Rule::body_members(&names);
+        Self {
+            version,
+            tenant_changed: Timestamp(0),
+            members: TwinProjection::from_names(None, &names),
+            all,
+            tables,
+            restore: RestoreState::default(),
+            body,
+        }
+    }
+
+    pub fn get(&self, name: &str) -> Option<&Arc<Rule>> {
+        self.all.iter().find(|rule| rule.name == name)
+    }
+}

@@ -1,0 +1,176 @@
+//! One fault from its injection to its undoing, on a thread of its own.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use super::journal::{FaultJournal, OpenFault};
+use super::recovery::run_cleanup;
+use super::{AgentMessage, HealReport, HealTrigger, InjectionRequest};
+use crate::fault_step::{process_resource, ActiveStep, CleanupAction, FaultStep, InjectionOutcome, StepContext};
+
+/// A long time is waited for in pieces, so that no arithmetic on it can overflow.
+const WAIT_SLICE: Duration = Duration::from_secs(3_600);
+
+/// Runs the fault to its end. `heal` brings who wants it healed.
+pub fn run_fault(
+    request: &InjectionRequest,
+    context: &Arc<StepContext>,
+    journal: &Mutex<FaultJournal>,
+    heal: &Receiver<HealTrigger>,
+    send: &dyn Fn(AgentMessage),
+) {
+    let until = Instant::now() + Duration::from_millis(request.ttl_ms);
+    let mut steps: Vec<ActiveStep> = request
+        .deeds
+        .iter()
+        .map(|fault_step| ActiveStep::new(fault_step.clone(), context.clone()))
+        .collect();
+    let report = |outcome| {
+        send(AgentMessage::Outcome {
+            fault: request.fault.clone(),
+            outcome,
+        });
+    };
+    let cleanup = match plan_cleanups(&mut steps) {
+        Ok(cleanup) => cleanup,
+        Err(reason) => return report(InjectionOutcome::Skipped(reason)),
+    };
+    let planned = OpenFault {
+        cleanup,
+        held_resources: request
+            .deeds
+            .iter()
+            .flat_map(|fault_step| fault_step.held_resources(&context.site))
+            .collect(),
+        stays: request.stays,
+        ..Default::default()
+    };
+    let (conflict, written) = {
+        let mut journal = lock(journal);
+        (
+            external_pause_reason(request, context, &journal),
+            journal.record_planned(&request.fault, planned),
+        )
+    };
+    match written {
+        Ok(()) => {}
+        Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {
+            return report(InjectionOutcome::Skipped(error.to_string()))
+        }
+        Err(error) => {
+            return report(InjectionOutcome::Skipped(format!(
+                "its undoing cannot be written down: {error}"
+            )))
+        }
+    }
+    // Told after the journals, which know whose doing it is.
+    if let Some(reason) = conflict {
+        let mut journal = lock(journal);
+        journal.release(&request.fault, false);
+        let _ = journal.record_healed(&request.fault);
+        return report(InjectionOutcome::Skipped(reason));
+    }
+    let (outcome, touched) = inject_all(&mut steps);
+    let is_installed = matches!(outcome, InjectionOutcome::Installed(_));
+    report(outcome);
+    let by = match is_installed {
+        true => hold(&mut steps, until, heal),
+        // What may have been done is undone at once.
+        false => HealTrigger::Asked,
+    };
+    steps.iter_mut().for_each(ActiveStep::release);
+    // Where nothing was done, nothing is undone: a node that is down may be another fault's.
+    let cleanup = lock(journal).release(&request.fault, touched);
+    let problem = run_cleanup(&cleanup, &context.site);
+    if problem.is_none() {
+        let _ = lock(journal).record_healed(&request.fault);
+    }
+    send(AgentMessage::Healed(HealReport {
+        fault: request.fault.clone(),
+        by,
+        problem,
+        hits: if is_installed { hits(&steps) } else { None },
+    }));
+}
+
+/// How often all of them acted; `None` where one does not know, and no other did.
+fn hits(steps: &[ActiveStep]) -> Option<u64> {
+    let counts: Vec<Option<u64>> = steps.iter().map(ActiveStep::hits).collect();
+    let sum: u64 = counts.iter().flatten().sum();
+    (sum > 0 || counts.iter().all(Option::is_some)).then_some(sum)
+}
+
+fn lock(journal: &Mutex<FaultJournal>) -> std::sync::MutexGuard<'_, FaultJournal> {
+    journal.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+fn plan_cleanups(steps: &mut [ActiveStep]) -> Result<Vec<CleanupAction>, String> {
+    let mut all = Vec::new();
+    for step in steps {
+        all.extend(step.plan_cleanup().map_err(|error| error.to_string())?);
+    }
+    Ok(all)
+}
+
+/// All deeds, up to the first that could not be done; and whether anything may have been.
+fn inject_all(steps: &mut [ActiveStep]) -> (InjectionOutcome, bool) {
+    let mut descriptions = Vec::new();
+    for step in steps {
+        match step.inject() {
+            InjectionOutcome::Installed(description) => descriptions.push(description),
+            InjectionOutcome::Skipped(reason) => return (InjectionOutcome::Skipped(reason), !descriptions.is_empty()),
+            other => return (other, true),
+        }
+    }
+    (InjectionOutcome::Installed(descriptions.join("; ")), true)
+}
+
+/// Until it is to be healed.
+fn hold(steps: &mut [ActiveStep], until: Instant, heal: &Receiver<HealTrigger>) -> HealTrigger {
+    let now = Instant::now();
+    let mut due: Vec<Option<Instant>> = steps
+        .iter()
+        .map(|step| step.first_tick_delay().map(|wait| now + wait))
+        .collect();
+    loop {
+        let now = Instant::now();
+        if now >= until {
+            return HealTrigger::Lease;
+        }
+        let next = due.iter().flatten().min().map_or(until, |at| (*at).min(until));
+        match heal.recv_timeout(next.saturating_duration_since(now).min(WAIT_SLICE)) {
+            Ok(by) => return by,
+            Err(RecvTimeoutError::Disconnected) => return HealTrigger::Warden,
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        let now = Instant::now();
+        for (step, due) in steps.iter_mut().zip(&mut due) {
+            if due.is_some_and(|at| at <= now) {
+                *due = step.tick().map(|wait| Instant::now() + wait);
+            }
+        }
+    }
+}
+
+/// Who was stopped by somebody else must not go on by our doing.
+fn external_pause_reason(request: &InjectionRequest, context: &StepContext, journal: &FaultJournal) -> Option<String> {
+    let paused = request.deeds.iter().filter_map(|fault_step| match fault_step {
+        FaultStep::Pause { node } | FaultStep::SlowStart { node, .. } => Some(*node),
+        _ => None,
+    });
+    let is_ours = |node: u64| {
+        journal
+            .open()
+            .values()
+            .any(|open| open.held_resources.contains(&process_resource(node)))
+    };
+    let is_stopped = |node: u64| context.site.process(node).is_ok_and(|process| process.is_stopped());
+    let mut external = paused.filter(|node| is_stopped(*node) && !is_ours(*node));
+    let node = external.next()?;
+    Some(format!("node {node} stands still already, by somebody else's doing"))
+}
+
+#[cfg(test)]
+#[path = "tests.rs"]
+mod tests;

@@ -1,0 +1,297 @@
+//! What a warden did and how to undo it: lines of JSON, synced before each deed. A torn line is a
+//! deed that was never done.
+//!
+//! What is over is written over the line that told of it, so that a full disk cannot keep it from
+//! being noted. The journal also knows which faults concern the same thing: what one of them did to it
+//! is undone when the last one is over.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::recovery::{self, PendingCleanup};
+use super::FaultOwner;
+use crate::fault_step::{resources_overlap, CleanupAction, ALL_PROCESSES};
+use crate::process::{boot_id, ProcessHandle};
+use crate::site::TargetCluster;
+
+pub(super) const EXTENSION: &str = "journal";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum JournalLine {
+    Begin {
+        site: Box<TargetCluster>,
+        warden: (u32, u64),
+        #[serde(default)]
+        boot: String,
+        #[serde(default)]
+        who: FaultOwner,
+    },
+    Planned {
+        fault: String,
+        undo: Vec<CleanupAction>,
+        /// What it keeps from being as it was: see [`crate::fault_step::FaultStep::holds`].
+        #[serde(default)]
+        holds: Vec<String>,
+        /// The environment of a drill, removed last.
+        #[serde(default)]
+        stays: bool,
+    },
+    Healed {
+        fault: String,
+    },
+}
+
+/// A fault that is not over.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct OpenFault {
+    pub cleanup: Vec<CleanupAction>,
+    pub held_resources: Vec<String>,
+    pub stays: bool,
+    /// How many of the steps are for what it has done itself, and not left to it by others.
+    pub(super) own_count: usize,
+    /// Where its lines are, and how long.
+    pub(super) lines: Vec<(u64, usize)>,
+}
+
+/// A journal that is being written; its lock is held while its warden lives.
+pub struct FaultJournal {
+    path: PathBuf,
+    file: File,
+    site: TargetCluster,
+    owner: FaultOwner,
+    open: BTreeMap<String, OpenFault>,
+}
+
+/// Where wardens of this user keep their journals: `HOLDFAST_WARDEN_STATE`, else the state directory
+/// of the user.
+pub fn state_dir() -> PathBuf {
+    let of = |name: &str| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
+    of("HOLDFAST_WARDEN_STATE")
+        .or_else(|| of("XDG_STATE_HOME").map(|dir| dir.join("holdfast/chaos")))
+        .or_else(|| of("HOME").map(|dir| dir.join(".local/state/holdfast/chaos")))
+        .unwrap_or_else(|| PathBuf::from("/var/tmp/holdfast-chaos"))
+}
+
+/// Held while it is looked what others do and written what this one will: two that begin at the same
+/// moment see each other.
+fn lock_dir(dir: &Path) -> Option<File> {
+    let file = File::open(dir).ok()?;
+    file.lock().ok().map(|()| file)
+}
+
+impl FaultJournal {
+    /// # Errors
+    /// The disk refuses, or somebody else is at work on this cluster (`ResourceBusy`).
+    pub fn create(dir: &Path, site: &TargetCluster, who: &FaultOwner) -> io::Result<Self> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let me = ProcessHandle::from_pid(std::process::id()).map_err(io::Error::other)?;
+        let path = dir.join(format!("warden-{}-{}.{EXTENSION}", me.pid, me.started_ticks()));
+        let _dir_lock = lock_dir(dir);
+        if let Some(reason) = recovery::cluster_conflict(dir, site, who) {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
+        }
+        // It holds the operator's token.
+        let file = OpenOptions::new()
+            .create_new(true)
+            .read(true)
+            .write(true)
+            .mode(0o600)
+            .open(&path)?;
+        file.try_lock()?;
+        let mut journal = Self {
+            path,
+            file,
+            site: site.clone(),
+            owner: who.clone(),
+            open: BTreeMap::new(),
+        };
+        let written = journal.site(site).and_then(|()| File::open(dir)?.sync_all());
+        if let Err(error) = written {
+            let _ = journal.remove();
+            return Err(error);
+        }
+        Ok(journal)
+    }
+
+    /// One whose warden is gone, to go on with; the caller holds its lock.
+    pub(super) fn resume(leftover: PendingCleanup, file: File) -> Self {
+        Self {
+            path: leftover.journal,
+            file,
+            site: leftover.site,
+            owner: leftover.owner,
+            open: leftover.open,
+        }
+    }
+
+    /// Where undoing happens from now on.
+    ///
+    /// # Errors
+    /// The disk refuses.
+    pub fn site(&mut self, site: &TargetCluster) -> io::Result<()> {
+        let me = ProcessHandle::from_pid(std::process::id()).map_err(io::Error::other)?;
+        self.site = site.clone();
+        let line = JournalLine::Begin {
+            site: Box::new(site.clone()),
+            warden: (me.pid, me.started_ticks()),
+            boot: boot_id(),
+            who: self.owner.clone(),
+        };
+        self.put(&line).map(drop)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Faults that are not over, by name.
+    pub fn open(&self) -> &BTreeMap<String, OpenFault> {
+        &self.open
+    }
+
+    /// # Errors
+    /// The disk refuses, or somebody else has broken the same thing (`ResourceBusy`): then the deed must
+    /// not be done.
+    pub fn record_planned(&mut self, fault: &str, mut entry: OpenFault) -> io::Result<()> {
+        let dir = self.path.parent().unwrap_or(Path::new(".")).to_owned();
+        let _dir_lock = lock_dir(&dir);
+        if let Some(reason) = recovery::resource_conflict(&dir, &self.path, &self.site, &entry) {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
+        }
+        if let Some(reason) = self.power_cut_conflict(&entry) {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
+        }
+        entry.lines = vec![self.put(&JournalLine::Planned {
+            fault: fault.to_owned(),
+            undo: entry.cleanup.clone(),
+            holds: entry.held_resources.clone(),
+            stays: entry.stays,
+        })?];
+        entry.own_count = entry.cleanup.len();
+        self.open.insert(fault.to_owned(), entry);
+        Ok(())
+    }
+
+    /// Nodes come back all at once after a power cut, and none of them may be another fault's.
+    fn power_cut_conflict(&self, planned: &OpenFault) -> Option<String> {
+        let is_power = |open: &OpenFault| open.held_resources.iter().any(|resource| resource == ALL_PROCESSES);
+        let is_process = |open: &OpenFault| {
+            open.held_resources
+                .iter()
+                .any(|resource| resources_overlap(resource, ALL_PROCESSES))
+        };
+        let conflicts =
+            |open: &OpenFault| (is_power(planned) && is_process(open)) || (is_power(open) && is_process(planned));
+        let (name, _) = self.open.iter().find(|(_, open)| conflicts(open))?;
+        Some(format!("{name} is not over, and one of them would end the other"))
+    }
+
+    /// How a fault is undone now, to be done at once; `is_there`: whether it has done anything itself. What
+    /// would end another one as well is left to that one, and is in its lines before this returns.
+    pub fn release(&mut self, fault: &str, was_injected: bool) -> Vec<CleanupAction> {
+        let Some(open) = self.open.get_mut(fault) else {
+            return Vec::new();
+        };
+        // From now on nothing more is left to it.
+        open.held_resources.clear();
+        let cleanup = open.cleanup[if was_injected { 0 } else { open.own_count }..].to_vec();
+        let (mut now, mut deferred) = (Vec::new(), BTreeMap::<String, Vec<CleanupAction>>::new());
+        for step in cleanup {
+            let ends = step.restored_resources(&self.site);
+            let held = |open: &OpenFault| {
+                open.held_resources
+                    .iter()
+                    .any(|resource| ends.iter().any(|end| resources_overlap(resource, end)))
+            };
+            let mut others = self.open.iter().filter(|(name, _)| *name != fault);
+            match others.find(|(_, other)| held(other)) {
+                Some((successor, _)) => deferred.entry(successor.clone()).or_default().push(step),
+                None => now.push(step),
+            }
+        }
+        for (successor, steps) in deferred {
+            if let Err(steps) = self.defer_to(&successor, steps) {
+                now.extend(steps);
+            }
+        }
+        now
+    }
+
+    /// Gives the steps back where they cannot be written down: done too early is better than never.
+    fn defer_to(&mut self, successor: &str, mut steps: Vec<CleanupAction>) -> Result<(), Vec<CleanupAction>> {
+        let Some(open) = self.open.get(successor) else {
+            return Err(steps);
+        };
+        steps.retain(|step| !open.cleanup.contains(step));
+        if steps.is_empty() {
+            return Ok(());
+        }
+        let line = JournalLine::Planned {
+            fault: successor.to_owned(),
+            undo: steps.clone(),
+            holds: open.held_resources.clone(),
+            stays: open.stays,
+        };
+        let Ok(at) = self.put(&line) else { return Err(steps) };
+        if let Some(open) = self.open.get_mut(successor) {
+            open.cleanup.extend(steps);
+            open.lines.push(at);
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// The disk refuses: after a crash it would be undone once more, which changes nothing.
+    pub fn record_healed(&mut self, fault: &str) -> io::Result<()> {
+        let Some(open) = self.open.remove(fault) else {
+            return Ok(());
+        };
+        let mut healed_line = serde_json::to_vec(&JournalLine::Healed {
+            fault: fault.to_owned(),
+        })?;
+        for (at, length) in open.lines {
+            // Room that is there already is there on a full disk, too.
+            healed_line.resize(length.saturating_sub(1).max(healed_line.len()), b' ');
+            self.file.write_all_at(&healed_line, at)?;
+        }
+        self.file.sync_data()
+    }
+
+    /// Where the line is, and how long.
+    fn put(&mut self, line: &JournalLine) -> io::Result<(u64, usize)> {
+        let mut bytes = serde_json::to_vec(line).map_err(io::Error::other)?;
+        bytes.push(b'\n');
+        let length = self.file.metadata()?.len();
+        let written = self
+            .file
+            .write_all_at(&bytes, length)
+            .and_then(|()| self.file.sync_data());
+        if written.is_err() {
+            // The next line begins where this one did, and not behind half of it.
+            let _ = self.file.set_len(length);
+        }
+        written.map(|()| (length, bytes.len()))
+    }
+
+    /// Nothing is left to undo.
+    ///
+    /// # Errors
+    /// The file cannot be removed.
+    pub fn remove(self) -> io::Result<()> {
+        fs::remove_file(&self.path)
+    }
+}
+
+#[cfg(test)]
+#[path = "journal_tests.rs"]
+pub(super) mod tests;

@@ -1,0 +1,239 @@
+//! What journals say to others than their warden: who is at work on a cluster, and what is left to
+//! undo of one that was killed.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::journal::{FaultJournal, JournalLine, OpenFault, EXTENSION};
+use super::{heal_log, FaultOwner, HealReport, HealTrigger};
+use crate::fault_step::{resources_overlap, CleanupAction};
+use crate::process::{boot_id, ProcessHandle};
+use crate::site::TargetCluster;
+
+/// Tries to undo, and the pause between two.
+const CLEANUP_ATTEMPTS: u32 = 10;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long somebody else may take who undoes the same.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Faults of one journal that were not healed.
+#[derive(Clone, Debug)]
+pub struct PendingCleanup {
+    pub journal: PathBuf,
+    pub site: TargetCluster,
+    pub owner: FaultOwner,
+    /// The warden, if it still lives and will do it itself.
+    pub agent: Option<ProcessHandle>,
+    /// The machine was started anew since: what was only in memory is over.
+    pub is_from_earlier_boot: bool,
+    pub open: BTreeMap<String, OpenFault>,
+}
+
+/// Journals with something left to undo, oldest first. Those of wardens that live are told too.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn pending_cleanups(dir: &Path) -> io::Result<Vec<PendingCleanup>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?,
+    };
+    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == EXTENSION));
+    paths.sort();
+    Ok(paths.iter().filter_map(|path| read(path)).collect())
+}
+
+pub(super) fn read(path: &Path) -> Option<PendingCleanup> {
+    let bytes = fs::read(path).ok()?;
+    let (mut header, mut at) = (None, 0);
+    let mut open = BTreeMap::<String, OpenFault>::new();
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        let span = (at, line.len());
+        at += line.len() as u64;
+        match serde_json::from_slice(line) {
+            Ok(JournalLine::Begin {
+                site,
+                warden: agent,
+                boot,
+                who: owner,
+            }) => header = Some((*site, agent, boot, owner)),
+            Ok(JournalLine::Planned {
+                fault,
+                undo: cleanup,
+                holds,
+                stays,
+            }) => {
+                let open = open.entry(fault).or_default();
+                (open.held_resources, open.stays) = (holds, stays);
+                open.cleanup.extend(cleanup);
+                open.lines.push(span);
+            }
+            Ok(JournalLine::Healed { fault }) => drop(open.remove(&fault)),
+            // Torn: a deed that was never done.
+            Err(_) => {}
+        }
+    }
+    let (site, (pid, started), journal_boot_id, owner) = header?;
+    let is_from_earlier_boot = !journal_boot_id.is_empty() && journal_boot_id != boot_id();
+    Some(PendingCleanup {
+        journal: path.to_owned(),
+        site,
+        owner,
+        agent: Some(ProcessHandle::from_parts(pid, started)).filter(|agent| !is_from_earlier_boot && agent.is_alive()),
+        is_from_earlier_boot,
+        open,
+    })
+}
+
+impl PendingCleanup {
+    /// Whether somebody is about it.
+    pub fn is_locked(&self) -> bool {
+        let file = OpenOptions::new().read(true).write(true).open(&self.journal);
+        file.is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))
+    }
+}
+
+/// Who is at work on this cluster and bears nobody beside, or would not be borne.
+pub fn cluster_conflict(dir: &Path, site: &TargetCluster, owner: &FaultOwner) -> Option<String> {
+    let others = pending_cleanups(dir).unwrap_or_default();
+    let mut others = others
+        .into_iter()
+        .filter(|other| other.agent.is_some() && other.site.is_same(site));
+    let other = others.find(|other| owner.alone || other.owner.alone)?;
+    Some(format!(
+        "{} is at work on {} already; look at it with `holdfast chaos status`, end it with `holdfast chaos heal`",
+        other.owner,
+        other.site.location()
+    ))
+}
+
+/// Who has broken the same thing on the same cluster, so that one undoing would end both.
+pub(super) fn resource_conflict(dir: &Path, own: &Path, site: &TargetCluster, planned: &OpenFault) -> Option<String> {
+    let others = pending_cleanups(dir).unwrap_or_default();
+    let others = others
+        .iter()
+        .filter(|other| other.journal != own && other.agent.is_some() && other.site.is_same(site));
+    let ends = |open: &OpenFault| -> Vec<String> {
+        open.cleanup
+            .iter()
+            .flat_map(|step| step.restored_resources(site))
+            .collect()
+    };
+    let overlap = |a: &[String], b: &[String]| a.iter().find(|a| b.iter().any(|b| resources_overlap(a, b))).cloned();
+    for other in others {
+        for open in other.open.values() {
+            let both = overlap(&planned.held_resources, &open.held_resources)
+                .or_else(|| overlap(&open.held_resources, &ends(planned)))
+                .or_else(|| overlap(&planned.held_resources, &ends(open)));
+            if let Some(resource) = both {
+                return Some(format!(
+                    "{resource} is broken already, by {}; look at it with `holdfast chaos status`",
+                    other.owner
+                ));
+            }
+        }
+    }
+    None
+}
+
+/// Undoes every step, each as often as it takes. Returns what could not be.
+pub(super) fn run_cleanup(cleanup: &[CleanupAction], site: &TargetCluster) -> Option<String> {
+    let mut problems = Vec::new();
+    for step in cleanup {
+        let mut last = String::new();
+        let done = (0..CLEANUP_ATTEMPTS).any(|attempt| {
+            if attempt > 0 {
+                std::thread::sleep(RETRY_DELAY);
+            }
+            step.run(site).map_err(|error| last = error.to_string()).is_ok()
+        });
+        if !done {
+            problems.push(last);
+        }
+    }
+    (!problems.is_empty()).then(|| problems.join("; "))
+}
+
+/// The journal's lock, once its warden is gone and nobody else undoes what is in it; `None`: it is gone
+/// itself, for nothing is left.
+fn acquire_journal(path: &Path) -> io::Result<Option<File>> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        let file = match OpenOptions::new().read(true).write(true).open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            other => other?,
+        };
+        let still_exists =
+            || fs::metadata(path).is_ok_and(|now| file.metadata().is_ok_and(|own| own.ino() == now.ino()));
+        match file.try_lock() {
+            Ok(()) if still_exists() => return Ok(Some(file)),
+            Ok(()) => return Ok(None),
+            Err(fs::TryLockError::Error(error)) => return Err(error),
+            Err(fs::TryLockError::WouldBlock) if Instant::now() >= deadline => {
+                return Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "somebody else is still undoing it",
+                ))
+            }
+            Err(fs::TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(20)),
+        }
+    }
+}
+
+/// Undoes what a warden that was killed has left, the newest first, and removes the journal once nothing
+/// is left. Of several that try, one does it, and the others wait for it. `with_ground`: also what a drill
+/// stands on, such as its own cluster.
+///
+/// # Errors
+/// The journal cannot be read, or somebody else has not come to an end.
+pub fn finish(path: &Path, with_environment: bool) -> io::Result<Vec<HealReport>> {
+    let Some(file) = acquire_journal(path)? else {
+        return Ok(Vec::new());
+    };
+    let Some(pending) = read(path) else {
+        return Ok(Vec::new());
+    };
+    let (is_from_earlier_boot, site, owner) = (
+        pending.is_from_earlier_boot,
+        pending.site.clone(),
+        pending.owner.clone(),
+    );
+    let mut journal = FaultJournal::resume(pending, file);
+    let mut faults: Vec<(bool, u64, String)> = journal
+        .open()
+        .iter()
+        .map(|(name, open)| (!open.stays, open.lines.first().map_or(0, |line| line.0), name.clone()))
+        .filter(|(is_transient, ..)| *is_transient || with_environment)
+        .collect();
+    // The environment last, and of the others the newest first.
+    faults.sort_unstable();
+    let mut all = Vec::new();
+    for (_, _, fault) in faults.into_iter().rev() {
+        let mut cleanup = journal
+            .open()
+            .get(&fault)
+            .map_or(Vec::new(), |open| open.cleanup.clone());
+        cleanup.retain(|step| !is_from_earlier_boot || step.is_needed_after_reboot());
+        let problem = run_cleanup(&cleanup, &site);
+        if problem.is_none() {
+            let _ = journal.record_healed(&fault);
+        }
+        let healed = HealReport {
+            fault,
+            by: HealTrigger::Journal,
+            problem,
+            hits: None,
+        };
+        heal_log::append(path, &site, &owner, &healed);
+        all.push(healed);
+    }
+    if journal.open().is_empty() {
+        journal.remove()?;
+    }
+    Ok(all)
+}

@@ -1,0 +1,301 @@
+//! How each deed is undone. Written to the journal before the deed is done, so that whoever finds
+//! the journal can mend what the warden could not. Undoing twice changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+
+use crate::process::{ProcessError, ProcessHandle};
+use crate::site::{HttpError, NodeHttpClient, TargetCluster, TargetClusterError};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "undo", rename_all = "snake_case")]
+pub enum CleanupAction {
+    /// SIGCONT.
+    Continue {
+        pid: u32,
+        started: u64,
+        #[serde(default)]
+        node: u64,
+    },
+    /// Whatever stopped state a node's process of the moment is in, it goes on.
+    ContinueNode {
+        node: u64,
+    },
+    Start {
+        node: u64,
+    },
+    StartAll,
+    /// A new cluster out of the lost one's backup.
+    Restore,
+    /// Starts it, and replaces it where it cannot vouch for its data.
+    Repair {
+        node: u64,
+    },
+    DeleteLease {
+        node: u64,
+        http: String,
+        lease: String,
+    },
+    Undrain {
+        node: u64,
+    },
+    UndrainAll,
+    /// The node's own one, where another took its place.
+    Certificate {
+        node: u64,
+    },
+    Packets {
+        rules: super::PacketRules,
+    },
+    /// Syncs do what they say again.
+    Honest {
+        mirror: PathBuf,
+    },
+    /// A clock that shows the machine's time again.
+    Clock {
+        file: PathBuf,
+    },
+    Remove {
+        path: PathBuf,
+    },
+    /// Ends the node, and puts its data back where it belongs.
+    MoveBack {
+        node: u64,
+        from: PathBuf,
+        to: PathBuf,
+    },
+    Unmount {
+        path: PathBuf,
+    },
+    /// A cluster that was made for the drill: its processes and its directory.
+    TearDown {
+        dir: PathBuf,
+    },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum CleanupError {
+    #[error(transparent)]
+    Site(#[from] TargetClusterError),
+    #[error(transparent)]
+    Process(#[from] ProcessError),
+    #[error("lease {lease} of node {node}: {source}")]
+    Lease {
+        lease: String,
+        node: u64,
+        #[source]
+        source: HttpError,
+    },
+    #[error("undrain of node {node}: {source}")]
+    Undrain {
+        node: u64,
+        #[source]
+        source: HttpError,
+    },
+    #[error("packets: {0}")]
+    Packets(String),
+    #[error("umount of {0} failed")]
+    Unmount(PathBuf),
+}
+
+impl CleanupAction {
+    /// # Errors
+    /// It could not be undone now; worth another try.
+    pub fn run(&self, site: &TargetCluster) -> Result<(), CleanupError> {
+        if self.targets_cluster() && site.is_replaced() {
+            return Ok(());
+        }
+        match self {
+            Self::Continue { pid, started, .. } => signal(ProcessHandle::from_parts(*pid, *started), Signal::SIGCONT),
+            Self::ContinueNode { node } => match site.process(*node) {
+                Ok(process) => signal(process, Signal::SIGCONT),
+                Err(_) => Ok(()),
+            },
+            Self::Start { node } => start(site, *node),
+            Self::StartAll => {
+                site.command(&["cluster", "up", "--detach"])?;
+                Ok(())
+            }
+            Self::Restore => Ok(super::disaster::restore(site)?),
+            Self::Repair { node } => repair(site, *node),
+            Self::DeleteLease { node, http, lease } => delete_lease(site, *node, http, lease),
+            Self::Undrain { node } => undrain(site, *node),
+            Self::UndrainAll => site.current_nodes().iter().try_for_each(|node| undrain(site, node.id)),
+            Self::Certificate { node } => Ok(super::certificates::restore_trusted(site, *node)?),
+            Self::Packets { rules } => rules.remove().map_err(CleanupError::Packets),
+            // Where the power went meanwhile, the lie went with it.
+            Self::Honest { mirror } => match crate::powercut::set_ignore_syncs(mirror, false) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    Err(TargetClusterError::file(mirror, error).into())
+                }
+                _ => Ok(()),
+            },
+            Self::Clock { file } if !file.exists() => Ok(()),
+            Self::Clock { file } => {
+                Ok(crate::clocks::set(file, 0).map_err(|error| TargetClusterError::file(file, error))?)
+            }
+            Self::Remove { path } => remove(path),
+            Self::MoveBack { node, from, to } => move_back(site, *node, from, to),
+            Self::Unmount { path } => unmount(path),
+            Self::TearDown { dir } => tear_down(dir),
+        }
+    }
+
+    /// Whether it does something to whichever cluster is there.
+    fn targets_cluster(&self) -> bool {
+        matches!(
+            self,
+            Self::ContinueNode { .. }
+                | Self::Start { .. }
+                | Self::StartAll
+                | Self::Repair { .. }
+                | Self::DeleteLease { .. }
+                | Self::Undrain { .. }
+                | Self::UndrainAll
+                | Self::Certificate { .. }
+                | Self::MoveBack { .. }
+        )
+    }
+
+    /// What other faults may have done that this would end.
+    pub fn restored_resources(&self, site: &TargetCluster) -> Vec<String> {
+        match self {
+            Self::Continue { node, .. }
+            | Self::ContinueNode { node }
+            | Self::Start { node }
+            | Self::Repair { node }
+            | Self::MoveBack { node, .. }
+            | Self::Certificate { node } => vec![super::process_resource(*node)],
+            Self::StartAll | Self::Restore => site
+                .current_nodes()
+                .iter()
+                .map(|node| super::process_resource(node.id))
+                .collect(),
+            Self::Undrain { node } => vec![super::drain_resource(*node)],
+            Self::UndrainAll => vec!["drain of *".to_owned()],
+            Self::Remove { path } => vec![path.display().to_string()],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether there is something to undo still after the machine was started anew: files and what the
+    /// cluster has written down. Its nodes are started by whoever starts the cluster.
+    pub fn is_needed_after_reboot(&self) -> bool {
+        matches!(
+            self,
+            Self::Repair { .. }
+                | Self::Undrain { .. }
+                | Self::UndrainAll
+                | Self::Certificate { .. }
+                | Self::Remove { .. }
+                | Self::MoveBack { .. }
+                | Self::TearDown { .. }
+        )
+    }
+}
+
+/// A process that is gone needs nothing any more.
+fn signal(process: ProcessHandle, signal: Signal) -> Result<(), CleanupError> {
+    match process.signal(signal) {
+        Err(ProcessError::Gone { .. }) => Ok(()),
+        other => Ok(other?),
+    }
+}
+
+fn start(site: &TargetCluster, node: u64) -> Result<(), CleanupError> {
+    // A node that was removed, or replaced by another, is not missed.
+    if site.entry(node).is_err() {
+        return Ok(());
+    }
+    site.command(&["cluster", "start", &node.to_string()])?;
+    Ok(())
+}
+
+fn repair(site: &TargetCluster, node: u64) -> Result<(), CleanupError> {
+    if site.entry(node).is_err() {
+        return Ok(());
+    }
+    site.command(&["cluster", "repair", &node.to_string()])?;
+    Ok(())
+}
+
+fn delete_lease(site: &TargetCluster, node: u64, http: &str, lease: &str) -> Result<(), CleanupError> {
+    let client = NodeHttpClient::new(&site.token)?;
+    let path = format!("/api/v1/chaos/leases/{lease}");
+    match client.call("DELETE", http, &path, None, Duration::from_secs(5)) {
+        // A node that does not run has no leases, and one that does not know it has no such lease.
+        // One that does not know the token is another cluster's.
+        Ok(_) | Err(HttpError::Closed(_) | HttpError::Status(401 | 403 | 404, _)) => Ok(()),
+        Err(source) => Err(CleanupError::Lease {
+            lease: lease.to_owned(),
+            node,
+            source,
+        }),
+    }
+}
+
+fn undrain(site: &TargetCluster, node: u64) -> Result<(), CleanupError> {
+    let client = NodeHttpClient::new(&site.token)?;
+    let mut last = HttpError::Unknown("there is no node to ask".into());
+    for target in site.current_nodes() {
+        match client.post(&target.http, &format!("/api/v1/cluster/nodes/{node}/undrain")) {
+            Ok(_) | Err(HttpError::Status(404, _)) => return Ok(()),
+            Err(error) => last = error,
+        }
+    }
+    Err(CleanupError::Undrain { node, source: last })
+}
+
+fn remove(path: &Path) -> Result<(), CleanupError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(TargetClusterError::file(path, error).into()),
+        _ => Ok(()),
+    }
+}
+
+fn move_back(site: &TargetCluster, node: u64, from: &Path, to: &Path) -> Result<(), CleanupError> {
+    if !from.exists() {
+        return start(site, node);
+    }
+    if let Ok(process) = site.process(node) {
+        process.kill()?;
+    }
+    if to.exists() {
+        fs::remove_dir_all(to).map_err(|error| TargetClusterError::file(to, error))?;
+    }
+    fs::rename(from, to).map_err(|error| TargetClusterError::file(from, error))?;
+    start(site, node)
+}
+
+fn unmount(path: &Path) -> Result<(), CleanupError> {
+    let mounted = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let is_mounted = mounted
+        .lines()
+        .any(|line| line.split(' ').nth(1).is_some_and(|at| Path::new(at) == path));
+    if !is_mounted {
+        return Ok(());
+    }
+    let result = std::process::Command::new("umount").arg("-l").arg(path).status();
+    match result {
+        Ok(status) if status.success() => Ok(()),
+        _ => Err(CleanupError::Unmount(path.to_owned())),
+    }
+}
+
+/// The directory was made for this drill alone, so whatever runs from it is the drill's.
+fn tear_down(dir: &Path) -> Result<(), CleanupError> {
+    super::disaster::kill_pending_restore(&dir.join("cluster"))?;
+    for _ in 0..2 {
+        for process in crate::process::with_argument_below(dir, "node.toml") {
+            process.kill()?;
+        }
+    }
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(TargetClusterError::file(dir, error).into()),
+        _ => Ok(()),
+    }
+}

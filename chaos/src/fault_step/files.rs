@@ -1,0 +1,227 @@
+//! Files, disks and the power.
+
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::operator::first_line;
+use super::{to_outcome, InjectionOutcome};
+use crate::clocks;
+use crate::corruption::{self, FileCorruption};
+use crate::powercut::{self, PowerCutLoss, UnsyncedDataModel};
+use crate::site::{TargetCluster, TargetClusterError};
+
+/// How old an older copy is at least.
+const STALE_COPY_AGE: Duration = Duration::from_secs(3);
+/// A small disk is filled to the last of these.
+const FILL_STEP: usize = 1 << 20;
+
+/// Where the data of a node goes for a while, and where it belongs.
+pub fn data_paths(site: &TargetCluster, node: u64) -> Result<(PathBuf, PathBuf), TargetClusterError> {
+    let dir = site.entry(node)?.dir;
+    Ok((dir.join("data.aside"), dir.join("data")))
+}
+
+pub fn empty_disk(site: &TargetCluster, node: u64) -> InjectionOutcome {
+    let inject = || -> Result<String, TargetClusterError> {
+        let (from, to) = data_paths(site, node)?;
+        if let Ok(process) = site.process(node) {
+            process
+                .kill()
+                .map_err(|source| TargetClusterError::Process { node, source })?;
+        }
+        fs::rename(&to, &from).map_err(|error| TargetClusterError::file(&to, error))?;
+        match site.command(&["cluster", "start", &node.to_string()]) {
+            Err(TargetClusterError::Command { .. }) => Ok(format!("node {node} was refused with an empty directory")),
+            Err(other) => Err(other),
+            // It runs and does not take part: that is for the checkers to see.
+            Ok(output) => Ok(format!(
+                "node {node} was started with an empty directory: {}",
+                output.trim()
+            )),
+        }
+    };
+    to_outcome(inject())
+}
+
+/// A graceful stop first, so that what is stored lies in files.
+fn stop_node(site: &TargetCluster, node: u64) -> Result<PathBuf, TargetClusterError> {
+    site.command(&["cluster", "stop", &node.to_string()])?;
+    Ok(site.entry(node)?.dir.join("data"))
+}
+
+/// What came of starting the node, in a line. It may refuse: that is its right.
+fn try_start_node(site: &TargetCluster, node: u64) -> String {
+    let output = site.command(&["cluster", "start", &node.to_string()]);
+    first_line(&output.unwrap_or_else(|error| error.to_string()))
+}
+
+pub fn corrupt_store(site: &TargetCluster, node: u64, part: &str, corruption: FileCorruption) -> InjectionOutcome {
+    let inject = || -> Result<String, TargetClusterError> {
+        let store = stop_node(site, node)?.join(part);
+        let output =
+            corruption::corrupt(&store, corruption).map_err(|error| TargetClusterError::file(&store, error))?;
+        // It may refuse to start, run without taking part, or mend itself: all are its right.
+        let start_result = try_start_node(site, node);
+        // What is damaged and not looked at would wait for the next reader.
+        let client = super::http(site)?;
+        if let Some(target) = site.current_nodes().first() {
+            let _ = client.post(&target.http, &format!("/api/v1/cluster/nodes/{node}/scrub"));
+        }
+        Ok(format!("{output}; {start_result}"))
+    };
+    // Also where nothing was found to damage: the node was stopped, and the undoing starts it again.
+    to_outcome(inject())
+}
+
+pub fn old_copy(site: &TargetCluster, node: u64) -> InjectionOutcome {
+    let inject = || -> Result<String, TargetClusterError> {
+        let data = stop_node(site, node)?;
+        let older = data.with_file_name("data.older");
+        corruption::copy(&data, &older).map_err(|error| TargetClusterError::file(&older, error))?;
+        site.command(&["cluster", "start", &node.to_string()])?;
+        std::thread::sleep(STALE_COPY_AGE);
+        stop_node(site, node)?;
+        fs::remove_dir_all(&data).map_err(|error| TargetClusterError::file(&data, error))?;
+        fs::rename(&older, &data).map_err(|error| TargetClusterError::file(&data, error))?;
+        let start_result = try_start_node(site, node);
+        Ok(format!(
+            "node {node} has its directory of {} s ago; {start_result}",
+            STALE_COPY_AGE.as_secs()
+        ))
+    };
+    to_outcome(inject())
+}
+
+pub fn filler_path(site: &TargetCluster) -> Result<PathBuf, TargetClusterError> {
+    let disk = site.disk.as_ref().ok_or_else(|| {
+        TargetClusterError::Unknown(
+            "there is no small disk to fill; the drill mounts one, as root, with cluster.disk_mib = 512".into(),
+        )
+    })?;
+    Ok(disk.join("holdfast-chaos-filler"))
+}
+
+/// Bounded by the small disk it is on.
+pub fn fill(site: &TargetCluster) -> InjectionOutcome {
+    let inject = || -> Result<String, TargetClusterError> {
+        let path = filler_path(site)?;
+        let failed = |error| TargetClusterError::file(&path, error);
+        let mut file = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&path)
+            .map_err(failed)?;
+        let block = vec![0; FILL_STEP];
+        while file.write_all(&block).is_ok() {}
+        let bytes = file.metadata().map_err(failed)?.len();
+        Ok(format!("{} MiB, to the last", bytes >> 20))
+    };
+    to_outcome(inject())
+}
+
+pub fn mount(path: &Path, bytes: u64) -> InjectionOutcome {
+    let size = format!("size={bytes}");
+    let mounted = std::process::Command::new("mount")
+        .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
+        .arg(path)
+        .stderr(std::process::Stdio::null())
+        .status();
+    match mounted {
+        Ok(status) if status.success() => {
+            InjectionOutcome::Installed(format!("{} MiB at {}", bytes >> 20, path.display()))
+        }
+        Ok(_) => InjectionOutcome::Skipped("a file system cannot be mounted here: it takes root".into()),
+        Err(error) => InjectionOutcome::Skipped(format!("mount: {error}")),
+    }
+}
+
+/// Whoever believes its disk finds out when the power of the node goes.
+pub fn ignore_syncs(site: &TargetCluster, node: u64) -> InjectionOutcome {
+    let inject = || -> Result<String, TargetClusterError> {
+        let mirror = mirror(site, node)?;
+        let process = site.process(node)?;
+        powercut::set_ignore_syncs(&mirror, true).map_err(|error| TargetClusterError::file(&mirror, error))?;
+        std::thread::sleep(STALE_COPY_AGE);
+        process
+            .kill()
+            .map_err(|source| TargetClusterError::Process { node, source })?;
+        let ignored_syncs = powercut::read_counters(&mirror)
+            .map_err(|error| TargetClusterError::Unknown(error.to_string()))?
+            .ignored_syncs;
+        if ignored_syncs == 0 {
+            let reason = format!("node {node} synced nothing meanwhile, so that no lie was told");
+            return Err(TargetClusterError::Unknown(reason));
+        }
+        let dir = site.entry(node)?.dir;
+        let lost = powercut::cut(node, &mirror, &dir, UnsyncedDataModel::Lost, true)
+            .map_err(|error| TargetClusterError::Unknown(error.to_string()))?;
+        let start_result = try_start_node(site, node);
+        Ok(format!(
+            "{ignored_syncs} syncs were lies, and {} bytes are gone; {start_result}",
+            lost.bytes
+        ))
+    };
+    to_outcome(inject())
+}
+
+/// # Errors
+/// The nodes do not run under the library.
+pub fn clock(site: &TargetCluster, node: u64) -> Result<PathBuf, TargetClusterError> {
+    let clocks = site.clocks.as_ref().ok_or_else(|| {
+        let reason =
+            "the nodes have no clocks of their own; the drill starts such a cluster itself with cluster.clocks = {}";
+        TargetClusterError::Unknown(reason.into())
+    })?;
+    Ok(clocks::file(clocks, node))
+}
+
+pub fn clock_at_start(site: &TargetCluster, node: u64, ms: i64) -> InjectionOutcome {
+    let inject = || -> Result<String, TargetClusterError> {
+        let file = clock(site, node)?;
+        stop_node(site, node)?;
+        clocks::set(&file, ms).map_err(|error| TargetClusterError::file(&file, error))?;
+        // It may refuse, or find nobody who believes its certificate: both are its right.
+        let start_result = try_start_node(site, node);
+        Ok(format!(
+            "the clock of node {node} is off by {:.1} s; {start_result}",
+            ms as f64 / 1e3
+        ))
+    };
+    to_outcome(inject())
+}
+
+/// # Errors
+/// The nodes do not run under the library.
+pub fn mirror(site: &TargetCluster, node: u64) -> Result<PathBuf, TargetClusterError> {
+    let shim = site.mirror.as_ref().ok_or_else(|| {
+        let reason = "the nodes do not run under the library that knows what was synced; the drill starts such a cluster itself with cluster.power = true";
+        TargetClusterError::Unknown(reason.into())
+    })?;
+    Ok(powercut::mirror(shim, node))
+}
+
+pub fn power_cut(site: &TargetCluster, torn_seed: Option<u64>) -> InjectionOutcome {
+    let inject = || -> Result<String, TargetClusterError> {
+        let nodes = site.current_nodes();
+        super::disaster::kill_all(site)?;
+        let mut lost = PowerCutLoss::default();
+        for node in &nodes {
+            let dir = site.entry(node.id)?.dir;
+            let unsynced = torn_seed.map_or(UnsyncedDataModel::Lost, |seed| UnsyncedDataModel::Torn { seed });
+            let cut = powercut::cut(node.id, &mirror(site, node.id)?, &dir, unsynced, true);
+            lost.add(cut.map_err(|error| TargetClusterError::Unknown(error.to_string()))?);
+        }
+        Ok(format!(
+            "{} nodes; {} unsynced bytes, {} of {} pages written over and {} names are gone, {} names are back",
+            nodes.len(),
+            lost.bytes,
+            lost.pages_lost,
+            lost.pages,
+            lost.names_lost,
+            lost.names_returned
+        ))
+    };
+    to_outcome(inject())
+}

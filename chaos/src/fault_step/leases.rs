@@ -1,0 +1,96 @@
+//! Fault leases inside the nodes, over their HTTP API. A node that does not allow drills says so,
+//! and then nothing was done.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{json, Value};
+
+use super::{http, CleanupAction, InjectionOutcome};
+use crate::site::{HttpError, TargetCluster, TargetClusterError};
+
+const DEADLINE: Duration = Duration::from_secs(5);
+/// Of the disk's faults, those that no node ends of.
+const NON_FATAL_DISK_FAULTS: [&str; 3] = ["disk.latency", "disk.stall", "disk.full"];
+
+pub fn delete_cleanup(site: &TargetCluster, node: u64, lease: &str) -> Result<CleanupAction, TargetClusterError> {
+    Ok(CleanupAction::DeleteLease {
+        node,
+        http: site.node(node)?.http,
+        lease: lease.to_owned(),
+    })
+}
+
+/// How a node is there again that may have ended of `fault`. By address nobody could start it, and a
+/// supervisor leaves a node alone whose disk has failed.
+///
+/// # Errors
+/// It would stay away, so it must not be done.
+pub fn restart_cleanup(
+    site: &TargetCluster,
+    node: u64,
+    fault: &Value,
+) -> Result<Option<CleanupAction>, TargetClusterError> {
+    match &site.dir {
+        Some(_) => Ok(Some(CleanupAction::Start { node })),
+        None if NON_FATAL_DISK_FAULTS.iter().any(|kind| fault["kind"] == *kind) => Ok(None),
+        None => {
+            let reason = "it is known by address only, and nobody here could start it again";
+            Err(TargetClusterError::Unknown(format!(
+                "node {node} may end of it; {reason}"
+            )))
+        }
+    }
+}
+
+pub fn put(site: &TargetCluster, node: u64, lease: &str, fault: &Value, ttl_ms: u64) -> InjectionOutcome {
+    let send_request = || -> Result<InjectionOutcome, TargetClusterError> {
+        let body = json!({ "fault": fault, "ttl_ms": ttl_ms });
+        let path = format!("/api/v1/chaos/leases/{lease}");
+        Ok(
+            match http(site)?.call("PUT", &site.node(node)?.http, &path, Some(&body), DEADLINE) {
+                Ok(_) => InjectionOutcome::Installed(format!("lease {lease} on node {node}")),
+                Err(HttpError::Status(403, reason)) => {
+                    InjectionOutcome::Skipped(format!("node {node} does not allow drills: {reason}"))
+                }
+                Err(HttpError::Status(404, _)) => {
+                    InjectionOutcome::Skipped(format!("node {node} knows no fault leases"))
+                }
+                Err(HttpError::Status(status, reason)) => {
+                    InjectionOutcome::Skipped(format!("node {node} refuses ({status}): {reason}"))
+                }
+                Err(HttpError::Closed(_)) => InjectionOutcome::Skipped(format!("node {node} does not listen")),
+                Err(HttpError::Unknown(reason)) => InjectionOutcome::Indeterminate(format!("node {node}: {reason}")),
+            },
+        )
+    };
+    send_request().unwrap_or_else(|error| InjectionOutcome::Skipped(error.to_string()))
+}
+
+pub fn delete(site: &TargetCluster, node: u64, lease: &str) -> Result<(), TargetClusterError> {
+    let path = format!("/api/v1/chaos/leases/{lease}");
+    let deleted = http(site)?.call("DELETE", &site.node(node)?.http, &path, None, DEADLINE);
+    deleted
+        .map(drop)
+        .map_err(|error| TargetClusterError::Unknown(error.to_string()))
+}
+
+/// How often a lease acted that is over. `None`: its node was started anew, or does not answer.
+/// `began`: whatever of this name ended before was somebody else's.
+pub fn hits(site: &TargetCluster, node: u64, lease: &str, started_at: Instant) -> Option<u64> {
+    let address = site.node(node).ok()?.http;
+    let client = http(site).ok()?;
+    let response = client
+        .call("GET", &address, "/api/v1/chaos/leases", None, DEADLINE)
+        .ok()?;
+    sum_hits(&response, lease, started_at.elapsed())
+}
+
+pub(super) fn sum_hits(response: &Value, lease: &str, since: Duration) -> Option<u64> {
+    let is_own = |past: &&Value| {
+        let ago = past["ended_ms_ago"].as_u64().map(Duration::from_millis);
+        past["id"] == lease && ago.is_some_and(|ago| ago <= since)
+    };
+    let own = response["past"].as_array()?.iter().filter(is_own);
+    let hits = own.filter_map(|past| past["hits"].as_u64());
+    hits.reduce(|all, more| all + more)
+}

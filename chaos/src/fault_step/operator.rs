@@ -1,0 +1,105 @@
+//! What operators do, through the commands and the API that people use.
+
+use super::{http, to_outcome, InjectionOutcome};
+use crate::site::{HttpError, TargetCluster, TargetClusterError};
+
+/// Asks the nodes in turn; one that does not listen did nothing.
+fn post(site: &TargetCluster, path: &str) -> Result<serde_json::Value, HttpError> {
+    let client = http(site).map_err(|error| HttpError::Unknown(error.to_string()))?;
+    let mut last = HttpError::Unknown("there is no node to ask".into());
+    for node in site.current_nodes() {
+        match client.post(&node.http, path) {
+            Err(error @ HttpError::Closed(_)) => last = error,
+            other => return other,
+        }
+    }
+    Err(last)
+}
+
+/// What a refusal means. A node that says 504 does not know whether it was done, and then it is undone.
+pub(super) fn error_outcome(error: &HttpError) -> InjectionOutcome {
+    match error {
+        HttpError::Unknown(_) | HttpError::Status(504, _) => InjectionOutcome::Indeterminate(error.to_string()),
+        HttpError::Closed(_) | HttpError::Status(..) => InjectionOutcome::Skipped(error.to_string()),
+    }
+}
+
+pub fn drain(site: &TargetCluster, node: u64) -> InjectionOutcome {
+    match post(site, &format!("/api/v1/cluster/nodes/{node}/drain")) {
+        Ok(_) => InjectionOutcome::Installed(format!("node {node} is drained")),
+        Err(error) => error_outcome(&error),
+    }
+}
+
+/// Drains the next node and takes the mark of the one before away, so that leaderships wander.
+pub fn shuffle(site: &TargetCluster, turn: &mut usize) -> InjectionOutcome {
+    let nodes = site.current_nodes();
+    if nodes.is_empty() {
+        return InjectionOutcome::Skipped("there is no node".into());
+    }
+    let before = nodes[(*turn + nodes.len() - 1) % nodes.len()].id;
+    let next = nodes[*turn % nodes.len()].id;
+    *turn += 1;
+    let _ = post(site, &format!("/api/v1/cluster/nodes/{before}/undrain"));
+    drain(site, next)
+}
+
+pub fn add(site: &TargetCluster) -> InjectionOutcome {
+    to_outcome(site.command(&["cluster", "add"]).map(|output| first_line(&output)))
+}
+
+pub fn remove_readd(site: &TargetCluster, node: u64) -> InjectionOutcome {
+    if site.current_nodes().len() < 4 {
+        return InjectionOutcome::Skipped("removing one of three nodes leaves too few for three replicas".into());
+    }
+    let replace = || -> Result<String, TargetClusterError> {
+        let removed = site.command(&["cluster", "remove", &node.to_string()])?;
+        let added = site.command(&["cluster", "add"])?;
+        Ok(format!("{}; {}", first_line(&removed), first_line(&added)))
+    };
+    to_outcome(replace())
+}
+
+pub fn two_changes(site: &TargetCluster) -> InjectionOutcome {
+    let second_site = site.clone();
+    let second = std::thread::spawn(move || second_site.command_concurrent(&["cluster", "rebalance", "--no-wait"]));
+    let added = site.command(&["cluster", "add"]);
+    let other = match second.join() {
+        Ok(Ok(_)) => "the other was taken".to_owned(),
+        Ok(Err(error)) => format!("the other was refused: {}", first_line(&error.to_string())),
+        Err(_) => "the other panicked".to_owned(),
+    };
+    to_outcome(added.map(|output| format!("{}; {other}", first_line(&output))))
+}
+
+pub fn upgrade(site: &TargetCluster, node: u64, back: bool) -> InjectionOutcome {
+    let binary = match (&site.former, back) {
+        (Some(old_binary), true) => old_binary,
+        _ => &site.program,
+    };
+    let (node, binary) = (node.to_string(), binary.display().to_string());
+    let output = site.command(&["cluster", "upgrade", "--node", &node, "--program", &binary]);
+    to_outcome(output.map(|output| format!("node {node} runs {binary}: {}", first_line(&output))))
+}
+
+pub fn scrub(site: &TargetCluster) -> InjectionOutcome {
+    let mut node_ids = Vec::new();
+    for node in site.current_nodes() {
+        match post(site, &format!("/api/v1/cluster/nodes/{}/scrub", node.id)) {
+            Ok(_) => node_ids.push(node.id.to_string()),
+            Err(error) => return error_outcome(&error),
+        }
+    }
+    InjectionOutcome::Installed(format!("nodes {} read everything they have", node_ids.join(", ")))
+}
+
+pub fn flush(site: &TargetCluster, node: u64) -> InjectionOutcome {
+    match post(site, &format!("/api/v1/cluster/nodes/{node}/flush")) {
+        Ok(_) => InjectionOutcome::Installed(format!("node {node} flushes, and lets its log go, again and again")),
+        Err(error) => error_outcome(&error),
+    }
+}
+
+pub(super) fn first_line(text: &str) -> String {
+    text.lines().next().unwrap_or_default().trim().to_owned()
+}

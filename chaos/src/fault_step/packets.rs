@@ -1,0 +1,305 @@
+//! The kernel's own network: packets that are lost, refused, late, repeated, swapped or paced, by
+//! nftables and `tc`. Only in a network namespace of the drill's own, where each node has an
+//! address: nobody else's packets are within reach, and all of it vanishes with the namespace.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use serde::{Deserialize, Serialize};
+
+use super::{CleanupAction, InjectionOutcome};
+use crate::site::{TargetCluster, TargetClusterError};
+
+/// Where clients of a drill come from.
+const CLIENTS: &str = "127.0.0.1";
+/// The tree of classes that paces and delays; whatever is in no class passes as ever.
+const ROOT: &str = "1:";
+/// What a class without a rate of its own may take, in bytes a second.
+const UNLIMITED_RATE: u64 = 4_000_000_000;
+
+/// What becomes of packets. Lengths of time in ms, shares in percent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "fate", rename_all = "snake_case")]
+pub enum PacketEffect {
+    Lost { percent: u8 },
+    Refused { percent: u8 },
+    Paced { bytes_per_second: u64 },
+    Late { ms: u64, jitter_ms: u64 },
+    Repeated { percent: u8 },
+    Swapped { percent: u8, ms: u64 },
+    Spoilt { percent: u8 },
+}
+
+/// Between whom, as the node sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrafficPeer {
+    Peer(u64),
+    Peers,
+    Clients,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PacketDirection {
+    In,
+    Out,
+    Both,
+}
+
+/// Packets from one address to another; of clients only those of MQTT.
+struct PacketFlow {
+    from: String,
+    to: String,
+    /// `sport` or `dport`, and which.
+    port: Option<(&'static str, String)>,
+}
+
+fn split_address(endpoint: &str) -> Result<(String, String), TargetClusterError> {
+    let parts = endpoint
+        .rsplit_once(':')
+        .map(|(ip, port)| (ip.to_owned(), port.to_owned()));
+    parts.ok_or_else(|| TargetClusterError::Unknown(format!("{endpoint} is no address")))
+}
+
+fn flows(
+    site: &TargetCluster,
+    node: u64,
+    between: TrafficPeer,
+    direction: PacketDirection,
+) -> Result<Vec<PacketFlow>, TargetClusterError> {
+    let (own, port) = split_address(&site.node(node)?.mqtt)?;
+    let others: Vec<String> = match between {
+        TrafficPeer::Clients => vec![CLIENTS.to_owned()],
+        TrafficPeer::Peer(peer) => vec![split_address(&site.node(peer)?.mqtt)?.0],
+        TrafficPeer::Peers => {
+            let others = site.current_nodes().into_iter().filter(|other| other.id != node);
+            let ips: Result<Vec<_>, _> = others
+                .map(|other| split_address(&other.mqtt).map(|(ip, _)| ip))
+                .collect();
+            ips?
+        }
+    };
+    let port = |side| matches!(between, TrafficPeer::Clients).then(|| (side, port.clone()));
+    let mut flows = Vec::new();
+    for other in others {
+        if direction != PacketDirection::Out {
+            flows.push(PacketFlow {
+                from: other.clone(),
+                to: own.clone(),
+                port: port("dport"),
+            });
+        }
+        if direction != PacketDirection::In {
+            flows.push(PacketFlow {
+                from: own.clone(),
+                to: other,
+                port: port("sport"),
+            });
+        }
+    }
+    Ok(flows)
+}
+
+/// The name of a table or the numbers of classes: all that it takes to undo it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PacketRules {
+    Table(String),
+    Classes(Vec<u16>),
+}
+
+impl PacketRules {
+    /// Chosen before anything is done, so that the undoing can be written down.
+    ///
+    /// # Errors
+    /// The drill has no network of its own.
+    pub fn plan(
+        site: &TargetCluster,
+        node: u64,
+        name: &str,
+        (between, direction): (TrafficPeer, PacketDirection),
+        fate: PacketEffect,
+    ) -> Result<Self, TargetClusterError> {
+        static CLASSES: AtomicU16 = AtomicU16::new(10);
+        if !site.has_network {
+            let reason =
+                "the nodes have no network of their own; the drill makes one, as root, with cluster.network = true";
+            return Err(TargetClusterError::Unknown(reason.into()));
+        }
+        if matches!(fate, PacketEffect::Lost { .. } | PacketEffect::Refused { .. }) {
+            let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+            return Ok(Self::Table(format!(
+                "holdfast_{}",
+                name.chars().map(sanitize).collect::<String>()
+            )));
+        }
+        let flows = flows(site, node, between, direction)?;
+        Ok(Self::Classes(
+            flows.iter().map(|_| CLASSES.fetch_add(1, Ordering::Relaxed)).collect(),
+        ))
+    }
+
+    pub fn cleanup(&self) -> CleanupAction {
+        CleanupAction::Packets { rules: self.clone() }
+    }
+
+    pub fn install(
+        &self,
+        site: &TargetCluster,
+        node: u64,
+        traffic: (TrafficPeer, PacketDirection),
+        fate: PacketEffect,
+    ) -> InjectionOutcome {
+        let result = flows(site, node, traffic.0, traffic.1).map_err(|error| error.to_string());
+        let result = result.and_then(|flows| match self {
+            Self::Table(name) => nft(&nft_table(name, &flows, fate)),
+            Self::Classes(numbers) => numbers
+                .iter()
+                .zip(&flows)
+                .try_for_each(|(n, flow)| add_class(*n, flow, fate)),
+        });
+        match result {
+            Ok(()) => InjectionOutcome::Installed(format!("packets of node {node}")),
+            Err(reason) => {
+                // Half of it would be somebody else's fault.
+                let _ = self.remove();
+                InjectionOutcome::Skipped(reason)
+            }
+        }
+    }
+
+    /// # Errors
+    /// It is still there.
+    pub fn remove(&self) -> Result<(), String> {
+        match self {
+            // Adding first, so that a table that is gone is no mistake.
+            Self::Table(name) => nft(&format!("add table inet {name}\ndelete table inet {name}\n")),
+            Self::Classes(numbers) => numbers.iter().try_for_each(|number| {
+                let (prio, id) = (number.to_string(), format!("1:{number:x}"));
+                let _ = tc(&["filter", "del", "dev", "lo", "parent", ROOT, "prio", &prio]);
+                let _ = tc(&["class", "del", "dev", "lo", "classid", &id]);
+                let remaining = tc(&["class", "show", "dev", "lo"]).unwrap_or_default();
+                match remaining.contains(&format!(" {id} ")) {
+                    true => Err(format!("class {id} of tc is still there")),
+                    false => Ok(()),
+                }
+            }),
+        }
+    }
+}
+
+/// A table that drops or refuses what arrives.
+fn nft_table(name: &str, flows: &[PacketFlow], fate: PacketEffect) -> String {
+    let (percent, verdict) = match fate {
+        PacketEffect::Refused { percent } => (percent, "reject with tcp reset"),
+        PacketEffect::Lost { percent } => (percent, "drop"),
+        _ => (0, "accept"),
+    };
+    // A reset that is refused in turn would reach nobody.
+    let exclude_resets = if verdict == "drop" { "" } else { "tcp flags & rst == 0 " };
+    let rules = flows.iter().map(|flow| {
+        let port = flow.port.as_ref();
+        let port = port.map_or(String::new(), |(side, port)| format!("tcp {side} {port} "));
+        format!(
+            "    ip saddr {} ip daddr {} {port}{exclude_resets}numgen random mod 100 <= {} counter {verdict}\n",
+            flow.from,
+            flow.to,
+            percent.max(1) - 1
+        )
+    });
+    let rules: String = rules.collect();
+    format!("table inet {name} {{\n  chain arriving {{\n    type filter hook input priority 0; policy accept;\n{rules}  }}\n}}\n")
+}
+
+/// A class for one flow, with what delays it beneath.
+fn add_class(number: u16, flow: &PacketFlow, fate: PacketEffect) -> Result<(), String> {
+    let id = format!("1:{number:x}");
+    let rate = match fate {
+        PacketEffect::Paced { bytes_per_second } => bytes_per_second,
+        _ => UNLIMITED_RATE,
+    };
+    // It is there already when another fault was faster.
+    let _ = tc(&[
+        "qdisc", "add", "dev", "lo", "root", "handle", ROOT, "htb", "default", "0",
+    ]);
+    let rate = format!("{rate}bps");
+    // Packets on a loopback are as large as 64 KiB.
+    tc(&[
+        "class", "add", "dev", "lo", "parent", ROOT, "classid", &id, "htb", "rate", &rate, "burst", "128k",
+    ])?;
+    let netem_arguments = netem_args(fate);
+    if !netem_arguments.is_empty() {
+        let handle = format!("{number:x}:");
+        let mut line = vec!["qdisc", "add", "dev", "lo", "parent", &id, "handle", &handle, "netem"];
+        line.extend(netem_arguments.iter().map(String::as_str));
+        tc(&line).map_err(|reason| match reason.contains("unknown") {
+            true => format!("this kernel has no netem (sch_netem), which it takes: {reason}"),
+            false => reason,
+        })?;
+    }
+    let (prio, from, to) = (
+        number.to_string(),
+        format!("{}/32", flow.from),
+        format!("{}/32", flow.to),
+    );
+    let mut filter = vec![
+        "filter", "add", "dev", "lo", "parent", ROOT, "protocol", "ip", "prio", &prio, "u32",
+    ];
+    filter.extend(["match", "ip", "src", &from, "match", "ip", "dst", &to]);
+    if let Some((side, port)) = &flow.port {
+        filter.extend(["match", "ip", side, port, "0xffff"]);
+    }
+    filter.extend(["flowid", &id]);
+    tc(&filter).map(drop)
+}
+
+/// What netem is told, for what only it can do.
+fn netem_args(fate: PacketEffect) -> Vec<String> {
+    match fate {
+        PacketEffect::Late { ms, jitter_ms } => vec!["delay".into(), format!("{ms}ms"), format!("{jitter_ms}ms")],
+        PacketEffect::Repeated { percent } => vec!["duplicate".into(), format!("{percent}%")],
+        PacketEffect::Spoilt { percent } => vec!["corrupt".into(), format!("{percent}%")],
+        // What is not held back overtakes what is.
+        PacketEffect::Swapped { percent, ms } => vec![
+            "delay".into(),
+            format!("{ms}ms"),
+            "reorder".into(),
+            format!("{}%", 100 - percent.min(99)),
+        ],
+        PacketEffect::Lost { .. } | PacketEffect::Refused { .. } | PacketEffect::Paced { .. } => Vec::new(),
+    }
+}
+
+fn nft(script: &str) -> Result<(), String> {
+    run("nft", &["-f", "-"], script).map(drop)
+}
+
+fn tc(arguments: &[&str]) -> Result<String, String> {
+    run("tc", arguments, "")
+}
+
+/// What it says, or why it would not.
+fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
+    let failed = |error: std::io::Error| match error.kind() {
+        std::io::ErrorKind::NotFound => format!("there is no {program} here; install nftables and iproute2"),
+        _ => format!("{program}: {error}"),
+    };
+    let child = Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut child = child.map_err(failed)?;
+    if let Some(mut stdin) = child.stdin.take() {
+        let _ = stdin.write_all(input.as_bytes());
+    }
+    let output = child.wait_with_output().map_err(failed)?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().replace('\n', "; ");
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => Err(format!("{program}: {}", text(&output.stderr))),
+    }
+}

@@ -1,0 +1,379 @@
+//! After the load: audit, digests, presence, rulings, verdict, files.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde_json::Value;
+use simulator::audit::RestoreEvent;
+use simulator::leak_detection::NodeSample;
+use simulator::report::conclude::{conclude as audit, AuditMode};
+use simulator::report::numbers::millis;
+use simulator::report::SimulatorReport;
+use simulator::run::directory::{read_lines, JsonLinesWriter, RunDir, RunFile};
+
+use super::interference::{Attribution, VerdictCause};
+use super::observe::observe;
+use super::result::{DrillResult, FaultRecord};
+use super::runner::{copy_logs, DrillRunner};
+use super::verdict::{self, VerdictInput};
+use super::{effectiveness, hypothesis, measure, DrillError};
+use crate::check::{
+    self, DrillEvidence, FaultInterval, HistoryStats, InvariantLimits, InvariantResult, InvariantViolation,
+    LeaderObservation, ReplicaDigests,
+};
+use crate::drill::model::DrillExpectation;
+use crate::fault_step::disaster;
+use crate::site::{NodeHttpClient, TargetNode};
+
+/// How long replicas may take until all of them tell a digest.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// The same where somebody else has stopped a node: it will not come back for the drill.
+const DIGEST_TIMEOUT_NODE_DOWN: Duration = Duration::from_secs(5);
+/// One page of the registry.
+const PAGE_SIZE: usize = 1_000;
+/// Devices that presence is counted over.
+const DEVICES_MAX: u32 = 1_000_000;
+
+pub(super) fn conclude(
+    mut runner: DrillRunner<'_>,
+    load_result: Result<RunFile, String>,
+    observations: Vec<LeaderObservation>,
+    started_unix_us: u64,
+) -> Result<DrillResult, DrillError> {
+    let out = runner.options.out.clone();
+    let run_dir = out.join("run");
+    let mut audit_skip_reason = String::new();
+    let (mut report, mut restored) = (None, Vec::new());
+    let run = match load_result {
+        Err(reason) => {
+            runner.causes.push(VerdictCause {
+                by: Attribution::Bench,
+                what: format!("the load could not be driven: {reason}"),
+                ..Default::default()
+            });
+            RunFile::default()
+        }
+        Ok(file) => {
+            restored = restores(&runner, &file);
+            // Whoever audits the run again has to know it.
+            let log_file = JsonLinesWriter::append(&run_dir.join("restored.jsonl"));
+            let _ = log_file.and_then(|mut lines| restored.iter().try_for_each(|restore| lines.write_line(restore)));
+            runner.reporter.event("reading everything back");
+            match audit(&run_dir, AuditMode::Now, &AtomicU64::new(0)) {
+                Ok((found, problem)) => {
+                    audit_skip_reason = problem.map_or_else(String::new, |error| error.to_string());
+                    report = Some(found);
+                }
+                Err(error) => audit_skip_reason = error.to_string(),
+            }
+            file
+        }
+    };
+    runner.reporter.event("comparing replicas");
+    let nodes = runner.environment.site.current_nodes();
+    // Nobody is waited for who is not there.
+    let has_external_interference = runner.causes.iter().any(|cause| cause.by == Attribution::SomebodyElse);
+    let timeout = if has_external_interference {
+        DIGEST_TIMEOUT_NODE_DOWN
+    } else {
+        DIGEST_TIMEOUT
+    };
+    let digests = match observe(&runner.http, &nodes) {
+        Some(_) => digests(&runner.http, &nodes, runner.view.shards.len(), timeout),
+        None => Vec::new(),
+    };
+    let _ = RunDir(out.clone()).write_json("digests.json", &digests);
+    let facts = HistoryStats::read(&run_dir.join("history")).unwrap_or_default();
+    for record in &mut runner.records {
+        if record.outcome == "installed" {
+            record.measured = Some(measure::measure(record, &observations, &facts));
+        }
+    }
+    let evidence = DrillEvidence {
+        findings: report.as_ref().and_then(|report| report.audit.clone()),
+        audit_skip_reason,
+        faults: fault_intervals(&runner.records),
+        restored,
+        digests,
+        presence: runner.presence.clone(),
+        alarms: runner.alarms.take(),
+        memory: memory(&read_lines(&run_dir.join("nodes.jsonl")).unwrap_or_default()),
+        limits: invariant_limits(&runner, &run),
+        leader_observations: observations,
+        facts,
+    };
+    let mut results = check::check_all(&evidence, &runner.drill.checks.without);
+    results.extend(run_invariants(&runner, &evidence, report.as_ref()));
+    let outage = verdict::outage(&runner.phases, &evidence.facts);
+    let found = VerdictInput {
+        causes: std::mem::take(&mut runner.causes),
+        records: &runner.records,
+        results: &results,
+        evidence: &evidence,
+        outage,
+    };
+    let (verdict, causes) = found.verdict();
+    let reasons = causes
+        .iter()
+        .filter(|cause| cause.is_reason)
+        .map(|cause| cause.to_reason(verdict))
+        .collect();
+    runner.notes.extend(effectiveness::idle(&runner.records));
+    let _ = copy_logs(runner.environment, &out);
+    let result = DrillResult {
+        verdict,
+        reasons,
+        causes: causes.into_iter().map(|weighed| weighed.cause).collect(),
+        silence: outage,
+        notes: std::mem::take(&mut runner.notes),
+        name: runner.drill.name.clone(),
+        title: runner.drill.title.clone(),
+        teaches: runner.drill.teaches.clone(),
+        seed: runner.options.seed,
+        version: runner.options.version.clone(),
+        rerun: runner.options.rerun.clone(),
+        began_unix_us: started_unix_us,
+        devices: run.devices,
+        nodes: runner.view.ids(),
+        shards: runner.view.shards.len(),
+        impacts: measure::impacts(&runner.records, &expected(&runner.drill.expect)),
+        phases: std::mem::take(&mut runner.phases),
+        faults: std::mem::take(&mut runner.records),
+        times: runner.times.clone(),
+        rulings: results,
+        sent: report.as_ref().map_or(0, |report| report.counts.sent),
+        acknowledged: report.as_ref().map_or(0, |report| report.counts.acked),
+        findings: evidence.findings.clone(),
+    };
+    crate::report::write(&out, &result, &evidence.facts)
+        .map_err(|source| DrillError::OutputDir { path: out, source })?;
+    Ok(result)
+}
+
+fn invariant_limits(runner: &DrillRunner<'_>, run: &RunFile) -> InvariantLimits {
+    let checks = &runner.drill.checks;
+    InvariantLimits {
+        memory_bytes: checks.memory_mib_max << 20,
+        unaffected_gap_us: checks.unaffected_gap_max.micros(),
+        request_us: checks.request_max.micros(),
+        sending_ended_us: run.sending_ended_us.unwrap_or(u64::MAX),
+        lost_age_us: checks.lost_age_max.micros(),
+        ..Default::default()
+    }
+}
+
+/// Returns of the cluster to a former moment, by the clock of the run.
+fn restores(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<RestoreEvent> {
+    let since = |unix_us: u64| unix_us.saturating_sub(run.begin_unix_us);
+    let all = disaster::restores(&runner.environment.site).into_iter();
+    let all = all.map(|restore| RestoreEvent {
+        moment_us: since(restore.moment_unix_us),
+        died_us: since(restore.died_unix_us),
+        began_us: since(restore.began_unix_us),
+    });
+    all.collect()
+}
+
+/// Faults as checkers want them.
+pub fn fault_intervals(records: &[FaultRecord]) -> Vec<FaultInterval> {
+    let installed: Vec<&FaultRecord> = records.iter().filter(|record| record.outcome != "skipped").collect();
+    let overlaps = |a: &FaultRecord, b: &FaultRecord| a.id != b.id && a.from_us <= b.to_us && b.from_us <= a.to_us;
+    let contained = ["process.kill", "process.stop", "process.pause"];
+    let to_interval = |record: &&FaultRecord| FaultInterval {
+        id: record.id.clone(),
+        kind: record.kind.clone(),
+        nodes: record.nodes.clone(),
+        from_us: record.from_us,
+        to_us: record.to_us,
+        shards: record.shards.clone(),
+        is_contained: contained.contains(&record.kind.as_str())
+            && record.predicted.majority_survives
+            && !installed.iter().any(|other| overlaps(record, other)),
+    };
+    installed.iter().map(to_interval).collect()
+}
+
+fn memory(samples: &[NodeSample]) -> Vec<(u64, u64)> {
+    let mut peaks: BTreeMap<u64, u64> = BTreeMap::new();
+    for sample in samples {
+        if let Some(bytes) = sample.figures.get("memory") {
+            let entry = peaks.entry(sample.node).or_default();
+            *entry = (*entry).max(*bytes as u64);
+        }
+    }
+    peaks.into_iter().collect()
+}
+
+/// Healed, served again, and the hypotheses.
+fn run_invariants(
+    runner: &DrillRunner<'_>,
+    evidence: &DrillEvidence,
+    report: Option<&SimulatorReport>,
+) -> Vec<InvariantResult> {
+    let mut results = Vec::new();
+    let healed = "every fault was undone, and none is left behind";
+    let violations = runner.unhealed.iter().map(|what| InvariantViolation {
+        what: what.clone(),
+        file: "faults.jsonl".into(),
+        ..Default::default()
+    });
+    let violations: Vec<InvariantViolation> = violations.collect();
+    let text = format!("{} faults", runner.records.len());
+    results.push(InvariantResult::of(
+        "faults_healed",
+        healed,
+        text,
+        violations.len() as u64,
+        violations,
+    ));
+    let resumes = "after the heal everything serves again within the bound";
+    results.push(match (&runner.not_serving_reason, runner.times.liveness_us) {
+        (Some(reason), _) => {
+            let violation = InvariantViolation {
+                what: reason.clone(),
+                file: "report.html".into(),
+                ..Default::default()
+            };
+            InvariantResult::of(
+                "serves_again",
+                resumes,
+                format!("bound {}", runner.drill.phases.settle),
+                1,
+                vec![violation],
+            )
+        }
+        (None, Some(us)) => {
+            let text = format!("{} of at most {}", millis(us as f64 / 1e3), runner.drill.phases.settle);
+            InvariantResult::of("serves_again", resumes, text, 0, Vec::new())
+        }
+        (None, None) => InvariantResult::not_checked("serves_again", resumes, "the drill ended before"),
+    });
+    if runner.drill.abort.is_some() {
+        let violations = runner.aborted.iter().map(|reason| InvariantViolation {
+            what: reason.clone(),
+            file: "report.html".into(),
+            ..Default::default()
+        });
+        let violations: Vec<InvariantViolation> = violations.collect();
+        let description = "the drill had no need to end early";
+        results.push(InvariantResult::of(
+            "not_aborted",
+            description,
+            String::new(),
+            violations.len() as u64,
+            violations,
+        ));
+    }
+    results.extend(hypothesis::evaluate_all(runner, evidence, report));
+    results
+}
+
+/// What whoever wrote the drill expects, in words.
+fn expected(expect: &DrillExpectation) -> String {
+    let majority = match expect.majority_survives {
+        Some(true) => "a majority of every shard survives; ",
+        Some(false) => "some shard loses its majority; ",
+        None => "",
+    };
+    format!("{majority}{}", expect.text)
+}
+
+#[derive(Deserialize)]
+struct ShardDigestsResponse {
+    #[serde(default)]
+    replicas: Vec<ReplicaDigestResponse>,
+}
+
+#[derive(Deserialize)]
+struct ReplicaDigestResponse {
+    node: u64,
+    applied: Option<u64>,
+    digest: Option<String>,
+    error: Option<String>,
+}
+
+/// Digests of every shard, once all its replicas tell one of the same index, or the time is over.
+fn digests(http: &NodeHttpClient, nodes: &[TargetNode], shards: usize, timeout: Duration) -> Vec<ReplicaDigests> {
+    let deadline = Instant::now() + timeout;
+    (0..shards as u16)
+        .map(|shard| digest(http, nodes, shard, deadline))
+        .collect()
+}
+
+fn digest(http: &NodeHttpClient, nodes: &[TargetNode], shard: u16, deadline: Instant) -> ReplicaDigests {
+    let mut turn = 0;
+    loop {
+        let left_ms = deadline
+            .saturating_duration_since(Instant::now())
+            .as_millis()
+            .clamp(500, 8000);
+        let path = format!("/api/v1/cluster/shards/{shard}/digest?timeout_ms={left_ms}");
+        let target = &nodes[turn % nodes.len().max(1)];
+        turn += 1;
+        let mut found = ReplicaDigests {
+            shard,
+            ..Default::default()
+        };
+        match http.call("GET", &target.http, &path, None, Duration::from_secs(15)) {
+            Ok(value) => match serde_json::from_value::<ShardDigestsResponse>(value) {
+                Ok(response) => {
+                    for replica in response.replicas {
+                        match (replica.applied, replica.digest) {
+                            (Some(applied), Some(digest)) => found.replicas.push((replica.node, applied, digest)),
+                            _ => {
+                                found.missing =
+                                    Some(format!("node {}: {}", replica.node, replica.error.unwrap_or_default()))
+                            }
+                        }
+                    }
+                }
+                Err(error) => found.missing = Some(error.to_string()),
+            },
+            Err(error) => found.missing = Some(error.to_string()),
+        }
+        let is_complete = found.missing.is_none() && !found.replicas.is_empty();
+        if is_complete || Instant::now() >= deadline {
+            return found;
+        }
+        std::thread::sleep(Duration::from_millis(300));
+    }
+}
+
+/// Devices whose id begins with `prefix` and that the cluster takes for connected.
+pub(super) fn connected(http: &NodeHttpClient, nodes: &[TargetNode], prefix: &str) -> Option<u32> {
+    nodes.iter().find_map(|node| count(http, &node.http, prefix))
+}
+
+fn count(http: &NodeHttpClient, node: &str, prefix: &str) -> Option<u32> {
+    let (mut total, mut cursor) = (0u32, None::<String>);
+    loop {
+        let more = cursor.map_or(String::new(), |cursor| format!("&cursor={cursor}"));
+        let path = format!("/api/v1/devices?filter=connected%3Dtrue%20and%20id%3D{prefix}*&limit={PAGE_SIZE}{more}");
+        let page: Value = http.get(node, &path).ok()?;
+        total += page.get("items")?.as_array()?.len() as u32;
+        let next = page.get("next").and_then(Value::as_str);
+        match next {
+            Some(next) if total < DEVICES_MAX => cursor = Some(next.to_owned()),
+            _ => return Some(total),
+        }
+    }
+}
+
+/// Those listed as connected after all have left: 0 as soon as it is, else what it was in the end.
+pub(super) fn connected_after_disconnect(
+    http: &NodeHttpClient,
+    nodes: &[TargetNode],
+    prefix: &str,
+    timeout: Duration,
+) -> Option<u32> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let listed = connected(http, nodes, prefix);
+        if listed == Some(0) || Instant::now() >= deadline {
+            return listed;
+        }
+        std::thread::sleep(Duration::from_millis(300));
+    }
+}

@@ -1,0 +1,119 @@
+//! What the load looks like from outside its thread: how far it is, what it gets, and the request to
+//! end it.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use simulator::run::{RunControl, RunObserver, RunProgress};
+
+/// Snapshots remembered: five minutes of four a second.
+const SNAPSHOTS_MAX: usize = 1_200;
+
+#[derive(Clone, Copy, Debug)]
+pub struct LoadSnapshot {
+    pub at_us: u64,
+    pub acked: u64,
+    pub interval_us: u64,
+    /// The 99th percentile of what was acknowledged meanwhile, from its intended time.
+    pub p99_us: u64,
+}
+
+struct LoadMonitorState {
+    /// Run time at an instant.
+    anchor: Option<(Instant, u64)>,
+    snapshots: VecDeque<LoadSnapshot>,
+    acked: u64,
+    connected: u32,
+    devices: u32,
+    control: RunControl,
+}
+
+#[derive(Clone)]
+pub struct LoadMonitor(Arc<Mutex<LoadMonitorState>>);
+
+impl LoadMonitor {
+    pub fn new() -> Self {
+        Self(Arc::new(Mutex::new(LoadMonitorState {
+            anchor: None,
+            snapshots: VecDeque::new(),
+            acked: 0,
+            connected: 0,
+            devices: 0,
+            control: RunControl::Continue,
+        })))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LoadMonitorState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Real µs since the run began; `None` before it does.
+    pub fn now_us(&self) -> Option<u64> {
+        let (instant, us) = self.lock().anchor?;
+        Some(us + instant.elapsed().as_micros() as u64)
+    }
+
+    pub fn control(&self, control: RunControl) {
+        let mut state = self.lock();
+        state.control = state.control.max(control);
+    }
+
+    /// Acknowledged in all, connected now, devices.
+    pub fn counts(&self) -> (u64, u32, u32) {
+        let state = self.lock();
+        (state.acked, state.connected, state.devices)
+    }
+
+    /// Acknowledgements a second since `from_us`.
+    pub fn rate_since(&self, from_us: u64) -> f64 {
+        let state = self.lock();
+        let recent = state.snapshots.iter().filter(|snapshot| snapshot.at_us > from_us);
+        let (acked, elapsed) = recent.fold((0, 0), |(acked, elapsed), snapshot| {
+            (acked + snapshot.acked, elapsed + snapshot.interval_us)
+        });
+        acked as f64 / (elapsed.max(1) as f64 / 1e6)
+    }
+
+    /// The worst 99th percentile of latency since `from_us`; 0 when nothing was acknowledged.
+    pub fn p99_since(&self, from_us: u64) -> u64 {
+        let state = self.lock();
+        let recent = state.snapshots.iter().filter(|snapshot| snapshot.at_us > from_us);
+        recent.map(|snapshot| snapshot.p99_us).max().unwrap_or(0)
+    }
+
+    pub fn watcher(&self) -> LoadMonitorWatcher {
+        LoadMonitorWatcher(self.clone())
+    }
+}
+
+/// The simulator's watcher; tells nothing on the screen.
+pub struct LoadMonitorWatcher(LoadMonitor);
+
+impl RunObserver for LoadMonitorWatcher {
+    fn prepared(&mut self, _: &str) {}
+
+    fn update(&mut self, view: &RunProgress<'_>) {
+        let mut state = self.0.lock();
+        if view.elapsed_us > 0 {
+            state.anchor = Some((Instant::now(), view.elapsed_us));
+        }
+        state.acked = view.total.counts.acked;
+        (state.connected, state.devices) = (view.states.connected, view.devices);
+        state.snapshots.push_back(LoadSnapshot {
+            at_us: view.elapsed_us,
+            acked: view.recent.counts.acked,
+            interval_us: view.recent_us,
+            p99_us: view.recent.latency.value_at_quantile(0.99),
+        });
+        if state.snapshots.len() > SNAPSHOTS_MAX {
+            state.snapshots.pop_front();
+        }
+    }
+
+    fn note(&mut self, _: &str) {}
+
+    fn control(&self) -> RunControl {
+        self.0.lock().control
+    }
+}

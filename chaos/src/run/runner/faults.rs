@@ -1,0 +1,347 @@
+//! The phase of faults: each is ordered when it is due, followed, and healed when its time is up.
+
+use std::time::Instant;
+
+use super::super::observe::observe_each;
+use super::super::result::FaultRecord;
+use super::{cause, Attribution, DrillRunner, VerdictCause};
+use crate::agent::{AgentError, HealReport, HealTrigger, InjectionRequest};
+use crate::drill::model::AbortConditions;
+use crate::drill::{predict, resolve_targets, ObservedCluster, PlannedFault};
+use crate::fault_step::InjectionOutcome;
+use crate::site::{cluster_file, NodeHttpClient};
+
+/// The lease of a fault outlasts its length by this: healing is asked for, not waited for.
+const GRACE_MS: u64 = 15_000;
+
+impl DrillRunner<'_> {
+    /// Faults as planned, until the phase is over or the drill is aborted.
+    pub(super) fn faults(&mut self, from_us: u64) -> Result<(), VerdictCause> {
+        let end = from_us + self.drill.phases.faults.micros();
+        let (mut next, mut violated_since) = (0, None);
+        while self.now() < end {
+            self.tick()?;
+            let now = self.now();
+            while let Some(planned) = self
+                .plan
+                .get(next)
+                .filter(|p| from_us + p.at.as_micros() as u64 <= now)
+                .cloned()
+            {
+                next += 1;
+                self.inject(&planned)?;
+            }
+            self.poll_faults()?;
+            if let Some(reason) = self.abort_reason(now, &mut violated_since) {
+                self.notes.push(reason.clone());
+                self.reporter.event(&reason);
+                self.aborted = Some(reason);
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+
+    fn inject(&mut self, planned: &PlannedFault) -> Result<(), VerdictCause> {
+        if let Some(view) = observe_each(&self.http, &self.environment.site.current_nodes()) {
+            self.view = view;
+        }
+        let now = self.now();
+        let mut record = FaultRecord {
+            id: planned.id.clone(),
+            kind: planned.kind.to_owned(),
+            mechanism: planned.entry.mechanism.name().to_owned(),
+            on: planned.on.clone(),
+            with: serde_json::to_value(&planned.with).unwrap_or_default(),
+            from_us: now,
+            to_us: now,
+            ..Default::default()
+        };
+        match resolve_targets(planned, &self.view) {
+            Err(reason) => (record.outcome, record.why) = ("skipped".into(), reason),
+            Ok(targeted) => {
+                let per_node = self.stage.counts().1 / (self.view.nodes.len().max(1) as u32);
+                let connections = |node: u64| connections(&self.http, &self.view, node).unwrap_or(per_node);
+                record.predicted = predict(&targeted, &self.view, &connections);
+                record.shards = self.led_by(&targeted.nodes);
+                record.nodes = targeted.nodes;
+                let request = InjectionRequest {
+                    fault: planned.id.clone(),
+                    deeds: targeted.steps,
+                    ttl_ms: planned.length.as_millis() as u64 + GRACE_MS,
+                    stays: false,
+                };
+                self.environment
+                    .agent
+                    .inject(&request)
+                    .map_err(|error| self.agent_lost(&error))?;
+            }
+        }
+        self.write(&record);
+        self.records.push(record);
+        Ok(())
+    }
+
+    /// The warden cannot be spoken to.
+    fn agent_lost(&mut self, error: &AgentError) -> VerdictCause {
+        let reason = self.environment.agent.exit_reason();
+        cause(Attribution::SomebodyElse, reason.unwrap_or_else(|| error.to_string()))
+    }
+
+    fn led_by(&self, nodes: &[u64]) -> Vec<u16> {
+        let led = self
+            .view
+            .shards
+            .iter()
+            .filter(|shard| shard.leader.is_some_and(|leader| nodes.contains(&leader)));
+        led.map(|shard| shard.id).collect()
+    }
+
+    fn write(&mut self, record: &FaultRecord) {
+        let _ = self.log.write_line(record);
+    }
+
+    /// What came of injections and heals, and which faults have lasted long enough.
+    fn poll_faults(&mut self) -> Result<(), VerdictCause> {
+        let now = self.now();
+        for at in 0..self.records.len() {
+            let record = &self.records[at];
+            if record.outcome.is_empty() {
+                if let Some(outcome) = self.environment.agent.outcome(&record.id) {
+                    self.record_outcome(at, &outcome, now);
+                }
+            } else if record.outcome == "installed" && record.healed_by.is_none() {
+                let planned = self.plan.iter().find(|planned| planned.id == record.id);
+                let length = planned.map_or(0, |planned| planned.length.as_micros() as u64);
+                // Asked once: `to_us` tells that it was.
+                if record.to_us == record.from_us && now >= record.from_us + length {
+                    let id = record.id.clone();
+                    self.records[at].to_us = now;
+                    self.environment
+                        .agent
+                        .heal(&id)
+                        .map_err(|error| self.agent_lost(&error))?;
+                }
+            }
+        }
+        self.healed(now);
+        Ok(())
+    }
+
+    fn record_outcome(&mut self, at: usize, outcome: &InjectionOutcome, now: u64) {
+        let record = &mut self.records[at];
+        record.outcome = outcome.label().to_owned();
+        record.why = outcome.detail().to_owned();
+        let text = format!(
+            "{} on {}: {} {}",
+            record.id,
+            names(&record.nodes),
+            record.outcome,
+            record.why
+        );
+        self.reporter
+            .event(&format!("{:>4.1} s  {}", now as f64 / 1e6, text.trim_end()));
+        let record = record.clone();
+        self.write(&record);
+    }
+
+    /// A cluster that was restored is another one, in the place of the former.
+    fn adopt_restored_cluster(&mut self) {
+        let site = &mut self.environment.site;
+        let dir = site
+            .dir
+            .as_deref()
+            .filter(|_| site.depot.is_some() && site.is_replaced());
+        let Some(Ok(new)) = dir.map(cluster_file) else { return };
+        site.cluster = new.cluster_id;
+        // If that fails the warden is gone, which the next order tells.
+        let _ = self.environment.agent.site(&self.environment.site);
+    }
+
+    fn healed(&mut self, now: u64) {
+        let all = self.environment.agent.healed();
+        if !all.is_empty() {
+            self.adopt_restored_cluster();
+        }
+        for healed in all {
+            let HealReport {
+                fault,
+                by,
+                problem,
+                hits,
+            } = healed;
+            let Some(at) = self.records.iter().position(|record| record.id == fault) else {
+                continue;
+            };
+            if self.records[at].outcome.is_empty() {
+                if let Some(outcome) = self.environment.agent.outcome(&fault) {
+                    self.record_outcome(at, &outcome, now);
+                }
+            }
+            let record = &mut self.records[at];
+            record.to_us = now;
+            record.healed_by = Some(
+                match by {
+                    HealTrigger::Asked => "asked",
+                    HealTrigger::Lease => "lease",
+                    HealTrigger::Warden => "warden",
+                    HealTrigger::Journal => "journal",
+                }
+                .to_owned(),
+            );
+            record.hits = hits;
+            record.problem.clone_from(&problem);
+            if let Some(problem) = problem {
+                self.unhealed.push(format!("{fault}: {problem}"));
+            }
+            let record = record.clone();
+            if record.outcome == "installed" {
+                self.reporter
+                    .event(&format!("{:>4.1} s  {} healed", now as f64 / 1e6, record.id));
+            }
+            self.write(&record);
+        }
+    }
+
+    /// Why everything is to be healed at once, if the load has suffered for too long.
+    fn abort_reason(&self, now: u64, violated_since: &mut Option<u64>) -> Option<String> {
+        let conditions = self.drill.abort.as_ref()?;
+        let Some(reason) = self.violated_threshold(conditions, now) else {
+            *violated_since = None;
+            return None;
+        };
+        let since = *violated_since.get_or_insert(now);
+        let is_sustained = now - since >= conditions.within.micros();
+        is_sustained.then(|| format!("aborted: {reason}, for longer than {}", conditions.within))
+    }
+
+    fn violated_threshold(&self, conditions: &AbortConditions, now: u64) -> Option<String> {
+        let window_start = now.saturating_sub(1_000_000);
+        let rate = self.stage.rate_since(window_start);
+        if conditions
+            .throughput_share_min
+            .is_some_and(|min| rate < self.steady_rate * min)
+        {
+            return Some(format!("{rate:.0} acknowledgements a second"));
+        }
+        let p99_us = self.stage.p99_since(window_start);
+        if conditions.latency_p99_max.is_some_and(|max| p99_us > max.micros()) {
+            return Some(format!("latency p99 {:.1} s", p99_us as f64 / 1e6));
+        }
+        let (_, connected, devices) = self.stage.counts();
+        // Whoever comes only to misbehave counts while it is expected to be there.
+        let is_inactive = |planned: &&PlannedFault| !self.records.iter().any(|record| record.is_active(&planned.id));
+        let absent = crate::drill::temporary_device_count(self.plan.iter().filter(is_inactive));
+        let devices = devices.saturating_sub(absent).max(1);
+        let fraction = f64::from(connected) / f64::from(devices);
+        let is_below_min = conditions.connected_share_min.is_some_and(|min| fraction < min);
+        is_below_min.then(|| format!("{connected} devices connected"))
+    }
+
+    pub(super) fn heal_all(&mut self) -> Result<(), VerdictCause> {
+        let started = Instant::now();
+        let healed = self
+            .environment
+            .agent
+            .heal_all()
+            .map_err(|error| self.agent_lost(&error));
+        let now = self.now();
+        self.healed(now);
+        if healed.is_err() {
+            self.heal_from_journal();
+        }
+        self.times.heal_us = self.times.heal_us.max(started.elapsed().as_micros() as u64);
+        for node in self.environment.site.current_nodes() {
+            self.unhealed.extend(
+                remaining_leases(&self.http, &node.http, &self.records)
+                    .into_iter()
+                    .map(|lease| format!("lease {lease} is still on node {}", node.id)),
+            );
+        }
+        healed
+    }
+
+    /// What a warden that is gone has left is undone from its journal: by its second, or here.
+    fn heal_from_journal(&mut self) {
+        let open = |record: &FaultRecord| record.outcome != "skipped" && record.healed_by.is_none();
+        if !self.records.iter().any(open) {
+            return;
+        }
+        self.reporter
+            .event("the warden is gone; what it has broken is undone from its journal");
+        let failures = self.environment.agent.finish(false);
+        let now = self.now();
+        for at in 0..self.records.len() {
+            if !open(&self.records[at]) {
+                continue;
+            }
+            let record = &mut self.records[at];
+            record.to_us = now;
+            if record.outcome.is_empty() {
+                record.outcome = "indeterminate".into();
+            }
+            let problem = failures
+                .iter()
+                .find(|(fault, _)| *fault == record.id)
+                .map(|(_, reason)| reason.clone());
+            let text = match &problem {
+                None => format!("{} on {} healed, from the journal", record.id, names(&record.nodes)),
+                Some(reason) => format!(
+                    "{} on {} is not healed: {reason}; finish it with `holdfast chaos heal`",
+                    record.id,
+                    names(&record.nodes)
+                ),
+            };
+            match problem {
+                None => record.healed_by = Some("journal".into()),
+                Some(_) => self.unhealed.push(text.clone()),
+            }
+            record.problem = problem;
+            let record = record.clone();
+            self.reporter.event(&format!("{:>4.1} s  {text}", now as f64 / 1e6));
+            self.write(&record);
+        }
+    }
+}
+
+fn names(nodes: &[u64]) -> String {
+    match nodes {
+        [] => "the cluster".into(),
+        [one] => format!("node {one}"),
+        many => format!(
+            "nodes {}",
+            many.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+        ),
+    }
+}
+
+/// MQTT connections of a node, by its own metrics.
+fn connections(http: &NodeHttpClient, view: &ObservedCluster, node: u64) -> Option<u32> {
+    let at = view.nodes.iter().find(|candidate| candidate.id == node)?;
+    let page = http.text(&at.http, "/metrics").ok()?;
+    let value = |line: &str| {
+        let rest = line.strip_prefix("holdfast_mqtt_connections")?;
+        // Another metric's name may begin alike.
+        rest.starts_with([' ', '{'])
+            .then(|| rest.rsplit(' ').next()?.parse::<f64>().ok())?
+    };
+    // A node that nobody has connected to since it started does not name the figure yet.
+    Some(page.lines().filter_map(value).sum::<f64>() as u32)
+}
+
+/// Leases of this drill that a node still has.
+fn remaining_leases(http: &NodeHttpClient, node: &str, records: &[FaultRecord]) -> Vec<String> {
+    let Ok(response) = http.get::<serde_json::Value>(node, "/api/v1/chaos/leases") else {
+        return Vec::new();
+    };
+    let leases = response
+        .get("leases")
+        .and_then(serde_json::Value::as_array)
+        .cloned()
+        .unwrap_or_default();
+    let ids = leases
+        .iter()
+        .filter_map(|lease| lease.get("id")?.as_str().map(str::to_owned));
+    ids.filter(|id| records.iter().any(|record| id.starts_with(&record.id)))
+        .collect()
+}

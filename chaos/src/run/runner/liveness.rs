@@ -1,0 +1,134 @@
+//! The phase of liveness: everything has to serve again within the bound, presence included.
+
+use std::time::{Duration, Instant};
+
+use super::super::conclusion;
+use super::{Attribution, DrillRunner, VerdictCause, PRESENCE_TIMEOUT};
+use crate::check::PresenceCounts;
+use crate::drill::ObservedCluster;
+
+/// A cluster serves again at this share of the acknowledgements of its steady phase.
+const RECOVERED_RATE_FRACTION: f64 = 0.7;
+
+impl DrillRunner<'_> {
+    /// Until everything serves again, or the bound is over.
+    pub(super) fn liveness(&mut self) -> Result<(), VerdictCause> {
+        let started = Instant::now();
+        let limit = self.drill.phases.settle.0;
+        loop {
+            self.tick()?;
+            let reason = self.not_serving();
+            let is_late = started.elapsed() >= limit;
+            match reason {
+                None => {
+                    self.times.liveness_us = Some(started.elapsed().as_micros() as u64);
+                    self.reporter.event(&format!(
+                        "everything serves again, {:.1} s after the heal",
+                        started.elapsed().as_secs_f64()
+                    ));
+                    break;
+                }
+                Some((node, reason)) if is_late => {
+                    self.record_external_cause(node, &reason);
+                    self.reporter.event(&format!("not within {limit:?}: {reason}"));
+                    self.not_serving_reason = Some(reason);
+                    break;
+                }
+                Some(_) => {}
+            }
+        }
+        self.await_required_devices(started, limit)?;
+        // The last seconds are what the hypothesis "after" is held against.
+        self.check_residual_effects(started, limit)?;
+        self.presence = self.await_presence(started, limit)?;
+        Ok(())
+    }
+
+    /// A node that no fault of this drill has touched, and whose state is not the product's doing, or
+    /// need not be.
+    fn record_external_cause(&mut self, node: Option<u64>, reason: &str) {
+        let touched = |node: u64| {
+            let mut injected = self.records.iter().filter(|record| record.outcome != "skipped");
+            injected.any(|record| record.nodes.is_empty() || record.nodes.contains(&node))
+        };
+        let Some(node) = node.filter(|node| !touched(*node)) else {
+            return;
+        };
+        let (by, explanation) = match (reason.ends_with("draining"), &self.environment.site.dir) {
+            (true, _) => (Attribution::SomebodyElse, "and not by this drill"),
+            (false, None) => (
+                Attribution::Unknown,
+                "no fault was on it, and by its address alone nobody can tell why",
+            ),
+            (false, Some(_)) => return,
+        };
+        self.causes.push(VerdictCause {
+            by,
+            what: format!("{reason}, {explanation}"),
+            at_us: self.now(),
+            node: Some(node),
+        });
+    }
+
+    /// What does not serve as it should, and at which node that lies, if at one.
+    fn not_serving(&self) -> Option<(Option<u64>, String)> {
+        for node in self.environment.site.current_nodes() {
+            let Ok(view) = self.http.get::<ObservedCluster>(&node.http, "/api/v1/cluster") else {
+                return Some((Some(node.id), format!("node {} does not answer", node.id)));
+            };
+            let own = view.nodes.iter().find(|candidate| candidate.id == node.id);
+            if let Some(own) = own.filter(|own| own.state != "up") {
+                return Some((Some(own.id), format!("node {} is {}", own.id, own.state)));
+            }
+            if let Some(shard) = view
+                .shards
+                .iter()
+                .find(|shard| shard.leader.is_none() || shard.fault.is_some())
+            {
+                let reason = shard.fault.clone().unwrap_or_else(|| "it has no leader".into());
+                return Some((
+                    None,
+                    format!("shard {}, as node {} sees it: {reason}", shard.id, node.id),
+                ));
+            }
+        }
+        let since = self.now().saturating_sub(2_000_000);
+        let (rate, p99_us) = (self.stage.rate_since(since), self.stage.p99_since(since));
+        if rate < self.steady_rate * RECOVERED_RATE_FRACTION {
+            let before = self.steady_rate;
+            let reason = format!("{rate:.0} acknowledgements a second, before the faults there were {before:.0}");
+            return Some((None, reason));
+        }
+        // What devices have kept meanwhile has to be worked off, too.
+        (p99_us > crate::check::SERVED_US).then(|| (None, format!("messages are {:.1} s late", p99_us as f64 / 1e6)))
+    }
+
+    /// Presence as devices and cluster see it, once they agree or the bound is over.
+    fn await_presence(&mut self, started: Instant, limit: Duration) -> Result<Option<PresenceCounts>, VerdictCause> {
+        let misbehaves = |kind: &str| matches!(kind, "load.poison" | "load.duplicate_ids" | "load.firmware_wave");
+        if self.plan.iter().any(|planned| misbehaves(planned.kind)) {
+            self.notes
+                .push("presence is not judged: devices that misbehave come and go".into());
+            return Ok(None);
+        }
+        loop {
+            self.tick()?;
+            let connected = self.stage.counts().1;
+            let listed =
+                conclusion::connected(&self.http, &self.environment.site.current_nodes(), &self.options.prefix);
+            let is_stable = self.stage.counts().1 == connected;
+            if let (Some(listed), true) = (listed, is_stable) {
+                if listed == connected || started.elapsed() > limit + PRESENCE_TIMEOUT {
+                    return Ok(Some(PresenceCounts {
+                        connected,
+                        listed,
+                        listed_after_leaving: None,
+                    }));
+                }
+            }
+            if started.elapsed() > limit + PRESENCE_TIMEOUT * 2 {
+                return Ok(None);
+            }
+        }
+    }
+}

@@ -1,0 +1,362 @@
+//! The course of a drill.
+
+mod faults;
+mod jobs;
+mod liveness;
+mod residue;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use simulator::drive::clock::unix_us;
+use simulator::run::directory::{JsonLinesWriter, RunFile};
+use simulator::run::RunControl;
+use simulator::scenario;
+
+use super::interference::{Attribution, InterferenceDetector, VerdictCause};
+use super::load_monitor::LoadMonitor;
+use super::observe::observe;
+use super::observer::LeaderObserver;
+use super::result::{DrillResult, FaultRecord, PhaseRecord, RecoveryTimes};
+use super::rule::DrillRuleMonitor;
+use super::{conclusion, DrillEnvironment, DrillError, DrillReporter, DrillRunOptions};
+use crate::check::{AlarmEvidence, PresenceCounts};
+use crate::drill::{self, Drill, LoadTarget, ObservedCluster, PlannedFault};
+use crate::site::NodeHttpClient;
+
+const TICK: Duration = Duration::from_millis(50);
+/// How often it is looked what others do to the nodes.
+const INTERFERENCE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long devices may take to connect, beyond the ramp.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long presence may take to come right after devices left.
+const PRESENCE_TIMEOUT: Duration = Duration::from_secs(45);
+
+type LoadThread = std::thread::JoinHandle<Result<RunFile, String>>;
+
+/// Runs a drill on a cluster that is ready, and writes the verdict's directory.
+///
+/// # Errors
+/// It could not begin. Whatever goes wrong later is in the result, as a harness failure.
+pub fn run(
+    drill: &Drill,
+    options: &DrillRunOptions,
+    environment: &mut DrillEnvironment,
+    reporter: &dyn DrillReporter,
+) -> Result<DrillResult, DrillError> {
+    let failed = |source| DrillError::OutputDir {
+        path: options.out.clone(),
+        source,
+    };
+    fs::create_dir_all(&options.out).map_err(failed)?;
+    let text = toml::to_string(drill).unwrap_or_default();
+    fs::write(options.out.join("drill.toml"), text).map_err(failed)?;
+    let mut runner = DrillRunner::start(drill, options, environment, reporter)?;
+    let ended = runner.phases();
+    // Whatever happened: nothing stays broken, and the load ends.
+    let healed = runner.heal_all();
+    if let Err(cause) = ended.and(healed) {
+        runner.causes.push(cause);
+        runner.stage.control(RunControl::Stop);
+    }
+    runner.conclude()
+}
+
+/// A drill under way.
+pub(super) struct DrillRunner<'a> {
+    pub drill: &'a Drill,
+    pub options: &'a DrillRunOptions,
+    pub environment: &'a mut DrillEnvironment,
+    pub reporter: &'a dyn DrillReporter,
+    stage: LoadMonitor,
+    load: Option<LoadThread>,
+    observer: Option<LeaderObserver>,
+    pub plan: Vec<PlannedFault>,
+    log: JsonLinesWriter,
+    pub http: NodeHttpClient,
+    pub view: ObservedCluster,
+    pub records: Vec<FaultRecord>,
+    pub phases: Vec<PhaseRecord>,
+    pub times: RecoveryTimes,
+    pub presence: Option<PresenceCounts>,
+    rule_monitor: Option<DrillRuleMonitor>,
+    /// What became of the drill's rule, if it has one.
+    pub alarms: Option<Result<AlarmEvidence, String>>,
+    /// Why there is no verdict, if there is none, and what others did meanwhile.
+    pub causes: Vec<VerdictCause>,
+    interference: InterferenceDetector,
+    last_interference_check: Instant,
+    pub notes: Vec<String>,
+    /// Rulings of the course itself: whether everything was healed and served again.
+    pub unhealed: Vec<String>,
+    pub not_serving_reason: Option<String>,
+    pub aborted: Option<String>,
+    /// Nodes that synced what was written in the steady phase.
+    writers: BTreeSet<u64>,
+    steady_rate: f64,
+    started_unix_us: u64,
+    last_progress: Instant,
+}
+
+impl<'a> DrillRunner<'a> {
+    fn start(
+        drill: &'a Drill,
+        options: &'a DrillRunOptions,
+        environment: &'a mut DrillEnvironment,
+        reporter: &'a dyn DrillReporter,
+    ) -> Result<Self, DrillError> {
+        let plan = drill::plan(drill, options.seed);
+        let http = NodeHttpClient::new(&environment.site.token)?;
+        let view = observe(&http, &environment.site.current_nodes())
+            .ok_or_else(|| DrillError::Load("no node answers".into()))?;
+        let target = load_target(&plan, environment, options)?;
+        let text = drill::scenario(drill, options.seed, &plan, &target);
+        let loaded = scenario::parse(&options.out.join("scenario.toml"), text);
+        let loaded = loaded.map_err(|error| DrillError::Load(error.to_string()))?;
+        let nodes = environment.site.current_nodes();
+        let rule_monitor = drill.rule.as_ref().map(|rule| {
+            DrillRuleMonitor::install((&http, &nodes), rule, &options.prefix, environment.receiver.as_ref())
+        });
+        let rule_monitor = rule_monitor.transpose().map_err(DrillError::Load)?;
+        let stage = LoadMonitor::new();
+        let failed = |source| DrillError::OutputDir {
+            path: options.out.clone(),
+            source,
+        };
+        let log = JsonLinesWriter::append(&options.out.join("faults.jsonl")).map_err(failed)?;
+        let observer = LeaderObserver::start(&environment.site, &stage, &options.out.join("sightings.jsonl"))?;
+        let mut watcher = stage.watcher();
+        let spec = simulator::run::SimRunOptions {
+            out: options.out.join("run"),
+            run: options.run,
+            worker: Vec::new(),
+            version: options.version.clone(),
+            resume: false,
+        };
+        let load = std::thread::Builder::new()
+            .name("load".into())
+            .spawn(move || simulator::run::run(loaded, &spec, &mut watcher).map_err(|error| error.to_string()))
+            .map_err(failed)?;
+        Ok(Self {
+            notes: environment.notes.clone(),
+            drill,
+            options,
+            environment,
+            reporter,
+            stage,
+            load: Some(load),
+            observer: Some(observer),
+            plan,
+            log,
+            http,
+            view,
+            records: Vec::new(),
+            phases: Vec::new(),
+            times: RecoveryTimes::default(),
+            presence: None,
+            rule_monitor,
+            alarms: None,
+            causes: Vec::new(),
+            interference: InterferenceDetector::default(),
+            last_interference_check: Instant::now(),
+            unhealed: Vec::new(),
+            not_serving_reason: None,
+            aborted: None,
+            writers: BTreeSet::new(),
+            steady_rate: 0.0,
+            started_unix_us: unix_us(),
+            last_progress: Instant::now(),
+        })
+    }
+
+    fn now(&self) -> u64 {
+        self.stage.now_us().unwrap_or(0)
+    }
+
+    fn phase(&mut self, name: &str) {
+        let now = self.now();
+        if let Some(last) = self.phases.last_mut() {
+            (last.to_us, last.connected) = (now, self.stage.counts().1);
+        }
+        self.phases.push(PhaseRecord {
+            name: name.to_owned(),
+            from_us: now,
+            to_us: now,
+            connected: 0,
+        });
+        self.reporter.event(&format!("{name}: {}", phase_description(name)));
+    }
+
+    /// One tick. An error ends the phases.
+    fn tick(&mut self) -> Result<(), VerdictCause> {
+        std::thread::sleep(TICK);
+        if self.reporter.is_interrupted() {
+            return Err(cause(Attribution::SomebodyElse, "interrupted".into()));
+        }
+        if let Some(reason) = self.environment.agent.exit_reason() {
+            return Err(cause(Attribution::SomebodyElse, reason));
+        }
+        if self.load.as_ref().is_some_and(std::thread::JoinHandle::is_finished) {
+            return Err(cause(Attribution::Bench, "the load ended before its time".into()));
+        }
+        if self.last_interference_check.elapsed() >= INTERFERENCE_CHECK_INTERVAL {
+            self.last_interference_check = Instant::now();
+            let now = self.now();
+            let new = self.interference.poll(&self.environment.site, now, &self.records);
+            new.iter().for_each(|message| self.reporter.event(message));
+        }
+        if self.last_progress.elapsed() >= PROGRESS_INTERVAL {
+            self.last_progress = Instant::now();
+            let (acked, connected, devices) = self.stage.counts();
+            let now = self.now();
+            self.reporter.progress(&format!(
+                "{:>4} s  {acked} acknowledged, {:.0}/s, {connected} of {devices} devices connected",
+                now / 1_000_000,
+                self.stage
+                    .rate_since(now.saturating_sub(PROGRESS_INTERVAL.as_micros() as u64))
+            ));
+        }
+        Ok(())
+    }
+
+    fn phases(&mut self) -> Result<(), VerdictCause> {
+        self.phase("set-up");
+        let phases = &self.drill.phases;
+        let steady_from = phases.ramp.micros();
+        self.connected(steady_from)?;
+        self.phase("steady");
+        // Devices that connect late shift everything but what the load itself has planned.
+        let steady_from = steady_from.max(self.now());
+        let faults_from = steady_from + phases.steady.micros();
+        let before = self.activity_counters();
+        while self.now() < faults_from {
+            self.tick()?;
+        }
+        self.record_writers(&before);
+        self.steady_rate = self.stage.rate_since(steady_from);
+        if self.steady_rate <= 0.0 {
+            let reason = "nothing was acknowledged before anything was broken";
+            return Err(cause(Attribution::Unknown, reason.into()));
+        }
+        self.phase("faults");
+        self.faults(faults_from)?;
+        self.phase("heal");
+        self.heal_all()?;
+        self.phase("liveness");
+        self.liveness()
+    }
+
+    /// Until the ramp is over and most devices are there.
+    fn connected(&mut self, until_us: u64) -> Result<(), VerdictCause> {
+        let deadline = Instant::now() + CONNECT_TIMEOUT + Duration::from_micros(until_us);
+        loop {
+            self.tick()?;
+            let (_, connected, devices) = self.stage.counts();
+            let devices = devices.saturating_sub(drill::temporary_device_count(&self.plan));
+            if self.now() >= until_us && u64::from(connected) * 10 >= u64::from(devices) * 8 {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                let reason = format!("only {connected} of {devices} devices could connect");
+                return Err(cause(Attribution::Unknown, reason));
+            }
+        }
+    }
+
+    fn conclude(mut self) -> Result<DrillResult, DrillError> {
+        self.phase("audit");
+        self.stage.control(RunControl::Finish);
+        let load_result = match self.load.take().map(std::thread::JoinHandle::join) {
+            Some(Ok(load_result)) => load_result,
+            _ => Err("the load's thread panicked".into()),
+        };
+        let ended = self.now();
+        if let Some(last) = self.phases.last_mut() {
+            last.to_us = ended;
+        }
+        if let Some(presence) = &mut self.presence {
+            presence.listed_after_leaving = conclusion::connected_after_disconnect(
+                &self.http,
+                &self.environment.site.current_nodes(),
+                &self.options.prefix,
+                PRESENCE_TIMEOUT,
+            );
+        }
+        let rule_monitor = self.rule_monitor.take();
+        let (nodes, receiver) = (
+            self.environment.site.current_nodes(),
+            self.environment.receiver.as_ref(),
+        );
+        self.alarms = rule_monitor.map(|rule_monitor| rule_monitor.finish((&self.http, &nodes), receiver));
+        self.causes.append(&mut self.interference.causes);
+        let observations = self.observer.take().map_or_else(Vec::new, LeaderObserver::finish);
+        let started = self.started_unix_us;
+        conclusion::conclude(self, load_result, observations, started)
+    }
+}
+
+fn cause(by: Attribution, message: String) -> VerdictCause {
+    VerdictCause {
+        by,
+        what: message,
+        ..Default::default()
+    }
+}
+
+fn phase_description(phase: &str) -> &'static str {
+    match phase {
+        "set-up" => "devices connect",
+        "steady" => "everything is as it should be before anything is broken",
+        "faults" => "faults by plan",
+        "heal" => "every fault is undone",
+        "liveness" => "everything has to serve again",
+        _ => "everything is read back and judged",
+    }
+}
+
+/// Where the load goes: through proxies, where the drill has faults of clients.
+fn load_target(
+    plan: &[PlannedFault],
+    environment: &mut DrillEnvironment,
+    options: &DrillRunOptions,
+) -> Result<LoadTarget, DrillError> {
+    let nodes = environment.site.current_nodes();
+    let mqtt = match plan.iter().any(|planned| planned.entry.family == "clients") {
+        true => environment
+            .agent
+            .proxies()?
+            .into_iter()
+            .map(|(_, listen)| listen)
+            .collect(),
+        false => nodes.iter().map(|node| node.mqtt.clone()).collect(),
+    };
+    Ok(LoadTarget {
+        mqtt,
+        http: nodes.iter().map(|node| node.http.clone()).collect(),
+        token_env: options.token_env.clone(),
+        prefix: options.prefix.clone(),
+    })
+}
+
+/// Copies the ends of node logs into the verdict's directory.
+pub(super) fn copy_logs(environment: &DrillEnvironment, out: &Path) -> std::io::Result<()> {
+    use std::io::{Read, Seek, SeekFrom};
+    const BYTES_MAX: u64 = 8 << 20;
+    let to = out.join("nodes");
+    fs::create_dir_all(&to)?;
+    for node in environment.site.current_nodes() {
+        let Ok(entry) = environment.site.entry(node.id) else {
+            continue;
+        };
+        let mut file = fs::File::open(&entry.log)?;
+        let from = file.metadata()?.len().saturating_sub(BYTES_MAX);
+        file.seek(SeekFrom::Start(from))?;
+        let mut bytes = Vec::new();
+        file.take(BYTES_MAX).read_to_end(&mut bytes)?;
+        fs::write(to.join(format!("node-{}.log", node.id)), bytes)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! What a fault may leave behind inside a node though everybody takes it for over: a lease that
+//! ended and acts on, a disk that never answers again. A shard goes on without either, for a majority
+//! is enough; the next fault would find that nothing was left to lose.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+
+use super::{DrillRunner, VerdictCause};
+
+/// What was under way in a node when its leases ended is over by then.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// Under load every replica syncs many times in this.
+const OBSERVATION_TIME: Duration = Duration::from_secs(3);
+
+/// How far the nodes have come; grows with what they do.
+#[derive(Default)]
+pub(super) struct ActivityCounters {
+    /// Syncs of the log, by node.
+    syncs: BTreeMap<u64, f64>,
+    /// What leases that are over have done, by node and name.
+    hits: BTreeMap<(u64, String), u64>,
+}
+
+#[derive(Deserialize)]
+struct LeaseListResponse {
+    #[serde(default)]
+    past: Vec<PastLease>,
+}
+
+#[derive(Deserialize)]
+struct PastLease {
+    id: String,
+    hits: u64,
+}
+
+impl ActivityCounters {
+    /// Nodes that have synced nothing between `before` and these, of those that did before.
+    fn idle(&self, before: &ActivityCounters) -> Vec<u64> {
+        let same = |(node, syncs): &(&u64, &f64)| before.syncs.get(node) == Some(*syncs);
+        self.syncs.iter().filter(same).map(|(node, _)| *node).collect()
+    }
+}
+
+impl DrillRunner<'_> {
+    pub(super) fn activity_counters(&self) -> ActivityCounters {
+        let mut counters = ActivityCounters::default();
+        for node in self.environment.site.current_nodes() {
+            let page = self.http.text(&node.http, "/metrics").unwrap_or_default();
+            let count = |line: &str| line.strip_prefix("holdfast_log_sync_seconds_count ")?.parse().ok();
+            if let Some(syncs) = page.lines().find_map(count) {
+                counters.syncs.insert(node.id, syncs);
+            }
+            let Ok(leases) = self.http.get::<LeaseListResponse>(&node.http, "/api/v1/chaos/leases") else {
+                continue;
+            };
+            let own = |lease: &PastLease| self.records.iter().any(|record| lease.id.starts_with(&record.id));
+            for lease in leases.past.into_iter().filter(own) {
+                *counters.hits.entry((node.id, lease.id)).or_default() += lease.hits;
+            }
+        }
+        counters
+    }
+
+    /// Remembers who takes part in what is written, from the steady phase.
+    pub(super) fn record_writers(&mut self, before: &ActivityCounters) {
+        let now = self.activity_counters();
+        let idle = now.idle(before);
+        self.writers = now.syncs.into_keys().filter(|node| !idle.contains(node)).collect();
+    }
+
+    /// Watches for a while, and until every disk answers or the bound is over.
+    pub(super) fn check_residual_effects(&mut self, started: Instant, limit: Duration) -> Result<(), VerdictCause> {
+        self.wait(SETTLE_TIME)?;
+        let before = self.activity_counters();
+        self.wait(OBSERVATION_TIME)?;
+        let mut now = self.activity_counters();
+        for ((node, lease), hits) in &now.hits {
+            let then = before.hits.get(&(*node, lease.clone())).copied();
+            if let Some(more) = then.map(|then| hits.saturating_sub(then)).filter(|more| *more > 0) {
+                let message = format!("lease {lease} on node {node} is over and acted {more} times since");
+                self.unhealed.push(message);
+            }
+        }
+        loop {
+            let mut idle = now.idle(&before);
+            idle.retain(|node| self.writers.contains(node));
+            let Some(node) = idle.first() else { return Ok(()) };
+            if started.elapsed() >= limit {
+                let reason = format!("node {node} syncs nothing any more, and did before the faults");
+                self.reporter.event(&format!("not within {limit:?}: {reason}"));
+                self.not_serving_reason = Some(reason);
+                return Ok(());
+            }
+            self.wait(SETTLE_TIME)?;
+            now = self.activity_counters();
+        }
+    }
+
+    fn wait(&mut self, time: Duration) -> Result<(), VerdictCause> {
+        let deadline = Instant::now() + time;
+        while Instant::now() < deadline {
+            self.tick()?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_detects_only_unchanged_sync_counts() {
+        let activity_counters = |syncs: &[(u64, f64)]| ActivityCounters {
+            syncs: syncs.iter().copied().collect(),
+            hits: BTreeMap::new(),
+        };
+        let before = activity_counters(&[(1, 10.0), (2, 20.0), (3, 30.0)]);
+        // The second was started anew and counts from the beginning; the fourth was not there before.
+        let now = activity_counters(&[(1, 11.0), (2, 3.0), (3, 30.0), (4, 0.0)]);
+        assert_eq!(now.idle(&before), [3]);
+    }
+}

@@ -1,0 +1,87 @@
+//! What a restored group does not take over: terms that the former cluster may have used, and erased devices.
+
+use std::io;
+
+use actors::device::{apply, decide, Command, DeviceState, Event, Policy, Precondition};
+use actors::id::{DeviceKey, ShardId};
+use actors::rules::discard_rule_state;
+use actors::time::Timestamp;
+use actors::wire::codec;
+use bytes::Bytes;
+
+use super::state_restore::GroupReplay;
+use super::RaftPosition;
+use crate::feed;
+use crate::raft::machine::{GroupShared, RowWriter, PAYLOAD_BARRIER};
+use crate::shard::batch::BatchBuilder;
+use crate::shard::renumbering::Renumbering;
+use crate::shard::rows;
+use crate::storage::keys::KeyRange;
+
+/// Terms that the former cluster may have had after the moment of the backup: receipts of what was written in them
+/// are told to be absent.
+const TERMS_SKIPPED: u64 = 1 << 20;
+
+/// What there is of a group after its restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestoredGroup {
+    pub shard: ShardId,
+    /// Where its log goes on.
+    pub position: RaftPosition,
+    pub devices: u64,
+    /// Devices that the backup had and somebody asked to forget.
+    pub erased: u64,
+}
+
+pub(super) fn start_new_term(group: &mut GroupReplay) -> io::Result<()> {
+    let term = group.at.term + TERMS_SKIPPED;
+    group.apply_next(term, Some(Bytes::from_static(&[PAYLOAD_BARRIER])))
+}
+
+/// Deletes those devices that are still the ones which somebody asked to erase, as an operator would.
+pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) -> io::Result<u64> {
+    let mut count = 0;
+    for (key, at) in erased {
+        let (space, view) = group.shared.pinned()?;
+        let mut state = rows::load(&*view, space, key)?;
+        let registration = state.registration.as_ref();
+        if registration.is_none_or(|registration| registration.created_at > *at) {
+            continue;
+        }
+        // A deletion also cancels the device's job executions.
+        let delete = Command::DeleteDevice {
+            condition: Precondition::None,
+        };
+        let events = decide(key, &state, &delete, &Policy::default(), *at);
+        let mut events = events.unwrap_or_else(|_| vec![Event::DeviceDeleted]);
+        let version = state.version;
+        if events.iter().all(|event| apply(&mut state, event, *at).is_ok()) {
+            events.extend(discard_rule_state(key, &mut state, *at));
+        }
+        let mut batch = BatchBuilder::default();
+        batch.push(key, version, *at, &events);
+        group.apply_next(group.at.term, Some(batch.take()))?;
+        count += 1;
+    }
+    Ok(count)
+}
+
+/// Removes erased devices from the feeds, and marks the shard to be renumbered at its first start. Returns the count of
+/// registered devices. `term` is the shard's first term after the restore.
+pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)], term: u64) -> io::Result<u64> {
+    let space = shared.space();
+    feed::erase(shared, erased)?;
+    shared.write(RowWriter::collect(space, |rows| {
+        Renumbering::request(rows, term / TERMS_SKIPPED);
+        Ok(())
+    })?)?;
+    let KeyRange { from, to } = space.devices();
+    let mut devices = 0;
+    shared.store.view().scan(&from, &to, &mut |_, row| {
+        // A deleted or erased device leaves a row without a registration.
+        let state = codec::decode::<DeviceState>(row);
+        devices += u64::from(state.is_ok_and(|state| state.registration.is_some()));
+        true
+    })?;
+    Ok(devices)
+}

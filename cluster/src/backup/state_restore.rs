@@ -1,0 +1,309 @@
+//! Makes a state store anew out of bases and log entries, group by group. Blocks: to be called from threads of its own.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use actors::device::DeviceState;
+use actors::expr::Expr;
+use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use actors::level::Level;
+use actors::time::Timestamp;
+use actors::wire::codec;
+use bytes::Bytes;
+
+use super::finalize::{self, RestoredGroup};
+use super::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
+use crate::api::DeviceQuery;
+use crate::background::BackgroundWorker;
+use crate::catalog::{command_time, CatalogApply};
+use crate::raft::log::log_id;
+use crate::raft::machine::{hash_rows, GroupMachine, GroupMeta, GroupShared, PAYLOAD_APP};
+use crate::shard::apply::ShardApply;
+use crate::shard::{batch, reads, rows};
+use crate::storage::keys::{self, KeySpace};
+use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
+use crate::storage::{StateBatch, StateOp, StateStore};
+
+/// Bytes of RocksDB's block cache: replaying reads a device's row once, and then holds it.
+const CACHE_BYTES: usize = 64 << 20;
+/// All rows of a restored store are of this generation.
+pub(super) const GENERATION: u32 = 1;
+
+/// A state store that is being filled.
+pub struct StateRestore {
+    pub(super) dir: PathBuf,
+    pub(super) store: Arc<dyn StateStore>,
+    background: Arc<BackgroundWorker>,
+}
+
+impl StateRestore {
+    /// Begins an empty store in `dir`, which is created.
+    ///
+    /// # Errors
+    /// The disk failed, or the directory holds something.
+    pub fn create(dir: &Path) -> io::Result<Self> {
+        std::fs::create_dir_all(dir)?;
+        if dir.read_dir()?.next().is_some() {
+            let reason = format!("{} is not empty", dir.display());
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+        }
+        let store = RocksState::open(dir, StateOptions::new(BlockCache::new(CACHE_BYTES))).map_err(io::Error::other)?;
+        Ok(Self {
+            dir: dir.to_owned(),
+            store: Arc::new(store),
+            background: Arc::new(BackgroundWorker::start("restore")?),
+        })
+    }
+
+    /// Begins a group. Several may be filled at the same time.
+    ///
+    /// # Errors
+    /// It was written by a later version.
+    pub fn group(&self, header: FullBackupHeader) -> io::Result<GroupRowWriter> {
+        if header.level > Level::MAX_SUPPORTED {
+            let reason = format!(
+                "the backup was written by a later version (feature level {}, this program knows {})",
+                header.level,
+                Level::MAX_SUPPORTED
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
+        }
+        Ok(GroupRowWriter {
+            store: self.store.clone(),
+            background: self.background.clone(),
+            header,
+        })
+    }
+}
+
+/// A group whose rows are written.
+pub struct GroupRowWriter {
+    store: Arc<dyn StateStore>,
+    background: Arc<BackgroundWorker>,
+    header: FullBackupHeader,
+}
+
+impl GroupRowWriter {
+    /// # Errors
+    /// The disk is full or failed.
+    pub fn write(&self, rows: Vec<BackupRow>) -> io::Result<()> {
+        let prefix = self.space().all().from;
+        let put = |(key, value): BackupRow| StateOp::Put {
+            key: [&prefix[..], &key].concat(),
+            value,
+        };
+        let ops = rows.into_iter().map(put).collect();
+        self.store.write(StateBatch { ops })
+    }
+
+    /// All rows are there: from here on the log is replayed.
+    ///
+    /// # Errors
+    /// The disk failed, or the rows are none of such a group.
+    pub fn complete(self) -> io::Result<GroupReplay> {
+        let shard = self.header.shard;
+        let meta = GroupMeta {
+            generation: GENERATION,
+            applied: Some(log_id(self.header.position.term, self.header.position.index)),
+            terms: self.header.terms.clone(),
+            ..GroupMeta::default()
+        };
+        let record = StateOp::Put {
+            key: keys::meta(shard),
+            value: codec::encode(&meta),
+        };
+        self.store.write(StateBatch { ops: vec![record] })?;
+        let shared = GroupShared::open(
+            shard,
+            self.store.clone(),
+            self.background.clone(),
+            self.background.clone(),
+        )?;
+        let shared = Arc::new(shared);
+        let machine = match shard == ShardId::CATALOG {
+            true => GroupMachine::new(shared.clone(), Box::new(CatalogApply::open(shared.clone())?.0)),
+            false => GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared)?)),
+        };
+        Ok(GroupReplay {
+            shared,
+            machine,
+            at: self.header.position,
+        })
+    }
+
+    fn space(&self) -> KeySpace {
+        KeySpace {
+            shard: self.header.shard,
+            generation: GENERATION,
+        }
+    }
+}
+
+/// What became of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplayOutcome {
+    Applied,
+    /// It is in the rows already.
+    AlreadyApplied,
+    /// Entries before it are missing; nothing was done.
+    Gap,
+    /// It is from after the wanted moment, at least in part: nothing behind it may be applied.
+    PastRestorePoint,
+}
+
+/// A group whose log is replayed.
+pub struct GroupReplay {
+    pub(super) shared: Arc<GroupShared>,
+    pub(super) machine: GroupMachine,
+    pub(super) at: RaftPosition,
+}
+
+impl GroupReplay {
+    pub fn shard(&self) -> ShardId {
+        self.shared.shard
+    }
+
+    /// The last entry that was applied.
+    pub fn position(&self) -> RaftPosition {
+        self.at
+    }
+
+    /// Applies an entry, or what of it happened up to `until`.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn apply(&mut self, entry: &PlainLogEntry, until: Option<Timestamp>) -> io::Result<ReplayOutcome> {
+        if entry.index <= self.at.index {
+            return Ok(ReplayOutcome::AlreadyApplied);
+        }
+        if entry.index > self.at.index + 1 {
+            return Ok(ReplayOutcome::Gap);
+        }
+        let retained = match (&entry.payload, until) {
+            (Some(payload), Some(until)) => self.payload_until(payload, until),
+            (payload, _) => payload.clone(),
+        };
+        let is_complete = retained.as_ref().map(Bytes::len) == entry.payload.as_ref().map(Bytes::len);
+        if !is_complete && retained.as_ref().is_none_or(|retained| retained.len() <= 1) {
+            return Ok(ReplayOutcome::PastRestorePoint);
+        }
+        self.apply_next(entry.term, retained)?;
+        Ok(if is_complete {
+            ReplayOutcome::Applied
+        } else {
+            ReplayOutcome::PastRestorePoint
+        })
+    }
+
+    /// What of a payload happened up to `until`.
+    fn payload_until(&self, payload: &Bytes, until: Timestamp) -> Option<Bytes> {
+        if payload.first() != Some(&PAYLOAD_APP) {
+            return Some(payload.clone());
+        }
+        let command = &payload[1..];
+        let len = match self.shard() == ShardId::CATALOG {
+            true if command_time(command).is_some_and(|at| at > until) => 0,
+            true => command.len(),
+            false => batch::len_until(command, until),
+        };
+        (len > 0).then(|| payload.slice(..=len))
+    }
+
+    /// Applies a payload as the next entry.
+    pub(super) fn apply_next(&mut self, term: u64, payload: Option<Bytes>) -> io::Result<()> {
+        let index = self.at.index + 1;
+        self.at = RaftPosition { term, index };
+        self.machine.replay(self.at, payload)
+    }
+
+    /// Devices that were not met since the last call leave memory. To be called now and then.
+    ///
+    /// # Errors
+    /// The disk is full or failed.
+    pub fn evict_idle(&self) -> io::Result<()> {
+        self.shared.write_back()?;
+        self.shared.evict_unused();
+        Ok(())
+    }
+
+    /// The device as it was after what has been applied.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn device(&self, key: &DeviceKey) -> io::Result<DeviceState> {
+        let (space, view) = self.shared.pinned()?;
+        rows::load(&*view, space, key)
+    }
+
+    /// The id of the tenant with this name. Only for the catalog's group.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn tenant_named(&self, name: &str) -> io::Result<Option<TenantId>> {
+        self.shared.write_back()?;
+        let grants = crate::catalog::restore::Grants::read(&*self.shared.store)?;
+        Ok(grants.tenants.by_name(name).map(|tenant| tenant.id))
+    }
+
+    /// The ids of the tenant's devices that match `filter`, after what has been applied.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn matching(&self, tenant: TenantId, filter: &Expr) -> io::Result<Vec<DeviceId>> {
+        let mut query = DeviceQuery {
+            tenant,
+            after: None,
+            limit: 1_000,
+            filter: Some(filter.clone()),
+        };
+        let mut ids = Vec::new();
+        loop {
+            let page = reads::devices(&self.shared, &query, reads::SCAN_ROWS_MAX)?;
+            ids.extend(page.devices.into_iter().map(|device| device.id));
+            query.after = page.next;
+            if query.after.is_none() {
+                return Ok(ids);
+            }
+        }
+    }
+
+    /// The digest of everything applied; equal to [`super::FullBackup::digest`] at the same position.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn digest(&self) -> io::Result<String> {
+        let (space, view) = self.shared.pinned()?;
+        let digest_format = self
+            .shared
+            .canonical_scan()
+            .ok_or_else(|| io::Error::other("the group has ended"))?;
+        hash_rows(&*view, space, digest_format)
+    }
+
+    /// Makes of the group what a new cluster begins with: without the erased devices, marked for renumbering, and
+    /// paused. The result depends on no clock, so every machine that restores the same point gets the same rows.
+    ///
+    /// # Errors
+    /// The disk failed or holds damaged bytes.
+    pub fn finish(mut self, erased: &[(DeviceKey, Timestamp)], restored_to: Timestamp) -> io::Result<RestoredGroup> {
+        finalize::start_new_term(&mut self)?;
+        let all_erased = erased;
+        let erased = finalize::erase(&mut self, erased)?;
+        self.shared.write_back()?;
+        let (shared, at) = (self.shared.clone(), self.at);
+        // It would write the rows that it remembers over the new ones.
+        drop(self.machine);
+        crate::shard::fence::clear(&shared)?;
+        let devices = match shared.shard == ShardId::CATALOG {
+            true => crate::catalog::restore::pause(&shared, restored_to).map(|()| 0)?,
+            false => finalize::prepare_shard(&shared, all_erased, at.term)?,
+        };
+        Ok(RestoredGroup {
+            shard: shared.shard,
+            position: at,
+            devices,
+            erased,
+        })
+    }
+}

@@ -1,0 +1,47 @@
+//! What faults do to the place where backups lie, as this node reaches it: not there, slow, full.
+
+use std::io;
+use std::time::Duration;
+
+use super::kind::{FaultArea, NodeFault};
+use super::table::Faults;
+
+impl Faults {
+    /// Before each request to the depot; `takes_room`: it would write there.
+    ///
+    /// # Errors
+    /// What the request fails with.
+    pub async fn before_backup_request(&self, is_write: bool) -> io::Result<()> {
+        if !self.has_faults(FaultArea::BackupStore) {
+            return Ok(());
+        }
+        for (lease, fault) in self.active_leases(|fault| Some(fault.clone())) {
+            match fault {
+                NodeFault::DepotUnreachable => {
+                    lease.hit();
+                    return Err(error(libc::EHOSTUNREACH));
+                }
+                NodeFault::DepotFull if is_write => {
+                    lease.hit();
+                    return Err(error(libc::ENOSPC));
+                }
+                NodeFault::DepotSlow { ms } => {
+                    lease.hit();
+                    let until_ms = self.now_ms() + ms;
+                    let mut changes = self.changes();
+                    while self.now_ms() < until_ms && self.is_active(&lease) {
+                        let remaining = Duration::from_millis(until_ms.saturating_sub(self.now_ms()));
+                        // Of a lease that ends early everybody is told.
+                        let _ = tokio::time::timeout(remaining, changes.changed()).await;
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn error(code: i32) -> io::Error {
+    io::Error::from_raw_os_error(code)
+}

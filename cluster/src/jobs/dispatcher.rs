@@ -1,0 +1,481 @@
+//! Dispatches job executions in the shards that this node leads: assigns new jobs to devices, starts executions in
+//! queue order and within the job's rate, and fires their timers. Dispatch is idempotent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use actors::device::jobs::{rollout_position, JobAction, MethodCallResult};
+use actors::device::{Command, CommandResponse, ExecutionReason, ExecutionRequest, JobId, Refusal};
+use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use actors::level::Level;
+use actors::ports::{CallError, CallResult, ReplyTo};
+use actors::shell::supervisor::TaskError;
+use actors::time::Timestamp;
+use futures::{stream, StreamExt as _};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::ActiveJobs;
+use crate::api::{DeviceQuery, MethodError};
+use crate::catalog::jobs::{JobKey, JobStage};
+use crate::catalog::plan::{condition, JobTarget, Rate};
+use crate::catalog::{job_rows, CatalogCommand, JobChange, JobRecord, JobRegistry};
+use crate::freshness::CatalogVersion;
+use crate::requests::barrier;
+use crate::requests::catalog::ChangeCatalog;
+use crate::shard::runtime::{ShardHandle, ShardMsg};
+use crate::shard::{job_executions, reads};
+use crate::storage::keys::{self, DueKind, KeyRange};
+use crate::Cluster;
+
+/// Between rounds while there are jobs.
+const TICK: Duration = Duration::from_millis(500);
+/// Between looks for what is left of forgotten jobs.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
+/// Shards that are worked on at once.
+const SHARD_CONCURRENCY: usize = 8;
+/// Devices of a shard that are told in one round.
+const DEVICES_MAX: usize = 2_000;
+/// … and at once.
+const DEVICE_CONCURRENCY: usize = 64;
+/// How often in one round a permit that started no execution is offered to the next device.
+const OFFERS_MAX: usize = 4;
+/// Queued devices that are checked in one round for whether they need a permit at all.
+const SCREENED_MAX: usize = 256;
+/// How long the catalog may take to write that a shard's devices know.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// How long a device may take to write what came of a method; nothing else knows it.
+const RETURN_DEADLINE: Duration = Duration::from_secs(30);
+/// Bytes of a method's answer that are kept.
+const BODY_BYTES_MAX: usize = 150;
+
+/// What is worth remembering of a job in a shard; lost with the process.
+#[derive(Default)]
+struct DispatchProgress {
+    /// The device that was told last.
+    last_assigned: Option<DeviceId>,
+    unknown: u64,
+    /// Shares that may begin now, in part ones, and since when that was so.
+    tokens: Option<(f64, Instant)>,
+}
+
+pub struct JobDispatcher {
+    cluster: Cluster,
+    progress_by_job: Mutex<BTreeMap<(ShardId, JobKey), DispatchProgress>>,
+}
+
+/// What one look into a shard has found.
+#[derive(Default)]
+struct DueDevices {
+    devices: BTreeSet<DeviceKey>,
+    /// There may be more.
+    more: bool,
+}
+
+impl JobDispatcher {
+    pub fn new(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            progress_by_job: Mutex::default(),
+        }
+    }
+
+    /// # Errors
+    /// The node ends.
+    pub async fn run(self) -> Result<(), TaskError> {
+        let mut watched = self.cluster.running.jobs.clone();
+        let mut cleared = None;
+        loop {
+            let jobs = watched.borrow_and_update().clone();
+            if cleared.is_none_or(|cleared: Instant| cleared.elapsed() > CLEANUP_INTERVAL) {
+                self.clean_up(&jobs).await;
+                cleared = Some(Instant::now());
+            }
+            let version = CatalogVersion {
+                jobs: jobs.version,
+                ..CatalogVersion::default()
+            };
+            self.cluster.freshness().wait_installed(version).await;
+            let busy = self.round(&jobs).await;
+            tokio::select! {
+                changed = watched.changed() => changed?,
+                () = self.cluster.running.service.driver_contacts.granted() => {}
+                // Nothing begins or ends without a job.
+                () = tokio::time::sleep(if jobs.unfinished().next().is_some() { TICK } else { CLEANUP_INTERVAL }), if !busy => {}
+                () = std::future::ready(()), if busy => {}
+            }
+        }
+    }
+
+    /// Removes what is left of jobs that the catalog has forgotten.
+    async fn clean_up(&self, jobs: &JobRegistry) {
+        let handles = self.cluster.running.router.handles();
+        for group in handles
+            .into_iter()
+            .map(|handle| handle.group)
+            .filter(|group| group.role().leading)
+        {
+            let tallied = group.shared.jobs_with_executions().into_iter();
+            let evicted = tallied.filter(|at| at.1 <= jobs.last && jobs.job(*at).is_none());
+            for at in evicted {
+                if let Err(error) = group.delete_job(at).await {
+                    tracing::debug!(job = %at.1, ?error, "a job is forgotten later");
+                }
+            }
+        }
+    }
+
+    async fn round(&self, jobs: &JobRegistry) -> bool {
+        let live = super::active(&self.cluster, jobs);
+        let is_live = |at: &JobKey| live.iter().any(|(known, _)| known == at);
+        self.progress_by_job().retain(|(_, at), _| is_live(at));
+        if live.is_empty() || self.cluster.policy().get().active_jobs.is_stale {
+            return false;
+        }
+        let handles = self.cluster.running.router.handles();
+        let led = handles.into_iter().filter(|handle| handle.group.role().leading);
+        let rounds = stream::iter(led.map(|handle| self.dispatch_shard(handle, &live)));
+        let rounds = rounds.buffer_unordered(SHARD_CONCURRENCY).map(|done| {
+            done.unwrap_or_else(|error| {
+                tracing::debug!(%error, "a shard's shares are looked at again later");
+                false
+            })
+        });
+        rounds.fold(false, |any, busy| async move { any || busy }).await
+    }
+
+    /// Whether there is more to do at once.
+    async fn dispatch_shard(&self, handle: ShardHandle, live: &ActiveJobs) -> Result<bool, CallError> {
+        let shard = handle.group.shard;
+        let mut busy = false;
+        for (at, job) in live.iter().filter(|(_, job)| !job.addressed.contains(&shard)) {
+            busy |= self.assign_devices(&handle, *at, job).await?;
+        }
+        let now = self.cluster.clock().now();
+        let (group, jobs) = (handle.group.clone(), live.clone());
+        let disabled = self.cluster.policy().get().active_jobs.disabled.clone();
+        let service = &self.cluster.running.service;
+        let found = service
+            .scan(move || scan_due(&group.shared, &jobs, &disabled, now))
+            .await?;
+        wake(&handle, found.devices.into_iter().collect()).await;
+        // Without the driver no threshold is evaluated, so no execution starts.
+        let is_open = |job: &JobRecord| job.opened > 0 && job.stage == JobStage::Running;
+        for (at, job) in live {
+            if is_open(job) && service.driver_contacts.is_recent(shard) {
+                busy |= self.start_queued(&handle, *at, job).await?;
+            }
+        }
+        Ok(busy || found.more)
+    }
+
+    /// Starts as many queued executions of the job as its rate allows. Returns whether there is more to do at once.
+    async fn start_queued(&self, handle: &ShardHandle, at: JobKey, job: &JobRecord) -> Result<bool, CallError> {
+        let (shard, service) = (handle.group.shard, &self.cluster.running.service);
+        let waiting = || {
+            handle
+                .group
+                .shared
+                .job_counts(at.0, at.1)
+                .0
+                .get(&ExecutionReason::Queued)
+                .copied()
+        };
+        let waiting_before = waiting();
+        if waiting_before.is_none() {
+            return Ok(false);
+        }
+        let mut permits = match job.rate() {
+            None => DEVICES_MAX,
+            Some(rate) if self.cluster.running.router.level.get() < Level::JOB_CONTROL => {
+                self.local_permits(shard, at, rate)
+            }
+            Some(_) => service.driver_contacts.take_permits(shard, at) as usize,
+        };
+        if permits == 0 {
+            return Ok(false);
+        }
+        let (shared, opened, limit) = (handle.group.shared.clone(), job.opened, permits + SCREENED_MAX);
+        let read = move || {
+            let (space, view) = shared.pinned()?;
+            job_executions::startable_devices(&*view, space, (at.0, at.1, opened), limit)
+        };
+        let queue: Vec<(u32, DeviceKey)> = service.scan(read).await?;
+        let is_long = queue.len() == limit;
+        let mut queue = queue.into_iter().map(|(_, key)| key);
+        for _ in 0..OFFERS_MAX {
+            let keys: Vec<DeviceKey> = queue.by_ref().take(permits).collect();
+            let starts = stream::iter(keys).map(|key| self.start(handle, key, at.1, job));
+            let used: Vec<bool> = starts.buffer_unordered(DEVICE_CONCURRENCY).collect().await;
+            permits -= used.into_iter().filter(|is_used| *is_used).count();
+        }
+        if permits > 0 {
+            service
+                .driver_contacts
+                .refund(shard, at, u32::try_from(permits).unwrap_or(0));
+            // Devices that are blocked or have the change already leave the queue without a permit.
+            wake(handle, queue.collect()).await;
+        }
+        Ok(is_long && (permits > 0 || job.rate().is_none()) && waiting() != waiting_before)
+    }
+
+    /// Returns whether the execution may have started, which uses a permit.
+    async fn start(&self, handle: &ShardHandle, key: DeviceKey, id: JobId, job: &JobRecord) -> bool {
+        match send_to_device(handle, key.clone(), ExecutionRequest::Start { job: id }).await {
+            Ok(reply) if matches!(&reply.answer, CommandResponse::Started(jobs) if jobs.contains(&id)) => {
+                self.call_method(handle.group.shard, key, id, &job.plan.work);
+                true
+            }
+            Ok(_) | Err(CallError::Refused(_)) => false,
+            Err(error) => {
+                tracing::debug!(device = %key, %error, "failed to start a job execution; it is retried");
+                true
+            }
+        }
+    }
+
+    /// Tells the next devices of a new job; `true` while there are more.
+    async fn assign_devices(&self, handle: &ShardHandle, at: JobKey, job: &JobRecord) -> Result<bool, CallError> {
+        let shard = handle.group.shard;
+        let after = self
+            .progress_by_job()
+            .entry((shard, at))
+            .or_default()
+            .last_assigned
+            .clone();
+        if after.is_none() {
+            barrier(handle).await?;
+        }
+        let (devices, next) = self.next_devices(handle, (at, job), after).await?;
+        let requests = devices.into_iter().map(|device| async move {
+            let key = DeviceKey::new(at.0, device);
+            let position = rollout_position(at.1, &key);
+            let request = match &job.plan.target {
+                JobTarget::PendingForRule { rule, to } => ExecutionRequest::AssignForAlarm {
+                    job: at.1,
+                    position,
+                    rule: rule.clone(),
+                    to: to.clone(),
+                },
+                _ => ExecutionRequest::Assign { job: at.1, position },
+            };
+            send_to_device(handle, key, request).await
+        });
+        let mut requests = stream::iter(requests).buffer_unordered(DEVICE_CONCURRENCY);
+        let mut unknown = 0;
+        while let Some(result) = requests.next().await {
+            match result {
+                Ok(_) => {}
+                Err(CallError::Refused(Refusal::NotRegistered)) => unknown += 1,
+                // It has to be restored first, and is told of what goes on then.
+                Err(CallError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let unknown = {
+            let mut progress_by_job = self.progress_by_job();
+            let progress = progress_by_job.entry((shard, at)).or_default();
+            progress.unknown += unknown;
+            progress.last_assigned.clone_from(&next);
+            progress.unknown
+        };
+        if next.is_some() {
+            return Ok(true);
+        }
+        let change = JobChange::Addressed { at, shard, unknown };
+        let request = ChangeCatalog(CatalogCommand::Jobs(Box::new(change)));
+        let rpc = &self.cluster.running.rpc;
+        rpc.leader(ShardId::CATALOG, request, DEADLINE).await.map(|_| false)
+    }
+
+    /// Devices that the job addresses, and where to go on.
+    async fn next_devices(
+        &self,
+        handle: &ShardHandle,
+        (at, job): (JobKey, &JobRecord),
+        after: Option<DeviceId>,
+    ) -> Result<(Vec<DeviceId>, Option<DeviceId>), CallError> {
+        let service = &self.cluster.running.service;
+        let (shared, shard) = (handle.group.shared.clone(), handle.group.shard);
+        match &job.plan.target {
+            JobTarget::Where(text) | JobTarget::Group { condition: text, .. } => {
+                // Checked when the job was made; another version knows more.
+                let filter = condition(text).map_err(|_| CallError::Unknown)?;
+                let query = DeviceQuery {
+                    tenant: at.0,
+                    after,
+                    limit: 1000,
+                    filter,
+                };
+                let page = service
+                    .scan(move || reads::devices(&shared, &query, reads::SCAN_ROWS_MAX))
+                    .await?;
+                Ok((page.devices.into_iter().map(|device| device.id).collect(), page.next))
+            }
+            JobTarget::Devices(_) | JobTarget::PendingForRule { .. } => {
+                let catalog = service.catalog.get().ok_or(CallError::Unknown)?.shared.clone();
+                let mut listed = service.scan(move || job_rows::list(&catalog, at, shard)).await?;
+                listed.sort();
+                let mut rest = listed
+                    .into_iter()
+                    .filter(|device| after.as_ref().is_none_or(|after| device > after));
+                let devices: Vec<DeviceId> = rest.by_ref().take(DEVICES_MAX).collect();
+                let next = rest.next().and(devices.last().cloned());
+                Ok((devices, next))
+            }
+            JobTarget::Retry { job, reasons } => {
+                let (tenant, job, reasons) = (at.0, *job, reasons.clone());
+                let read = move || {
+                    let (space, view) = shared.pinned()?;
+                    let (mut devices, mut next) = (Vec::new(), None);
+                    job_executions::scan(&*view, space, (tenant, job, after.as_ref()), &mut |key, row| {
+                        if devices.len() == DEVICES_MAX {
+                            next = devices.last().cloned();
+                            return false;
+                        }
+                        if reasons.contains(&row.share.reason) {
+                            devices.push(key.device);
+                        }
+                        true
+                    })?;
+                    Ok((devices, next))
+                };
+                service.scan(read).await
+            }
+        }
+    }
+
+    /// The shard's permits below [`Level::JOB_CONTROL`], where the driver grants none: an equal part of the rate.
+    fn local_permits(&self, shard: ShardId, at: JobKey, rate: Rate) -> usize {
+        let per_sec = rate.per_second() / f64::from(self.cluster.shard_count().max(1));
+        let mut progress_by_job = self.progress_by_job();
+        let progress = progress_by_job.entry((shard, at)).or_default();
+        let now = Instant::now();
+        // Shards do not all begin with the same second.
+        let initial_tokens =
+            f64::from(rollout_position(at.1, &DeviceKey::new(at.0, phase(shard)))) / f64::from(u32::MAX);
+        let (tokens, since) = progress.tokens.unwrap_or((initial_tokens, now));
+        let tokens = (tokens + per_sec * now.duration_since(since).as_secs_f64()).min(per_sec.max(1.0) + 1.0);
+        progress.tokens = Some((tokens.fract(), now));
+        tokens as usize
+    }
+
+    /// Calls the method of an execution that this node has just started. No other node calls it.
+    fn call_method(&self, shard: ShardId, key: DeviceKey, job: JobId, work: &JobAction) {
+        let JobAction::Method {
+            name,
+            payload,
+            timeout_secs,
+        } = work
+        else {
+            return;
+        };
+        let (cluster, name, payload) = (self.cluster.clone(), name.clone(), payload.clone());
+        let timeout = Duration::from_secs(u64::from(*timeout_secs));
+        tokio::task::spawn_local(async move {
+            let answered = cluster.invoke(None, &key, (&name, payload), timeout).await;
+            let result = answered.map_or_else(method_failure, method_result);
+            if matches!(result, MethodCallResult::NotDelivered(_)) {
+                cluster
+                    .running
+                    .service
+                    .driver_contacts
+                    .refund(shard, (key.tenant, job), 1);
+            }
+            store_method_result(&cluster, &key, job, result).await;
+        });
+    }
+
+    fn progress_by_job(&self) -> std::sync::MutexGuard<'_, BTreeMap<(ShardId, JobKey), DispatchProgress>> {
+        self.progress_by_job.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn method_result(answer: crate::api::DeviceMethodResponse) -> MethodCallResult {
+    let end = (0..=BODY_BYTES_MAX)
+        .rev()
+        .find(|end| answer.payload.is_char_boundary(*end));
+    let body = answer.payload.get(..end.unwrap_or(0)).unwrap_or(&answer.payload);
+    MethodCallResult::Status(answer.status, body.to_owned())
+}
+
+fn method_failure(error: MethodError) -> MethodCallResult {
+    match error {
+        MethodError::Unknown | MethodError::InvalidResponse { .. } => MethodCallResult::Unknown(error.to_string()),
+        _ => MethodCallResult::NotDelivered(error.to_string()),
+    }
+}
+
+async fn store_method_result(cluster: &Cluster, key: &DeviceKey, job: JobId, method_result: MethodCallResult) {
+    let command = Command::JobExecution(ExecutionRequest::MethodReturned {
+        job,
+        returned: method_result,
+    });
+    if let Err(error) = cluster.call(key, command, RETURN_DEADLINE).await {
+        tracing::warn!(device = %key, %job, %error, "what came of a method is not written; it counts as unanswered");
+    }
+}
+
+/// Names a shard where a device is asked for.
+fn phase(shard: ShardId) -> DeviceId {
+    DeviceId::parse(&format!("shard-{shard}")).expect("a lawful id")
+}
+
+/// Makes devices evaluate their executions, without starting any.
+async fn wake(handle: &ShardHandle, devices: Vec<DeviceKey>) {
+    let wakes = stream::iter(devices).for_each_concurrent(DEVICE_CONCURRENCY, |key| async move {
+        if let Err(error) = send_to_device(handle, key.clone(), ExecutionRequest::Evaluate).await {
+            tracing::debug!(device = %key, %error, "failed to evaluate job executions; it is retried");
+        }
+    });
+    wakes.await;
+}
+
+async fn send_to_device(handle: &ShardHandle, key: DeviceKey, request: ExecutionRequest) -> CallResult {
+    let (tx, rx) = oneshot::channel();
+    handle.send(ShardMsg::Call {
+        key,
+        command: Command::JobExecution(request),
+        reply: ReplyTo::new(move |result| {
+            let _ = tx.send(result);
+        }),
+        queued: None,
+    });
+    rx.await.unwrap_or(Err(CallError::Unknown))
+}
+
+/// Devices of a shard with an execution whose timer has expired, or whose job is being stopped.
+fn scan_due(
+    shared: &crate::raft::machine::GroupShared,
+    jobs: &[(JobKey, Arc<JobRecord>)],
+    disabled: &BTreeSet<TenantId>,
+    now: Timestamp,
+) -> io::Result<DueDevices> {
+    let (space, view) = shared.pinned()?;
+    let mut found = DueDevices::default();
+    let KeyRange { from, to } = space.due_until(DueKind::JobExecutions, now);
+    view.scan(&from, &to, &mut |key, _| {
+        let device = keys::parse_due(key).map(|due| due.device);
+        found
+            .devices
+            .extend(device.filter(|device| !disabled.contains(&device.tenant)));
+        found.devices.len() < DEVICES_MAX
+    })?;
+    for ((tenant, id), job) in jobs {
+        let stops = matches!(job.stage, JobStage::Stopping(_));
+        if stops && shared.job_counts(*tenant, *id).open() > 0 {
+            let mut open = 0;
+            job_executions::scan(&*view, space, (*tenant, *id, None), &mut |key, row| {
+                if !row.share.state().is_terminal() {
+                    open += 1;
+                    found.devices.insert(key);
+                }
+                open < DEVICES_MAX
+            })?;
+            found.more |= open == DEVICES_MAX;
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,385 @@
+//! Checks whether this node is fit to lead and to receive devices, and stores what peers report of themselves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use actors::id::{NodeId, ShardId};
+use actors::shell::supervisor::{StopSignal, TaskError};
+use tokio::sync::watch;
+
+use super::peers::PeerRegistry;
+use super::slow_links::SlowLinks;
+use super::stall::{DiskStall, STALLED_AFTER};
+use crate::catalog::Catalog;
+use crate::disk::DiskGuard;
+use crate::fitness::{unready, DeviceAdmission, NodeHealthIssue, UnhealthyReason};
+use crate::storage::reserve::DiskLevel;
+use crate::storage::LogStore;
+use crate::transport::{HandshakeRejection, Transport};
+
+/// A node dials its peers more often.
+const REJECTION_TTL_MS: u64 = 10_000;
+/// How often this node looks at itself.
+const TICK: Duration = Duration::from_millis(200);
+/// How often stalls are looked for from outside the arbiters.
+const WATCHDOG_TICK: Duration = Duration::from_secs(1);
+/// Ticks between two tellings of figures.
+const METRICS_TICKS: u64 = 5;
+/// Peers say it twice a second; one that is silent for longer has nothing to say any more.
+const REPORT_TTL_MS: u64 = 3_000;
+/// Reasons that are kept of one peer.
+const ISSUES_MAX: usize = 32;
+
+/// The fitness that peers have reported of themselves, and when.
+#[derive(Default)]
+pub struct PeerHealth(Mutex<BTreeMap<NodeId, (u64, Vec<NodeHealthIssue>)>>);
+
+impl PeerHealth {
+    pub fn record(&self, peer: NodeId, now_ms: u64, mut unfit: Vec<NodeHealthIssue>) {
+        unfit.truncate(ISSUES_MAX);
+        let mut reported = self.0.lock().expect("no holder of this lock panics");
+        reported.insert(peer, (now_ms, unfit));
+    }
+
+    pub fn remove(&self, peer: NodeId) {
+        self.0.lock().expect("no holder of this lock panics").remove(&peer);
+    }
+
+    pub fn get(&self, peer: NodeId, now_ms: u64) -> Vec<NodeHealthIssue> {
+        let reported = self.0.lock().expect("no holder of this lock panics");
+        let recent = reported
+            .get(&peer)
+            .filter(|(at, _)| now_ms.saturating_sub(*at) <= REPORT_TTL_MS);
+        recent.map(|(_, unfit)| unfit.clone()).unwrap_or_default()
+    }
+}
+
+impl PeerRegistry {
+    /// What holds a node back, as it says itself.
+    pub fn health_issues(&self, node: NodeId) -> Vec<NodeHealthIssue> {
+        if node == self.me.node {
+            return self.health.current();
+        }
+        self.peer_health.get(node, self.clock.monotonic_ms())
+    }
+
+    pub fn may_lead(&self, node: NodeId) -> bool {
+        self.health_issues(node).iter().all(|unfit| unfit.may_lead)
+    }
+
+    /// Why devices should be sent to other nodes, if they should.
+    pub fn unready(&self) -> Vec<NodeHealthIssue> {
+        let is_healthy = |node: &NodeId| {
+            self.health_issues(*node)
+                .iter()
+                .all(|unfit| unfit.devices == DeviceAdmission::Welcome)
+        };
+        let elsewhere = self.connected().iter().any(is_healthy);
+        unready(self.health.current(), elsewhere)
+    }
+}
+
+/// Sees what this node can see of itself, and tells the metrics.
+pub struct HealthMonitor {
+    pub peers: Arc<PeerRegistry>,
+    pub catalog: watch::Receiver<Arc<Catalog>>,
+    pub disk: Arc<DiskGuard>,
+    pub log: Arc<dyn LogStore>,
+    pub disk_stall: Mutex<DiskStall>,
+    pub slow_links: Mutex<SlowLinks>,
+    /// How often peers have said that this node is no member, and when last.
+    pub rejections: Mutex<(u64, Option<u64>)>,
+    /// Whose figures were told last.
+    pub reported: Mutex<(BTreeSet<ShardId>, BTreeSet<NodeId>)>,
+}
+
+impl HealthMonitor {
+    /// # Errors
+    /// Never; the signature is that of a supervised task.
+    pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
+        for turn in 0u64.. {
+            self.check();
+            if turn.is_multiple_of(METRICS_TICKS) {
+                self.export_metrics();
+            }
+            tokio::select! {
+                () = stop.stopped() => return Ok(()),
+                () = crate::aligned_tick::sleep(TICK) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts a thread that reports stalls until the node stops. A hung disk blocks [`Self::run`], and every
+    /// runtime with a task that reads a shard.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start_watchdog(self: &Arc<Self>) -> std::io::Result<()> {
+        // Weak: a node that starts again inside its process must be able to reopen the stores.
+        let weak = Arc::downgrade(self);
+        let report = move || {
+            while let Some(monitor) = weak.upgrade() {
+                let age = monitor.log.unsynced_age();
+                metrics::gauge!("holdfast_log_unsynced_age_seconds").set(age.as_secs_f64());
+                if monitor.peers.health.has(UnhealthyReason::Stopping) {
+                    return;
+                }
+                monitor.check_stalls();
+                drop(monitor);
+                std::thread::park_timeout(WATCHDOG_TICK);
+            }
+        };
+        let thread = std::thread::Builder::new().name("holdfast-watchdog".to_owned());
+        thread.spawn(report).map(drop)
+    }
+
+    fn check_stalls(&self) {
+        let health = &self.peers.health;
+        // A log that waits for free space has its own reason.
+        let unsynced_age = match self.disk.level() > DiskLevel::Low {
+            true => Duration::ZERO,
+            false => self.log.unsynced_age(),
+        };
+        let mut stall = self.disk_stall.lock().expect("no holder of this lock panics");
+        let is_stalled = stall.observe(unsynced_age, self.peers.clock.monotonic_ms());
+        drop(stall);
+        let limit = STALLED_AFTER.as_secs();
+        let slow_write = || format!("a write or fsync of the log has taken more than {limit} s");
+        health.report(UnhealthyReason::DiskStalled, is_stalled.then(slow_write));
+        // What the arbiters keep up to date, such as the connections to peers, is then out of date as well.
+        let is_blocked = self.peers.lag.blocked_for() >= STALLED_AFTER;
+        let blocked = || format!("it has not run for {limit} s or more; the disk may hang");
+        health.report(UnhealthyReason::WorkerStalled, is_blocked.then(blocked));
+    }
+
+    /// Notes what there is to see now.
+    pub fn check(&self) {
+        let health = &self.peers.health;
+        if self.peers.service.quarantine.is_some() || health.has(UnhealthyReason::Stopping) {
+            return;
+        }
+        self.check_stalls();
+        let catalog = self.catalog.borrow().clone();
+        let me = self.peers.me.node;
+        let note = |reason, is: bool, detail: &dyn Fn() -> String| health.report(reason, is.then(detail));
+        let nothing = || String::new();
+        note(UnhealthyReason::Draining, catalog.is_draining(me), &nothing);
+        let other_id = || "an id is never used twice: it joins anew with `holdfast cluster rejoin`".to_owned();
+        note(UnhealthyReason::Removed, self.is_rejected_by_peers(), &other_id);
+        let level = self.disk.level();
+        let free_space_hint = || "free some space on the disk of its data directory".to_owned();
+        note(UnhealthyReason::DiskLow, level == DiskLevel::Low, &free_space_hint);
+        note(UnhealthyReason::DiskFull, level > DiskLevel::Low, &free_space_hint);
+        // Whoever has just begun knows nobody yet.
+        let has_started = !health.has(UnhealthyReason::Starting);
+        let silent = self.silent(&catalog);
+        let unreachable_detail = || format!("it hears nothing of nodes {}", list(&silent));
+        let reached = catalog.members().filter(|(id, _)| self.peers.is_connected(*id)).count();
+        let is_isolated = is_cut_off(catalog.members().count(), reached, silent.len());
+        note(
+            UnhealthyReason::Isolated,
+            has_started && is_isolated,
+            &unreachable_detail,
+        );
+        health.report(UnhealthyReason::Link, self.broken_links());
+        health.report(UnhealthyReason::SlowLinks, self.distant_majority(&catalog));
+        note(
+            UnhealthyReason::Leaderless,
+            has_started && !self.reaches_a_leader(&catalog),
+            &nothing,
+        );
+    }
+
+    /// Whether peers of earlier runs go on saying that this node is no member, and nobody says otherwise.
+    fn is_rejected_by_peers(&self) -> bool {
+        let transport = self.peers.router.transport();
+        let count = transport.map_or(0, |transport| {
+            transport.counters().disowned_for(HandshakeRejection::UnknownNode)
+        });
+        let now = self.peers.clock.monotonic_ms();
+        let mut rejections = self.rejections.lock().expect("no holder of this lock panics");
+        if count > rejections.0 {
+            *rejections = (count, Some(now));
+        }
+        let recent = rejections.1.is_some_and(|at| now.saturating_sub(at) < REJECTION_TTL_MS);
+        recent && self.peers.connected().is_empty()
+    }
+
+    fn reaches_a_leader(&self, catalog: &Catalog) -> bool {
+        let groups = self.peers.groups();
+        let leads = |shard| groups.iter().any(|group| group.shard == shard && group.leads());
+        let reaches = |shard: ShardId, leader: NodeId| match leader == self.peers.me.node {
+            true => leads(shard),
+            false => self.peers.is_connected(leader),
+        };
+        // A voter with a hung disk still answers heartbeats, so its leader does not notice that nothing commits.
+        let is_stalled = |node: NodeId| {
+            let unfit = self.peers.health_issues(node);
+            unfit
+                .iter()
+                .any(|unfit| unfit.reason == UnhealthyReason::DiskStalled.name())
+        };
+        let can_commit = |shard: ShardId| {
+            let placement = catalog.placement(shard);
+            placement.is_none_or(|placement| has_working_majority(&placement.voters, is_stalled))
+        };
+        let serves = |shard: ShardId, leader: NodeId| reaches(shard, leader) && can_commit(shard);
+        self.peers.router.reaches_any(serves)
+    }
+
+    /// Members that may be alive where this node does not hear them.
+    fn silent(&self, catalog: &Catalog) -> Vec<NodeId> {
+        let others = catalog.members().map(|(id, _)| id);
+        let is_silent = |id: &NodeId| !self.peers.is_connected(*id) && !self.peers.is_gone(*id);
+        others.filter(is_silent).collect()
+    }
+
+    fn distant_majority(&self, catalog: &Catalog) -> Option<String> {
+        let (peers, transport) = (&self.peers, self.peers.router.transport()?);
+        let reached = catalog.members().filter(|(id, _)| peers.link(*id).is_some());
+        let times: Vec<Duration> = reached.map(|(id, _)| transport.round_trip(id)).collect();
+        let (members, now_ms) = (catalog.members().count(), peers.clock.monotonic_ms());
+        let mut links = self.slow_links.lock().expect("no holder of this lock panics");
+        let is_slow = links.observe(members, &times, peers.lag.is_overloaded(), now_ms);
+        let limit = links.limit.as_millis();
+        is_slow
+            .then(|| format!("the latency is {limit} ms or more; raise raft.election_min_ms and raft.election_max_ms"))
+    }
+
+    /// Names the peers that are reached through a relay only.
+    fn broken_links(&self) -> Option<String> {
+        let transport = self.peers.router.transport()?;
+        let describe = |peer| {
+            let via = transport.relay_of(peer)?;
+            Some(format!(
+                "no direct connection to node {peer}, relayed through node {via}"
+            ))
+        };
+        let links: Vec<String> = transport.peers().into_iter().filter_map(describe).collect();
+        (!links.is_empty()).then(|| links.join("; "))
+    }
+
+    /// Of what is here now. What is no longer here has no figure: one that stood still would be taken for trouble.
+    fn export_metrics(&self) {
+        let groups = self.peers.groups();
+        for group in &groups {
+            let shard = group.shard.to_string();
+            let leads = group.leads();
+            metrics::gauge!("holdfast_raft_leader", "shard" => shard.clone()).set(f64::from(u8::from(leads)));
+            metrics::gauge!("holdfast_raft_applied", "shard" => shard.clone()).set(group.applied_index() as f64);
+            if group.shard != ShardId::CATALOG {
+                // Of the leader alone, so that the sum over all nodes is right.
+                let devices: u64 = if leads {
+                    group.shared.device_counts().values().sum()
+                } else {
+                    0
+                };
+                metrics::gauge!("holdfast_devices_registered", "shard" => shard).set(devices as f64);
+            }
+        }
+        metrics::gauge!("holdfast_raft_resting").set(groups.iter().filter(|group| group.is_quiesced()).count() as f64);
+        let peers = self.peers.router.transport().map(Transport::peers).unwrap_or_default();
+        for peer in &peers {
+            let transport = self.peers.router.transport();
+            let is_relayed = transport.is_some_and(|transport| transport.relay_of(*peer).is_some());
+            let is_reached = self.peers.is_connected(*peer);
+            let round_trip = transport
+                .filter(|_| is_reached)
+                .map(|transport| transport.round_trip(*peer));
+            set_peer_gauges(
+                *peer,
+                [
+                    f64::from(u8::from(is_reached && !is_relayed)),
+                    f64::from(u8::from(is_relayed)),
+                    round_trip.map_or(f64::NAN, |time| time.as_secs_f64()),
+                ],
+            );
+        }
+        let now = (
+            groups.iter().map(|group| group.shard).collect(),
+            peers.into_iter().collect(),
+        );
+        let mut reported = self.reported.lock().expect("no holder of this lock panics");
+        let (shards, nodes) = std::mem::replace(&mut *reported, now);
+        shards
+            .difference(&reported.0)
+            .for_each(|shard| reset_shard_metrics(*shard));
+        for peer in nodes.difference(&reported.1) {
+            set_peer_gauges(*peer, [f64::NAN; 3]);
+        }
+    }
+}
+
+/// Whether this node reaches fewer than half of the members, itself included, while others may be alive and serve.
+/// If all others have crashed, this node is the best there is.
+fn is_cut_off(members: usize, reached: usize, silent: usize) -> bool {
+    silent > 0 && 2 * reached < members
+}
+
+/// Whether the voters whose disks work are a majority. Unknown voters count as working.
+fn has_working_majority(voters: &[NodeId], is_stalled: impl Fn(NodeId) -> bool) -> bool {
+    let stalled = voters.iter().filter(|node| is_stalled(**node)).count();
+    stalled == 0 || 2 * stalled < voters.len()
+}
+
+fn set_peer_gauges(peer: NodeId, [connected, relayed, round_trip]: [f64; 3]) {
+    metrics::gauge!("holdfast_peer_connected", "peer" => peer.to_string()).set(connected);
+    metrics::gauge!("holdfast_peer_relayed", "peer" => peer.to_string()).set(relayed);
+    metrics::gauge!("holdfast_peer_round_trip_seconds", "peer" => peer.to_string()).set(round_trip);
+}
+
+/// There is no replica of the shard here any more.
+pub fn reset_shard_metrics(shard: ShardId) {
+    // Sums go over these.
+    metrics::gauge!("holdfast_raft_leader", "shard" => shard.to_string()).set(0.0);
+    metrics::gauge!("holdfast_devices_registered", "shard" => shard.to_string()).set(0.0);
+    metrics::gauge!("holdfast_raft_applied", "shard" => shard.to_string()).set(f64::NAN);
+}
+
+fn list(nodes: &[NodeId]) -> String {
+    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    nodes.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_needs_a_majority_of_working_disks() {
+        assert!(has_working_majority(&[1, 2, 3], |node| node == 1));
+        assert!(!has_working_majority(&[1, 2, 3], |node| node <= 2));
+        assert!(has_working_majority(&[1, 2, 3, 4, 5], |node| node <= 2));
+        assert!(has_working_majority(&[], |_| true));
+    }
+
+    #[test]
+    fn crashed_peers_count_towards_isolation() {
+        // Members, reached, silent; the rest has crashed.
+        for (case, isolated) in [
+            ((3, 1, 2), true),
+            ((3, 1, 1), true),
+            ((3, 1, 0), false),
+            ((3, 2, 1), false),
+            ((4, 2, 2), false),
+            ((5, 2, 2), true),
+            ((5, 3, 1), false),
+        ] {
+            assert_eq!(is_cut_off(case.0, case.1, case.2), isolated, "{case:?}");
+        }
+    }
+
+    #[test]
+    fn peer_report_expires() {
+        let reported = PeerHealth::default();
+        let health = crate::fitness::NodeHealth::default();
+        health.report(UnhealthyReason::DiskLow, Some(String::new()));
+        reported.record(2, 1_000, health.current());
+        assert_eq!(reported.get(2, 4_000), health.current());
+        assert!(reported.get(2, 4_001).is_empty() && reported.get(3, 1_000).is_empty());
+        reported.record(2, 5_000, Vec::new());
+        assert!(reported.get(2, 5_000).is_empty());
+    }
+}

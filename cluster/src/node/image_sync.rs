@@ -1,0 +1,171 @@
+//! Fetches the images of firmware that the catalog names and this node lacks, one after the other and slowly, and
+//! deletes those that it names no more.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use actors::id::{ImageId, NodeId};
+use actors::shell::supervisor::{StopSignal, TaskError};
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::peers::PeerRegistry;
+use crate::catalog::{Catalog, ImageRegistry};
+use crate::images::ImageStore;
+use crate::requests::images::{ReadImage, CHUNK_BYTES};
+use crate::requests::RpcClient;
+
+/// How long an image stays here after the catalog names it no more: one that was just sent here is not named yet, and
+/// somebody may be reading one.
+const UNREFERENCED_TTL_MS: u64 = 3_600_000;
+/// Between two looks at what is there.
+const SYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// Between two attempts at what could not be fetched.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const PIECE_DEADLINE: Duration = Duration::from_secs(10);
+
+pub struct ImageSyncTask {
+    pub store: Arc<ImageStore>,
+    pub registered: watch::Receiver<Arc<ImageRegistry>>,
+    pub catalog: watch::Receiver<Arc<Catalog>>,
+    pub peers: Arc<PeerRegistry>,
+    pub rpc: Arc<RpcClient>,
+    /// Since when images are here that nobody names.
+    pub unreferenced: Mutex<BTreeMap<ImageId, u64>>,
+    /// Who is asked first: another one each time, because one may have it damaged.
+    pub turn: AtomicUsize,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ImageFetchError {
+    #[error("no node that is connected has all of it")]
+    Unavailable,
+    #[error("what came has the digest {0}")]
+    DigestMismatch(ImageId),
+    #[error("nobody needs it any more")]
+    Unreferenced,
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+}
+
+impl ImageSyncTask {
+    /// # Errors
+    /// The catalog is closed.
+    pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
+        let mut registered = self.registered.clone();
+        let mut last_logged = None;
+        loop {
+            let images = registered.borrow_and_update().clone();
+            self.remove_unreferenced(&images);
+            let missing = self.missing(&images);
+            metrics::gauge!("holdfast_artifacts_missing").set(missing.len() as f64);
+            let mut failed = false;
+            for (id, bytes) in missing {
+                let fetched = tokio::select! {
+                    () = stop.stopped() => return Ok(()),
+                    fetched = self.fetch(id, bytes) => fetched,
+                };
+                match fetched {
+                    Ok(()) => tracing::info!(%id, bytes, "an image was fetched from another node"),
+                    Err(ImageFetchError::Unreferenced) => {}
+                    Err(error) => {
+                        failed = true;
+                        // Once for each, however often it is tried.
+                        if last_logged.replace(id) != Some(id) {
+                            tracing::warn!(%id, %error, "an image cannot be fetched yet");
+                        }
+                    }
+                }
+            }
+            metrics::gauge!("holdfast_artifacts_missing").set(self.missing(&images).len() as f64);
+            tokio::select! {
+                () = stop.stopped() => return Ok(()),
+                changed = registered.changed() => changed?,
+                () = tokio::time::sleep(if failed { RETRY_PAUSE } else { SYNC_INTERVAL }) => {}
+            }
+        }
+    }
+
+    /// The newest first: somebody may be waiting for it.
+    fn missing(&self, images: &ImageRegistry) -> Vec<(ImageId, u64)> {
+        let registered = images.by_id.iter();
+        let registered = registered.map(|((_, id), image)| (image.added, *id, image.size));
+        let mut missing: Vec<_> = registered
+            .filter(|(_, id, bytes)| self.store.size(*id) != Some(*bytes))
+            .collect();
+        missing.sort_unstable();
+        let mut missing: Vec<_> = missing.into_iter().rev().map(|(_, id, bytes)| (id, bytes)).collect();
+        missing.dedup();
+        missing
+    }
+
+    fn remove_unreferenced(&self, images: &ImageRegistry) {
+        let referenced = images.files();
+        let now = self.peers.clock.monotonic_ms();
+        let here = self.store.all();
+        let mut unreferenced = self.unreferenced.lock().expect("no holder of this lock panics");
+        unreferenced.retain(|id, _| here.contains(id) && !referenced.contains_key(id));
+        for id in here.into_iter().filter(|id| !referenced.contains_key(id)) {
+            unreferenced.entry(id).or_insert(now);
+        }
+        let expired = unreferenced
+            .iter()
+            .filter(|(_, since)| now.saturating_sub(**since) >= UNREFERENCED_TTL_MS);
+        self.store
+            .remove_unused(expired.map(|(id, _)| *id).collect(), referenced);
+    }
+
+    async fn fetch(&self, id: ImageId, bytes: u64) -> Result<(), ImageFetchError> {
+        let mut part = self.store.resume(id).await?;
+        for node in self.others() {
+            while part.bytes() < bytes {
+                if self.registered.borrow().owners(id).next().is_none() {
+                    return Err(ImageFetchError::Unreferenced);
+                }
+                let Some(piece) = self.piece(node, id, part.bytes()).await else {
+                    break;
+                };
+                self.store.set_unavailable(id, false);
+                let length = piece.len() as u64;
+                part = self.store.write(part, piece).await?;
+                metrics::counter!("holdfast_artifacts_bytes_total", "way" => "peer").increment(length);
+                tokio::time::sleep(Duration::from_secs_f64(length as f64 / self.store.rate() as f64)).await;
+            }
+            if part.bytes() >= bytes {
+                let actual = self.store.finish(part, Some(id)).await?;
+                return if actual == id {
+                    Ok(())
+                } else {
+                    Err(ImageFetchError::DigestMismatch(actual))
+                };
+            }
+        }
+        self.store.set_unavailable(id, true);
+        Err(ImageFetchError::Unavailable)
+    }
+
+    async fn piece(&self, node: NodeId, id: ImageId, offset: u64) -> Option<Bytes> {
+        let request = ReadImage {
+            id,
+            offset,
+            bytes: CHUNK_BYTES,
+        };
+        let piece = self.rpc.node(node, request, PIECE_DEADLINE).await.ok()?;
+        piece.0.filter(|bytes| !bytes.is_empty())
+    }
+
+    fn others(&self) -> Vec<NodeId> {
+        let catalog = self.catalog.borrow().clone();
+        let others = catalog.present().map(|(id, _)| id);
+        let mut others: Vec<_> = others
+            .filter(|id| *id != self.peers.me.node && self.peers.is_connected(*id))
+            .collect();
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let first = turn % others.len().max(1);
+        others.rotate_left(first);
+        others
+    }
+}

@@ -1,0 +1,135 @@
+//! Entries are applied in memory, and what they changed is settled: written at once, with the
+//! applied index.
+
+use std::io;
+use std::sync::{Mutex, MutexGuard};
+
+use actors::id::ShardId;
+use actors::wire::codec;
+
+use super::application::{
+    BufferedOps, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_DELETE_JOB, PAYLOAD_DIGEST, PAYLOAD_FEED,
+};
+use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_RENUMBER};
+use super::meta::{GroupMeta, RaftPosition};
+use super::shared::GroupShared;
+use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, StoredMembership};
+use crate::storage::keys::{self, KeySpace};
+
+/// What has been applied, whether it is in the store yet or not.
+pub(super) struct MachineCore {
+    pub(super) meta: GroupMeta,
+    /// The applied index that the store holds.
+    pub(super) written: Option<LogId>,
+    /// A write of rows has failed: only the log has them, and it is read at the next start.
+    pub(super) write_failed: bool,
+    pub(super) buffered: BufferedOps,
+    pub(super) app: Box<dyn GroupApplication>,
+}
+
+impl MachineCore {
+    fn space(&self, shard: ShardId) -> KeySpace {
+        KeySpace {
+            shard,
+            generation: self.meta.generation,
+        }
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffered.bytes + self.app.buffered_bytes()
+    }
+
+    /// One entry; says whether it asks for a digest.
+    pub(super) fn apply(
+        &mut self,
+        shard: ShardId,
+        id: LogId,
+        payload: &EntryPayload,
+    ) -> io::Result<(ApplyResult, bool)> {
+        let mut applied = ApplyResult::default();
+        let mut digest = false;
+        match payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(m) => self.meta.membership = StoredMembership::new(Some(id), m.clone()),
+            EntryPayload::Normal(payload) => match payload.0.first() {
+                Some(&PAYLOAD_APP) => {
+                    let mut rows = RowWriter {
+                        space: self.space(shard),
+                        buffered: &mut self.buffered,
+                    };
+                    let at = RaftPosition {
+                        term: term_of(&id),
+                        index: id.index,
+                    };
+                    applied = self.app.apply(at, &payload.0.slice(1..), &mut rows)?;
+                }
+                Some(&PAYLOAD_DIGEST) => digest = true,
+                Some(&PAYLOAD_CATALOG_VERSION) => {
+                    let mut rows = RowWriter {
+                        space: self.space(shard),
+                        buffered: &mut self.buffered,
+                    };
+                    rows.put(rows.space.extra(CATALOG_VERSION_ROW), payload.0[1..].to_vec());
+                }
+                Some(&PAYLOAD_RENUMBER) => {
+                    let mut rows = RowWriter {
+                        space: self.space(shard),
+                        buffered: &mut self.buffered,
+                    };
+                    let now = codec::decode(&payload.0[1..]).map_err(io::Error::other)?;
+                    if !self.app.renumber(now, &mut rows)? {
+                        applied.mismatched.push(0);
+                    }
+                }
+                Some(&PAYLOAD_DELETE_JOB) => {
+                    let mut rows = RowWriter {
+                        space: self.space(shard),
+                        buffered: &mut self.buffered,
+                    };
+                    match codec::decode(&payload.0[1..]) {
+                        Ok(job) => self.app.delete_job(job, &mut rows),
+                        Err(error) => tracing::error!(%shard, %error, "a job to be forgotten cannot be read"),
+                    }
+                }
+                Some(&PAYLOAD_FEED) => {
+                    let mut rows = RowWriter {
+                        space: self.space(shard),
+                        buffered: &mut self.buffered,
+                    };
+                    if !self.app.change_feeds(&payload.0[1..], &mut rows)? {
+                        applied.mismatched.push(0);
+                    }
+                }
+                _ => {}
+            },
+        }
+        self.meta.advance(id);
+        Ok((applied, digest))
+    }
+
+    /// Everything held back and the applied index, in one write.
+    pub(super) fn write_back(&mut self, shared: &GroupShared) -> io::Result<()> {
+        if self.write_failed {
+            return Err(io::Error::other("applied rows could not be written before"));
+        }
+        if self.written == self.meta.applied {
+            return Ok(());
+        }
+        let mut rows = RowWriter {
+            space: self.space(shared.shard),
+            buffered: &mut self.buffered,
+        };
+        self.app.drain(&mut rows);
+        rows.put(keys::meta(shared.shard), codec::encode(&self.meta));
+        let BufferedOps { batch, .. } = std::mem::take(&mut self.buffered);
+        self.write_failed = true;
+        shared.write(batch)?;
+        self.write_failed = false;
+        self.written = self.meta.applied;
+        Ok(())
+    }
+}
+
+pub(super) fn lock(core: &Mutex<MachineCore>) -> MutexGuard<'_, MachineCore> {
+    core.lock().expect("no holder of this lock panics")
+}

@@ -1,0 +1,123 @@
+//! Puts a [`NodeRequest`] to the right node, this one included, and again while that is certain to be
+//! harmless.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::id::{NodeId, ShardId};
+use actors::ports::CallError;
+use actors::wire::codec;
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::protocol::{AnyRequest, RpcResult};
+use super::{NodeRequest, RequestService};
+use crate::router::protocol::WireFormat;
+use crate::router::Router;
+use crate::transport::SendError;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+pub struct RpcClient {
+    pub router: Arc<Router>,
+    pub service: Arc<RequestService>,
+}
+
+impl RpcClient {
+    /// Asks one node, once.
+    ///
+    /// # Errors
+    /// `NotLeader` when it was not reached, `Unknown` when no answer came.
+    pub async fn node<R: NodeRequest>(
+        &self,
+        node: NodeId,
+        request: R,
+        deadline: Duration,
+    ) -> Result<R::Response, CallError> {
+        let response = self.any(node, request.into(), deadline).await?;
+        // Another kind of answer: a newer peer, or damage.
+        response.try_into().map_err(|_| CallError::Unknown)
+    }
+
+    /// As [`Self::node`], of any request.
+    ///
+    /// # Errors
+    /// As [`Self::node`].
+    pub async fn any(&self, node: NodeId, request: AnyRequest, deadline: Duration) -> RpcResult {
+        if node == self.router.node {
+            let result = tokio::time::timeout(deadline, request.answer(&self.service)).await;
+            return result.unwrap_or(Err(CallError::Unknown));
+        }
+        let not_sent = CallError::NotLeader {
+            shard: ShardId::CATALOG,
+            leader: None,
+        };
+        let Some(transport) = self.router.transport() else {
+            return Err(not_sent);
+        };
+        let form = WireFormat::at(self.router.level.get());
+        let (class, body) = (request.class(), Bytes::from(codec::encode(&request)));
+        let result = transport.request(node, class, form.request_kind(), body, deadline);
+        match result.await {
+            Ok(bytes) => form.decode_response(&bytes).unwrap_or(Err(CallError::Unknown)),
+            Err(SendError::NotSent(_)) => Err(not_sent),
+            Err(SendError::NoResponse(_)) => Err(CallError::Unknown),
+        }
+    }
+
+    /// This node and its peers in turn: whoever knows the leader says so.
+    fn round_robin_node(&self, turn: usize) -> NodeId {
+        let peers = self
+            .router
+            .transport()
+            .map(crate::transport::Transport::peers)
+            .unwrap_or_default();
+        match turn % (peers.len() + 1) {
+            0 => self.router.node,
+            at => peers[at - 1],
+        }
+    }
+
+    /// Asks the leader of `shard`, following it until `deadline`. What may not be written
+    /// twice is not asked again after `Unknown`.
+    ///
+    /// # Errors
+    /// The last one met.
+    pub async fn leader<R: NodeRequest>(
+        &self,
+        shard: ShardId,
+        request: R,
+        deadline: Duration,
+    ) -> Result<R::Response, CallError> {
+        let end = Instant::now() + deadline;
+        let mut hint = None;
+        let mut probes = 0;
+        loop {
+            let remaining = end.saturating_duration_since(Instant::now());
+            let leader = hint.take().or_else(|| self.router.leader(shard)).unwrap_or_else(|| {
+                probes += 1;
+                self.round_robin_node(probes - 1)
+            });
+            // A paused leader must not use up all the time there is.
+            let attempt = remaining.min(Duration::from_secs(3));
+            let error = match self.node(leader, request.clone(), attempt).await {
+                Ok(response) => return Ok(response),
+                Err(CallError::Unknown) if request.is_retry_unsafe() => return Err(CallError::Unknown),
+                Err(
+                    error @ CallError::NotLeader {
+                        leader: Some(other), ..
+                    },
+                ) if other != leader => {
+                    hint = Some(other);
+                    error
+                }
+                Err(error @ (CallError::NotLeader { .. } | CallError::Unknown | CallError::Overloaded { .. })) => error,
+                Err(error) => return Err(error),
+            };
+            if Instant::now() + RETRY_PAUSE >= end {
+                return Err(error);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}

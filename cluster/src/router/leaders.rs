@@ -1,0 +1,110 @@
+//! Who leads one shard, from two sources: this node's own replica, and what leaders tell their
+//! peers of themselves. The later term is right.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Mutex;
+
+use actors::id::NodeId;
+
+#[derive(Default)]
+pub struct LeaderTracker {
+    /// 0: nobody is known.
+    leader: AtomicU64,
+    sources: Mutex<LeaderSources>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct LeaderSources {
+    /// Of the replica here.
+    observed: (u64, Option<NodeId>),
+    announced: (u64, Option<NodeId>),
+}
+
+impl LeaderSources {
+    fn leader(&self) -> Option<NodeId> {
+        // A replica that knows nobody in this term may not have heard yet.
+        let (observed, announced) = (self.observed, self.announced);
+        if (announced.0, announced.1.is_some()) > (observed.0, observed.1.is_some()) {
+            announced.1
+        } else {
+            observed.1
+        }
+    }
+}
+
+impl LeaderTracker {
+    pub fn leader(&self) -> Option<NodeId> {
+        Some(self.leader.load(Ordering::Acquire)).filter(|id| *id != 0)
+    }
+
+    /// What the replica here sees. `Some` when the leader is another one now.
+    pub fn observed(&self, term: u64, leader: Option<NodeId>) -> Option<Option<NodeId>> {
+        self.update(|sources| sources.observed = (term, leader))
+    }
+
+    /// There is no replica here any more.
+    pub fn on_replica_closed(&self) -> Option<Option<NodeId>> {
+        self.update(|sources| {
+            // What it saw last is as good as being told.
+            if sources.observed > sources.announced {
+                sources.announced = sources.observed;
+            }
+            sources.observed = (0, None);
+        })
+    }
+
+    pub fn announced(&self, term: u64, leader: NodeId) -> Option<Option<NodeId>> {
+        self.update(|sources| {
+            if term >= sources.announced.0 {
+                sources.announced = (term, Some(leader));
+            }
+        })
+    }
+
+    pub fn on_peer_exit(&self, peer: NodeId) -> Option<Option<NodeId>> {
+        self.update(|sources| {
+            if sources.announced.1 == Some(peer) {
+                sources.announced.1 = None;
+            }
+        })
+    }
+
+    fn update(&self, change: impl FnOnce(&mut LeaderSources)) -> Option<Option<NodeId>> {
+        let mut sources = self.sources.lock().expect("no holder of this lock panics");
+        change(&mut sources);
+        let leader = sources.leader();
+        let new = leader.unwrap_or(0);
+        (self.leader.swap(new, Ordering::AcqRel) != new).then_some(leader)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn higher_term_wins_from_either_source() {
+        let tracker = LeaderTracker::default();
+        assert_eq!(tracker.announced(3, 1), Some(Some(1)));
+        assert_eq!(
+            tracker.observed(0, None),
+            None,
+            "a replica that was only just opened knows nothing"
+        );
+        assert_eq!(tracker.observed(4, None), Some(None), "an election is going on");
+        assert_eq!(tracker.announced(3, 1), None, "an old leader says so again");
+        assert_eq!(tracker.observed(4, Some(2)), Some(Some(2)));
+        assert_eq!(tracker.announced(5, 3), Some(Some(3)));
+        assert_eq!(tracker.on_peer_exit(3), Some(None), "2 led an older term");
+    }
+
+    #[test]
+    fn leader_known_to_closed_replica_is_retained() {
+        let tracker = LeaderTracker::default();
+        tracker.observed(7, Some(2));
+        assert_eq!(tracker.on_replica_closed(), None);
+        assert_eq!(tracker.leader(), Some(2));
+        assert_eq!(tracker.announced(6, 1), None, "older");
+        assert_eq!(tracker.on_peer_exit(2), Some(None));
+    }
+}

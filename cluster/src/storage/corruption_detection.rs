@@ -1,0 +1,159 @@
+//! Stores that call a handler as soon as any read or write meets damaged data, whatever the caller does
+//! with the error.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use actors::id::ShardId;
+use bytes::Bytes;
+
+use super::{DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView};
+use crate::fatal::is_corruption;
+
+/// Called with what was met; perhaps often, from any thread. Must not read the store.
+pub type CorruptionHandler = Arc<dyn Fn(&io::Error) + Send + Sync>;
+
+/// A read that the disk has refused: the usual way in which it rots.
+#[derive(Debug, thiserror::Error)]
+#[error("it cannot be read: {0}")]
+struct DiskReadError(io::Error);
+
+/// Of a read that failed: what the disk does not give back is damage like any other. Only for reads; a
+/// write or a sync that fails says nothing about what was durable.
+pub fn unreadable(error: io::Error) -> io::Error {
+    match error.raw_os_error() {
+        Some(libc::EIO) => io::Error::new(io::ErrorKind::InvalidData, DiskReadError(error)),
+        _ => error,
+    }
+}
+
+/// As [`unreadable`], of a library that tells its errors as text.
+pub fn unreadable_from_text(text: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, DiskReadError(io::Error::other(text)))
+}
+
+/// Whether the disk refused to read, instead of giving back other bytes: it may do better next time.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<DiskReadError>())
+}
+
+fn checked<T>(result: io::Result<T>, on_corruption: &CorruptionHandler) -> io::Result<T> {
+    if let Err(error) = &result {
+        if is_corruption(error) {
+            on_corruption(error);
+        }
+    }
+    result
+}
+
+pub struct CorruptionDetectingState {
+    pub store: Arc<dyn StateStore>,
+    pub on_corruption: CorruptionHandler,
+}
+
+impl StateStore for CorruptionDetectingState {
+    fn write(&self, batch: StateBatch) -> io::Result<()> {
+        checked(self.store.write(batch), &self.on_corruption)
+    }
+
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        checked(self.store.get(key), &self.on_corruption)
+    }
+
+    fn view(&self) -> Box<dyn StateView> {
+        Box::new(CorruptionDetectingView {
+            view: self.store.view(),
+            on_corruption: self.on_corruption.clone(),
+        })
+    }
+
+    fn on_disk(&self) -> io::Result<Box<dyn StateView>> {
+        Ok(Box::new(CorruptionDetectingView {
+            view: checked(self.store.on_disk(), &self.on_corruption)?,
+            on_corruption: self.on_corruption.clone(),
+        }))
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        checked(self.store.flush(), &self.on_corruption)
+    }
+
+    fn unflushed_bytes(&self) -> u64 {
+        self.store.unflushed_bytes()
+    }
+
+    fn properties(&self) -> Vec<(&'static str, String)> {
+        self.store.properties()
+    }
+}
+
+struct CorruptionDetectingView {
+    view: Box<dyn StateView>,
+    on_corruption: CorruptionHandler,
+}
+
+impl StateView for CorruptionDetectingView {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        checked(self.view.get(key), &self.on_corruption)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+        checked(self.view.scan(from, to, each), &self.on_corruption)
+    }
+}
+
+pub struct CorruptionDetectingLog {
+    pub store: Arc<dyn LogStore>,
+    pub on_corruption: CorruptionHandler,
+}
+
+impl LogStore for CorruptionDetectingLog {
+    fn submit(&self, op: LogOp, done: DurableCallback) {
+        self.store.submit(op, done);
+    }
+
+    fn queue(&self, op: LogOp, done: DurableCallback) {
+        self.store.queue(op, done);
+    }
+
+    fn wake(&self) {
+        self.store.wake();
+    }
+
+    fn entries(&self, shard: ShardId, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>> {
+        checked(self.store.entries(shard, range, bytes_max), &self.on_corruption)
+    }
+
+    fn last_index(&self, shard: ShardId) -> io::Result<Option<u64>> {
+        checked(self.store.last_index(shard), &self.on_corruption)
+    }
+
+    fn record(&self, shard: ShardId, record: LogRecord) -> io::Result<Option<Bytes>> {
+        checked(self.store.record(shard, record), &self.on_corruption)
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        checked(self.store.check_files(), &self.on_corruption)
+    }
+
+    fn durable_changes(&self) -> u64 {
+        self.store.durable_changes()
+    }
+
+    fn unsynced_age(&self) -> std::time::Duration {
+        self.store.unsynced_age()
+    }
+
+    fn counters(&self) -> LogCounters {
+        self.store.counters()
+    }
+
+    fn close(&self) {
+        self.store.close();
+    }
+
+    fn properties(&self) -> Vec<(&'static str, String)> {
+        self.store.properties()
+    }
+}

@@ -1,0 +1,129 @@
+//! Carries the requests of an S3 client with the HTTP and TLS that the rest of the program uses.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http_body_util::BodyExt as _;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+};
+use object_store::ClientOptions;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Without a byte of the answer.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The slowest uplink on which an upload succeeds: 128 kbit/s.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 16_000;
+
+/// HTTP clients that follow no redirects and use no proxies.
+#[derive(Clone, Debug)]
+pub struct S3HttpConnector {
+    requests: reqwest::Client,
+    /// Has no read timeout, because reqwest counts the time of the upload against it.
+    uploads: reqwest::Client,
+}
+
+impl S3HttpConnector {
+    /// # Errors
+    /// Says what is wrong with the certificates.
+    pub fn new(roots: Option<&std::path::Path>, encrypted: bool) -> Result<Self, String> {
+        let build = |builder: reqwest::ClientBuilder| -> Result<reqwest::Client, String> {
+            let mut builder = builder
+                .no_proxy()
+                .redirect(reqwest::redirect::Policy::none())
+                .connect_timeout(CONNECT_TIMEOUT);
+            if encrypted {
+                builder = node_base::https::with_trusted_roots(builder, node_base::https::roots(roots)?)?;
+            }
+            builder.build().map_err(|error| error.to_string())
+        };
+        Ok(Self {
+            requests: build(reqwest::Client::builder().read_timeout(READ_TIMEOUT))?,
+            uploads: build(reqwest::Client::builder())?,
+        })
+    }
+}
+
+impl HttpConnector for S3HttpConnector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+fn upload_timeout(bytes: usize) -> Duration {
+    READ_TIMEOUT + Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_SECOND_MIN)
+}
+
+#[async_trait]
+impl HttpService for S3HttpConnector {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (parts, body) = request.into_parts();
+        let url = parts.uri.to_string().parse();
+        let url = url.map_err(|error| HttpError::new(HttpErrorKind::Unknown, io::Error::other(format!("{error}"))))?;
+        let mut request = reqwest::Request::new(parts.method, url);
+        *request.headers_mut() = parts.headers;
+        let client = match request.method() == http::Method::PUT {
+            true => {
+                *request.timeout_mut() = Some(upload_timeout(body.content_length()));
+                &self.uploads
+            }
+            false => &self.requests,
+        };
+        *request.body_mut() = Some(match body.as_bytes() {
+            Some(bytes) => bytes.clone().into(),
+            None => reqwest::Body::wrap(body),
+        });
+        let response = client.execute(request).await.map_err(to_http_error)?;
+        let response: http::Response<reqwest::Body> = response.into();
+        let (parts, body) = response.into_parts();
+        Ok(HttpResponse::from_parts(
+            parts,
+            HttpResponseBody::new(body.map_err(to_http_error)),
+        ))
+    }
+}
+
+/// Sorts an error by whether the request may be tried again.
+fn to_http_error(error: reqwest::Error) -> HttpError {
+    let kind = if error.is_timeout() {
+        HttpErrorKind::Timeout
+    } else if error.is_connect() {
+        HttpErrorKind::Connect
+    } else if error.is_decode() {
+        HttpErrorKind::Decode
+    } else {
+        interruption_kind(&error)
+    };
+    HttpError::new(kind, error.without_url())
+}
+
+fn interruption_kind(error: &reqwest::Error) -> HttpErrorKind {
+    let mut next = error.source();
+    while let Some(found) = next {
+        if let Some(io) = found.downcast_ref::<io::Error>() {
+            return match io.kind() {
+                io::ErrorKind::TimedOut => HttpErrorKind::Timeout,
+                _ => HttpErrorKind::Interrupted,
+            };
+        }
+        next = found.source();
+    }
+    // A connection that the store had closed while it waited for its next request.
+    HttpErrorKind::Request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_upload_timeout_grows_with_the_size() {
+        assert_eq!(upload_timeout(500), READ_TIMEOUT);
+        let part = 8 << 20;
+        let at_128_kbit = Duration::from_secs(part as u64 * 8 / 128_000);
+        assert!(upload_timeout(part) > at_128_kbit);
+    }
+}

@@ -1,0 +1,320 @@
+//! The place where backups lie: objects by name, in a directory or a bucket.
+//!
+//! An object is there whole or not at all. Knows nothing of what is in them.
+
+mod checksum;
+mod error;
+mod fault;
+mod http;
+mod open;
+mod signing;
+#[cfg(test)]
+mod tests;
+mod unfinished;
+mod upload;
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use actors::time::Timestamp;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload};
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+
+pub use error::BlobStoreError;
+pub use upload::BlobUpload;
+
+use crate::settings::BlobStoreSettings;
+
+/// Bytes of one piece that is read; two are in memory at a time.
+const CHUNK_BYTES: u64 = 4 << 20;
+/// Bytes of a document that is read whole.
+const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
+/// Objects that are deleted at the same time.
+const DELETES_MAX: usize = 8;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct BlobStore {
+    store: Arc<dyn ObjectStore>,
+    location: Arc<str>,
+    directory: Option<Arc<std::path::Path>>,
+}
+
+impl fmt::Debug for BlobStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Depot").field(&self.location).finish()
+    }
+}
+
+/// An object as it is listed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlobMetadata {
+    pub name: String,
+    pub bytes: u64,
+    /// By the store's clock.
+    pub modified: Timestamp,
+}
+
+impl BlobStore {
+    /// Like [`Self::open`], for writers: a missing directory is created.
+    ///
+    /// # Errors
+    /// `Settings` says what is wrong with them.
+    pub fn create(settings: &BlobStoreSettings) -> Result<Self, BlobStoreError> {
+        open::create_directory(settings)?;
+        Self::open(settings)
+    }
+
+    /// Opens an existing directory, or prepares to ask a bucket.
+    ///
+    /// # Errors
+    /// `Settings` says what is wrong with them.
+    pub fn open(settings: &BlobStoreSettings) -> Result<Self, BlobStoreError> {
+        let opened = open::open(settings)?;
+        Ok(Self {
+            store: opened.store,
+            location: settings.location.trim().into(),
+            directory: opened.directory.map(Arc::from),
+        })
+    }
+
+    /// Any other store, as for tests.
+    pub fn from_store(store: Arc<dyn ObjectStore>, location: &str) -> Self {
+        Self {
+            store,
+            location: location.into(),
+            directory: None,
+        }
+    }
+
+    /// As it was configured: without secrets.
+    pub fn location(&self) -> &str {
+        &self.location
+    }
+
+    /// Whether reading a little costs little.
+    pub(crate) fn is_directory(&self) -> bool {
+        self.directory.is_some()
+    }
+
+    /// Deletes what uploads left in a directory that ended with their process. Of a bucket the store's own rules do it.
+    pub(crate) async fn delete_incomplete_uploads(&self) {
+        let Some(directory) = self.directory.clone() else {
+            return;
+        };
+        let deleted = tokio::task::spawn_blocking(move || unfinished::delete(&directory));
+        if let Ok(Err(error)) = deleted.await {
+            tracing::warn!(%error, "unfinished uploads were not deleted");
+        }
+    }
+
+    /// Writes an object, in place of one of the same name.
+    ///
+    /// # Errors
+    /// Nothing of it is there, or a former one still is.
+    pub async fn put(&self, name: &str, parts: Vec<Bytes>) -> Result<(), BlobStoreError> {
+        let payload: PutPayload = parts.into_iter().collect();
+        let put = self.store.put(&Path::from(name), payload).await;
+        put.map(|_| ()).map_err(|error| BlobStoreError::classify(name, error))
+    }
+
+    /// Begins a large object. It is there once [`BlobUpload::finish`] has returned.
+    pub fn upload(&self, name: &str) -> BlobUpload {
+        BlobUpload::new(self.store.clone(), name)
+    }
+
+    /// A document of at most 16 MiB; `None`: it is not there.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, BlobStoreError> {
+        let found = match self.store.get(&Path::from(name)).await {
+            Ok(found) => found,
+            Err(error) => {
+                return match BlobStoreError::classify(name, error) {
+                    BlobStoreError::Missing(_) => Ok(None),
+                    error => Err(error),
+                }
+            }
+        };
+        if found.meta.size > DOCUMENT_BYTES_MAX {
+            let reason = format!("{} bytes are too many for this document", found.meta.size);
+            return Err(BlobStoreError::damaged(name, 0, reason));
+        }
+        let bytes = found.bytes().await;
+        bytes.map(Some).map_err(|error| BlobStoreError::classify(name, error))
+    }
+
+    /// # Errors
+    /// As [`Self::get`]; `Damaged`: it holds something else.
+    pub async fn get_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, BlobStoreError> {
+        let Some(bytes) = self.get(name).await? else {
+            return Ok(None);
+        };
+        let read = serde_json::from_slice(&bytes);
+        read.map(Some).map_err(|error| BlobStoreError::damaged(name, 0, error))
+    }
+
+    /// Like [`Self::get_json`], but a damaged document counts as missing.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn get_json_if_valid<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, BlobStoreError> {
+        match self.get_json(name).await {
+            Err(BlobStoreError::Damaged { .. }) => Ok(None),
+            result => result,
+        }
+    }
+
+    /// # Errors
+    /// As [`Self::put`].
+    pub async fn put_json<T: Serialize>(&self, name: &str, value: &T) -> Result<(), BlobStoreError> {
+        let text = serde_json::to_vec(value).map_err(|error| BlobStoreError::Failed(error.to_string()))?;
+        self.put(name, vec![text.into()]).await
+    }
+
+    /// What lies in a folder and the folders in it, in the order of the names.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn list(&self, folder: &str) -> Result<Vec<BlobMetadata>, BlobStoreError> {
+        self.list_after(folder, None).await
+    }
+
+    /// … behind the name `after`.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn list_after(&self, folder: &str, after: Option<&str>) -> Result<Vec<BlobMetadata>, BlobStoreError> {
+        let folder_path = Path::from(folder);
+        let found = match after {
+            Some(after) => self.store.list_with_offset(Some(&folder_path), &Path::from(after)),
+            None => self.store.list(Some(&folder_path)),
+        };
+        let found: Result<Vec<ObjectMeta>, _> = found.try_collect().await;
+        let found = match found.map_err(|error| BlobStoreError::classify(folder, error)) {
+            Ok(found) => found,
+            // A directory whose files went while it was read.
+            Err(BlobStoreError::Missing(_)) => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        let mut listed: Vec<BlobMetadata> = found.into_iter().map(listed).collect();
+        listed.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(listed)
+    }
+
+    /// The names of the folders right below one; `""` for the depot itself.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn folders(&self, folder: &str) -> Result<Vec<String>, BlobStoreError> {
+        let path = (!folder.is_empty()).then(|| Path::from(folder));
+        let found = self.store.list_with_delimiter(path.as_ref()).await;
+        let found = found.map_err(|error| BlobStoreError::classify(folder, error))?;
+        let names = found.common_prefixes.iter().filter_map(|path| path.filename());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// What is not there is no error.
+    ///
+    /// # Errors
+    /// The first failure. An object that the store refuses to delete, such as a locked one, does not stop the others.
+    pub async fn delete(&self, names: &[String]) -> Result<(), BlobStoreError> {
+        let deletes = stream::iter(names).map(|name| async move {
+            match self.store.delete(&Path::from(name.as_str())).await {
+                Ok(()) => Ok(()),
+                Err(error) => match BlobStoreError::classify(name, error) {
+                    BlobStoreError::Missing(_) => Ok(()),
+                    error => Err(error),
+                },
+            }
+        });
+        let mut deletes = deletes.buffer_unordered(DELETES_MAX);
+        let mut outcome = Ok(());
+        while let Some(result) = deletes.next().await {
+            if matches!(
+                result,
+                Err(BlobStoreError::Unreachable(_) | BlobStoreError::Credentials(_))
+            ) {
+                return result;
+            }
+            outcome = outcome.and(result);
+        }
+        outcome
+    }
+
+    /// The last `bytes` of an object, or all of it, and its size.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn tail(&self, name: &str, bytes: u64) -> Result<(Bytes, u64), BlobStoreError> {
+        let failed = |error| BlobStoreError::classify(name, error);
+        let options = GetOptions {
+            range: Some(GetRange::Suffix(bytes)),
+            ..GetOptions::default()
+        };
+        let found = self.store.get_opts(&Path::from(name), options).await.map_err(failed)?;
+        let size = found.meta.size;
+        Ok((found.bytes().await.map_err(failed)?, size))
+    }
+
+    /// Parts of an object.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn ranges(&self, name: &str, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, BlobStoreError> {
+        let read = self.store.get_ranges(&Path::from(name), ranges).await;
+        read.map_err(|error| BlobStoreError::classify(name, error))
+    }
+
+    /// An object from its beginning, piece by piece; `Changed` when it is written anew meanwhile.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn read(&self, name: &str) -> Result<BlobReader, BlobStoreError> {
+        let path = Path::from(name);
+        let meta = self.store.head(&path).await;
+        let meta = meta.map_err(|error| BlobStoreError::classify(name, error))?;
+        let (store, name) = (self.store.clone(), name.to_owned());
+        let size = meta.size;
+        let chunks = (0..size.div_ceil(CHUNK_BYTES)).map(move |chunk| {
+            let range = chunk * CHUNK_BYTES..((chunk + 1) * CHUNK_BYTES).min(size);
+            let (store, path, name) = (store.clone(), path.clone(), name.clone());
+            let options = GetOptions {
+                if_match: meta.e_tag.clone(),
+                range: Some(GetRange::Bounded(range)),
+                ..GetOptions::default()
+            };
+            async move {
+                let failed = |error| BlobStoreError::classify(&name, error);
+                let found = store.get_opts(&path, options).await.map_err(failed)?;
+                found.bytes().await.map_err(failed)
+            }
+        });
+        Ok(BlobReader {
+            bytes: size,
+            chunks: stream::iter(chunks).buffered(2).boxed(),
+        })
+    }
+}
+
+/// An object that is being read.
+pub struct BlobReader {
+    pub bytes: u64,
+    pub chunks: BoxStream<'static, Result<Bytes, BlobStoreError>>,
+}
+
+fn listed(meta: ObjectMeta) -> BlobMetadata {
+    let modified = u64::try_from(meta.last_modified.timestamp_millis()).unwrap_or(0);
+    BlobMetadata {
+        name: meta.location.to_string(),
+        bytes: meta.size,
+        modified: Timestamp(modified),
+    }
+}

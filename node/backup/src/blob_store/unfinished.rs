@@ -1,0 +1,58 @@
+//! Finds what was left in a directory by uploads that ended with their process.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+/// No upload takes so long.
+const STALE_AGE: Duration = Duration::from_secs(24 * 3600);
+
+/// # Errors
+/// The disk failed; some may be deleted.
+pub fn delete(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if entry.file_type()?.is_dir() {
+            delete(&entry.path())?;
+        } else if is_unfinished(&name.to_string_lossy()) {
+            let age = entry.metadata()?.modified()?.elapsed();
+            if age.is_ok_and(|age| age > STALE_AGE) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// As the store calls them: the object's name, `#` and a number.
+fn is_unfinished(name: &str) -> bool {
+    let is_backup_object = |object: &str| [".rows", ".log", ".json"].iter().any(|end| object.ends_with(end));
+    let parts = name.rsplit_once('#');
+    parts.is_some_and(|(object, number)| is_backup_object(object) && number.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn only_stale_temporary_files_are_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("plant/base");
+        fs::create_dir_all(&folder).unwrap();
+        let names = ["old.rows#1", "young.rows#1", "whole.rows", "somebody's#1"];
+        for name in names {
+            let file = fs::File::create(folder.join(name)).unwrap();
+            if name != "young.rows#1" {
+                file.set_modified(SystemTime::now() - 2 * STALE_AGE).unwrap();
+            }
+        }
+        delete(dir.path()).unwrap();
+        let left = names.map(|name| folder.join(name).exists());
+        assert_eq!(left, [false, true, true, true]);
+    }
+}

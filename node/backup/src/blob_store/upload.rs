@@ -1,0 +1,101 @@
+//! Writes an object that is too large for memory.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use object_store::path::Path;
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _, PutPayload};
+
+use super::BlobStoreError;
+
+/// Bytes of a part; stores take 10,000 of them, none but the last below 5 MiB.
+const PART_BYTES: usize = 8 << 20;
+
+/// An object on its way. Dropped or killed, it leaves nothing that anybody sees.
+pub struct BlobUpload {
+    store: Arc<dyn ObjectStore>,
+    name: String,
+    parts: Option<Box<dyn MultipartUpload>>,
+    buffered: Vec<Bytes>,
+    buffered_bytes: usize,
+    /// Bytes so far.
+    pub bytes: u64,
+}
+
+impl BlobUpload {
+    pub(super) fn new(store: Arc<dyn ObjectStore>, name: &str) -> Self {
+        Self {
+            store,
+            name: name.to_owned(),
+            parts: None,
+            buffered: Vec::new(),
+            buffered_bytes: 0,
+            bytes: 0,
+        }
+    }
+
+    /// Returns once the store has taken what does not fit into one part.
+    ///
+    /// # Errors
+    /// The upload is over.
+    pub async fn write(&mut self, mut bytes: Bytes) -> Result<(), BlobStoreError> {
+        self.bytes += bytes.len() as u64;
+        while self.buffered_bytes + bytes.len() >= PART_BYTES {
+            // Some stores want all parts to be of one size.
+            let part = bytes.split_to(PART_BYTES - self.buffered_bytes);
+            self.buffer(part);
+            self.send().await?;
+        }
+        self.buffer(bytes);
+        Ok(())
+    }
+
+    fn buffer(&mut self, bytes: Bytes) {
+        self.buffered_bytes += bytes.len();
+        self.buffered.push(bytes);
+    }
+
+    fn take(&mut self) -> PutPayload {
+        self.buffered_bytes = 0;
+        std::mem::take(&mut self.buffered).into_iter().collect()
+    }
+
+    async fn send(&mut self) -> Result<(), BlobStoreError> {
+        let part = self.take();
+        if self.parts.is_none() {
+            let started = self.store.put_multipart(&Path::from(self.name.as_str())).await;
+            self.parts = Some(started.map_err(|error| BlobStoreError::classify(&self.name, error))?);
+        }
+        let Some(parts) = &mut self.parts else { return Ok(()) };
+        let sent = parts.put_part(part).await;
+        sent.map_err(|error| BlobStoreError::classify(&self.name, error))
+    }
+
+    /// From now on the object is there.
+    ///
+    /// # Errors
+    /// It is not.
+    pub async fn finish(mut self) -> Result<(), BlobStoreError> {
+        if self.parts.is_some() && self.buffered_bytes > 0 {
+            self.send().await?;
+        }
+        let done = match &mut self.parts {
+            Some(parts) => parts.complete().await.map(|_| ()),
+            None => {
+                let payload = self.take();
+                let put = self.store.put(&Path::from(self.name.as_str()), payload).await;
+                put.map(|_| ())
+            }
+        };
+        done.map_err(|error| BlobStoreError::classify(&self.name, error))
+    }
+
+    /// Gives up; tells the store to forget the parts, which it may ignore.
+    pub async fn abort(mut self) {
+        if let Some(parts) = &mut self.parts {
+            if let Err(error) = parts.abort().await {
+                tracing::debug!(object = self.name, %error, "parts of an upload were left behind");
+            }
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! What a node gives to a command that writes a backup itself, and how the command reads it: for clusters without a
+//! depot of their own.
+
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+
+use actors::id::ShardId;
+use actors::time::Timestamp;
+use bytes::Bytes;
+use cluster::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, Semaphore};
+
+use crate::blob_store::{BlobStore, BlobStoreError};
+use crate::format::base::{FullBackupReader, FullBackupWriter};
+use crate::format::log::{decode_span, encode_entries, LogEntrySpan};
+use crate::roots::RootKeyFileInfo;
+use crate::writer::{BackupShardSource, ShardRowSnapshot};
+
+/// Views of whole shards that are sent at the same time; each costs disk and memory while it is.
+const CONCURRENT_SNAPSHOTS_MAX: usize = 2;
+/// Bytes of rows that become one frame.
+const FRAME_BYTES: usize = 1 << 20;
+/// Frames between the reader and the connection.
+const FRAMES_MAX: usize = 2;
+/// Bytes of entries in one answer, and at least one entry.
+const ENTRIES_BYTES: usize = 1 << 20;
+
+/// The groups that a node leads, for those who may copy them.
+#[derive(Clone)]
+pub struct BackupExporter {
+    groups: Arc<dyn BackupShardSource>,
+    key_file: Option<RootKeyFileInfo>,
+    /// The backups that this node's state was restored from.
+    pub ancestors: Vec<String>,
+    bases: Arc<Semaphore>,
+}
+
+impl fmt::Debug for BackupExporter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Origin")
+    }
+}
+
+/// What a writer has to know of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupExportInfo {
+    /// The folder of its backup.
+    pub history: String,
+    pub shards: u16,
+    /// By the cluster's clock.
+    pub now: Timestamp,
+    /// Where the node has its root keys.
+    pub key_file: Option<RootKeyFileInfo>,
+}
+
+impl BackupExporter {
+    pub fn new(groups: Arc<dyn BackupShardSource>, key_file: Option<RootKeyFileInfo>, ancestors: Vec<String>) -> Self {
+        Self {
+            groups,
+            key_file,
+            ancestors,
+            bases: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS_MAX)),
+        }
+    }
+
+    /// `None` until the node knows the cluster.
+    pub fn info(&self) -> Option<BackupExportInfo> {
+        Some(BackupExportInfo {
+            history: self.groups.history()?.folder,
+            shards: self.groups.shard_count(),
+            now: self.groups.now(),
+            key_file: self.key_file.clone(),
+        })
+    }
+
+    pub fn leads(&self, shard: ShardId) -> bool {
+        self.groups.led_shards().contains(&shard)
+    }
+
+    /// As [`BackupShardSource::reached`].
+    pub async fn reached(&self, shard: ShardId) -> Option<RaftPosition> {
+        self.groups.committed_position(shard).await
+    }
+
+    /// Entries behind `after`, for [`entries`]; empty when there are none. Blocks.
+    ///
+    /// # Errors
+    /// As [`BackupShardSource::entries`].
+    pub fn entries(&self, shard: ShardId, after: u64) -> io::Result<Bytes> {
+        let entries = self.groups.entries(shard, after, ENTRIES_BYTES)?;
+        let Some((first, last)) = entries.first().zip(entries.last()) else {
+            return Ok(Bytes::new());
+        };
+        let ends = [first.index.to_le_bytes(), last.index.to_le_bytes()].concat();
+        let frame = encode_entries(shard, &entries).map_err(|corruption| io::Error::other(corruption.to_string()))?;
+        Ok([&ends[..], &frame].concat().into())
+    }
+
+    /// The object of a shard's base, frame by frame; `None`: others are being sent. An error ends it.
+    pub fn base(&self, shard: ShardId) -> Option<mpsc::Receiver<io::Result<Bytes>>> {
+        let permit = self.bases.clone().try_acquire_owned().ok()?;
+        let (sender, frames) = mpsc::channel(FRAMES_MAX);
+        let groups = self.groups.clone();
+        tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            let sent = groups.base(shard).and_then(|snapshot| send(snapshot, &sender));
+            if let Err(error) = sent {
+                // Nobody hears it who has gone.
+                let _ = sender.blocking_send(Err(error));
+            }
+        });
+        Some(frames)
+    }
+}
+
+/// Blocks. Ends early when nobody takes the frames any more.
+fn send(mut snapshot: Box<dyn ShardRowSnapshot>, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
+    let frame = |frame: Result<Bytes, _>| {
+        let frame =
+            frame.map_err(|corruption: crate::format::BackupFormatError| io::Error::other(corruption.to_string()))?;
+        sender
+            .blocking_send(Ok(frame))
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+    };
+    let mut writer = FullBackupWriter::default();
+    frame(writer.head(snapshot.head()))?;
+    loop {
+        let rows = snapshot.rows(FRAME_BYTES)?;
+        if rows.is_empty() {
+            break;
+        }
+        frame(writer.rows(&rows))?;
+    }
+    let end = writer.end(snapshot.digest()?);
+    let (last, _) = end.map_err(|corruption| io::Error::other(corruption.to_string()))?;
+    last.into_iter().try_for_each(|part| frame(Ok(part)))
+}
+
+/// What [`BackupExporter::entries`] gave.
+///
+/// # Errors
+/// It did not arrive whole.
+pub fn entries(shard: ShardId, response: &Bytes) -> io::Result<Vec<PlainLogEntry>> {
+    if response.is_empty() {
+        return Ok(Vec::new());
+    }
+    let number = |at: usize| {
+        let bytes = response.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
+        bytes.map(u64::from_le_bytes).ok_or(io::ErrorKind::UnexpectedEof)
+    };
+    let (first, last) = (number(0)?, number(8)?);
+    let frame = response.slice(16..);
+    let span = LogEntrySpan {
+        shard,
+        first,
+        last,
+        offset: 0,
+        bytes: frame.len() as u64,
+    };
+    decode_span(&span, &frame).map_err(|corruption| io::Error::new(io::ErrorKind::InvalidData, corruption.to_string()))
+}
+
+/// A base that was copied into a depot of its own, read as [`ShardRowSnapshot`] by somebody who may not wait asynchronously.
+pub struct DownloadedFullBackup {
+    reader: Option<FullBackupReader>,
+    head: FullBackupHeader,
+    runtime: tokio::runtime::Handle,
+    /// Kept as long as it is read.
+    _guard: Box<dyn Send>,
+}
+
+impl DownloadedFullBackup {
+    /// `place` holds what the depot needs, such as a temporary directory.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn open(store: &BlobStore, object: &str, guard: Box<dyn Send>) -> Result<Self, BlobStoreError> {
+        let reader = FullBackupReader::open(store, object).await?;
+        Ok(Self {
+            head: reader.head.clone(),
+            reader: Some(reader),
+            runtime: tokio::runtime::Handle::current(),
+            _guard: guard,
+        })
+    }
+}
+
+impl ShardRowSnapshot for DownloadedFullBackup {
+    fn head(&self) -> &FullBackupHeader {
+        &self.head
+    }
+
+    fn rows(&mut self, _: usize) -> io::Result<Vec<BackupRow>> {
+        let mut reader = self.reader.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let (reply, read) = std::sync::mpsc::sync_channel(1);
+        self.runtime.spawn(async move {
+            let rows = reader.rows().await;
+            // Whoever asked waits.
+            let _ = reply.send((reader, rows));
+        });
+        let (reader, rows) = read.recv().map_err(io::Error::other)?;
+        self.reader = Some(reader);
+        Ok(rows?)
+    }
+
+    fn digest(&self) -> io::Result<String> {
+        let end = self.reader.as_ref().and_then(FullBackupReader::end);
+        end.map(|end| end.digest.clone())
+            .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+}

@@ -1,0 +1,42 @@
+//! The list of objects that failed the background checksum verification. It is in the store, so that every node and
+//! every command avoids them without reading them again.
+
+use actors::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::blob_store::{BlobMetadata, BlobStore, BlobStoreError};
+use crate::layout::BackupHistory;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DamageReport {
+    pub objects: Vec<DamagedObject>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DamagedObject {
+    pub object: String,
+    /// Size and modification time identify the damaged version: the entry does not apply to a replaced object.
+    pub bytes: u64,
+    pub modified: Timestamp,
+    pub offset: u64,
+    pub reason: String,
+}
+
+impl DamageReport {
+    /// Empty if the report is missing or itself damaged.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn read(store: &BlobStore, history: &BackupHistory) -> Result<Self, BlobStoreError> {
+        let report = store.get_json_if_valid(&history.damage_report()).await?;
+        Ok(report.unwrap_or_default())
+    }
+
+    /// The recorded damage of this version of an object.
+    pub fn damage_of(&self, listed: &BlobMetadata) -> Option<BlobStoreError> {
+        let found = self.objects.iter().find(|damaged| {
+            damaged.object == listed.name && damaged.bytes == listed.bytes && damaged.modified == listed.modified
+        })?;
+        Some(BlobStoreError::damaged(&found.object, found.offset, &found.reason))
+    }
+}

@@ -1,0 +1,196 @@
+//! Reads the log behind a base: consecutive entries of one shard out of objects that hold many.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use cluster::backup::PlainLogEntry;
+use futures::StreamExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+use tokio::sync::OnceCell;
+
+use super::ShardRestorePlan;
+use crate::blob_store::{BlobStore, BlobStoreError};
+use crate::format::log::{self, LogEntrySpan, LogObjectFooter};
+
+/// Attempts at an object that is written anew while it is copied.
+const DOWNLOAD_ATTEMPTS_MAX: usize = 5;
+
+/// Log objects, each of which holds entries of many shards: those of a bucket are copied to a directory once, instead
+/// of once for each shard. The directory is the caller's to delete.
+#[derive(Clone)]
+pub struct LogObjectCache {
+    store: BlobStore,
+    /// `None`: nothing is copied.
+    dir: Option<PathBuf>,
+    copies: Arc<Mutex<BTreeMap<String, CachedLogObject>>>,
+}
+
+type CachedLogObject = Arc<OnceCell<(PathBuf, Arc<LogObjectFooter>)>>;
+
+impl LogObjectCache {
+    pub fn new(store: BlobStore, dir: PathBuf) -> Self {
+        // `BlobStore::open` reads the copies, and needs an absolute path.
+        let dir = (!store.is_directory()).then(|| std::path::absolute(&dir).unwrap_or(dir));
+        Self {
+            dir,
+            ..Self::direct(store)
+        }
+    }
+
+    /// Reads from the store itself, which is cheaper for a single shard with little log.
+    pub fn direct(store: BlobStore) -> Self {
+        Self {
+            store,
+            dir: None,
+            copies: Arc::default(),
+        }
+    }
+
+    async fn contents(&self, object: &str) -> Result<Arc<LogObjectFooter>, BlobStoreError> {
+        let Some(dir) = &self.dir else {
+            return Ok(Arc::new(log::contents(&self.store, object).await?));
+        };
+        Ok(self.copied(dir, object).await?.1)
+    }
+
+    async fn ranges(&self, object: &str, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, BlobStoreError> {
+        let Some(dir) = &self.dir else {
+            return self.store.ranges(object, ranges).await;
+        };
+        let (path, _) = self.copied(dir, object).await?;
+        read_ranges(&path, ranges).await.map_err(local_io_error)
+    }
+
+    async fn copied(&self, dir: &Path, object: &str) -> Result<(PathBuf, Arc<LogObjectFooter>), BlobStoreError> {
+        let cell = {
+            let mut copies = self.copies.lock().expect("no holder of this lock panics");
+            copies.entry(object.to_owned()).or_default().clone()
+        };
+        let found = cell.get_or_try_init(|| self.copy(dir, object)).await?;
+        Ok(found.clone())
+    }
+
+    async fn copy(&self, dir: &Path, object: &str) -> Result<(PathBuf, Arc<LogObjectFooter>), BlobStoreError> {
+        let path = dir.join(object.rsplit('/').next().unwrap_or(object));
+        for attempt in 1.. {
+            match self.copy_once(object, &path).await {
+                Err(BlobStoreError::Changed(_)) if attempt < DOWNLOAD_ATTEMPTS_MAX => {}
+                outcome => {
+                    outcome?;
+                    break;
+                }
+            }
+        }
+        let copy = BlobStore::open(&crate::BlobStoreSettings {
+            location: dir.display().to_string(),
+            ..Default::default()
+        })?;
+        let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
+        let contents = log::contents(&copy, &name.unwrap_or_default()).await?;
+        Ok((path, Arc::new(contents)))
+    }
+
+    async fn copy_once(&self, object: &str, path: &PathBuf) -> Result<(), BlobStoreError> {
+        let mut reader = self.store.read(object).await?;
+        let mut file = tokio::fs::File::create(path).await.map_err(local_io_error)?;
+        while let Some(chunk) = reader.chunks.next().await {
+            file.write_all(&chunk?).await.map_err(local_io_error)?;
+        }
+        file.flush().await.map_err(local_io_error)
+    }
+}
+
+async fn read_ranges(path: &PathBuf, ranges: &[Range<u64>]) -> std::io::Result<Vec<Bytes>> {
+    let mut file = tokio::fs::File::open(path).await?;
+    let mut found = Vec::with_capacity(ranges.len());
+    for range in ranges {
+        file.seek(std::io::SeekFrom::Start(range.start)).await?;
+        let length = usize::try_from(range.end - range.start).map_err(std::io::Error::other)?;
+        let mut bytes = vec![0; length];
+        file.read_exact(&mut bytes).await?;
+        found.push(bytes.into());
+    }
+    Ok(found)
+}
+
+fn local_io_error(error: std::io::Error) -> BlobStoreError {
+    BlobStoreError::Failed(format!("a copy on this machine: {error}"))
+}
+
+/// The entries of a plan, in order and without a gap. Holds one frame in memory.
+pub struct BackupLogReplay {
+    cache: LogObjectCache,
+    plan: ShardRestorePlan,
+    /// The last entry that was returned.
+    last: u64,
+    next_log: usize,
+    spans: std::vec::IntoIter<LogEntrySpan>,
+}
+
+impl BackupLogReplay {
+    pub fn new(cache: LogObjectCache, plan: ShardRestorePlan) -> Self {
+        Self {
+            last: plan.base.name.position.index,
+            cache,
+            plan,
+            next_log: 0,
+            spans: Vec::new().into_iter(),
+        }
+    }
+
+    /// The next entries; none at the end.
+    ///
+    /// # Errors
+    /// `Damaged` also when the log ends too early.
+    pub async fn next(&mut self) -> Result<Vec<PlainLogEntry>, BlobStoreError> {
+        while self.last < self.plan.until {
+            let Some(span) = self.spans.next() else {
+                self.open_next().await?;
+                continue;
+            };
+            let needed = span.last > self.last && span.first <= self.plan.until;
+            if span.shard != self.plan.shard || !needed {
+                continue;
+            }
+            if span.first > self.last + 1 {
+                // Another node led in between: its object comes next, then this one again.
+                self.spans = Vec::new().into_iter();
+                continue;
+            }
+            let object = &self.plan.logs[self.next_log - 1];
+            let read = self.cache.ranges(object, &[span.range()]).await?;
+            let frame = read.into_iter().next().unwrap_or_default();
+            let entries = log::decode_span(&span, &frame);
+            let mut entries = entries.map_err(|corruption| BlobStoreError::damaged(object, span.offset, corruption))?;
+            entries.retain(|entry| entry.index > self.last && entry.index <= self.plan.until);
+            if let Some(last) = entries.last() {
+                self.last = last.index;
+                return Ok(entries);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    async fn open_next(&mut self) -> Result<(), BlobStoreError> {
+        let Some(object) = self.plan.logs.get(self.next_log) else {
+            let object = self.plan.logs.last().unwrap_or(&self.plan.base.object);
+            let reason = format!("entries {} to {} are missing behind it", self.last + 1, self.plan.until);
+            return Err(BlobStoreError::damaged(object, 0, reason));
+        };
+        let contents = self.cache.contents(object).await?;
+        let shard = self.plan.shard;
+        let mut spans: Vec<LogEntrySpan> = contents
+            .spans
+            .iter()
+            .filter(|span| span.shard == shard)
+            .copied()
+            .collect();
+        spans.sort_by_key(|span| (span.first, span.last));
+        self.spans = spans.into_iter();
+        self.next_log += 1;
+        Ok(())
+    }
+}

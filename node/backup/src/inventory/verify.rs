@@ -1,0 +1,158 @@
+//! Reads everything that a history consists of, and names what is damaged, missing, or useless without a key.
+
+use std::collections::BTreeSet;
+
+use actors::device::RootId;
+use actors::time::Timestamp;
+use cluster::backup::roots_of;
+use futures::{stream, StreamExt as _};
+
+use super::{survey, BackupInventory, BackupLogGap, BackupScanScope, RestoreWindow};
+use crate::blob_store::{BlobStore, BlobStoreError};
+use crate::erasure::erasures;
+use crate::format::base::FullBackupReader;
+use crate::format::log::LogObjectReader;
+use crate::layout::{BackupHistory, FullBackupName};
+use crate::manifest::Manifest;
+use crate::progress_file;
+
+/// Objects that are read at the same time; each takes some 20 MiB of memory.
+const READS_MAX: usize = 4;
+/// Attempts at a log object that is written anew while it is read.
+const READ_ATTEMPTS_MAX: usize = 5;
+/// Damaged objects that are named; there is no use in more.
+const CORRUPT_REPORTED_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BackupVerifyProgress {
+    pub objects: u64,
+    pub bytes: u64,
+    pub bytes_total: u64,
+}
+
+/// What was found.
+#[derive(Debug, Default)]
+pub struct BackupVerification {
+    pub read: BackupVerifyProgress,
+    pub rows: u64,
+    pub entries: u64,
+    /// At most 1,000.
+    pub damaged: Vec<BlobStoreError>,
+    /// Entries that are in no object.
+    pub holes: Vec<BackupLogGap>,
+    /// Groups without a base, by name.
+    pub without_base: Vec<String>,
+    /// What can be restored from the intact objects.
+    pub windows: Vec<RestoreWindow>,
+    /// The newest moment that the progress files report as backed up.
+    pub reported: Option<Timestamp>,
+    /// The root keys without which devices and back ends cannot prove who they are.
+    pub roots: BTreeSet<RootId>,
+}
+
+#[derive(Default)]
+struct BackupObjectStats {
+    rows: u64,
+    entries: u64,
+    roots: BTreeSet<RootId>,
+}
+
+/// Reads everything; `told` hears how far that is.
+///
+/// # Errors
+/// The depot stopped answering. Damage is none.
+pub async fn verify(
+    store: &BlobStore,
+    history: &BackupHistory,
+    on_progress: &mut dyn FnMut(BackupVerifyProgress),
+) -> Result<BackupVerification, BlobStoreError> {
+    let mut survey: BackupInventory = survey(store, history, BackupScanScope::All).await?;
+    let mut report = BackupVerification::default();
+    let bases = survey
+        .bases
+        .values()
+        .flatten()
+        .map(|base| (base.object.clone(), base.bytes));
+    let logs = survey.logs.iter().map(|log| (log.object.clone(), log.bytes));
+    let objects: Vec<(String, u64)> = bases.chain(logs).collect();
+    report.read.bytes_total = objects.iter().map(|(_, bytes)| bytes).sum();
+    let reads = stream::iter(objects).map(|(object, bytes)| async move { (bytes, read_object(store, &object).await) });
+    let mut reads = reads.buffer_unordered(READS_MAX);
+    while let Some((bytes, read)) = reads.next().await {
+        match read {
+            Ok(object) => {
+                report.rows += object.rows;
+                report.entries += object.entries;
+                report.roots.extend(object.roots);
+            }
+            Err(error @ BlobStoreError::Damaged { .. }) => survey.exclude_damage(store, error).await?,
+            // It has expired since it was listed.
+            Err(BlobStoreError::Missing(_)) => {}
+            Err(error) => return Err(error),
+        }
+        report.read.objects += 1;
+        report.read.bytes += bytes;
+        on_progress(report.read);
+    }
+    let missing = progress_file::all_shards(survey.shard_count).filter(|shard| !survey.bases.contains_key(shard));
+    report.without_base = missing.map(|shard| shard.to_string()).collect();
+    report.holes = survey.log_gaps();
+    report.windows = survey.windows();
+    report.reported = progress_file::restorable(&survey.reached);
+    report.damaged = survey.damaged;
+    report.damaged.extend(erasures(store, history).await?.damaged);
+    match store.get_json::<Manifest>(&history.manifest()).await {
+        Ok(_) => {}
+        Err(error @ BlobStoreError::Damaged { .. }) => report.damaged.push(error),
+        Err(error) => return Err(error),
+    }
+    report.damaged.truncate(CORRUPT_REPORTED_MAX);
+    Ok(report)
+}
+
+/// Reads a full backup or a log object, and verifies its checksums.
+pub(crate) async fn check_object(store: &BlobStore, name: &str) -> Result<(), BlobStoreError> {
+    read_object(store, name).await.map(|_| ())
+}
+
+async fn read_object(store: &BlobStore, name: &str) -> Result<BackupObjectStats, BlobStoreError> {
+    match FullBackupName::parse(name) {
+        Some(_) => check_full_backup(store, name).await,
+        None => check_log(store, name).await,
+    }
+}
+
+async fn check_full_backup(store: &BlobStore, name: &str) -> Result<BackupObjectStats, BlobStoreError> {
+    let mut reader = FullBackupReader::open(store, name).await?;
+    let mut object = BackupObjectStats::default();
+    loop {
+        let rows = reader.rows().await?;
+        if rows.is_empty() {
+            return Ok(object);
+        }
+        object.rows += rows.len() as u64;
+        for row in &rows {
+            let read = roots_of(row, &mut object.roots);
+            read.map_err(|error| BlobStoreError::damaged(name, reader.offset(), error))?;
+        }
+    }
+}
+
+async fn check_log(store: &BlobStore, name: &str) -> Result<BackupObjectStats, BlobStoreError> {
+    for _ in 1..READ_ATTEMPTS_MAX {
+        match check_log_once(store, name).await {
+            Err(BlobStoreError::Changed(_)) => {}
+            outcome => return outcome,
+        }
+    }
+    check_log_once(store, name).await
+}
+
+async fn check_log_once(store: &BlobStore, name: &str) -> Result<BackupObjectStats, BlobStoreError> {
+    let mut reader = LogObjectReader::open(store, name).await?;
+    let mut object = BackupObjectStats::default();
+    while let Some((_, entries)) = reader.next().await? {
+        object.entries += entries.len() as u64;
+    }
+    Ok(object)
+}

@@ -1,0 +1,158 @@
+//! How far a node has backed up the groups it leads: what nodes tell one another through the depot.
+
+use actors::id::{NodeId, ShardId};
+use actors::time::Timestamp;
+use cluster::backup::RaftPosition;
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::blob_store::{BlobMetadata, BlobStore, BlobStoreError};
+use crate::layout::BackupHistory;
+
+/// The document of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeBackupProgress {
+    pub node: NodeId,
+    /// Of the node's run.
+    pub boot: u64,
+    /// By the cluster's clock.
+    pub written: Timestamp,
+    /// Shards of the cluster, without the catalog.
+    pub shard_count: u16,
+    /// Also of shards that others lead now.
+    pub shards: Vec<ShardBackupCheckpoint>,
+}
+
+/// How far one shard is backed up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardBackupCheckpoint {
+    pub shard: ShardId,
+    /// The last entry that lies in the depot.
+    pub position: RaftPosition,
+    /// When this was true.
+    pub at: Timestamp,
+    /// Everything that was acknowledged until then can be restored.
+    pub vouched: Option<Timestamp>,
+    /// Since when the log has no gap behind the last base. `None`: it needs another one.
+    pub whole: Option<Timestamp>,
+    pub base: Option<FullBackupRef>,
+    /// Bytes of log objects behind the base.
+    pub log_bytes: u64,
+}
+
+/// A base that lies in the depot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FullBackupRef {
+    pub position: RaftPosition,
+    pub at: Timestamp,
+    /// Of its object.
+    pub bytes: u64,
+}
+
+/// The groups of a cluster with so many shards.
+pub fn all_shards(shard_count: u16) -> impl Iterator<Item = ShardId> {
+    (0..shard_count).map(ShardId).chain([ShardId::CATALOG])
+}
+
+/// The progress files, without stray files such as those that NFS leaves.
+///
+/// # Errors
+/// See [`BlobStoreError`].
+pub async fn list(store: &BlobStore, history: &BackupHistory) -> Result<Vec<BlobMetadata>, BlobStoreError> {
+    let mut listed = store.list(&history.progress_folder()).await?;
+    listed.retain(|file| {
+        let name = file.name.rsplit('/').next().unwrap_or_default();
+        name.strip_suffix(".json")
+            .is_some_and(|node| node.parse::<NodeId>().is_ok())
+    });
+    Ok(listed)
+}
+
+/// The documents of all nodes that ever wrote one. Damaged documents are skipped.
+///
+/// # Errors
+/// See [`BlobStoreError`].
+pub async fn read_all(store: &BlobStore, history: &BackupHistory) -> Result<Vec<NodeBackupProgress>, BlobStoreError> {
+    let mut all = Vec::new();
+    for listed in list(store, history).await? {
+        all.extend(store.get_json_if_valid(&listed.name).await?);
+    }
+    Ok(all)
+}
+
+/// The documents of these nodes, as far as they have written one: asks for no list, which stores charge more for.
+///
+/// # Errors
+/// See [`BlobStoreError`].
+pub async fn read_for_nodes(
+    store: &BlobStore,
+    history: &BackupHistory,
+    nodes: &[NodeId],
+) -> Result<Vec<NodeBackupProgress>, BlobStoreError> {
+    let names: Vec<String> = nodes.iter().map(|node| history.progress_file(*node)).collect();
+    let all = try_join_all(names.iter().map(|name| store.get_json_if_valid(name))).await?;
+    Ok(all.into_iter().flatten().collect())
+}
+
+/// What is known last of a shard.
+pub fn newest(all: &[NodeBackupProgress], shard: ShardId) -> Option<ShardBackupCheckpoint> {
+    let checkpoints = all.iter().flat_map(|reached| &reached.shards);
+    let of_shard = checkpoints.filter(|checkpoint| checkpoint.shard == shard);
+    of_shard.max_by_key(|checkpoint| checkpoint.at).copied()
+}
+
+/// The newest moment for which every shard vouches.
+pub fn restorable(all: &[NodeBackupProgress]) -> Option<Timestamp> {
+    let shard_count = all.iter().map(|reached| reached.shard_count).max()?;
+    let watermark = |shard| {
+        let checkpoints = all.iter().flat_map(|reached| &reached.shards);
+        let of_shard = checkpoints.filter(|checkpoint| checkpoint.shard == shard);
+        of_shard.filter_map(|checkpoint| checkpoint.vouched).max()
+    };
+    // `None` is the least: one shard without is none for all.
+    all_shards(shard_count).map(watermark).min().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checkpoint(shard: ShardId, at: u64, vouched: Option<u64>) -> ShardBackupCheckpoint {
+        ShardBackupCheckpoint {
+            shard,
+            position: RaftPosition { term: 1, index: at },
+            at: Timestamp(at),
+            vouched: vouched.map(Timestamp),
+            whole: None,
+            base: None,
+            log_bytes: 0,
+        }
+    }
+
+    #[test]
+    fn restore_point_requires_watermark_of_every_shard() {
+        let of = |node, shards: Vec<ShardBackupCheckpoint>| NodeBackupProgress {
+            node,
+            shard_count: 2,
+            shards,
+            ..NodeBackupProgress::default()
+        };
+        let [one, two, catalog] = [ShardId(0), ShardId(1), ShardId::CATALOG];
+        let first = of(
+            1,
+            vec![checkpoint(one, 50, Some(50)), checkpoint(catalog, 70, Some(70))],
+        );
+        assert_eq!(restorable(&[]), None);
+        assert_eq!(
+            restorable(std::slice::from_ref(&first)),
+            None,
+            "nobody vouches for a shard"
+        );
+        let second = of(2, vec![checkpoint(two, 60, Some(60)), checkpoint(one, 65, Some(65))]);
+        let all = [first, second];
+        assert_eq!(restorable(&all), Some(Timestamp(60)));
+        assert_eq!(newest(&all, one).unwrap().at, Timestamp(65));
+        let broken = of(3, vec![checkpoint(two, 90, None)]);
+        assert_eq!(restorable(&[all[0].clone(), broken]), None);
+    }
+}

@@ -1,0 +1,286 @@
+//! Reads new entries of the groups that this node leads into a log object, and seals it every interval.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use actors::id::ShardId;
+use actors::time::Timestamp;
+use cluster::backup::RaftPosition;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::object::OpenLogObject;
+use super::progress::ShardBackupProgress;
+use super::shared::{BackupWriterShared, PendingBackupUpload};
+use crate::format::log::BackupWatermark;
+use crate::inventory::{survey, BackupInventory, BackupScanScope};
+use crate::layout::{BackupHistory, LogObjectName};
+use crate::progress_file::{self, NodeBackupProgress};
+
+/// Between two looks at the log; it may be purged where nobody reads it.
+const TICK_MS: u64 = 1_000;
+/// Bytes of entries that become one frame.
+const FRAME_BYTES: usize = 1 << 20;
+/// An idle node writes down its claims so often: what is only told to others is overwritten by the next word.
+const WATERMARK_INTERVAL_MS: u64 = 3600 * 1000;
+/// For a leader to find out whether it still is one.
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
+/// For what other nodes have reached.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct BackupLogCollector<'a> {
+    shared: &'a BackupWriterShared,
+    open: OpenLogObject,
+    number: u64,
+    /// When the last object was sealed.
+    sealed: Timestamp,
+    /// Whether it is known what earlier runs of this node have told.
+    progress_loaded: bool,
+}
+
+impl<'a> BackupLogCollector<'a> {
+    pub fn new(shared: &'a BackupWriterShared) -> Self {
+        Self {
+            open: OpenLogObject::new(log_name(shared, 0)),
+            number: 0,
+            sealed: Timestamp::default(),
+            progress_loaded: false,
+            shared,
+        }
+    }
+
+    pub async fn run(&mut self) {
+        let interval = u64::try_from(self.shared.settings.interval.as_millis())
+            .unwrap_or(u64::MAX)
+            .max(1);
+        loop {
+            // All nodes write at the same time, so that the newest moment of all is young.
+            let now = self.shared.groups.now().0;
+            let to_flush = interval - now % interval;
+            sleep(Duration::from_millis(to_flush.min(TICK_MS))).await;
+            match to_flush <= TICK_MS {
+                true => self.flush().await,
+                false => {
+                    self.sync_leadership().await;
+                    self.collect_entries(None).await;
+                }
+            }
+            self.shared.update_metrics();
+        }
+    }
+
+    /// Seals what is new, and claims how far the log goes.
+    pub async fn flush(&mut self) {
+        self.sync_leadership().await;
+        let at = self.shared.groups.now();
+        let led: Vec<ShardId> = self.shared.lock().shards.keys().copied().collect();
+        let groups = &self.shared.groups;
+        let reached = join_all(
+            led.iter()
+                .map(|shard| timeout(LEADERSHIP_TIMEOUT, groups.committed_position(*shard))),
+        );
+        let reached: Vec<Option<RaftPosition>> = reached
+            .await
+            .into_iter()
+            .map(|reached| reached.ok().flatten())
+            .collect();
+        self.collect_entries(Some(at)).await;
+        for (shard, position) in led.into_iter().zip(reached) {
+            let Some(position) = position else { continue };
+            let mut inner = self.shared.lock();
+            let progress = inner.shards.get_mut(&shard);
+            // The disk may have failed meanwhile.
+            if let Some(progress) = progress.filter(|progress| progress.position.index >= position.index) {
+                progress.advance_watermark(at);
+                self.open.set_watermark(BackupWatermark { shard, at, position });
+            }
+        }
+        if self.progress_loaded {
+            self.seal(at);
+        }
+    }
+
+    /// What an earlier run has told of its groups is told again: whoever leads them now may not have read it yet.
+    async fn load_own_progress(&mut self, history: &BackupHistory) {
+        let me = [self.shared.groups.node()];
+        let read = progress_file::read_for_nodes(&self.shared.store, history, &me);
+        match timeout(READ_TIMEOUT, read).await {
+            Ok(Ok(published)) => {
+                let checkpoints = published.into_iter().flat_map(|reached| reached.shards);
+                let left = checkpoints.map(|checkpoint| (checkpoint.shard, checkpoint));
+                self.shared.lock().previously_led.extend(left);
+                self.progress_loaded = true;
+            }
+            Ok(Err(error)) => self.shared.record_failure(&error),
+            Err(_) => {}
+        }
+    }
+
+    /// Finds out which groups this node leads, and where to go on with new ones.
+    async fn sync_leadership(&mut self) {
+        let shared = self.shared;
+        let (groups, now) = (&shared.groups, shared.groups.now());
+        let Some(history) = groups.history() else { return };
+        if !self.progress_loaded {
+            self.load_own_progress(&history).await;
+        }
+        if !self.progress_loaded {
+            return;
+        }
+        let led = groups.led_shards();
+        let known: Vec<ShardId> = self.shared.lock().shards.keys().copied().collect();
+        for shard in known.into_iter().filter(|shard| !led.contains(shard)) {
+            // The next leader may lack these entries. A replica that was removed has none to read.
+            while !self.open.is_full() && self.collect_batch(shard).unwrap_or(false) {}
+        }
+        let new: BTreeSet<ShardId> = {
+            let mut inner = self.shared.lock();
+            inner.retain_led(&led, now);
+            led.into_iter()
+                .filter(|shard| !inner.shards.contains_key(shard))
+                .collect()
+        };
+        if new.is_empty() {
+            return;
+        }
+        // Until the depot has answered, the entries wait in the log.
+        let mut known = match timeout(READ_TIMEOUT, progress_file::read_all(&self.shared.store, &history)).await {
+            Ok(Ok(known)) => known,
+            Ok(Err(error)) => return self.shared.record_failure(&error),
+            Err(_) => return,
+        };
+        known.push(NodeBackupProgress {
+            shards: self.shared.lock().previously_led.values().copied().collect(),
+            ..NodeBackupProgress::default()
+        });
+        // Without a progress file, the objects show where the backed up log ends.
+        let mut stored = BackupInventory::default();
+        if new.iter().any(|shard| progress_file::newest(&known, *shard).is_none()) {
+            if let Ok(Ok(found)) = timeout(
+                READ_TIMEOUT,
+                survey(&shared.store, &history, BackupScanScope::RestorePoint(None)),
+            )
+            .await
+            {
+                stored = found;
+            }
+        }
+        for shard in new {
+            let Ok(Some(position)) = timeout(LEADERSHIP_TIMEOUT, groups.committed_position(shard)).await else {
+                continue;
+            };
+            let checkpoint = progress_file::newest(&known, shard);
+            // Behind the end of the log is only what a repair gave up.
+            let checkpoint = checkpoint.filter(|checkpoint| {
+                let reached = checkpoint.position;
+                reached.index <= position.index && reached.term <= position.term
+            });
+            let base = stored.bases.get(&shard).and_then(|bases| bases.last());
+            let end = base.map(|base| RaftPosition {
+                index: stored.last_index(base),
+                ..base.name.position
+            });
+            let start = end.filter(|end| end.index < position.index && end.term <= position.term);
+            let begin = || ShardBackupProgress::begin(start.unwrap_or(position));
+            let progress = checkpoint.map_or_else(begin, |checkpoint| ShardBackupProgress::resume(&checkpoint));
+            let mut inner = self.shared.lock();
+            inner.previously_led.remove(&shard);
+            inner.shards.insert(shard, progress);
+        }
+    }
+
+    async fn collect_entries(&mut self, watermark_at: Option<Timestamp>) {
+        let shards: Vec<ShardId> = self.shared.lock().shards.keys().copied().collect();
+        for shard in shards {
+            loop {
+                match self.collect_batch(shard) {
+                    Ok(true) => {}
+                    Ok(false) => break,
+                    Err(error) => {
+                        tracing::warn!(%shard, %error, "the backup cannot read the log");
+                        break;
+                    }
+                }
+                if self.open.is_full() {
+                    self.seal(watermark_at.unwrap_or_else(|| self.shared.groups.now()));
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Whether there may be more.
+    fn collect_batch(&mut self, shard: ShardId) -> io::Result<bool> {
+        let Some(mut progress) = self.shared.lock().shards.get(&shard).copied() else {
+            return Ok(false);
+        };
+        let entries = self
+            .shared
+            .groups
+            .entries(shard, progress.position.index, FRAME_BYTES)?;
+        let Some((first, last)) = entries.first().zip(entries.last()) else {
+            return Ok(false);
+        };
+        if first.index > progress.position.index + 1 {
+            tracing::info!(%shard, first = first.index, "the log was purged before it was backed up; a new base follows");
+            progress.skip(first.index);
+        }
+        let position = RaftPosition {
+            term: last.term,
+            index: last.index,
+        };
+        match self.open.append(shard, &entries) {
+            Ok(bytes) => progress.advance(position, bytes),
+            Err(error) => {
+                tracing::error!(%shard, %error, "entries cannot be backed up; a new base follows");
+                progress.advance(position, 0);
+                progress.skip(position.index + 1);
+            }
+        }
+        // Only this thread changes progress, and it has awaited nothing meanwhile.
+        self.shared.lock().shards.insert(shard, progress);
+        Ok(true)
+    }
+
+    fn seal(&mut self, now: Timestamp) {
+        let groups = &self.shared.groups;
+        let me = (groups.node(), groups.boot());
+        let are_due = now.0.saturating_sub(self.sealed.0) >= WATERMARK_INTERVAL_MS;
+        let log = match self.open.has_unsealed_entries() || are_due && self.open.has_watermarks() {
+            true => match self.open.seal(me, now) {
+                Ok(log) => {
+                    self.sealed = now;
+                    Some(log)
+                }
+                Err(error) => {
+                    tracing::error!(%error, "a log object cannot be written");
+                    None
+                }
+            },
+            false => None,
+        };
+        let reached = NodeBackupProgress {
+            node: me.0,
+            boot: me.1,
+            written: now,
+            shard_count: groups.shard_count(),
+            shards: self.shared.lock().checkpoints(now),
+        };
+        self.shared.send(PendingBackupUpload { log, reached });
+        // By the same time as the seal, which says whether a newer version follows.
+        if self.open.is_empty() || self.open.should_rotate(now) {
+            self.number += 1;
+            self.open = OpenLogObject::new(log_name(self.shared, self.number));
+        }
+    }
+}
+
+fn log_name(shared: &BackupWriterShared, number: u64) -> LogObjectName {
+    LogObjectName {
+        started: shared.groups.now(),
+        node: shared.groups.node(),
+        boot: shared.groups.boot(),
+        number,
+    }
+}

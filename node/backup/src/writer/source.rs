@@ -1,0 +1,187 @@
+//! What a keeper backs up: the groups that its node leads. Tests bring their own.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use actors::id::{NodeId, ShardId};
+use actors::level::Level;
+use actors::time::{ClockSteps, Timestamp};
+use cluster::backup::{BackupRow, BackupSource, FullBackup, FullBackupHeader, PlainLogEntry, RaftPosition};
+use cluster::catalog::{ErasedDevice, ErasureChange};
+use cluster::Cluster;
+use futures::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use crate::layout::BackupHistory;
+
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// As [`BackupSource`], of which the first implementation is made.
+pub trait BackupShardSource: Send + Sync + 'static {
+    fn node(&self) -> NodeId;
+    /// Names this run of the node.
+    fn boot(&self) -> u64;
+    fn now(&self) -> Timestamp;
+    /// The recorded corrections of that clock.
+    fn clock_steps(&self) -> ClockSteps {
+        ClockSteps::default()
+    }
+    /// `None` until the cluster knows itself.
+    fn history(&self) -> Option<BackupHistory>;
+    /// Every node that ever had an id.
+    fn nodes(&self) -> Vec<NodeId>;
+    fn shard_count(&self) -> u16;
+    fn led_shards(&self) -> BTreeSet<ShardId>;
+    /// Everything that was acknowledged before this was asked lies at or before it. `None`: another node leads.
+    fn committed_position(&self, shard: ShardId) -> BoxFuture<'_, Option<RaftPosition>>;
+    /// # Errors
+    /// As [`BackupSource::entries`].
+    fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<PlainLogEntry>>;
+    /// # Errors
+    /// As [`BackupSource::base`].
+    fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>>;
+    /// Whether the disk has room for what cannot be sent.
+    fn has_disk_space(&self) -> bool;
+    /// The check value of the root key that wraps new keys, if there is one and it is known.
+    fn root_key(&self) -> Option<String> {
+        None
+    }
+    /// The erasures that the catalog lists. `None`: it keeps no list. Blocks.
+    ///
+    /// # Errors
+    /// As [`BackupSource::erasures`].
+    fn erasures(&self) -> io::Result<Option<Vec<ErasedDevice>>> {
+        Ok(None)
+    }
+    /// Changes that list, if the catalog keeps one.
+    fn change_erasures(&self, _change: ErasureChange) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// The rows of a shard as they were at one moment; as [`FullBackup`].
+pub trait ShardRowSnapshot: Send {
+    fn head(&self) -> &FullBackupHeader;
+    /// # Errors
+    /// As [`FullBackup::rows`].
+    fn rows(&mut self, bytes_max: usize) -> io::Result<Vec<BackupRow>>;
+    /// # Errors
+    /// As [`FullBackup::digest`].
+    fn digest(&self) -> io::Result<String>;
+}
+
+impl ShardRowSnapshot for FullBackup {
+    fn head(&self) -> &FullBackupHeader {
+        &self.head
+    }
+
+    fn rows(&mut self, bytes_max: usize) -> io::Result<Vec<BackupRow>> {
+        FullBackup::rows(self, bytes_max)
+    }
+
+    fn digest(&self) -> io::Result<String> {
+        FullBackup::digest(self)
+    }
+}
+
+/// The groups of a running node.
+pub struct NodeBackupSource {
+    cluster: Cluster,
+    source: BackupSource,
+    cluster_id: String,
+}
+
+impl NodeBackupSource {
+    pub fn new(cluster: Cluster, cluster_id: String) -> Self {
+        Self {
+            source: cluster.backup_source(),
+            cluster,
+            cluster_id,
+        }
+    }
+}
+
+impl BackupShardSource for NodeBackupSource {
+    fn node(&self) -> NodeId {
+        self.cluster.gateway().node
+    }
+
+    fn boot(&self) -> u64 {
+        self.cluster.gateway().boot
+    }
+
+    fn now(&self) -> Timestamp {
+        self.cluster.clock().now()
+    }
+
+    fn clock_steps(&self) -> ClockSteps {
+        self.cluster.clock().steps()
+    }
+
+    fn history(&self) -> Option<BackupHistory> {
+        // Before it has caught up, it may not know the first node yet, and take another's name.
+        let is_current = self.cluster.freshness().serves_devices() && self.cluster.quarantine().is_none();
+        let catalog = is_current.then(|| self.cluster.catalog())?;
+        BackupHistory::from_catalog(&self.cluster_id, &catalog)
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        self.cluster.catalog().nodes.keys().copied().collect()
+    }
+
+    fn shard_count(&self) -> u16 {
+        self.source.shards()
+    }
+
+    fn led_shards(&self) -> BTreeSet<ShardId> {
+        self.source.led_groups().into_iter().collect()
+    }
+
+    fn committed_position(&self, shard: ShardId) -> BoxFuture<'_, Option<RaftPosition>> {
+        Box::pin(self.source.committed_position(shard))
+    }
+
+    fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<PlainLogEntry>> {
+        self.source.entries(shard, after, bytes_max)
+    }
+
+    fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>> {
+        Ok(Box::new(self.source.full_backup(shard)?))
+    }
+
+    fn has_disk_space(&self) -> bool {
+        self.cluster.telemetry_rejection_reason() != Some("disk_nearly_full")
+    }
+
+    fn root_key(&self) -> Option<String> {
+        let root = *self.cluster.root().borrow();
+        root.map(|root| root.to_string())
+    }
+
+    fn erasures(&self) -> io::Result<Option<Vec<ErasedDevice>>> {
+        let is_listed = self.cluster.level() >= Level::ERASURES;
+        is_listed.then(|| self.source.erasures()).transpose()
+    }
+
+    fn change_erasures(&self, change: ErasureChange) -> BoxFuture<'_, io::Result<()>> {
+        let cluster = self.cluster.clone();
+        let (sender, receiver) = oneshot::channel();
+        // Requests to the leader need an arbiter, and the backup's thread is none.
+        let request = async move {
+            let mut outcome = Ok(());
+            if cluster.level() >= Level::ERASURES {
+                outcome = match cluster.admin(None, change.into(), CATALOG_TIMEOUT).await {
+                    Ok(response) => response.map(drop).map_err(|denied| io::Error::other(denied.reason)),
+                    Err(error) => Err(io::Error::other(error.to_string())),
+                };
+            }
+            // The caller may have timed out.
+            let _ = sender.send(outcome);
+        };
+        if let Some(arbiter) = self.cluster.arbiters().first() {
+            arbiter.spawn(request);
+        }
+        Box::pin(async move { receiver.await.map_err(io::Error::other)? })
+    }
+}

@@ -1,0 +1,505 @@
+//! How many commands of one shard this node has on their way at once: as many as are answered soon.
+//!
+//! Beyond capacity something has to wait. What waits in a client's socket costs nothing and delays
+//! nobody else; what waits further in delays heartbeats, reads and every other device. So a gate
+//! lets through what comes back within [`TARGET_LATENCY`], and connections whose packets find it full are
+//! not read from until their turn comes. Tenants take turns, and within a tenant it is first come, first served.
+//!
+//! One gate per shard: a shard without a leader must not close the door to the others. The limit
+//! follows the latency that is measured, as in TCP Vegas; nothing has to be configured, and a
+//! slower disk or a busier machine is taken into account within a second.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use actors::id::{ShardId, TenantId};
+use futures::task::AtomicWaker;
+use tokio::sync::Semaphore;
+
+/// From submission to answer, on average, up to which more commands are let through, and beyond
+/// which fewer, as far as the limit's bounds allow.
+const TARGET_LATENCY: Duration = Duration::from_millis(150);
+/// How often the limit is looked at.
+const ADJUST_INTERVAL: Duration = Duration::from_millis(100);
+/// From here on, what a client sends may as well wait in its socket for the next answer.
+const SLOW: Duration = Duration::from_millis(50);
+/// A shard that answered nothing for this long has other troubles than load.
+pub const STALLED: Duration = Duration::from_millis(500);
+/// Commands a node lets through at least, over all shards, however late they are answered: fewer
+/// would make batches small and answers no faster.
+const NODE_MIN: usize = 8_192;
+/// Commands let through to one shard at most.
+const LIMIT_MAX: usize = 16_384;
+/// Commands a connection may submit when its turn comes.
+const QUANTUM: usize = 32;
+/// Sessions that are being opened, and as many being closed, at once: whoever comes in a crowd must
+/// not delay those who are here.
+const CONCURRENT_SESSION_OPS_MAX: usize = 8;
+/// Requests over HTTP whose devices are being judged at once.
+const CONCURRENT_AUTHS_MAX: usize = 8;
+/// Room that is worth a turn, or turns would shrink to single commands.
+const GRANT_MIN: usize = 8;
+
+/// Somebody in a gate's queue.
+pub trait LimiterWaiter: Send + Sync {
+    /// His turn has come, for so many commands. `false`: he is gone.
+    fn grant(&self, commands: usize) -> bool;
+}
+
+/// The gates of one node.
+pub struct ShardLimiters {
+    limiters: Vec<ConcurrencyLimiter>,
+}
+
+impl std::fmt::Debug for ShardLimiters {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Gates(…)")
+    }
+}
+
+impl ShardLimiters {
+    /// One per shard.
+    pub fn new(shards: u16) -> Arc<Self> {
+        let (start, shards) = (Instant::now(), usize::from(shards.max(1)));
+        let limit_min = (NODE_MIN / shards).max(QUANTUM);
+        Arc::new(Self {
+            limiters: (0..shards).map(|_| ConcurrencyLimiter::new(start, limit_min)).collect(),
+        })
+    }
+
+    pub fn for_shard(&self, shard: ShardId) -> &ConcurrencyLimiter {
+        &self.limiters[usize::from(shard.0) % self.limiters.len()]
+    }
+
+    /// Connections that wait for their turn.
+    pub fn waiting(&self) -> usize {
+        self.limiters
+            .iter()
+            .map(|limiter| limiter.waiting.load(Ordering::Relaxed))
+            .sum()
+    }
+}
+
+/// One FIFO queue for each tenant, served round-robin, so that more connections do not win a tenant more turns.
+#[derive(Default)]
+struct FairQueue {
+    /// Empty queues stay, so that waiting allocates nothing.
+    by_tenant: BTreeMap<TenantId, VecDeque<Arc<dyn LimiterWaiter>>>,
+    /// The tenants with a non-empty queue, the next one first.
+    rotation: VecDeque<TenantId>,
+    len: usize,
+}
+
+impl FairQueue {
+    fn push(&mut self, tenant: TenantId, waiting: Arc<dyn LimiterWaiter>) {
+        let queue = self.by_tenant.entry(tenant).or_default();
+        if queue.is_empty() {
+            self.rotation.push_back(tenant);
+        }
+        queue.push_back(waiting);
+        self.len += 1;
+    }
+
+    fn pop(&mut self) -> Option<Arc<dyn LimiterWaiter>> {
+        let tenant = self.rotation.pop_front()?;
+        let queue = self.by_tenant.get_mut(&tenant)?;
+        let first = queue.pop_front()?;
+        if !queue.is_empty() {
+            self.rotation.push_back(tenant);
+        }
+        self.len -= 1;
+        Some(first)
+    }
+}
+
+pub struct ConcurrencyLimiter {
+    /// Let through and not answered, and granted to a connection that has not used it yet.
+    in_flight: AtomicUsize,
+    limit: AtomicUsize,
+    limit_min: usize,
+    /// Length of the queue, so that nobody takes its lock while it is empty.
+    waiting: AtomicUsize,
+    queue: Mutex<FairQueue>,
+    window: Mutex<LatencyWindow>,
+    /// Attempts to open or to close a session take a permit each, in the order of asking.
+    pub opening: Semaphore,
+    pub closing: Semaphore,
+    /// Likewise for devices that prove themselves for one request: anybody may say to be one, and whoever
+    /// connects must not wait for them.
+    pub authenticating: Semaphore,
+    start: Instant,
+    /// Milliseconds from `start` to the latest answer.
+    last_response_ms: AtomicU64,
+    /// Answers took longer than [`SLOW`] when the latency was last looked at.
+    slow: AtomicBool,
+}
+
+/// What was seen since the limit was last looked at.
+struct LatencyWindow {
+    since: Instant,
+    responses: u64,
+    latency_us: u64,
+    /// Somebody had to wait.
+    limited: bool,
+}
+
+impl ConcurrencyLimiter {
+    fn new(start: Instant, limit_min: usize) -> Self {
+        Self {
+            in_flight: AtomicUsize::new(0),
+            limit: AtomicUsize::new(limit_min),
+            limit_min,
+            waiting: AtomicUsize::new(0),
+            queue: Mutex::default(),
+            window: Mutex::new(LatencyWindow {
+                since: start,
+                responses: 0,
+                latency_us: 0,
+                limited: false,
+            }),
+            opening: Semaphore::new(CONCURRENT_SESSION_OPS_MAX),
+            closing: Semaphore::new(CONCURRENT_SESSION_OPS_MAX),
+            authenticating: Semaphore::new(CONCURRENT_AUTHS_MAX),
+            start,
+            last_response_ms: AtomicU64::new(0),
+            slow: AtomicBool::new(false),
+        }
+    }
+
+    /// Lets one command through, unless the gate is full or others wait already.
+    pub fn try_acquire(&self) -> bool {
+        let limit = self.limit.load(Ordering::Relaxed);
+        let more = |in_flight: usize| (in_flight < limit).then_some(in_flight + 1);
+        self.waiting.load(Ordering::Relaxed) == 0
+            && self
+                .in_flight
+                .fetch_update(Ordering::SeqCst, Ordering::Relaxed, more)
+                .is_ok()
+    }
+
+    /// Queues a connection or request of `tenant`, which gets a grant when its turn comes.
+    pub fn enqueue(&self, tenant: TenantId, waiting: Arc<dyn LimiterWaiter>) {
+        let mut queue = self.queue();
+        queue.push(tenant, waiting);
+        self.waiting.store(queue.len, Ordering::SeqCst);
+        // What left in between has not seen the queue.
+        self.dispatch(&mut queue);
+        drop(queue);
+        if let Ok(mut window) = self.window.try_lock() {
+            window.limited = true;
+        }
+    }
+
+    /// Commands were answered, after `latency` all together.
+    pub fn record_responses(&self, commands: usize, latency: Duration, now: Instant) {
+        self.last_response_ms
+            .store(millis(now.saturating_duration_since(self.start)), Ordering::Relaxed);
+        // Whoever finds it taken leaves the sample out.
+        if let Ok(mut window) = self.window.try_lock() {
+            window.responses += commands as u64;
+            window.latency_us += u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+            if now.saturating_duration_since(window.since) >= ADJUST_INTERVAL {
+                let limit = self.limit.load(Ordering::Relaxed);
+                let limit = window.next_limit(limit).clamp(self.limit_min, LIMIT_MAX);
+                self.limit.store(limit, Ordering::Relaxed);
+                self.slow.store(window.latency() > SLOW, Ordering::Relaxed);
+                *window = LatencyWindow {
+                    since: now,
+                    responses: 0,
+                    latency_us: 0,
+                    limited: self.waiting.load(Ordering::Relaxed) > 0,
+                };
+            }
+        }
+        self.release(commands);
+    }
+
+    /// Commands are not on their way any more, for whatever reason.
+    pub fn release(&self, commands: usize) {
+        self.in_flight.fetch_sub(commands, Ordering::SeqCst);
+        if self.waiting.load(Ordering::SeqCst) > 0 {
+            self.dispatch(&mut self.queue());
+        }
+    }
+
+    /// One command's way through and back, for callers without a connection: waits for its turn, up
+    /// to `patience`. `None`: refuse it.
+    pub async fn acquire(&self, tenant: TenantId, timeout: Duration) -> Option<CommandPermit<'_>> {
+        if !self.try_acquire() {
+            self.turn(tenant, timeout).await?;
+        }
+        Some(CommandPermit {
+            limiter: self,
+            since: Instant::now(),
+        })
+    }
+
+    async fn turn(&self, tenant: TenantId, timeout: Duration) -> Option<()> {
+        let entry = QueueEntry {
+            limiter: self,
+            turn: Arc::default(),
+        };
+        self.enqueue(tenant, entry.turn.clone());
+        let granted = poll_fn(|cx| {
+            entry.turn.waker.register(cx.waker());
+            match entry.turn.take() {
+                0 => Poll::Pending,
+                granted => Poll::Ready(granted),
+            }
+        });
+        let granted = tokio::time::timeout(timeout, granted).await.ok()?;
+        self.release(granted - 1);
+        Some(())
+    }
+
+    /// Whether the shard answers at all: waiting is a matter of load, then.
+    pub fn is_responsive(&self, now: Instant) -> bool {
+        let now = millis(now.saturating_duration_since(self.start));
+        now.saturating_sub(self.last_response_ms.load(Ordering::Relaxed)) < millis(STALLED)
+    }
+
+    /// Whether answers come, but late.
+    pub fn is_slow(&self, now: Instant) -> bool {
+        self.slow.load(Ordering::Relaxed) && self.is_responsive(now)
+    }
+
+    fn queue(&self) -> MutexGuard<'_, FairQueue> {
+        // Nothing panics while it holds this lock; a poisoned one is as good.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn dispatch(&self, queue: &mut FairQueue) {
+        let limit = self.limit.load(Ordering::Relaxed);
+        while queue.len > 0 {
+            let in_flight = self.in_flight.load(Ordering::SeqCst);
+            let capacity = limit.saturating_sub(in_flight);
+            if capacity < GRANT_MIN {
+                // What is inside will leave, and look again.
+                break;
+            }
+            let Some(first) = queue.pop() else { break };
+            let grant = capacity.min(QUANTUM);
+            self.in_flight.fetch_add(grant, Ordering::SeqCst);
+            if !first.grant(grant) {
+                self.in_flight.fetch_sub(grant, Ordering::SeqCst);
+            }
+        }
+        self.waiting.store(queue.len, Ordering::SeqCst);
+    }
+}
+
+/// A place in the queue; what is granted to it after it was given up goes back.
+struct QueueEntry<'a> {
+    limiter: &'a ConcurrencyLimiter,
+    turn: Arc<RequestWaiter>,
+}
+
+/// The turn of somebody who has no connection.
+#[derive(Default)]
+struct RequestWaiter {
+    granted: Mutex<GrantState>,
+    waker: AtomicWaker,
+}
+
+#[derive(Default)]
+struct GrantState {
+    commands: usize,
+    /// He has given up.
+    closed: bool,
+}
+
+impl RequestWaiter {
+    fn take(&self) -> usize {
+        std::mem::take(&mut self.lock().commands)
+    }
+
+    /// Takes no more grants; returns what was not taken.
+    fn close(&self) -> usize {
+        let mut granted = self.lock();
+        granted.closed = true;
+        std::mem::take(&mut granted.commands)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, GrantState> {
+        // Nothing panics while it holds this lock; a poisoned one is as good.
+        self.granted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LimiterWaiter for RequestWaiter {
+    fn grant(&self, commands: usize) -> bool {
+        let mut granted = self.lock();
+        if granted.closed {
+            return false;
+        }
+        granted.commands += commands;
+        drop(granted);
+        self.waker.wake();
+        true
+    }
+}
+
+impl Drop for QueueEntry<'_> {
+    fn drop(&mut self) {
+        let granted = self.turn.close();
+        if granted > 0 {
+            self.limiter.release(granted);
+        }
+    }
+}
+
+/// A command that was let through. Dropped, it has been answered.
+pub struct CommandPermit<'a> {
+    limiter: &'a ConcurrencyLimiter,
+    since: Instant,
+}
+
+impl Drop for CommandPermit<'_> {
+    fn drop(&mut self) {
+        self.limiter.record_responses(1, self.since.elapsed(), Instant::now());
+    }
+}
+
+impl LatencyWindow {
+    /// On average.
+    fn latency(&self) -> Duration {
+        Duration::from_micros(self.latency_us / self.responses.max(1))
+    }
+
+    fn next_limit(&self, limit: usize) -> usize {
+        if self.responses == 0 {
+            return limit;
+        }
+        let (target, observed) = (TARGET_LATENCY.as_secs_f64(), self.latency().as_secs_f64());
+        if observed > target {
+            // Not by more than a third at once: one late answer is not a trend.
+            (limit as f64 * (target / observed).max(0.66)) as usize
+        } else if self.limited {
+            limit + limit / 4 + 8
+        } else {
+            limit
+        }
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: usize = 256;
+
+    fn limiter() -> ConcurrencyLimiter {
+        ConcurrencyLimiter::new(Instant::now(), LIMIT)
+    }
+
+    fn fill(limiter: &ConcurrencyLimiter) -> usize {
+        (0..).take_while(|_| limiter.try_acquire()).count()
+    }
+
+    /// Nobody passes those who wait, and each gets a turn in the order in which it came.
+    #[test]
+    fn full_limiter_serves_waiters_in_order() {
+        let gate = limiter();
+        assert_eq!(fill(&gate), LIMIT);
+        let turns: Vec<Arc<RequestWaiter>> = (0..3).map(|_| Arc::default()).collect();
+        turns
+            .iter()
+            .for_each(|turn| gate.enqueue(TenantId::DEFAULT, turn.clone()));
+        let grants = || turns.iter().map(|turn| turn.take()).collect::<Vec<_>>();
+        assert_eq!(grants(), [0, 0, 0]);
+
+        gate.release(QUANTUM + GRANT_MIN);
+        assert_eq!(grants(), [QUANTUM, GRANT_MIN, 0]);
+        gate.release(GRANT_MIN - 1);
+        assert_eq!(grants(), [0, 0, 0], "a turn that small is none");
+        assert!(!gate.try_acquire(), "one still waits");
+        gate.release(QUANTUM);
+        assert_eq!(grants(), [0, 0, QUANTUM]);
+        assert!(gate.try_acquire());
+    }
+
+    #[test]
+    fn tenants_take_turns_however_many_connections_wait() {
+        let gate = limiter();
+        fill(&gate);
+        let turns: Vec<Arc<RequestWaiter>> = (0..7).map(|_| Arc::default()).collect();
+        for (turn, tenant) in turns.iter().zip([1, 1, 1, 1, 2, 2, 3]) {
+            gate.enqueue(TenantId(tenant), turn.clone());
+        }
+        for expected in [0, 4, 6, 1, 5, 2, 3] {
+            gate.release(QUANTUM);
+            assert_eq!(turns.iter().position(|turn| turn.take() > 0), Some(expected));
+        }
+        assert_eq!(gate.waiting.load(Ordering::SeqCst), 0);
+    }
+
+    /// A connection that ended does not keep what it was granted.
+    #[test]
+    fn grant_of_closed_waiter_goes_to_next() {
+        let gate = limiter();
+        fill(&gate);
+        let (dead, alive) = (Arc::<RequestWaiter>::default(), Arc::<RequestWaiter>::default());
+        gate.enqueue(TenantId::DEFAULT, dead.clone());
+        gate.enqueue(TenantId::DEFAULT, alive.clone());
+        assert_eq!(dead.close(), 0);
+        gate.release(QUANTUM);
+        assert_eq!(alive.take(), QUANTUM);
+        assert_eq!(gate.in_flight.load(Ordering::SeqCst), LIMIT);
+    }
+
+    /// The limit falls while answers are late, grows while they are early and somebody waits, and
+    /// stays between its bounds.
+    #[test]
+    fn the_limit_follows_the_latency() {
+        let gate = limiter();
+        let mut now = gate.start;
+        let mut after = |latency: Duration, limited: bool| {
+            now += ADJUST_INTERVAL;
+            gate.in_flight.fetch_add(10, Ordering::SeqCst);
+            gate.window.lock().unwrap().limited = limited;
+            gate.record_responses(10, latency * 10, now);
+            gate.limit.load(Ordering::Relaxed)
+        };
+        assert_eq!(after(TARGET_LATENCY / 2, false), LIMIT, "nobody waits");
+        let more = after(TARGET_LATENCY / 2, true);
+        assert!(more > LIMIT);
+        assert!(after(TARGET_LATENCY * 2, true) < more);
+        let low = (0..50).map(|_| after(TARGET_LATENCY * 9, true)).last();
+        assert_eq!(low, Some(LIMIT));
+        let high = (0..100).map(|_| after(TARGET_LATENCY / 2, true)).last();
+        assert_eq!(high, Some(LIMIT_MAX));
+    }
+
+    /// What is answered late is slow, what is not answered at all is stalled.
+    #[test]
+    fn slow_shard_is_not_stalled() {
+        let gate = limiter();
+        let after = |at: Duration, latency: Duration| {
+            gate.in_flight.fetch_add(1, Ordering::SeqCst);
+            gate.record_responses(1, latency, gate.start + at);
+            gate.is_slow(gate.start + at)
+        };
+        assert!(!after(ADJUST_INTERVAL, SLOW));
+        assert!(after(ADJUST_INTERVAL * 2, SLOW * 2));
+        assert!(!gate.is_slow(gate.start + ADJUST_INTERVAL * 2 + STALLED));
+        assert!(!after(ADJUST_INTERVAL * 9, SLOW / 2));
+    }
+
+    /// A shard without a leader answers nothing; that is no overload.
+    #[test]
+    fn stalled_shard_is_detected() {
+        let gate = limiter();
+        gate.in_flight.fetch_add(1, Ordering::SeqCst);
+        gate.record_responses(1, TARGET_LATENCY, gate.start + Duration::from_secs(9));
+        assert!(gate.is_responsive(gate.start + Duration::from_secs(9) + STALLED / 2));
+        assert!(!gate.is_responsive(gate.start + Duration::from_secs(9) + STALLED));
+    }
+}

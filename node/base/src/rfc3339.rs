@@ -1,0 +1,71 @@
+//! Times as text: RFC 3339 with milliseconds, in UTC. Reads the same, or a number since 1970.
+
+use actors::time::Timestamp;
+use time::format_description::well_known::Rfc3339;
+use time::macros::format_description;
+use time::OffsetDateTime;
+
+/// The last millisecond that four digits of a year can say; later times are shown as this one.
+const LAST_MS: u64 = 253_402_300_799_999;
+
+/// E.g. `2026-11-23T11:16:02.000Z`.
+pub fn text(at: Timestamp) -> String {
+    let ms = i128::from(at.0.min(LAST_MS));
+    let when = OffsetDateTime::from_unix_timestamp_nanos(ms * 1_000_000).expect("LAST_MS lies within the range");
+    let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
+    when.format(&format).expect("every component is there")
+}
+
+/// RFC 3339, also with a space in its middle, or a number since 1970.
+///
+/// `None` when the text is something else, has no time zone, or lies before 1970.
+pub fn parse(text: &str) -> Option<Timestamp> {
+    let text = text.trim();
+    if let Some(at) = Timestamp::from_number(text) {
+        return Some(at);
+    }
+    // As `date --rfc-3339` and databases write it.
+    let with_t = (text.as_bytes().get(10) == Some(&b' ')).then(|| text.replacen(' ', "T", 1));
+    let when = OffsetDateTime::parse(with_t.as_deref().unwrap_or(text), &Rfc3339).ok()?;
+    u64::try_from(when.unix_timestamp_nanos() / 1_000_000)
+        .ok()
+        .map(Timestamp)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamps_round_trip() {
+        for ms in [0, 1, 1_795_000_000_123, LAST_MS] {
+            assert_eq!(parse(&text(Timestamp(ms))), Some(Timestamp(ms)));
+        }
+        assert_eq!(text(Timestamp(1_000)), "1970-01-01T00:00:01.000Z");
+        assert_eq!(text(Timestamp(u64::MAX)), "9999-12-31T23:59:59.999Z");
+        assert_eq!(parse("1970-01-01T02:00:00+02:00"), Some(Timestamp(0)));
+        let ms = 1_795_000_000_000;
+        for same in [
+            "1795000000",
+            "1795000000000",
+            "1795000000000000",
+            "1795000000000000000",
+            "2026-11-18T11:06:40Z",
+            "2026-11-18 11:06:40+00:00",
+            " 2026-11-18T12:06:40+01:00\n",
+        ] {
+            assert_eq!(parse(same), Some(Timestamp(ms)), "{same}");
+        }
+        for bad in [
+            "",
+            "2026-11-18",
+            "2026-11-18 09:46:40",
+            "yesterday",
+            "-1",
+            "1969-12-31T23:59:59Z",
+            "99999999999999999999999",
+        ] {
+            assert_eq!(parse(bad), None, "{bad}");
+        }
+    }
+}

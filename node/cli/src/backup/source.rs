@@ -1,0 +1,197 @@
+//! What a restore is asked for: a depot, one of its histories, a time; and how it tells of its progress.
+
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use node_backup::current_name;
+use node_backup::restore::{BackupRestoreProgress as Read, BackupRestoreRequest, RestoreError};
+use node_base::clock;
+use node_base::config::NodeConfig;
+use node_base::keys::Keyring;
+
+use super::mib;
+use super::point_in_time::PointInTime;
+use super::selection::BackupSelector;
+use super::store::{store_failure, BackupStoreArgs};
+use crate::device::ClusterTarget;
+use crate::failure::{CliError, Exit};
+use crate::output::ProgressLine;
+use crate::value_parsers;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args, Clone, Debug)]
+pub struct RestoreSourceArgs {
+    /// Directory or s3://BUCKET/PREFIX with the backup [default: that of the configuration]
+    #[arg(long, value_name = "LOCATION", alias = "depot")]
+    from: Option<String>,
+    /// The moment to return to, such as 2026-12-23T11:55:00Z, "2026-12-23 12:55 +0100", 11:55Z or -10m [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = to, allow_hyphen_values = true)]
+    to: Vec<ToArgument>,
+    /// The backup's name in `backup list`, where the depot has several
+    #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
+    name: Option<String>,
+    #[command(flatten)]
+    access: BackupStoreArgs,
+}
+
+/// The other commands take the depot by this name.
+#[derive(Clone, Debug)]
+enum ToArgument {
+    Time(PointInTime),
+    Location(String),
+}
+
+fn to(text: &str) -> Result<ToArgument, String> {
+    let text = text.trim();
+    match PointInTime::parse(text, clock::now()) {
+        Some(time) => Ok(ToArgument::Time(time)),
+        None if text.contains("://") || text.starts_with(['/', '.']) => Ok(ToArgument::Location(text.to_owned())),
+        None => Err("is no time with its zone; write one like 2026-12-23T11:55:00Z, 11:55Z or -10m".to_owned()),
+    }
+}
+
+impl RestoreSourceArgs {
+    /// What it means, and the root keys that a configuration brings.
+    ///
+    /// # Errors
+    /// The depot cannot be read, or it is not clear which backup is meant.
+    pub async fn restore_request(
+        &self,
+        target: &ClusterTarget,
+        (nodes, check): (u16, bool),
+    ) -> Result<(BackupRestoreRequest, Option<Arc<Keyring>>), CliError> {
+        let (request, node) = self.resolve(target, (nodes, check)).await?;
+        Ok((request, node.and_then(|config| config.security.keyring)))
+    }
+
+    /// As [`Self::restore_request`], with the whole configuration if there is one.
+    ///
+    /// # Errors
+    /// As [`Self::restore_request`].
+    pub async fn resolve(
+        &self,
+        target: &ClusterTarget,
+        (nodes, check): (u16, bool),
+    ) -> Result<(BackupRestoreRequest, Option<NodeConfig>), CliError> {
+        self.resolve_for(target, (nodes, check), None).await
+    }
+
+    /// As [`Self::resolve`]; `running` names the backup of the cluster into which devices are restored.
+    ///
+    /// # Errors
+    /// As [`Self::restore_request`].
+    pub async fn resolve_for(
+        &self,
+        target: &ClusterTarget,
+        (nodes, check): (u16, bool),
+        running: Option<&str>,
+    ) -> Result<(BackupRestoreRequest, Option<NodeConfig>), CliError> {
+        let mut store_url = self.from.as_deref();
+        let mut restore_point = None;
+        for to in &self.to {
+            let is_duplicate = match to {
+                ToArgument::Time(time) => restore_point.replace(time.at).is_some(),
+                ToArgument::Location(location) => store_url.replace(location).is_some(),
+            };
+            if is_duplicate {
+                return Err(CliError::new(Exit::Usage, "--to is given twice")
+                    .advise("write --from DEPOT and --to TIME, each once"));
+            }
+        }
+        let opened = self.access.open(store_url, Some(&target.dir))?;
+        let selection = BackupSelector {
+            name: self.name.as_deref(),
+            to: restore_point,
+            node: opened.node.as_ref(),
+            running,
+            is_configured: store_url.is_none(),
+            is_drill: check,
+        };
+        let history = selection.select(&opened.store).await?;
+        let request = BackupRestoreRequest {
+            store: opened.store,
+            history,
+            to: restore_point,
+            check,
+            nodes,
+        };
+        Ok((request, opened.node))
+    }
+
+    /// The data directory of the node on this machine and the name of its backup, if the command is about that backup.
+    /// Does not access the store.
+    pub fn own_backup(&self, target: &ClusterTarget) -> Option<(PathBuf, String)> {
+        let location = self.to.iter().find_map(|to| match to {
+            ToArgument::Location(location) => Some(location.as_str()),
+            ToArgument::Time(_) => None,
+        });
+        let config = self
+            .access
+            .unchanged_config(self.from.as_deref().or(location), &target.dir)?;
+        let name = current_name::read(&config.node.data_dir)?;
+        let is_own = self.name.as_ref().is_none_or(|selected| *selected == name);
+        is_own.then_some((config.node.data_dir, name))
+    }
+
+    pub fn config(&self) -> Option<&Path> {
+        self.access.config.as_deref()
+    }
+
+    /// Whether `--to` is a distance from now.
+    pub fn is_relative(&self) -> bool {
+        self.to
+            .iter()
+            .any(|to| matches!(to, ToArgument::Time(time) if time.is_relative))
+    }
+}
+
+/// Says how far the reading has come, until `work` is done.
+pub async fn with_progress<T>(
+    work: impl Future<Output = Result<T, RestoreError>>,
+    read: &Read,
+    progress: &mut ProgressLine,
+) -> Result<T, CliError> {
+    let start = Instant::now();
+    let mut work = std::pin::pin!(work);
+    loop {
+        tokio::select! {
+            done = &mut work => return done.map_err(restore_failure),
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => progress.set_status(&progress_text(read, start.elapsed())),
+        }
+    }
+}
+
+fn progress_text(read: &Read, elapsed: Duration) -> String {
+    let (done, total) = read.bytes();
+    if total == 0 {
+        return "looking at what the depot has".to_owned();
+    }
+    let part = done as f64 / total as f64;
+    let left = elapsed.as_secs_f64() * (1.0 - part).max(0.0) / part.max(0.001);
+    let left = match (part > 0.02, left.round()) {
+        (false, _) => "time left is not known yet".to_owned(),
+        (true, secs) if secs < 100.0 => format!("about {secs} s left"),
+        (true, secs) => format!("about {} min left", (secs / 60.0).round()),
+    };
+    format!(
+        "{:.0} % read, {} of rows written, {left}",
+        (part * 100.0).min(100.0),
+        mib(read.rows())
+    )
+}
+
+pub fn restore_failure(error: RestoreError) -> CliError {
+    match error {
+        RestoreError::Store(error) => store_failure(error),
+        RestoreError::Unrestorable(reason) => CliError::new(Exit::BadInput, "nothing was restored")
+            .because(reason)
+            .advise("choose a moment that `holdfast backup list` shows"),
+        erased @ RestoreError::Erased(_) => CliError::new(Exit::BadInput, "nothing was restored").because(erased),
+        RestoreError::Disk(error) => CliError::disk("the restore did not go on".to_owned(), &error)
+            .advise("run it again once that is mended: it begins anew"),
+    }
+}

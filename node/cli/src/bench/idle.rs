@@ -1,0 +1,83 @@
+//! What a node costs while nothing happens, and a message that comes alone.
+
+use std::time::{Duration, Instant};
+
+use super::fleet::BenchLoad;
+use super::ingest::{BenchServer, IngestRunner, IngestSample};
+use super::report::{BenchReport, MeasuredSystem};
+use super::{log_progress, BenchArgs};
+use crate::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
+
+/// Shards of a local cluster and of one in production, and the percent of a core that an idle node shall need.
+const IDLE_PERCENT_MAX: [(u16, f64); 2] = [(16, 0.7), (64, 1.0)];
+const IDLE_MIB_MAX: f64 = 50.0;
+/// Until leaders are in their places, the first scrub is over, and the allocator has given back what those needed.
+pub(super) const SETTLING: Duration = Duration::from_secs(15);
+/// The system tells CPU time in hundredths of a second, and an idle node needs few of them.
+const IDLE_DURATION_FACTOR: u32 = 5;
+const LOW_RATE_PER_SECOND: f64 = 500.0;
+const LOW_RATE_CPU_MS_MAX: f64 = 0.4;
+
+pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
+    for (shards, percent_max) in IDLE_PERCENT_MAX {
+        log_progress(&format!("quiet: {shards} shards"));
+        let plan = LocalClusterOptions {
+            shards: Some(shards),
+            ..args.plan()
+        };
+        let cluster = LocalCluster::up(plan, interrupt)?;
+        interrupt.sleep(SETTLING)?;
+        let (percent, mib) = idle(&cluster, args.time * IDLE_DURATION_FACTOR, interrupt)?;
+        let name = |metric| format!("idle node, {shards} shards: {metric}");
+        report
+            .add(MeasuredSystem::Holdfast, name("CPU"), "% of a core", &percent)
+            .at_most(percent_max);
+        report
+            .add(MeasuredSystem::Holdfast, name("resident memory"), "MiB", &mib)
+            .at_most(IDLE_MIB_MAX);
+        measure_low_rate(args, (&cluster, shards), report, interrupt)?;
+    }
+    Ok(())
+}
+
+/// Of each node: percent of a core, and resident MiB.
+fn idle(cluster: &LocalCluster, time: Duration, interrupt: &Interrupt) -> Result<(Vec<f64>, Vec<f64>), HarnessError> {
+    let nodes = cluster.processes()?;
+    let (before, start): (Vec<_>, _) = (nodes.iter().map(|node| node.cpu_time()).collect(), Instant::now());
+    interrupt.sleep(time)?;
+    let per_node = nodes.iter().zip(before).map(|(node, before)| {
+        let used = node.cpu_time()?.saturating_sub(before?);
+        let mib = node.resident_bytes()? as f64 / f64::from(1 << 20);
+        Some((100.0 * used.div_duration_f64(start.elapsed()), mib))
+    });
+    let usage: Option<_> = per_node.collect();
+    usage.ok_or_else(|| HarnessError::Failed("an idle node has ended".into()))
+}
+
+fn measure_low_rate(
+    args: &BenchArgs,
+    (cluster, shards): (&LocalCluster, u16),
+    report: &mut BenchReport,
+    interrupt: &Interrupt,
+) -> Result<(), HarnessError> {
+    let server = BenchServer::for_cluster(cluster)?;
+    let load = BenchLoad::Open {
+        per_second: LOW_RATE_PER_SECOND,
+        window: 1,
+    };
+    let name = format!("{LOW_RATE_PER_SECOND} msg/s, {shards} shards");
+    let mut runs = IngestRunner {
+        args,
+        interrupt,
+        run: 1,
+    };
+    let samples = runs.repeat(&[server], &name, load)?.concat();
+    let metric = |of: fn(&IngestSample) -> f64| samples.iter().map(of).collect::<Vec<_>>();
+    let cpu = metric(|sample| sample.cpu_ms_per_1k / 1_000.0);
+    report
+        .add(MeasuredSystem::Holdfast, format!("{name}: server CPU"), "ms/msg", &cpu)
+        .at_most(LOW_RATE_CPU_MS_MAX);
+    let p50 = metric(|sample| sample.p50_ms);
+    report.add(MeasuredSystem::Holdfast, format!("{name}: latency p50"), "ms", &p50);
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! The warden's process: a session of its own, so that no terminal ends it, and healing on SIGTERM.
+
+use std::io::BufReader;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+
+use clap::Args;
+use tokio::signal::unix::{signal, SignalKind};
+
+use crate::failure::{CliError, Exit};
+
+#[derive(Args, Clone, Debug)]
+pub struct FaultAgentArgs {
+    /// Do nothing until the warden of this journal is gone, then undo what it has left
+    #[arg(long, hide = true, value_name = "JOURNAL")]
+    after: Option<PathBuf>,
+}
+
+pub fn serve(args: &FaultAgentArgs) -> Result<u8, CliError> {
+    // It fails only for the leader of a group, which then has a terminal of its own anyway.
+    let _ = nix::unistd::setsid();
+    let terminated = Arc::new(AtomicBool::new(false));
+    watch_signals(terminated.clone())?;
+    if let Some(journal) = &args.after {
+        let result = chaos::agent::stand_by(std::io::stdin().lock(), journal);
+        result.map_err(|error| CliError::new(Exit::Harness, "the journal cannot be finished").because(error))?;
+        return Ok(Exit::Success as u8);
+    }
+    let served = chaos::agent::serve(BufReader::new(std::io::stdin()), &terminated);
+    served.map_err(|error| CliError::new(Exit::Harness, "the warden cannot begin").because(error))?;
+    Ok(Exit::Success as u8)
+}
+
+fn watch_signals(terminated: Arc<AtomicBool>) -> Result<(), CliError> {
+    let failed = |error| CliError::new(Exit::Internal, "signals cannot be followed").because(error);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(failed)?;
+    let entered = runtime.enter();
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    drop(entered);
+    let spawned = std::thread::Builder::new().name("signals".into()).spawn(move || {
+        runtime.block_on(async {
+            loop {
+                tokio::select! {
+                    _ = interrupt.recv() => {}
+                    _ = hangup.recv() => {}
+                    _ = terminate.recv() => terminated.store(true, Ordering::Relaxed),
+                }
+            }
+        });
+    });
+    spawned.map(drop).map_err(failed)
+}

@@ -1,0 +1,170 @@
+//! Whether who listens at a node's address is that node. Another cluster may be there by now, or the one
+//! that this directory is a copy of: it has the same name and token, and would do what it is told.
+//!
+//! Goes by the processes of this machine. Where they cannot be seen (another user's, another host's), the
+//! address is believed.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use node_base::lock;
+
+use super::directory::{ClusterDirectory, NodeEntry};
+use super::process;
+use crate::api::{ApiClient, NodeEndpoint};
+use crate::failure::{CliError, Exit};
+
+/// A client for these nodes of a directory, that asks each one only while it runs from there.
+///
+/// # Errors
+/// The token cannot be sent.
+pub fn client<'a>(
+    directory: &ClusterDirectory,
+    nodes: impl IntoIterator<Item = &'a NodeEntry>,
+    token: Option<&str>,
+) -> Result<ApiClient, CliError> {
+    let base = |node: &NodeEntry| {
+        let (node, is_moved) = (node.clone(), directory.previous_location.is_some());
+        NodeEndpoint {
+            url: format!("http://{}", node.http),
+            guard: Some(std::sync::Arc::new(move || mismatch_reason(&node, is_moved))),
+        }
+    };
+    let bases = nodes.into_iter().map(base).collect();
+    let client = ApiClient::for_endpoints(bases, token.unwrap_or(&directory.file.token))?;
+    Ok(client.or_token(directory.previous_token.clone().filter(|_| token.is_none())))
+}
+
+/// Before `cluster.json` is given to somebody who goes by its paths and addresses: it is put right, and what
+/// listens there is this cluster.
+///
+/// # Errors
+/// None of its nodes runs (69), or there is no cluster.
+pub fn verify_cluster(dir: &Path) -> Result<(), CliError> {
+    let directory = ClusterDirectory::open(dir)?;
+    let refused = |node: &NodeEntry| mismatch_reason(node, directory.previous_location.is_some());
+    let reasons: Option<Vec<String>> = directory.file.nodes.iter().map(refused).collect();
+    if let Some(reasons) = reasons {
+        let path = directory.path.display();
+        return Err(
+            CliError::new(Exit::Unavailable, format!("no node of the cluster in {path} runs"))
+                .because(reasons.join("\n"))
+                .advise(format!("start it: holdfast cluster up --dir {path} --detach")),
+        );
+    }
+    if directory.previous_location.is_some() {
+        let _lock = ClusterDirectory::lock(dir)?;
+        ClusterDirectory::open(dir)?.save()?;
+    }
+    Ok(())
+}
+
+/// Why the node's address must not be asked for it, if so.
+fn mismatch_reason(node: &NodeEntry, is_moved: bool) -> Option<String> {
+    let (id, data) = (node.id, node.data_dir());
+    if let Some(running) = process::running(node) {
+        let elsewhere = listens(running.pid, node.http, &data) == Some(false);
+        return elsewhere.then(|| format!("node {id} (pid {}) does not listen there", running.pid));
+    }
+    let stopped = match lock::is_free(&data) {
+        Some(free) => free,
+        // It was never started from here.
+        None => is_moved && node.config.exists(),
+    };
+    stopped.then(|| format!("node {id} does not run: nobody works in {}", data.display()))
+}
+
+/// Whether that process listens there; `None`: it cannot be looked at, or is not who works in `data`.
+fn listens(pid: u32, address: SocketAddr, data: &Path) -> Option<bool> {
+    let sockets = listening(pid, address.port())?;
+    let lock = data.join(lock::NAME).canonicalize().ok()?;
+    let (mut listens, mut holds_lock) = (false, false);
+    for entry in fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten() {
+        // It may be closed by now.
+        let Ok(open) = fs::read_link(entry.path()) else {
+            continue;
+        };
+        holds_lock |= open == lock;
+        listens |= open.to_str().is_some_and(|open| sockets.contains(open));
+        if holds_lock && listens {
+            return Some(true);
+        }
+    }
+    holds_lock.then_some(false)
+}
+
+/// The sockets that listen at a port, as they are called among a process's open files.
+fn listening(pid: u32, port: u16) -> Option<BTreeSet<String>> {
+    let table = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}"));
+    let tables = [table("tcp").ok()?, table("tcp6").unwrap_or_default()];
+    let sockets = tables.iter().flat_map(|table| table.lines().skip(1));
+    Some(sockets.filter_map(|line| socket(line, port)).collect())
+}
+
+/// Of a line like `0: 0100007F:4965 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 4711 …`.
+fn socket(line: &str, port: u16) -> Option<String> {
+    const LISTENS: &str = "0A";
+    let mut fields = line.split_ascii_whitespace().skip(1);
+    let local = fields.next()?.rsplit(':').next()?;
+    let is_match = u16::from_str_radix(local, 16) == Ok(port) && fields.nth(1)? == LISTENS;
+    is_match.then(|| Some(format!("socket:[{}]", fields.nth(5)?)))?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::super::directory::LocalClusterPlan;
+    use super::*;
+
+    fn design(path: &Path) -> ClusterDirectory {
+        let plan = LocalClusterPlan {
+            nodes: 1,
+            base_port: 18_830,
+            shards: 1,
+            own_addresses: false,
+            zones: None,
+        };
+        ClusterDirectory::plan_new(path, plan).expect("a plan")
+    }
+
+    /// The original, or anybody else, answers at the address that a stopped cluster remembers.
+    #[test]
+    fn only_the_data_directory_owner_is_contacted() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let mut node = design(dir.path()).file.nodes.remove(0);
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        node.http = listener.local_addr().expect("bound");
+        assert_eq!(mismatch_reason(&node, false), None, "nothing is known of it");
+        fs::create_dir_all(node.data_dir()).expect("made");
+        fs::write(&node.config, "").expect("written");
+        assert!(mismatch_reason(&node, true).is_some(), "a copy that was never started");
+        let lock = lock::acquire(&node.data_dir()).expect("free");
+        assert_eq!(mismatch_reason(&node, true), None, "this process is the node");
+        let mut elsewhere = node.clone();
+        elsewhere.http.set_port(9);
+        assert!(
+            mismatch_reason(&elsewhere, false).is_some(),
+            "its file names another port than it was started with"
+        );
+        drop(lock);
+        // A process that another test forks just now holds a copy of the lock until it has started.
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
+        while mismatch_reason(&node, false).is_none() {
+            assert!(std::time::Instant::now() < deadline, "it has stopped");
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn a_listening_socket_is_found_by_its_port() {
+        let line =
+            |state| format!("0: 0100007F:4965 00000000:0000 {state} 00000000:00000000 00:00000000 00000000 0 0 4711 1");
+        assert_eq!(socket(&line("0A"), 0x4965).as_deref(), Some("socket:[4711]"));
+        assert_eq!(socket(&line("01"), 0x4965), None);
+        assert_eq!(socket(&line("0A"), 80), None);
+        assert_eq!(socket("", 80), None);
+    }
+}

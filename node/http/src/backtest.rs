@@ -1,0 +1,319 @@
+//! Tries a rule over stored telemetry: which devices would have had alarms, how many, and what it costs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use actix_web::{web, HttpResponse};
+use actors::device::{DeviceView, RegistrationStatus, TwinSection};
+use actors::id::DeviceKey;
+use actors::rules::{group_id, Backtest, BacktestAlarm, GroupBacktest, Rule, RuleTrigger, TenantRules};
+use actors::time::Timestamp;
+use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery, TelemetryRow};
+use cluster::catalog::DefinitionKind;
+use node_base::clock::now;
+use node_base::rfc3339;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use utoipa::{IntoParams, ToSchema};
+
+use super::body::HttpRequestBody;
+use super::context::{params, HttpRequestContext};
+use super::problem::{AccessKind, HttpProblem, ProblemKind};
+use super::series::parse_time;
+use super::unevaluated::{self, UnevaluatedView};
+
+/// Devices, messages and alarms of one answer.
+const DEVICES_MAX: usize = 10_000;
+const MESSAGES_MAX: u64 = 1_000_000;
+const ITEMS_MAX: usize = 1_000;
+const PAGE_ROWS: u32 = 1_000;
+const PERIOD_DEFAULT: u64 = 24 * 3_600_000;
+/// What is left of the deadline when the answer is made.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct BacktestParams {
+    /// RFC 3339, or so long ago, as `-7d`. Default: `-24h`.
+    from: Option<String>,
+    /// Likewise. Default: now.
+    to: Option<String>,
+    /// Deadline in milliseconds, 100..=60000.
+    #[serde(rename = "timeout_ms")]
+    _timeout_ms: Option<String>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TrialView)]
+pub struct BacktestView {
+    pub from: String,
+    pub to: String,
+    /// Devices that the rule concerns, as they are now.
+    pub devices: u64,
+    /// Their groups, if the rule has `per`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups: Option<u64>,
+    pub messages: u64,
+    pub alarms: u64,
+    /// Processor time of a message.
+    pub cost_us: f64,
+    /// Values that no message had: perhaps a name is misspelt.
+    pub never_seen: Vec<String>,
+    /// Readings that could not be evaluated, by reason.
+    pub unevaluated: Vec<UnevaluatedView>,
+    /// `false`: there was more than could be looked at in time; what is told is of the first devices.
+    pub is_complete: bool,
+    /// At most 1,000, in the order of the devices or groups.
+    pub items: Vec<BacktestAlarmView>,
+}
+
+/// An alarm that would have been.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TriedView)]
+pub struct BacktestAlarmView {
+    pub device: String,
+    /// The value of `per`, where the alarm is a group's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// When the condition became true.
+    pub since: String,
+    pub raised_at: String,
+    /// Null: it would be open still.
+    pub ended_at: Option<String>,
+    #[schema(value_type = Value)]
+    pub values: Option<Box<RawValue>>,
+}
+
+#[utoipa::path(post, path = "/api/v1/rules/{name}/test", tag = "alarms", operation_id = "testRule",
+    params(("name" = String, Path, description = "Any name, or that of a rule if there is no body"), BacktestParams),
+    request_body = Option<Value>,
+    responses((status = 200, description = "What the rule would have done. Nobody is told, and nothing is done", body = BacktestView)))]
+pub async fn post(
+    context: HttpRequestContext,
+    name: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let name = name.into_inner();
+    let rule = load_rule(&context, &name, &body)?;
+    if rule.on != RuleTrigger::Telemetry {
+        let detail = "only rules on telemetry can be tried: nothing else is kept for long";
+        return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
+    }
+    let (from, to) = period(&context)?;
+    context.reserve_page().await?;
+    let tables = context
+        .app
+        .backend
+        .rules()
+        .for_tenant(context.tenant)
+        .map(|rules| rules.tables.clone());
+    let filter = rule.device_filter.clone();
+    super::devices::check_level(&context, filter.as_ref().map(actors::expr::Expr::level))?;
+    let rule = Arc::new(rule);
+    let rules = Arc::new(TenantRules::new(1, vec![rule.clone()], tables.unwrap_or_default()));
+    let mut run = BacktestRun {
+        groups: GroupBacktest::new(context.tenant, &rules),
+        rule,
+        rules,
+        period: (from, to),
+        cpu_time: Duration::ZERO,
+        referenced: BTreeMap::new(),
+        view: BacktestView {
+            from: rfc3339::text(from),
+            to: rfc3339::text(to),
+            devices: 0,
+            groups: None,
+            messages: 0,
+            alarms: 0,
+            cost_us: 0.0,
+            never_seen: Vec::new(),
+            unevaluated: Vec::new(),
+            is_complete: true,
+            items: Vec::new(),
+        },
+    };
+    let mut after = None;
+    'pages: loop {
+        let query = DeviceQuery {
+            tenant: context.tenant,
+            after: after.take(),
+            limit: 200,
+            filter: filter.clone(),
+        };
+        let page = context.app.backend.find_devices(query, true, context.remaining());
+        let page = context.finish(page, AccessKind::Read).await?;
+        for device in page.devices {
+            if run.is_limit_reached(&context) {
+                run.view.is_complete = false;
+                break 'pages;
+            }
+            run.evaluate_device(&context, device).await?;
+        }
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(HttpResponse::Ok().json(run.into_view()))
+}
+
+fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -> Result<Rule, HttpProblem> {
+    let text = match body.bytes.is_empty() {
+        false => super::rules::rule_json(body)?,
+        true => {
+            let at = (context.tenant, DefinitionKind::Rule, name.to_owned());
+            let definitions = context.app.backend.definitions();
+            let known = definitions.get(&at).map(|definition| definition.text.clone());
+            known.ok_or_else(|| {
+                let detail = format!("there is no rule {name:?}; send the one that shall be tried");
+                HttpProblem::new(ProblemKind::RuleNotFound, detail)
+            })?
+        }
+    };
+    let rule = super::rules::read(name, &text)?;
+    let mut rule = rule.ok_or_else(|| HttpProblem::new(ProblemKind::InvalidBody, "the rule is off: mode = \"off\""))?;
+    // Reminders raise no alarms, and would use up the backtest's steps.
+    rule.remind_ms = None;
+    Ok(rule)
+}
+
+fn period(context: &HttpRequestContext) -> Result<(Timestamp, Timestamp), HttpProblem> {
+    let params: BacktestParams = params(&context.request)?;
+    let now = now();
+    let time =
+        |name: &str, text: Option<&String>, default| text.map_or(Ok(default), |text| parse_time(name, text, now));
+    let to = time("to", params.to.as_ref(), now)?;
+    let from = time("from", params.from.as_ref(), to.minus_millis(PERIOD_DEFAULT))?;
+    match from < to {
+        true => Ok((from, to)),
+        false => {
+            Err(HttpProblem::new(ProblemKind::BadParameter, "from does not lie before to").with("parameter", "from"))
+        }
+    }
+}
+
+/// Evaluates and removes the rows of one commit.
+fn evaluate_batch(backtest: &mut Backtest, batch: &mut Vec<TelemetryRow>) {
+    if let Some(at) = batch.first().map(|row| row.enqueued_at) {
+        backtest.add_batch(batch.drain(..).map(|row| row.telemetry), at);
+    }
+}
+
+struct BacktestRun {
+    rule: Arc<Rule>,
+    rules: Arc<TenantRules>,
+    groups: Option<GroupBacktest>,
+    period: (Timestamp, Timestamp),
+    cpu_time: Duration,
+    /// Values that were asked for, and whether a message had one.
+    referenced: BTreeMap<String, bool>,
+    view: BacktestView,
+}
+
+impl BacktestRun {
+    fn is_limit_reached(&self, context: &HttpRequestContext) -> bool {
+        let view = &self.view;
+        let is_full = self.groups.as_ref().is_some_and(GroupBacktest::is_full);
+        is_full
+            || context.remaining() < RESPONSE_MARGIN
+            || view.devices >= DEVICES_MAX as u64
+            || view.messages >= MESSAGES_MAX
+    }
+
+    async fn evaluate_device(&mut self, context: &HttpRequestContext, found: FoundDevice) -> Result<(), HttpProblem> {
+        let (from, to) = self.period;
+        let FoundDevice { view, twin } = found;
+        let DeviceView {
+            id, status, created_at, ..
+        } = view;
+        if created_at >= to {
+            return Ok(());
+        }
+        // Nobody misses a device that is disabled.
+        if status == RegistrationStatus::Disabled && self.rule.silent_ms.is_some() {
+            return Ok(());
+        }
+        let key = DeviceKey::new(context.tenant, id);
+        let documents = TwinSection::ALL.map(|section| {
+            let twin = twin.as_ref()?;
+            Some(twin.sections[section as usize].json.clone())
+        });
+        let mut backtest = Backtest::new(key.clone(), documents, self.rules.clone(), from.max(created_at));
+        let (mut after_seq, mut batch) = (0, Vec::<TelemetryRow>::new());
+        loop {
+            let query = TelemetryQuery {
+                after_seq,
+                limit: PAGE_ROWS,
+                from: Some(from),
+                to: Some(to),
+            };
+            let page = context.app.backend.telemetry(&key, query, context.remaining());
+            let page = context.finish(page, AccessKind::Read).await?;
+            let started = Instant::now();
+            self.view.messages += page.rows.len() as u64;
+            for row in page.rows {
+                let commit = |row: &TelemetryRow| (row.receipt.index, row.enqueued_at);
+                if batch.last().is_some_and(|last| commit(last) != commit(&row)) {
+                    evaluate_batch(&mut backtest, &mut batch);
+                }
+                batch.push(row);
+            }
+            self.cpu_time += started.elapsed();
+            match page.next {
+                Some(next) if !self.is_limit_reached(context) => after_seq = next,
+                Some(_) => {
+                    self.view.is_complete = false;
+                    break;
+                }
+                None => break,
+            }
+        }
+        let started = Instant::now();
+        evaluate_batch(&mut backtest, &mut batch);
+        self.cpu_time += started.elapsed();
+        backtest.advance_to(to);
+        self.view.devices += 1;
+        if let Some(groups) = &mut self.groups {
+            groups.add(&mut backtest);
+        }
+        for (name, has) in backtest.referenced_fields {
+            *self.referenced.entry(name.to_string()).or_default() |= has;
+        }
+        self.record_alarms((key.device.as_str(), None), backtest.alarms);
+        Ok(())
+    }
+
+    fn record_alarms(&mut self, (device, group): (&str, Option<&str>), alarms: Vec<BacktestAlarm>) {
+        self.view.alarms += alarms.len() as u64;
+        let capacity = ITEMS_MAX.saturating_sub(self.view.items.len());
+        let alarm = alarms.into_iter().take(capacity).map(|alarm| BacktestAlarmView {
+            device: device.to_owned(),
+            group: group.map(str::to_owned),
+            since: rfc3339::text(alarm.since),
+            raised_at: rfc3339::text(alarm.raised_at),
+            ended_at: alarm.ended_at.map(rfc3339::text),
+            values: RawValue::from_string(alarm.values).ok(),
+        });
+        self.view.items.extend(alarm);
+    }
+
+    fn into_view(mut self) -> BacktestView {
+        if let Some(groups) = self.groups.take() {
+            let mut count = 0;
+            for (group, alarms) in groups.alarms(self.period.1) {
+                count += 1;
+                self.record_alarms((group_id(&self.rule.name, group).as_str(), Some(group)), alarms);
+            }
+            self.view.groups = Some(count);
+        }
+        if self.view.messages > 0 {
+            self.view.cost_us = self.cpu_time.as_secs_f64() * 1e6 / self.view.messages as f64;
+            let unseen = self.referenced.into_iter().filter(|(_, has)| !has);
+            self.view.never_seen = unseen.map(|(name, _)| name).collect();
+        }
+        self.view.unevaluated = unevaluated::views(self.rule.unevaluated.counts());
+        self.view
+    }
+}

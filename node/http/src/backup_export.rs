@@ -1,0 +1,152 @@
+//! What a command needs that writes a backup itself: the rows and the log of the shards that this node leads.
+
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use actix_web::{web, HttpResponse};
+use actors::id::ShardId;
+use futures::StreamExt as _;
+use node_backup::export::BackupExporter;
+use node_backup::roots::RootKeyFileInfo;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::context::{params, HttpRequestContext};
+use super::problem::{HttpProblem, ProblemKind};
+use super::respond::number;
+
+const BYTES: &str = "application/octet-stream";
+
+/// The cluster, as a backup of it has to name it.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct OriginView {
+    pub history: String,
+    pub shards: u16,
+    /// Milliseconds since 1970, by the cluster's clock.
+    pub now: u64,
+    /// The file in which the node has its root keys, and their check values; null: it has none.
+    #[schema(value_type = Object)]
+    pub key_file: Option<RootKeyFileInfo>,
+}
+
+#[utoipa::path(get, path = "/api/v1/backups/origin", tag = "backups", operation_id = "getBackupOrigin",
+    responses((status = 200, description = "For `holdfast backup create --to`", body = OriginView)))]
+pub async fn origin(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let about = source(&context)?.info();
+    let about = about.ok_or_else(|| {
+        HttpProblem::new(
+            ProblemKind::NotReady,
+            "the node does not know the cluster yet; try again",
+        )
+    })?;
+    context.audit_read("backup: everything that the cluster holds");
+    Ok(HttpResponse::Ok().json(OriginView {
+        history: about.history,
+        shards: about.shards,
+        now: about.now.0,
+        key_file: about.key_file,
+    }))
+}
+
+/// The end of a shard's log.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = ReachedView)]
+pub struct LogEndView {
+    pub term: u64,
+    pub index: u64,
+}
+
+#[utoipa::path(get, path = "/api/v1/backups/shards/{shard}/reached", tag = "backups", operation_id = "getBackupReached",
+    params(("shard" = String, Path, description = "Shard id, or `catalog`")),
+    responses((status = 200, description = "Everything that was acknowledged before lies at or before it", body = LogEndView)))]
+pub async fn reached(context: HttpRequestContext, shard: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (source, shard) = led_shard(&context, &shard)?;
+    let position = source.reached(shard).await.ok_or_else(|| not_leader(shard))?;
+    Ok(HttpResponse::Ok().json(LogEndView {
+        term: position.term,
+        index: position.index,
+    }))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct EntriesParams {
+    /// The last entry that is there already.
+    after: Option<String>,
+    /// Deadline in milliseconds, 100..=60000.
+    #[serde(rename = "timeout_ms")]
+    _timeout_ms: Option<String>,
+}
+
+#[utoipa::path(get, path = "/api/v1/backups/shards/{shard}/entries", tag = "backups", operation_id = "getBackupEntries",
+    params(("shard" = String, Path, description = "Shard id, or `catalog`"), EntriesParams),
+    responses((status = 200, description = "Committed entries, as a backup holds them", content_type = "application/octet-stream", body = Vec<u8>)))]
+pub async fn entries(context: HttpRequestContext, shard: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (source, shard) = led_shard(&context, &shard)?;
+    let params: EntriesParams = params(&context.request)?;
+    let after = number("after", params.after.as_deref())?.unwrap_or(0);
+    context.reserve_page().await?;
+    let source = source.clone();
+    let read = web::block(move || source.entries(shard, after)).await;
+    let read = read.map_err(|error| read_failed(&error))?;
+    let bytes = read.map_err(|error| read_failed(&error))?;
+    Ok(HttpResponse::Ok().content_type(BYTES).body(bytes))
+}
+
+#[utoipa::path(get, path = "/api/v1/backups/shards/{shard}/base", tag = "backups", operation_id = "getBackupBase",
+    params(("shard" = String, Path, description = "Shard id, or `catalog`")),
+    responses((status = 200, description = "All rows of one moment, as a backup holds them", content_type = "application/octet-stream", body = Vec<u8>)))]
+pub async fn base(context: HttpRequestContext, shard: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (source, shard) = led_shard(&context, &shard)?;
+    let frames = source.base(shard).ok_or_else(|| {
+        let detail = "others are copying shards of this node; nothing was begun, try again";
+        HttpProblem::new(ProblemKind::Overloaded, detail)
+    })?;
+    let frames = futures::stream::unfold(frames, |mut frames| async move {
+        let frame = frames.recv().await?;
+        Some((frame, frames))
+    });
+    Ok(HttpResponse::Ok()
+        .insert_header((CONTENT_TYPE, BYTES))
+        .insert_header((CACHE_CONTROL, "no-store"))
+        .streaming(frames.boxed_local()))
+}
+
+fn source(context: &HttpRequestContext) -> Result<&BackupExporter, HttpProblem> {
+    let source = context.app.config.origin.as_ref();
+    source.ok_or_else(|| {
+        HttpProblem::new(
+            ProblemKind::NotReady,
+            "this node takes part in nothing; ask another one",
+        )
+    })
+}
+
+fn led_shard<'a>(context: &'a HttpRequestContext, shard: &str) -> Result<(&'a BackupExporter, ShardId), HttpProblem> {
+    let shard = match shard {
+        "catalog" => Some(ShardId::CATALOG),
+        number => number
+            .parse()
+            .ok()
+            .map(ShardId)
+            .filter(|shard| *shard != ShardId::CATALOG),
+    };
+    let shard =
+        shard.ok_or_else(|| HttpProblem::new(ProblemKind::ShardNotFound, "a shard is a number, or `catalog`"))?;
+    let source = source(context)?;
+    match source.leads(shard) {
+        true => Ok((source, shard)),
+        false => Err(not_leader(shard)),
+    }
+}
+
+fn not_leader(shard: ShardId) -> HttpProblem {
+    let detail = format!("this node does not lead shard {shard}; ask its leader, which GET /api/v1/cluster names");
+    HttpProblem::new(ProblemKind::NoLeader, detail)
+}
+
+fn read_failed(error: &dyn std::fmt::Display) -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::Internal,
+        format!("the log cannot be read: {error}; see the node's log"),
+    )
+}

@@ -1,0 +1,63 @@
+//! Of the server's configuration, what may change while it runs: the token, two bounds and the destinations of routes.
+
+use std::sync::{Arc, RwLock};
+use std::time::Duration;
+
+use node_base::destinations::Destinations;
+use subtle::ConstantTimeEq as _;
+
+use super::config::{HttpConfig, OperatorToken};
+
+pub struct ReloadableSettings(RwLock<ReloadableValues>);
+
+struct ReloadableValues {
+    token: Option<OperatorToken>,
+    body_bytes_max: usize,
+    deadline: Duration,
+    destinations: Arc<Destinations>,
+}
+
+impl ReloadableValues {
+    fn of(config: &HttpConfig) -> Self {
+        Self {
+            token: config.token.clone(),
+            body_bytes_max: config.body_bytes_max,
+            deadline: config.deadline,
+            destinations: config.destinations.clone(),
+        }
+    }
+}
+
+impl ReloadableSettings {
+    pub fn new(config: &HttpConfig) -> Self {
+        Self(RwLock::new(ReloadableValues::of(config)))
+    }
+
+    /// In force for every request that is looked at from now on.
+    pub fn set(&self, config: &HttpConfig) {
+        *self.0.write().expect("no holder of this lock panics") = ReloadableValues::of(config);
+    }
+
+    /// Takes as long for a near miss as for a wild guess (of the same length).
+    pub fn is_token(&self, presented: &[u8]) -> bool {
+        let values = self.values();
+        let matches_token = |token: &OperatorToken| presented.ct_eq(token.as_bytes()).into();
+        values.token.as_ref().is_some_and(matches_token)
+    }
+
+    pub fn body_bytes_max(&self) -> usize {
+        self.values().body_bytes_max
+    }
+
+    pub fn deadline(&self) -> Duration {
+        self.values().deadline
+    }
+
+    pub fn destinations(&self) -> Arc<Destinations> {
+        self.values().destinations.clone()
+    }
+
+    fn values(&self) -> std::sync::RwLockReadGuard<'_, ReloadableValues> {
+        self.0.read().expect("no holder of this lock panics")
+    }
+}

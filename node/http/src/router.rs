@@ -1,0 +1,366 @@
+//! The one list of paths and methods, and what each needs of whoever asks. No handler is reached
+//! around its needs, because they are registered together, and none is missing in the API's description.
+
+use actix_web::body::BoxBody;
+use actix_web::dev::ServiceRequest;
+use actix_web::http::Method;
+use actix_web::middleware::{from_fn, Next};
+use actix_web::{web, HttpRequest, HttpResponse};
+use node_base::access::operation::Operation;
+use node_base::access::permission::Permission::*;
+use utoipa::OpenApi;
+
+use super::auth::{authenticate, guard, AuthRequirement};
+use super::dead_letters;
+use super::destinations;
+use super::problem::{HttpProblem, ProblemKind};
+use super::{
+    alarms, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console, credentials,
+    deliveries, devices, dps, drills, enrollments, events, feed_routes, feeds, history, ingest, jobs, leases,
+    membership, messages, methods, node, policies, probes, query, rejections, restore, rewrap, rules, series, session,
+    telemetry, tenants, tokens, twin,
+};
+
+macro_rules! resources {
+    ($paths:ident describes $list:ident, $register:ident, $prefix:literal, $( $path:literal {
+        $($method:ident $needs:ident $(($permission:expr))? => $($handler:ident)::+),* $(,)?
+    } )*) => {
+        resources! { $list, $register, $prefix, $( $path {
+            $($method $needs $(($permission))? => $($handler)::+),*
+        } )* }
+
+        /// What the handlers of these paths say of themselves.
+        #[derive(OpenApi)]
+        #[openapi(paths($( $( $($handler)::+, )* )*))]
+        pub struct $paths;
+    };
+    ($list:ident, $register:ident, $prefix:literal, $( $path:literal {
+        $($method:ident $needs:ident $(($permission:expr))? => $($handler:ident)::+),* $(,)?
+    } )*) => {
+        /// Method and path, as registered, and what it needs.
+        pub const $list: &[(Method, &str, AuthRequirement)] = &[ $( $(
+            (resources!(@$method), concat!($prefix, $path), AuthRequirement::$needs $(($permission))?),
+        )* )* ];
+
+        fn $register() -> Vec<actix_web::Resource> {
+            vec![ $( web::resource($path)
+                $( .route({
+                    const NEEDS: AuthRequirement = AuthRequirement::$needs $(($permission))?;
+                    web::$method()
+                        .to($($handler)::+)
+                        .wrap(from_fn(|request: ServiceRequest, next: Next<BoxBody>| guard(NEEDS, request, next)))
+                }) )*
+                .default_service(web::to(method_not_allowed)), )* ]
+        }
+    };
+    (@get) => { Method::GET };
+    (@head) => { Method::HEAD };
+    (@put) => { Method::PUT };
+    (@post) => { Method::POST };
+    (@patch) => { Method::PATCH };
+    (@delete) => { Method::DELETE };
+}
+
+resources! { ApiPaths describes API, api, "/api",
+    "/v1/devices" { get Token(DevicesRead) => query::list }
+    "/v1/query" { post Token(DevicesRead) => query::post }
+    "/v1/devices/{id}" {
+        put Token(DevicesWrite) => devices::put,
+        get Token(DevicesRead) => devices::get,
+        patch Token(DevicesWrite) => devices::patch,
+        delete Token(DevicesWrite) => devices::delete
+    }
+    "/v1/devices/{id}/twin" {
+        get Token(DevicesRead) => twin::get,
+        patch Token(TwinsWrite) => twin::patch,
+        put Token(TwinsWrite) => twin::put
+    }
+    "/v1/devices/{id}/twin/{section}" {
+        get Token(DevicesRead) => twin::get_section,
+        patch Token(TwinsWrite) => twin::patch_section,
+        put Token(TwinsWrite) => twin::put_section
+    }
+    "/v1/devices/{id}/telemetry" {
+        get Token(DevicesRead) => telemetry::get,
+        post Token(Operation::WriteTelemetry.permission()) => ingest::post
+    }
+    "/v1/telemetry-series" { get Token(DevicesRead) => series::get }
+    "/v1/devices/{id}/telemetry/batch" { post Token(Operation::WriteTelemetry.permission()) => ingest::batch }
+    "/v1/devices/{id}/credentials" {
+        get Token(CredentialsManage) => credentials::get,
+        put Token(CredentialsManage) => credentials::put
+    }
+    "/v1/devices/{id}/credentials/rotate" { post Token(CredentialsManage) => credentials::rotate }
+    "/v1/devices/{id}/methods/{name}" { post Token(MethodsInvoke) => methods::post }
+    "/v1/devices/{id}/rejected" {
+        get Token(DevicesRead) => rejections::list,
+        delete Token(MessagesWrite) => rejections::clear
+    }
+    "/v1/devices/{id}/messages" {
+        get Token(DevicesRead) => messages::list,
+        post Token(Operation::SendMessage.permission()) => messages::send,
+        delete Token(MessagesWrite) => messages::purge
+    }
+    "/v1/devices/{id}/messages/dead" {
+        get Token(DevicesRead) => messages::list_dead,
+        delete Token(MessagesWrite) => messages::drop_dead
+    }
+    "/v1/devices/{id}/messages/dead/{message_id}" { delete Token(MessagesWrite) => messages::drop_dead_one }
+    "/v1/devices/{id}/messages/dead/{message_id}/replay" { post Token(MessagesWrite) => messages::replay }
+    "/v1/devices/{id}/messages/feedback" { get Token(Operation::ReadFeedback.permission()) => messages::feedback }
+    "/v1/devices/{id}/messages/{message_id}" {
+        get Token(DevicesRead) => messages::get,
+        delete Token(MessagesWrite) => messages::purge_one
+    }
+    "/v1/devices/{id}/configurations" { get Token(DevicesRead) => configurations::explain }
+    "/v1/jobs" { get Token(DevicesRead) => jobs::list, post Token(TwinsWrite) => jobs::create }
+    "/v1/jobs/{id}" { get Token(DevicesRead) => jobs::get }
+    "/v1/jobs/{id}/devices" { get Token(DevicesRead) => jobs::devices }
+    "/v1/jobs/{id}/pause" { post Token(TwinsWrite) => jobs::pause }
+    "/v1/jobs/{id}/resume" { post Token(TwinsWrite) => jobs::resume }
+    "/v1/jobs/{id}/advance" { post Token(TwinsWrite) => jobs::advance }
+    "/v1/jobs/{id}/stop" { post Token(TwinsWrite) => jobs::stop }
+    "/v1/jobs/{id}/retry" { post Token(TwinsWrite) => jobs::retry }
+    "/v1/configurations" { get Token(DevicesRead) => configurations::list }
+    "/v1/configurations/{id}" {
+        get Token(DevicesRead) => configurations::get,
+        put Token(TwinsWrite) => configurations::put,
+        delete Token(TwinsWrite) => configurations::delete
+    }
+    "/v1/enrollments" { get Token(CredentialsManage) => enrollments::list }
+    "/v1/enrollments/{id}" {
+        get Token(CredentialsManage) => enrollments::get,
+        put Token(CredentialsManage) => enrollments::put,
+        delete Token(CredentialsManage) => enrollments::delete
+    }
+    "/v1/enrollments/{id}/registrations" { get Token(CredentialsManage) => enrollments::registrations }
+    "/v1/keys/rewrap" { post Token(CredentialsManage) => rewrap::post }
+    "/v1/events" { get Token(DevicesRead) => events::get }
+    "/v1/feeds/{topic}" { get Token(Operation::ReadFeed.permission()) => feeds::get }
+    "/v1/feeds/{topic}/{shard}" { get Token(Operation::ReadFeed.permission()) => feeds::read }
+    "/v1/groups" { get Token(Operation::DescribeGroups.permission()) => feeds::list_groups }
+    "/v1/groups/{name}" {
+        get Token(Operation::DescribeGroups.permission()) => feeds::get_group,
+        delete Token(Operation::DeleteGroup.permission()) => feeds::delete_group
+    }
+    "/v1/groups/{name}/cursors" { post Token(Operation::SetOffsets.permission()) => feeds::move_group }
+    "/v1/routes" { get Token(DevicesRead) => feed_routes::list }
+    "/v1/routes/{name}" {
+        get Token(DevicesRead) => feed_routes::get,
+        put Token(MessagesWrite) => feed_routes::put,
+        delete Token(MessagesWrite) => feed_routes::delete
+    }
+    "/v1/routes/{name}/dead-letters" {
+        get Token(DevicesRead) => dead_letters::list,
+        delete Token(MessagesWrite) => dead_letters::purge
+    }
+    "/v1/routes/{name}/dead-letters/replay" { post Token(MessagesWrite) => dead_letters::replay }
+    "/v1/routes/{name}/dead-letters/{id}" {
+        get Token(DevicesRead) => dead_letters::get,
+        delete Token(MessagesWrite) => dead_letters::purge_one
+    }
+    "/v1/routes/{name}/dead-letters/{id}/replay" { post Token(MessagesWrite) => dead_letters::replay_one }
+    "/v1/rules" { get Token(DevicesRead) => rules::list }
+    "/v1/rules/{name}" {
+        get Token(DevicesRead) => rules::get,
+        put Token(TwinsWrite) => rules::put,
+        delete Token(TwinsWrite) => rules::delete
+    }
+    "/v1/rules/{name}/test" { post Token(DevicesRead) => backtest::post }
+    "/v1/tables" { get Token(DevicesRead) => rules::list_tables }
+    "/v1/tables/{name}" {
+        get Token(DevicesRead) => rules::get_table,
+        put Token(TwinsWrite) => rules::put_table,
+        delete Token(TwinsWrite) => rules::delete_table
+    }
+    "/v1/alarms" { get Token(DevicesRead) => alarms::list }
+    "/v1/alarms/{id}" { get Token(DevicesRead) => alarms::get }
+    "/v1/alarms/{id}/acknowledge" { post Token(TwinsWrite) => alarms::acknowledge }
+    "/v1/alarms/{id}/snooze" { post Token(TwinsWrite) => alarms::snooze }
+    "/v1/alarms/{id}/clear" { post Token(TwinsWrite) => alarms::clear }
+    "/v1/deliveries" { get Token(DevicesRead) => deliveries::list }
+    "/v1/deliveries/{id}" { delete Token(TwinsWrite) => deliveries::drop_one }
+    "/v1/deliveries/{id}/replay" { post Token(TwinsWrite) => deliveries::replay }
+    "/v1/destinations" { get Token(DevicesRead) => destinations::list }
+    "/v1/destinations/{name}/test" { post Token(MessagesWrite) => destinations::test }
+    "/v1/cluster/destination-failures" { get Token(ClusterRead) => destinations::list_failures }
+    "/v1/receipts/{receipt}" { get Token(DevicesRead) => cluster::receipt }
+    "/v1/cluster" { get Token(ClusterRead) => cluster::get }
+    "/v1/cluster/shards/{id}/digest" { get Token(ClusterRead) => cluster::digest }
+    "/v1/cluster/history" { get Token(ClusterRead) => history::get }
+    "/v1/cluster/nodes" { post Token(ClusterWrite) => membership::add }
+    "/v1/cluster/nodes/{id}/remove" { post Token(ClusterWrite) => membership::remove }
+    "/v1/cluster/level" { post Token(ClusterWrite) => cluster::raise_level }
+    "/v1/cluster/rebalance" { post Token(ClusterWrite) => membership::rebalance }
+    "/v1/cluster/tokens" {
+        get Token(ClusterRead) => membership::list_tokens,
+        post Token(ClusterWrite) => membership::create_token
+    }
+    "/v1/cluster/tokens/{id}" { delete Token(ClusterWrite) => membership::revoke_token }
+    "/v1/cluster/nodes/{id}/drain" { post Token(ClusterWrite) => cluster::drain }
+    "/v1/cluster/nodes/{id}/undrain" { post Token(ClusterWrite) => cluster::undrain }
+    "/v1/cluster/nodes/{id}/scrub" { post Token(ClusterWrite) => cluster::scrub }
+    "/v1/cluster/nodes/{id}/flush" { post Token(ClusterWrite) => cluster::flush }
+    "/v1/backups" {
+        get Token(BackupRead) => backups::get,
+        post Token(BackupWrite) => backups::create
+    }
+    "/v1/backups/lineage" { get Token(DevicesRead) => backups::lineage }
+    "/v1/backups/restore" { get Token(BackupRead) => restore::get }
+    "/v1/backups/resume" { post Token(BackupWrite) => restore::resume }
+    "/v1/backups/origin" { get Token(BackupCopy) => backup_export::origin }
+    "/v1/backups/shards/{shard}/reached" { get Token(BackupCopy) => backup_export::reached }
+    "/v1/backups/shards/{shard}/entries" { get Token(BackupCopy) => backup_export::entries }
+    "/v1/backups/shards/{shard}/base" { get Token(BackupCopy) => backup_export::base }
+    "/v1/chaos/leases" { get Token(ClusterRead) => leases::list, delete Token(ChaosWrite) => leases::heal_all }
+    "/v1/chaos/leases/{id}" { put Token(ChaosWrite) => leases::put, delete Token(ChaosWrite) => leases::heal }
+    "/v1/chaos/drills" { get Token(ClusterRead) => drills::list }
+    "/v1/chaos/runs" { get Token(ClusterRead) => drills::runs, post Token(ChaosWrite) => drills::start }
+    "/v1/chaos/runs/{id}" { get Token(ClusterRead) => drills::get }
+    "/v1/chaos/runs/{id}/stop" { post Token(ChaosWrite) => drills::stop }
+    "/v1/node" { get Token(NodeRead) => node::get }
+    "/v1/node/config" { get Token(NodeRead) => node::config }
+    "/v1/node/reload" { post Token(NodeWrite) => node::reload }
+    "/v1/node/log" {
+        get Token(NodeRead) => node::log,
+        put Token(NodeWrite) => node::put_log,
+        delete Token(NodeWrite) => node::reset_log
+    }
+    "/v1/node/log/lines" { get Token(NodeRead) => node::lines }
+    "/v1/artifacts" {
+        get Token(DevicesRead) => artifacts::list,
+        post Token(TwinsWrite) => artifacts::add
+    }
+    "/v1/artifacts/{id}" {
+        get Token(DevicesRead) => artifacts::get,
+        delete Token(TwinsWrite) => artifacts::remove
+    }
+    "/v1/artifacts/{id}/link" { post Token(TwinsWrite) => artifacts::make_link }
+    "/v1/audit" { get Token(AuditRead) => audit::list }
+    "/v1/audit/chains" { get Token(AuditRead) => audit::chains }
+    "/v1/audit/chains/{chain}" { get Token(AuditRead) => audit::chain }
+    "/v1/policies" { get Token(TokensRead) => policies::list }
+    "/v1/policies/{name}" {
+        put Token(TokensWrite) => policies::create,
+        get Token(TokensRead) => policies::get,
+        delete Token(TokensWrite) => policies::delete
+    }
+    "/v1/policies/{name}/keys" { get Token(TokensWrite) => policies::keys }
+    "/v1/policies/{name}/rotate" { post Token(TokensWrite) => policies::rotate }
+    "/v1/session" {
+        get Token(DevicesRead) => session::get,
+        post Token(DevicesRead) => session::create,
+        delete Token(DevicesRead) => session::end
+    }
+    "/v1/session/link" { post Token(DevicesRead) => session::make_link }
+    "/v1/tenants" { get Token(TenantsRead) => tenants::list, post Token(TenantsWrite) => tenants::create }
+    "/v1/tenants/{name}" { get Token(TenantsRead) => tenants::get, patch Token(TenantsWrite) => tenants::patch }
+    "/v1/tokens" { get Token(TokensRead) => tokens::list, post Token(TokensWrite) => tokens::create }
+    "/v1/tokens/{id}" { delete Token(TokensWrite) => tokens::revoke }
+}
+
+resources! { OpenPaths describes OPEN, open, "",
+    "/" { get Nothing => console::get, head Nothing => console::look }
+    "/artifacts/{id}" {
+        get Nothing => artifacts::download,
+        head Nothing => artifacts::look
+    }
+    "/livez" { get Nothing => probes::livez }
+    "/readyz" { get Nothing => probes::readyz }
+    "/metrics" { get TokenIfRemote(MetricsRead) => probes::metrics }
+    "/openapi.json" { get AnyTokenIfRemote => probes::openapi }
+}
+
+// Devices that register themselves prove who they are by their own tokens, and speak another
+// dialect of errors.
+resources! { PROVISIONING, provisioning, "",
+    "/{scope}/registrations/{id}/register" { put Nothing => dps::register }
+    "/{scope}/registrations/{id}/operations/{operation}" { get Nothing => dps::operation }
+}
+
+// What back ends of Azure's IoT Hub ask, in that service's words and with its errors.
+resources! { AZURE, azure_service, "",
+    "/devices" { get Token(DevicesRead) => azure::devices::list, post Token(DevicesWrite) => azure::bulk::post }
+    "/devices/" { get Token(DevicesRead) => azure::devices::list }
+    "/devices/query" { post Token(DevicesRead) => azure::query::post }
+    "/devices/{id}" {
+        get Token(DevicesRead) => azure::devices::get,
+        put Token(DevicesWrite) => azure::devices::put,
+        delete Token(DevicesWrite) => azure::devices::delete
+    }
+    "/devices/{id}/modules" { get Token(DevicesRead) => azure::devices::modules }
+    "/devices/{id}/commands" { delete Token(MessagesWrite) => azure::devices::purge }
+    "/twins/{id}" {
+        get Token(DevicesRead) => azure::twins::get,
+        patch Token(TwinsWrite) => azure::twins::patch,
+        post Token(TwinsWrite) => azure::twins::post,
+        put Token(TwinsWrite) => azure::twins::put
+    }
+    "/twins/{id}/methods" { post Token(MethodsInvoke) => azure::methods::post }
+    "/jobs/v2/query" { get Token(DevicesRead) => azure::jobs::query }
+    "/jobs/v2/{id}" { get Token(DevicesRead) => azure::jobs::get, put Token(TwinsWrite) => azure::jobs::put }
+    "/jobs/v2/{id}/cancel" { post Token(TwinsWrite) => azure::jobs::cancel }
+    "/configurations" { get Token(DevicesRead) => azure::configurations::list }
+    "/configurations/testQueries" { post Token(DevicesRead) => azure::configurations::test_queries }
+    "/configurations/{id}" {
+        get Token(DevicesRead) => azure::configurations::get,
+        put Token(TwinsWrite) => azure::configurations::put,
+        delete Token(TwinsWrite) => azure::configurations::delete
+    }
+    "/statistics/devices" { get Token(DevicesRead) => azure::query::devices }
+    "/statistics/service" { get Token(DevicesRead) => azure::query::service }
+}
+
+pub fn register(config: &mut web::ServiceConfig) {
+    for resource in open() {
+        config.service(resource);
+    }
+    for resource in provisioning() {
+        config.service(resource);
+    }
+    for resource in azure_service() {
+        config.service(
+            resource
+                .wrap(from_fn(authenticate))
+                .wrap(from_fn(azure::convert_errors)),
+        );
+    }
+    // The scope is matched on the decoded path, so no spelling of /api gets around a token, and who
+    // has none does not learn which paths there are.
+    let mut scope = web::scope("/api").default_service(web::to(not_found));
+    for resource in api() {
+        scope = scope.service(resource);
+    }
+    config.service(scope.wrap(from_fn(authenticate)));
+    config.default_service(web::to(not_found));
+}
+
+async fn not_found(request: HttpRequest) -> Result<HttpResponse, HttpProblem> {
+    if azure::is_azure_request(&request) {
+        return Ok(azure::not_implemented(&request));
+    }
+    let detail = format!("nothing is at {}; /openapi.json lists the paths", request.path());
+    Err(HttpProblem::new(ProblemKind::NotFound, detail))
+}
+
+async fn method_not_allowed(request: HttpRequest) -> Result<HttpResponse, HttpProblem> {
+    let pattern = request.match_pattern().unwrap_or_default();
+    let methods = API
+        .iter()
+        .chain(OPEN)
+        .chain(PROVISIONING)
+        .chain(AZURE)
+        .filter(|(_, path, _)| *path == pattern);
+    let allow = methods
+        .map(|(method, ..)| method.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
+    let detail = format!(
+        "{} is not known at {}; allowed are {allow}",
+        request.method(),
+        request.path()
+    );
+    let mut problem = HttpProblem::new(ProblemKind::MethodNotAllowed, detail);
+    problem.allow = Some(allow);
+    Err(problem)
+}

@@ -1,0 +1,296 @@
+//! Who gets an image, when, and how fast.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use actors::device::JobId;
+use actors::id::{ImageId, TenantId};
+use actors::time::Timestamp;
+use bytes::Bytes;
+use cluster::catalog::{ImageRegistry, JobRegistry, Tenants};
+use cluster::images::{ImageStore, UPLOADS_MAX};
+use cluster::quota::{Resource, TenantPermit, TenantPool};
+use cluster::Cluster;
+use node_base::config::Artifacts;
+use node_base::jobs::{ImageLinkInfo, InvalidJob};
+use node_base::observe::metrics::names;
+use node_base::rfc3339;
+use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};
+
+use super::bandwidth::BandwidthLimiter;
+use super::chunk::ImageChunkRequest;
+use super::link::{LinkKey, SignedImageLink};
+
+/// Bytes that a download takes in its turn.
+pub const READ_BYTES_MAX: usize = 64 << 10;
+
+/// Where images come from.
+pub struct ImageServerDeps {
+    pub store: Arc<ImageStore>,
+    pub images: watch::Receiver<Arc<ImageRegistry>>,
+    pub tenants: watch::Receiver<Arc<Tenants>>,
+    pub jobs: watch::Receiver<Arc<JobRegistry>>,
+    pub key: LinkKey,
+}
+
+/// Hands images out, and knows which there are.
+pub struct ImageServer {
+    deps: ImageServerDeps,
+    limiter: BandwidthLimiter,
+    download_slots: Arc<Semaphore>,
+    download_shares: Arc<TenantPool>,
+    upload_shares: Arc<TenantPool>,
+    bytes_max: AtomicU64,
+    url: RwLock<Option<String>>,
+}
+
+/// Why a device does not get what it asks for.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DownloadError {
+    #[error("the link was changed, or is not of this cluster; ask for it again")]
+    InvalidSignature,
+    #[error("the link ended at {0}; the job that gave it is over")]
+    Expired(String),
+    #[error("the link is revoked, because job {0} was stopped or has ended")]
+    Revoked(JobId),
+    #[error("the device's firmware order was withdrawn; discard the download and wait for a new order")]
+    Withdrawn,
+    #[error("failed to read the device's firmware order; ask again in a moment")]
+    OrderUnknown,
+    #[error("there is no such image")]
+    NotFound,
+    #[error("this node is still fetching the image; ask again in a moment")]
+    NotFetchedYet,
+    #[error(
+        "no connected node has this image: backups contain no firmware, so after a restore an operator must upload it \
+         again with `holdfast artifact add`"
+    )]
+    Unavailable,
+    #[error("this node sends images to as many devices as it may; ask again in a moment")]
+    Busy,
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the image cannot be read")]
+    Unreadable,
+}
+
+impl std::fmt::Debug for ImageServer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Handout").finish_non_exhaustive()
+    }
+}
+
+impl DownloadError {
+    /// As HTTP has it.
+    pub fn status(&self) -> u16 {
+        match self {
+            Self::InvalidSignature | Self::Expired(_) | Self::Revoked(_) | Self::Withdrawn => 403,
+            Self::NotFound => 404,
+            Self::NotFetchedYet | Self::Unavailable | Self::OrderUnknown => 503,
+            Self::Busy => 429,
+            Self::Invalid(_) => 400,
+            Self::Unreadable => 500,
+        }
+    }
+}
+
+impl ImageServer {
+    pub fn new(deps: ImageServerDeps, settings: &Artifacts) -> Arc<Self> {
+        Arc::new(Self {
+            limiter: BandwidthLimiter::new(settings.bytes_per_sec),
+            download_slots: Arc::new(Semaphore::new(settings.downloads_max)),
+            download_shares: TenantPool::new(Resource::ImageDownloads, settings.downloads_max, deps.tenants.clone()),
+            upload_shares: TenantPool::new(Resource::ImageUploads, UPLOADS_MAX, deps.tenants.clone()),
+            bytes_max: AtomicU64::new(settings.bytes_max),
+            url: RwLock::new(settings.url.clone()),
+            deps,
+        })
+    }
+
+    /// Of a node of this cluster.
+    pub fn for_cluster(cluster: &Cluster, key: LinkKey, settings: &Artifacts) -> Arc<Self> {
+        let deps = ImageServerDeps {
+            store: cluster.image_store(),
+            images: cluster.images(),
+            tenants: cluster.tenants(),
+            jobs: cluster.watch_jobs(),
+            key,
+        };
+        deps.store.set_rate(settings.bytes_per_sec);
+        Self::new(deps, settings)
+    }
+
+    /// In force at once, but for the number of downloads.
+    pub fn apply_settings(&self, settings: &Artifacts) {
+        self.limiter.set(settings.bytes_per_sec);
+        self.deps.store.set_rate(settings.bytes_per_sec);
+        self.bytes_max.store(settings.bytes_max, Ordering::Relaxed);
+        (*self.url.write().unwrap_or_else(PoisonError::into_inner)).clone_from(&settings.url);
+    }
+
+    /// Bytes that all images together may have.
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    pub fn images(&self) -> Arc<ImageRegistry> {
+        self.deps.images.borrow().clone()
+    }
+
+    /// Whether a kept job of the tenant installs the image, or did.
+    pub fn is_used_by_job(&self, tenant: TenantId, id: ImageId) -> bool {
+        let (jobs, digits) = (self.deps.jobs.borrow().clone(), id.digits());
+        let mut kept = jobs.for_tenant(tenant);
+        kept.any(|(_, job)| job.plan.firmware_order_contains(&digits))
+    }
+
+    /// To be held during an upload. `None`: the tenant has used its share of this node's concurrent uploads.
+    pub fn upload_permit(&self, tenant: TenantId) -> Option<TenantPermit> {
+        self.upload_shares.try_acquire(tenant, 1)
+    }
+
+    /// Takes new ones.
+    pub fn store(&self) -> &Arc<ImageStore> {
+        &self.deps.store
+    }
+
+    /// A link by which whoever has it gets the image until then. `asked_at` is where this node was asked for it, such
+    /// as `https://fleet.example.com`: what links begin with where the configuration does not say so.
+    pub fn link(&self, request_origin: &str, (tenant, id): (TenantId, ImageId), until: Timestamp) -> String {
+        let url = self.url.read().unwrap_or_else(PoisonError::into_inner);
+        let base = url.as_deref().unwrap_or(request_origin).trim_end_matches('/');
+        format!("{base}{}", self.deps.key.link(tenant, id, until))
+    }
+
+    /// A link for a job that a rule makes, for which no node was asked.
+    ///
+    /// # Errors
+    /// The tenant has no such image, or the configuration does not say what links begin with.
+    pub fn link_from_config(
+        &self,
+        (tenant, id): (TenantId, ImageId),
+        until: Timestamp,
+    ) -> Result<ImageLinkInfo, InvalidJob> {
+        let size = self.images().get(tenant, id).map(|image| image.size);
+        let size = size
+            .ok_or_else(|| InvalidJob::Image(format!("there is no image {id}; `holdfast artifact list` shows them")))?;
+        if self.url.read().unwrap_or_else(PoisonError::into_inner).is_none() {
+            let reason = "devices need an address for the image: set artifacts.url in each node's configuration, or \
+                          give do.firmware.url";
+            return Err(InvalidJob::Invalid(reason.to_owned()));
+        }
+        let url = self.link("", (tenant, id), until);
+        Ok(ImageLinkInfo { url, size })
+    }
+
+    /// The tenant and the size in bytes of the image that a link is valid for.
+    ///
+    /// # Errors
+    /// It is good for none, or the image is not here yet.
+    pub fn verify_link(&self, link: &SignedImageLink, now: Timestamp) -> Result<(TenantId, u64), DownloadError> {
+        let images = self.images();
+        let mut owners = images.owners(link.id).peekable();
+        // Whoever asks for anything else than what there is learns no more than that.
+        if owners.peek().is_none() {
+            return Err(DownloadError::NotFound);
+        }
+        let owner = owners.find(|tenant| self.deps.key.verify(link, *tenant));
+        let owner = owner.ok_or(DownloadError::InvalidSignature)?;
+        if link.until.saturating_mul(1_000) <= now.0 {
+            return Err(DownloadError::Expired(rfc3339::text(Timestamp(
+                link.until.saturating_mul(1_000),
+            ))));
+        }
+        Ok((owner, self.local_size(owner, link.id)?))
+    }
+
+    /// Bytes of an image of this tenant that is here.
+    fn local_size(&self, tenant: TenantId, id: ImageId) -> Result<u64, DownloadError> {
+        if self.images().get(tenant, id).is_none() || !self.deps.tenants.borrow().is_enabled(tenant) {
+            return Err(DownloadError::NotFound);
+        }
+        match self.deps.store.size(id) {
+            Some(size) => Ok(size),
+            None if self.deps.store.is_unavailable(id) => Err(DownloadError::Unavailable),
+            None => Err(DownloadError::NotFetchedYet),
+        }
+    }
+
+    /// Takes a place among those who are sent something.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn start_download(
+        self: &Arc<Self>,
+        (tenant, id, bytes): (TenantId, ImageId, u64),
+        protocol: &'static str,
+    ) -> Result<ImageDownload, DownloadError> {
+        let share = self.download_shares.try_acquire(tenant, 1);
+        let slot = share.and_then(|share| Some((share, self.download_slots.clone().try_acquire_owned().ok()?)));
+        let slot = slot.ok_or_else(|| {
+            metrics::counter!(names::ARTIFACTS_REFUSED).increment(1);
+            DownloadError::Busy
+        })?;
+        metrics::gauge!(names::ARTIFACTS_DOWNLOADS).increment(1.0);
+        Ok(ImageDownload {
+            server: self.clone(),
+            id,
+            bytes,
+            protocol,
+            _slot: slot,
+        })
+    }
+
+    /// The piece of an image of its tenant that a device asks for over MQTT, in its turn. Empty behind the end.
+    ///
+    /// # Errors
+    /// Why it does not get it.
+    pub async fn read_chunk(
+        self: &Arc<Self>,
+        (tenant, id): (TenantId, ImageId),
+        request: ImageChunkRequest,
+    ) -> Result<Bytes, DownloadError> {
+        let bytes = self.local_size(tenant, id)?;
+        let download = self.start_download((tenant, id, bytes), "mqtt")?;
+        let read_chunk = download.read_chunk(request.offset, request.length as usize).await;
+        read_chunk.map_err(|_| DownloadError::Unreadable)
+    }
+}
+
+/// Somebody who is being sent an image.
+pub struct ImageDownload {
+    server: Arc<ImageServer>,
+    id: ImageId,
+    /// Of all of it.
+    bytes: u64,
+    protocol: &'static str,
+    _slot: (TenantPermit, OwnedSemaphorePermit),
+}
+
+impl ImageDownload {
+    /// Reads a piece in its turn; it may be shorter than `bytes`.
+    ///
+    /// # Errors
+    /// The image is gone, or the disk failed.
+    pub async fn read_chunk(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
+        let left = self.bytes.saturating_sub(offset);
+        let bytes = bytes
+            .min(READ_BYTES_MAX)
+            .min(usize::try_from(left).unwrap_or(usize::MAX));
+        if bytes == 0 {
+            return Ok(Bytes::new());
+        }
+        self.server.limiter.acquire(bytes).await;
+        let read = self.server.deps.store.read(self.id, offset, bytes).await;
+        let read = read.inspect_err(|error| tracing::warn!(id = %self.id, %error, "an image cannot be read"))?;
+        metrics::counter!(names::ARTIFACTS_BYTES, "way" => self.protocol).increment(read.len() as u64);
+        Ok(read)
+    }
+}
+
+impl Drop for ImageDownload {
+    fn drop(&mut self) {
+        metrics::gauge!(names::ARTIFACTS_DOWNLOADS).decrement(1.0);
+    }
+}

@@ -1,0 +1,296 @@
+//! Reads the feed of one shard for one route, and has its records sent, in order.
+
+mod isolation;
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use actors::id::{DeviceId, ShardId};
+use actors::ports::CallError;
+use cluster::api::{FeedPage, FeedQuery, FeedStart, FEED_GAP_MIN};
+use node_base::route::truncate_error;
+use node_kafka::records::RecordOrigin;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::batch::{RecordSelection, RouteBatch, RouteBatchLimits, BATCH_BYTES_MAX};
+use super::limiter::RouteSendPermit;
+use super::rejection::RecordRejections;
+use super::route::ActiveRoute;
+use super::sink::SinkError;
+use isolation::BatchRejection;
+
+/// How long a look at the feed waits for something new.
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a read that failed.
+const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Bytes of the feed that are read per record while batches are limited after a rejection.
+const READ_BYTES_PER_RECORD: usize = 16 << 10;
+/// No feed has so many records: numbers leap after a restore from a backup.
+const RESTORE_JUMP_MIN: u64 = 1 << 40;
+
+pub struct ShardForwarder {
+    route: Rc<ActiveRoute>,
+    shard: ShardId,
+    /// Reads that failed, in a row.
+    attempt: usize,
+    limits: RouteBatchLimits,
+    /// Records behind the place that the destination has, or never takes.
+    acknowledged: BTreeSet<u64>,
+    rejections: RecordRejections,
+    /// Accepted probes that are ahead of the offset, with their devices.
+    overtaking: Vec<(DeviceId, u64)>,
+    has_more: bool,
+    /// Since the destination last took something, which is logged once.
+    has_missed: bool,
+}
+
+/// Until `stop`, or the end of what is on its way then.
+pub async fn forward(route: Rc<ActiveRoute>, shard: ShardId, stop: CancellationToken) {
+    let mut forwarder = ShardForwarder {
+        route: route.clone(),
+        shard,
+        attempt: 0,
+        limits: RouteBatchLimits::default(),
+        acknowledged: BTreeSet::new(),
+        rejections: RecordRejections::default(),
+        overtaking: Vec::new(),
+        has_more: false,
+        has_missed: false,
+    };
+    loop {
+        let next = async {
+            while !forwarder.has_more {
+                forwarder.has_more = forwarder.wait_for_records().await;
+            }
+            route.limiter.acquire().await
+        };
+        let turn = tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            turn = next => turn,
+        };
+        let pause = forwarder.step(turn).await;
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            () = forwarder.back_off(pause) => {}
+        }
+    }
+}
+
+impl ShardForwarder {
+    async fn read(&mut self, from: u64, bytes_max: usize, wait: Duration) -> Result<FeedPage, CallError> {
+        let query = FeedQuery {
+            shard: self.shard,
+            feed: self.route.feed(),
+            from: FeedStart::Number(from),
+            bytes_max: bytes_max as u64,
+            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(0),
+        };
+        let page = self.route.backend.feed(query, self.attempt).await;
+        self.attempt = if page.is_ok() { 0 } else { self.attempt + 1 };
+        page
+    }
+
+    /// Whether there is something to look at, as soon as there is.
+    async fn wait_for_records(&mut self) -> bool {
+        match self.read(self.route.next(self.shard), 1, POLL_TIMEOUT).await {
+            Ok(page) => {
+                let next = self.route.next(self.shard);
+                let gaps = self.restore_gaps(next.max(page.oldest), page.end).await;
+                self.route
+                    .update(self.shard, |progress| (progress.end, progress.gaps) = (page.end, gaps));
+                page.next() != next || next > page.upcoming
+            }
+            Err(_) => {
+                sleep(READ_RETRY_DELAY).await;
+                false
+            }
+        }
+    }
+
+    /// The offsets between `first` and `end` that restores have skipped; 0 also if the shard does not answer.
+    async fn restore_gaps(&self, first: u64, end: u64) -> u64 {
+        let backend = &self.route.backend;
+        if end.saturating_sub(first) < FEED_GAP_MIN || backend.definitions().restore_revision().is_none() {
+            return 0;
+        }
+        let query = FeedQuery {
+            shard: self.shard,
+            feed: self.route.feed(),
+            from: FeedStart::Backlog(first),
+            bytes_max: 0,
+            wait_ms: 0,
+        };
+        let page = backend.feed(query, self.attempt).await;
+        page.map_or(0, |page| page.from.saturating_sub(first))
+    }
+
+    fn selection(&self) -> RecordSelection<'_> {
+        RecordSelection {
+            source: RecordOrigin {
+                tenant: self.route.tenant,
+                topic: self.route.topic,
+                shard: self.shard,
+            },
+            condition: self.route.condition.as_ref(),
+            as_json: self.route.sink_factory.wants_json(),
+        }
+    }
+
+    async fn deliver(&self, batch: &mut RouteBatch) -> Result<(), SinkError> {
+        self.route.deliver(self.shard, batch).await
+    }
+
+    /// Sends the next batch. Says how long to wait with the one after it.
+    async fn step(&mut self, turn: RouteSendPermit) -> Duration {
+        self.limits.count = self.limits.count.min(self.route.sink_factory.records_max());
+        let bytes_max = self.limits.count.saturating_mul(READ_BYTES_PER_RECORD);
+        let read = self.read(
+            self.route.next(self.shard),
+            bytes_max.min(BATCH_BYTES_MAX),
+            Duration::ZERO,
+        );
+        let Ok(page) = read.await else {
+            return READ_RETRY_DELAY;
+        };
+        if !self.reconcile_offset(&page) {
+            return Duration::ZERO;
+        }
+        let acknowledged = std::mem::take(&mut self.acknowledged);
+        // A batch ends before an accepted probe, which may have to be sent again.
+        let probes = self.overtaking.iter().filter(|(_, number)| *number > page.from);
+        let last = probes.fold(self.limits.last, |last, (_, number)| last.min(number - 1));
+        let mut batch = RouteBatch::build(
+            &page,
+            self.selection(),
+            RouteBatchLimits { last, ..self.limits },
+            acknowledged,
+        );
+        drop(page);
+        if batch.items.is_empty() {
+            self.advance(&batch);
+            return Duration::ZERO;
+        }
+        let others_accepted = self.rejections.others_were_accepted(self.route.accepted_at.get());
+        let sent = self.deliver(&mut batch).await;
+        let is_ambiguous = matches!(sent, Err(SinkError::Ambiguous(_)));
+        let is_rejection = !is_ambiguous
+            || self
+                .rejections
+                .ambiguous(batch.pending().map(|item| item.record.device()));
+        match sent {
+            Ok(()) => {
+                self.accepted(batch);
+                Duration::ZERO
+            }
+            Err(SinkError::Rejected(reason) | SinkError::Ambiguous(reason)) if is_rejection => {
+                let rejection = BatchRejection {
+                    reason,
+                    is_ambiguous,
+                    others_accepted,
+                };
+                self.isolate(&turn, batch, rejection).await
+            }
+            Err(SinkError::Rejected(reason) | SinkError::Ambiguous(reason)) => {
+                self.route.failed(&turn, &reason, None);
+                self.set_last_error(reason);
+                self.prepare_retry(batch);
+                Duration::ZERO
+            }
+            Err(SinkError::Unavailable(reason, retry_after)) => {
+                self.prepare_retry(batch);
+                self.on_unavailable(&turn, reason, retry_after)
+            }
+        }
+    }
+
+    fn accepted(&mut self, mut batch: RouteBatch) {
+        // A probe that overtook a record of its device is sent again, so the device's last record arrives last.
+        for (device, number) in &self.overtaking {
+            let mut earlier = batch.items.iter().filter(|item| item.number < *number);
+            if earlier.any(|item| item.record.device() == device) {
+                batch.acknowledged.remove(number);
+            }
+        }
+        self.has_missed = false;
+        self.rejections.accepted(batch.next);
+        if self.limits.last == u64::MAX || batch.next > self.limits.last {
+            self.limits.count = self.limits.count.saturating_mul(4);
+        }
+        self.advance(&batch);
+    }
+
+    /// Counts what the feed has let go. `false`: the place was none, and is another one now.
+    fn reconcile_offset(&mut self, page: &FeedPage) -> bool {
+        let (route, shard) = (self.route.clone(), self.shard);
+        let next = route.next(shard);
+        if next > page.upcoming {
+            warn!(route = route.name, tenant = route.tenant.0, %shard, next, "the route stood behind the feed's end, and begins at its oldest record");
+            route.update(shard, |progress| {
+                (progress.next, progress.is_dirty) = (page.oldest, true)
+            });
+            return false;
+        }
+        let missed = page.oldest.saturating_sub(next);
+        if missed > 0 {
+            self.rejections = RecordRejections::default();
+            let missed = if missed < RESTORE_JUMP_MIN { missed } else { 1 };
+            if !std::mem::replace(&mut self.has_missed, true) {
+                warn!(route = route.name, tenant = route.tenant.0, %shard, next, missed, "records are no longer kept when the route comes to them; `holdfast route list` counts them");
+            }
+            route.metrics.missed.increment(missed);
+            route.update(shard, |progress| {
+                progress.status.missed += missed;
+                (progress.next, progress.is_dirty) = (page.oldest, true);
+            });
+        }
+        route.update(shard, |progress| progress.end = page.end);
+        true
+    }
+
+    fn advance(&mut self, batch: &RouteBatch) {
+        self.acknowledged = batch.acknowledged.clone();
+        self.acknowledged.retain(|number| *number >= batch.next);
+        if batch.next > self.limits.last {
+            self.limits.last = u64::MAX;
+        }
+        self.overtaking.retain(|(_, number)| *number >= batch.next);
+        self.route.metrics.missed.increment(batch.corrupt);
+        self.route.metrics.unevaluated.increment(batch.unevaluated);
+        let mut has_more = false;
+        self.route.update(self.shard, |progress| {
+            progress.status.missed += batch.corrupt;
+            progress.status.unevaluated += batch.unevaluated;
+            progress.is_dirty |= progress.next != batch.next;
+            progress.next = batch.next;
+            has_more = progress.next < progress.end;
+        });
+        self.has_more = has_more;
+    }
+
+    /// The destination is unavailable, so what is known about its rejections is outdated.
+    fn on_unavailable(&mut self, turn: &RouteSendPermit, reason: String, retry_after: Option<Duration>) -> Duration {
+        self.rejections = RecordRejections::default();
+        self.route.failed(turn, &reason, retry_after);
+        self.set_last_error(reason);
+        Duration::ZERO
+    }
+
+    /// The next attempt has the same records, but for those that the destination has.
+    fn prepare_retry(&mut self, batch: RouteBatch) {
+        self.limits.last = batch.items.last().map_or(self.limits.last, |item| item.number);
+        self.acknowledged = batch.acknowledged;
+    }
+
+    fn set_last_error(&self, error: String) {
+        let error = Some(truncate_error(error));
+        self.route.update(self.shard, |progress| {
+            progress.is_dirty |= progress.status.error != error;
+            progress.status.error = error;
+        });
+    }
+}

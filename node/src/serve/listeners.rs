@@ -1,0 +1,161 @@
+//! What the configuration means to the two doors: MQTT and HTTP.
+
+use std::sync::{Arc, RwLock};
+
+use actors::id::TenantId;
+use actors::shell::LivePolicy;
+use cluster::Cluster;
+use node_base::audit::AuditBuffer;
+use node_base::backend::KeyWrapping;
+use node_base::config::NodeConfig;
+use node_base::consumer_auth::ConsumerAuthenticator;
+use node_base::control::Control;
+use node_base::identity::{Authenticator, HubHosts, SecurityMode};
+use node_base::limiter::ShardLimiters;
+use node_base::provisioning::{ProvisioningScope, Registrar};
+use node_base::tls::{DeviceTrustStore, ServerTls};
+use node_base::websockets::WebSocketAcceptor;
+use node_http::{HttpConfig, HttpTls, OperatorToken, SessionCookieCipher};
+use node_images::{ImageServer, LinkKey};
+use node_mqtt::{GatewayConfig, GatewayTls, MqttLimits, Registry};
+
+use super::{files, ServeError};
+
+/// What the doors share with other parts.
+pub struct ListenerDependencies<'a> {
+    pub tls: Option<&'a Arc<ServerTls>>,
+    pub registrar: Option<Arc<Registrar>>,
+    pub authority: DeviceTrustStore,
+}
+
+pub fn gateway_config(
+    config: &NodeConfig,
+    policy: LivePolicy,
+    registry: Arc<Registry>,
+    (gates, audit, images, door): (
+        Arc<ShardLimiters>,
+        Arc<AuditBuffer>,
+        Arc<ImageServer>,
+        Arc<ConsumerAuthenticator>,
+    ),
+    dependencies: ListenerDependencies<'_>,
+) -> GatewayConfig {
+    let limits = &config.limits;
+    let connections_max = files::budget(config).mqtt;
+    let rejecting_max = MqttLimits::default().busy_rejections_max.min(connections_max / 8 + 1);
+    GatewayConfig {
+        listen: config.listen.mqtt,
+        listen_ws: config.listen.ws,
+        tls: dependencies.tls.map(|tls| GatewayTls {
+            tls: tls.clone(),
+            listen: config.listen.mqtts,
+            listen_ws: config.listen.wss,
+        }),
+        ws_origins: config.listen.ws_origins.clone(),
+        limits: MqttLimits {
+            connections_max,
+            busy_rejections_max: rejecting_max,
+            connect_timeout: limits.connect_timeout,
+            tls_handshake_timeout: limits.tls_handshake_timeout,
+            packet_bytes_max: u32::try_from(limits.packet_bytes_max).unwrap_or(u32::MAX),
+            receive_maximum: limits.receive_maximum,
+            children_max: limits.gateway_children_max,
+            node_in_flight_bytes_max: limits.inflight_bytes_max,
+            buffer_bytes_max: limits.buffer_bytes_max,
+            slow_reader_timeout: limits.slow_reader_timeout,
+            ..MqttLimits::default()
+        },
+        policy,
+        registrar: dependencies.registrar,
+        images: Some(images),
+        authenticator: Authenticator {
+            mode: config.security.mode,
+            hub: hub(config),
+            authority: dependencies.authority,
+        },
+        registry,
+        gates,
+        audit,
+        consumer_auth: Some(door),
+    }
+}
+
+/// Where back ends sign in that read feeds, whichever protocol they speak.
+pub fn consumer_authenticator(control: &Control, cluster: &Cluster) -> Arc<ConsumerAuthenticator> {
+    let token: Arc<RwLock<Option<Vec<u8>>>> = Arc::default();
+    let shared_token = token.clone();
+    control.on_reload(move |config| {
+        let new = config.security.operator_token.as_ref().map(|token| token.0.clone());
+        *shared_token.write().expect("no holder of this lock panics") = new;
+    });
+    Arc::new(ConsumerAuthenticator {
+        backend: Arc::new(KeyWrapping(cluster.clone())),
+        hub: hub(control.start()),
+        token,
+    })
+}
+
+pub fn hub(config: &NodeConfig) -> HubHosts {
+    HubHosts {
+        hosts: config.azure.hub_hosts.clone(),
+        is_open: config.security.mode == SecurityMode::Development,
+    }
+}
+
+/// Where devices register themselves: under the scopes of tenants, and that of the configuration.
+pub fn registrar(config: &NodeConfig, cluster: &Cluster, audit: Arc<AuditBuffer>) -> Arc<Registrar> {
+    let azure = &config.azure;
+    let default_scope = azure.id_scope.clone().zip(azure.hub_hosts.first().cloned());
+    let default_scope = default_scope.map(|(id, hub)| ProvisioningScope {
+        tenant: TenantId::DEFAULT,
+        id,
+        hub,
+    });
+    let tolerance_secs = config.policy().token_tolerance_secs;
+    let backend = Arc::new(KeyWrapping(cluster.clone()));
+    Arc::new(Registrar::new(default_scope, backend, cluster.clock(), tolerance_secs).with_audit(audit))
+}
+
+/// Hands images of firmware out, by both doors.
+pub fn images(config: &NodeConfig, cluster: &Cluster) -> Arc<ImageServer> {
+    let key = LinkKey::derived_from(&config.cluster.secret);
+    ImageServer::for_cluster(cluster, key, &config.artifacts)
+}
+
+/// Where HTTP is spoken over TLS, if anywhere.
+pub fn http_tls(
+    config: &NodeConfig,
+    tls: Option<&Arc<ServerTls>>,
+    websockets: Arc<dyn WebSocketAcceptor>,
+) -> Option<HttpTls> {
+    Some(HttpTls {
+        listen: config.listen.https?,
+        tls: tls?.clone(),
+        handshake_timeout: config.limits.tls_handshake_timeout,
+        websockets: Some(websockets),
+    })
+}
+
+/// # Errors
+/// `Internal`: `config` accepted what the HTTP server does not.
+pub fn http_config(config: &NodeConfig) -> Result<HttpConfig, ServeError> {
+    let text = config.security.operator_token.as_ref();
+    let text = text.map(|token| String::from_utf8_lossy(&token.0));
+    let token = text.map(|text| {
+        OperatorToken::new(text).ok_or_else(|| ServeError::internal("the operator token", "cannot be sent"))
+    });
+    let limits = &config.limits;
+    Ok(HttpConfig {
+        connections_max: files::budget(config).http,
+        event_subscribers_max: limits.event_subscribers_max,
+        response_bytes_max: limits.http_response_bytes_max,
+        slow_reader_timeout: limits.slow_reader_timeout,
+        body_bytes_max: limits.http_body_bytes_max,
+        deadline: limits.http_request_deadline,
+        hub: hub(config),
+        destinations: Arc::new(config.destinations.clone()),
+        destination_test: Some(node_routes::test_destination),
+        seal: Arc::new(SessionCookieCipher::derived_from(&config.cluster.secret)),
+        ..HttpConfig::new(config.listen.http, token.transpose()?)
+    })
+}

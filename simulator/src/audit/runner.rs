@@ -1,0 +1,360 @@
+//! Brings a history and a cluster together, in pieces that fit into memory.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures::stream::{self, StreamExt};
+
+use super::findings::{AuditFindings, AuditInvariant, AuditViolation};
+use super::ledger::{SubjectLedger, TwinOp, ACKED};
+use super::restored::{self, RestoreEvent};
+use super::source::{AuditSource, AuditedDevice, FinalTwin, CLOCK_SKEW_US};
+use super::telemetry::TelemetryChecker;
+use super::twin::{self, FinalSection};
+use crate::history::{self, HistoryPartEnd, HistoryReadError, HistorySegmentHeader, HistoryWriter};
+use crate::plan::LoadPlan;
+use crate::run::api::SimApiError;
+
+/// Operations held in memory at a time.
+const OPERATIONS_MAX: u64 = 2_000_000;
+/// Pieces a large history is divided into; beyond, pieces get larger.
+const CHUNKS_MAX: u64 = 256;
+/// Subjects read at the same time.
+const READERS: usize = 16;
+/// Segments of each part that a sample looks at, the newest: what it costs does not grow with the run.
+const SAMPLED_SEGMENTS: usize = 2;
+
+const EMPTY_SECTION: FinalSection = FinalSection { version: 0, mark: None };
+/// The twin of a device that is not there.
+const EMPTY_TWIN: FinalTwin = FinalTwin {
+    desired: EMPTY_SECTION,
+    reported: EMPTY_SECTION,
+};
+
+#[derive(Debug, thiserror::Error)]
+pub enum AuditError {
+    #[error("the history: {0}")]
+    History(#[from] HistoryReadError),
+    #[error("the cluster could not be read back: {0}")]
+    Cluster(#[from] SimApiError),
+    #[error("the audit's own files: {0}")]
+    Disk(#[from] std::io::Error),
+}
+
+/// What an audit is told beside history and cluster.
+pub struct AuditInput<'a> {
+    pub plan: &'a LoadPlan,
+    pub history: &'a Path,
+    /// Runs of this history, in order; part `r0-…` belongs to the first.
+    pub runs: &'a [u32],
+    /// When devices were told to leave; real µs. Desired changes are judged up to here.
+    pub sending_ended_us: u64,
+    /// Returns of the cluster to former moments, in order.
+    pub restored: &'a [RestoreEvent],
+    /// Room for pieces of a history that does not fit into memory.
+    pub scratch: PathBuf,
+    /// Messages read back so far.
+    pub read: &'a AtomicU64,
+}
+
+/// Audits everything.
+///
+/// # Errors
+/// History or cluster cannot be read; the findings would be incomplete, so there are none.
+pub async fn audit(input: &AuditInput<'_>, source: &impl AuditSource) -> Result<AuditFindings, AuditError> {
+    let mut per_subject = vec![0u32; input.plan.roster.subjects() as usize];
+    let mut unknown_subjects = 0u64;
+    let parts = history::parts(input.history)?;
+    let mut is_complete = true;
+    let mut findings = AuditFindings::default();
+    for part in &parts {
+        let tail = history::read_part(
+            part,
+            &mut |record| match per_subject.get_mut(record.subject() as usize) {
+                Some(count) => *count += 1,
+                None => unknown_subjects += 1,
+            },
+        )?;
+        if tail.ending != HistoryPartEnd::Closed {
+            is_complete = false;
+            findings.remarks.push(format!(
+                "part {} of the history ends early: what it does not know is not judged",
+                part.part
+            ));
+        }
+        if tail.missing_segments > 0 {
+            is_complete = false;
+            findings.remarks.push(format!(
+                "the first {} segments of part {} were deleted to save room and are not judged",
+                tail.missing_segments, part.part
+            ));
+        }
+    }
+    if unknown_subjects > 0 {
+        findings.remarks.push(format!(
+            "{unknown_subjects} records are of devices that this scenario does not have"
+        ));
+    }
+    let chunks = chunk_ranges(&per_subject);
+    let files = split(input, &parts, &chunks)?;
+    for (at, chunk) in chunks.iter().enumerate() {
+        let ledgers = match &files {
+            None => load(input, &parts, chunk.clone())?,
+            Some(files) => load_chunk(input, &files[at], chunk.clone())?,
+        };
+        findings.add(check_subjects(input, source, ledgers, is_complete, true).await?);
+    }
+    if files.is_some() {
+        std::fs::remove_dir_all(&input.scratch)?;
+    }
+    Ok(findings)
+}
+
+/// Audits some subjects while the run goes on: what the newest part of the history has now must be in
+/// the cluster afterwards. Final states are not judged.
+///
+/// # Errors
+/// As [`audit`].
+pub async fn sample(
+    input: &AuditInput<'_>,
+    source: &impl AuditSource,
+    subjects: &[u32],
+) -> Result<AuditFindings, AuditError> {
+    let mut ledgers: BTreeMap<u32, SubjectLedger> = subjects
+        .iter()
+        .map(|subject| (*subject, SubjectLedger::default()))
+        .collect();
+    for mut part in history::parts(input.history)? {
+        let run = run_of(&part.part, input.runs);
+        let old = part.segments.len().saturating_sub(SAMPLED_SEGMENTS);
+        part.segments.drain(..old);
+        history::read_part(&part, &mut |record| {
+            if let Some(ledger) = ledgers.get_mut(&record.subject()) {
+                ledger.add(&record, run);
+            }
+        })?;
+    }
+    check_subjects(input, source, ledgers, false, false).await
+}
+
+/// `r2-w0-t1` was recorded by the third run.
+fn run_of(part: &str, runs: &[u32]) -> u32 {
+    let digits = part.strip_prefix('r').and_then(|rest| rest.split('-').next());
+    let at = digits.and_then(|digits| digits.parse::<usize>().ok()).unwrap_or(0);
+    runs.get(at).copied().unwrap_or(0)
+}
+
+/// Ranges of subjects with so few operations that they fit.
+fn chunk_ranges(per_subject: &[u32]) -> Vec<std::ops::Range<u32>> {
+    let total: u64 = per_subject.iter().map(|count| u64::from(*count)).sum();
+    let limit = OPERATIONS_MAX.max(total / CHUNKS_MAX);
+    let (mut chunks, mut begin, mut operations) = (Vec::new(), 0u32, 0u64);
+    for (at, count) in per_subject.iter().enumerate() {
+        if operations > 0 && operations + u64::from(*count) > limit {
+            chunks.push(begin..at as u32);
+            (begin, operations) = (at as u32, 0);
+        }
+        operations += u64::from(*count);
+    }
+    chunks.push(begin..per_subject.len() as u32);
+    chunks
+}
+
+/// Copies a history that does not fit into a directory per piece. `None`: it fits.
+fn split(
+    input: &AuditInput<'_>,
+    parts: &[history::HistoryPartFiles],
+    chunks: &[std::ops::Range<u32>],
+) -> Result<Option<Vec<PathBuf>>, AuditError> {
+    if chunks.len() == 1 {
+        return Ok(None);
+    }
+    let _ = std::fs::remove_dir_all(&input.scratch);
+    let dirs: Vec<PathBuf> = (0..chunks.len()).map(|at| input.scratch.join(at.to_string())).collect();
+    for (number, _) in input.runs.iter().enumerate() {
+        let prefix = format!("r{number}-");
+        let create = |dir: &PathBuf| {
+            let header = HistorySegmentHeader::new(input.runs[number], &format!("r{number}-piece"), "audit", 0);
+            HistoryWriter::create(dir, header, None)
+        };
+        let mut writers = dirs.iter().map(create).collect::<Result<Vec<_>, _>>()?;
+        for part in parts.iter().filter(|part| part.part.starts_with(&prefix)) {
+            history::read_part(part, &mut |record| {
+                let subject = record.subject();
+                let at = chunks.partition_point(|chunk| chunk.end <= subject);
+                if let Some(writer) = writers.get_mut(at) {
+                    writer.record(&record);
+                }
+            })?;
+        }
+        for writer in writers {
+            writer.close()?;
+        }
+    }
+    Ok(Some(dirs))
+}
+
+fn load(
+    input: &AuditInput<'_>,
+    parts: &[history::HistoryPartFiles],
+    subjects: std::ops::Range<u32>,
+) -> Result<BTreeMap<u32, SubjectLedger>, AuditError> {
+    let mut ledgers: BTreeMap<u32, SubjectLedger> = subjects
+        .clone()
+        .map(|subject| (subject, SubjectLedger::default()))
+        .collect();
+    for part in parts {
+        let run = run_of(&part.part, input.runs);
+        history::read_part(part, &mut |record| {
+            if let Some(ledger) = ledgers.get_mut(&record.subject()) {
+                ledger.add(&record, run);
+            }
+        })?;
+    }
+    Ok(ledgers)
+}
+
+fn load_chunk(
+    input: &AuditInput<'_>,
+    dir: &Path,
+    subjects: std::ops::Range<u32>,
+) -> Result<BTreeMap<u32, SubjectLedger>, AuditError> {
+    load(input, &history::parts(dir)?, subjects)
+}
+
+async fn check_subjects(
+    input: &AuditInput<'_>,
+    source: &impl AuditSource,
+    mut ledgers: BTreeMap<u32, SubjectLedger>,
+    is_complete: bool,
+    is_final: bool,
+) -> Result<AuditFindings, AuditError> {
+    // Nothing is asked of whom nothing is known.
+    ledgers.retain(|_, ledger| ledger.operations > 0);
+    let checks = ledgers
+        .into_iter()
+        .map(|(subject, ledger)| check_subject(input, source, subject, ledger, is_complete, is_final));
+    let mut checks = stream::iter(checks).buffer_unordered(READERS);
+    let mut total = AuditFindings::default();
+    while let Some(found) = checks.next().await {
+        total.add(found?);
+    }
+    total
+        .violations
+        .sort_by(|a, b| (a.fact, &a.device, a.n).cmp(&(b.fact, &b.device, b.n)));
+    Ok(total)
+}
+
+async fn check_subject(
+    input: &AuditInput<'_>,
+    source: &impl AuditSource,
+    subject: u32,
+    mut ledger: SubjectLedger,
+    is_complete: bool,
+    is_final: bool,
+) -> Result<AuditFindings, AuditError> {
+    ledger.sort_and_merge();
+    let (id, _) = input.plan.roster.subject_id(&input.plan.loaded, subject);
+    let device_ref = AuditedDevice {
+        tenant: input.plan.tenant(input.plan.roster.fleet_of_subject(subject)),
+        id: &id,
+    };
+    let registration = source.registration(device_ref).await?;
+    let first_retained_seq = registration.map_or(1, |registration| registration.first_seq);
+    let acked = ledger.messages.iter().filter(|message| message.has_flag(ACKED));
+    let first_acked_us = acked.map(|message| message.at_us).min();
+    // Who was registered after something of it was acknowledged had been deleted before; clocks may differ.
+    let is_deleted = first_acked_us.is_some_and(|at_us| {
+        registration.is_none_or(|registration| registration.created_us > at_us.saturating_add(CLOCK_SKEW_US))
+    });
+    let first_seq = match is_final {
+        true => first_retained_seq,
+        false => ledger.first_seq().unwrap_or(1).max(first_retained_seq),
+    };
+    let name = device_ref.to_string();
+    let mut comparison =
+        TelemetryChecker::new(&name, &ledger, input.runs, is_complete, first_seq).restored(input.restored);
+    let mut after = first_seq - 1;
+    while registration.is_some() && !ledger.messages.is_empty() {
+        let page = source.telemetry(device_ref, after).await?;
+        input.read.fetch_add(page.len() as u64, Ordering::Relaxed);
+        page.iter().for_each(|stored| comparison.stored(stored));
+        match page.last() {
+            // A page that does not advance would be read for ever.
+            Some(last) if last.seq > after => after = last.seq,
+            _ => break,
+        }
+    }
+    let mut findings = comparison.finish();
+    if is_deleted {
+        findings.deleted.push(name.clone());
+    }
+    let wrote = ledger
+        .desired
+        .iter()
+        .chain(&ledger.reported)
+        .any(|op| twin::is_write(op.kind));
+    let twins = match is_final && wrote {
+        // A device that nobody knows any more holds nothing.
+        true => Some(source.twins(device_ref).await?.unwrap_or(EMPTY_TWIN)),
+        false => None,
+    };
+    let sections = [
+        ("desired", &ledger.desired, twins.map(|twins| twins.desired)),
+        ("reported", &ledger.reported, twins.map(|twins| twins.reported)),
+    ];
+    for (section, ops, last) in sections {
+        twin::check(&name, section, ops, last, &mut findings);
+        restored::check((&name, section), ops, last, input.restored, &mut findings);
+    }
+    if is_final {
+        check_desired_delivery(input, subject, &name, &ledger, &mut findings);
+    }
+    Ok(findings)
+}
+
+/// A device must have seen the newest acknowledged change of its desired properties after which it
+/// was connected long enough.
+fn check_desired_delivery(
+    input: &AuditInput<'_>,
+    subject: u32,
+    id: &str,
+    ledger: &SubjectLedger,
+    findings: &mut AuditFindings,
+) {
+    let plan = input.plan;
+    let fleet = plan.roster.fleet_of_subject(subject);
+    let profile = plan.loaded.profile(fleet);
+    // Whoever steals ids or does not read cannot complain.
+    if profile.twin.is_none() || profile.misbehave.is_some() {
+        return;
+    }
+    let Some(since_us) = ledger.connected_since_us else {
+        return;
+    };
+    let scenario = &plan.loaded.scenario;
+    let leaves = scenario.fleet[fleet].leaves;
+    let left_us = leaves.map_or(u64::MAX, |leaves| plan.loaded.real_us(leaves.micros()));
+    let until_us = left_us.min(input.sending_ended_us);
+    let deadline_us = scenario.audit.desired_deadline.micros();
+    let is_checked = |op: &&TwinOp| {
+        let in_time = op.end_us.max(since_us).saturating_add(deadline_us) < until_us;
+        twin::is_write(op.kind) && op.version != 0 && in_time
+    };
+    let newest = ledger.desired.iter().filter(is_checked).max_by_key(|op| op.version);
+    if let Some(newest) = newest.filter(|newest| ledger.seen_version < newest.version) {
+        findings.record_violation(AuditViolation {
+            fact: AuditInvariant::DesiredReaches,
+            device: id.to_owned(),
+            n: newest.n,
+            seq: newest.version,
+            at_us: newest.end_us,
+            receipt: None,
+            what: format!(
+                "desired version {} (write {}) never reached the device, which saw version {} last",
+                newest.version, newest.n, ledger.seen_version
+            ),
+        });
+    }
+}

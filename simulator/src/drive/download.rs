@@ -1,0 +1,209 @@
+//! Images that devices really download, or the beginning of them, beside the loop that drives the devices.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use reqwest::{Client, Url};
+use tokio::sync::mpsc::{channel, Receiver, Sender};
+use tokio::task::JoinSet;
+
+use super::endpoints::{Endpoint, Endpoints};
+
+/// Downloads under way; further ones wait.
+const CONCURRENCY: usize = 16;
+/// Devices that wait for theirs; beyond, a download fails.
+const QUEUED_MAX: usize = 10_000;
+/// A node that has died is asked again for so long.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+const IN_PROGRESS: u8 = 0;
+const DONE: u8 = 1;
+const FAILED: u8 = 2;
+
+/// One download.
+#[derive(Clone, Debug)]
+pub struct DownloadHandle(Arc<AtomicU8>);
+
+impl DownloadHandle {
+    /// Whether it came; `None`: it is under way.
+    pub fn outcome(&self) -> Option<bool> {
+        match self.0.load(Ordering::Acquire) {
+            IN_PROGRESS => None,
+            state => Some(state == DONE),
+        }
+    }
+}
+
+struct ImageDownloadRequest {
+    url: String,
+    bytes: u32,
+    state: Arc<AtomicU8>,
+}
+
+/// A thread that downloads; it ends when nobody can ask any more.
+pub struct ImageDownloader(Sender<ImageDownloadRequest>);
+
+impl ImageDownloader {
+    /// # Errors
+    /// Its thread cannot be started.
+    pub fn start(endpoints: &Endpoints) -> std::io::Result<Self> {
+        let (sender, requests) = channel(QUEUED_MAX);
+        let endpoints = endpoints.clone();
+        std::thread::Builder::new().name("downloads".into()).spawn(move || {
+            if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                runtime.block_on(run_downloads(endpoints, requests));
+            }
+        })?;
+        Ok(Self(sender))
+    }
+
+    /// Downloads the first `bytes` of what is at `url`.
+    pub fn fetch(&self, url: &str, bytes: u32) -> DownloadHandle {
+        let state = Arc::new(AtomicU8::new(IN_PROGRESS));
+        let request = ImageDownloadRequest {
+            url: url.to_owned(),
+            bytes,
+            state: state.clone(),
+        };
+        if self.0.try_send(request).is_err() {
+            state.store(FAILED, Ordering::Release);
+        }
+        DownloadHandle(state)
+    }
+}
+
+async fn run_downloads(endpoints: Endpoints, mut requests: Receiver<ImageDownloadRequest>) {
+    let mut in_progress = JoinSet::new();
+    while let Some(request) = requests.recv().await {
+        while in_progress.len() >= CONCURRENCY {
+            in_progress.join_next().await;
+        }
+        let client = Url::parse(&request.url).ok().and_then(|url| client(&endpoints, &url));
+        in_progress.spawn(async move {
+            let succeeded = match client {
+                Some(client) => download_with_retries(&client, &request.url, request.bytes).await,
+                None => false,
+            };
+            request
+                .state
+                .store(if succeeded { DONE } else { FAILED }, Ordering::Release);
+        });
+    }
+    while in_progress.join_next().await.is_some() {}
+}
+
+/// For the machines of the target only: an address elsewhere is nothing that a test should dial.
+fn client(endpoints: &Endpoints, url: &Url) -> Option<Client> {
+    let host = url.host_str()?.trim_matches(['[', ']']);
+    let is_target = |endpoint: &&Endpoint| {
+        let ip = endpoint.address.ip();
+        let is_local = ip.is_loopback()
+            && (host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback()));
+        is_local || host.parse() == Ok(ip) || endpoint.tls.as_deref() == Some(host)
+    };
+    let endpoint = endpoints.http.iter().find(is_target)?;
+    let builder = Client::builder()
+        .no_proxy()
+        .timeout(RETRY_TIMEOUT)
+        .redirect(reqwest::redirect::Policy::none());
+    let builder = match (url.scheme(), endpoints.trust().ok()?) {
+        ("https", Some(trust)) => {
+            let name = endpoint.tls.as_deref().unwrap_or(host);
+            builder.use_preconfigured_tls(trust.http(name).ok()?)
+        }
+        ("http", _) => builder,
+        _ => return None,
+    };
+    builder.build().ok()
+}
+
+async fn download_with_retries(client: &Client, url: &str, bytes: u32) -> bool {
+    let started = Instant::now();
+    loop {
+        match attempt(client, url, bytes).await {
+            Some(succeeded) => return succeeded,
+            None if started.elapsed() >= RETRY_TIMEOUT => return false,
+            None => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+/// `None`: it may work later.
+async fn attempt(client: &Client, url: &str, bytes: u32) -> Option<bool> {
+    let range = format!("bytes=0-{}", bytes.saturating_sub(1));
+    let mut response = client.get(url).header("range", range).send().await.ok()?;
+    match response.status().as_u16() {
+        200 | 206 => {}
+        429 | 500..=599 => return None,
+        _ => return Some(false),
+    }
+    let mut remaining = u64::from(bytes);
+    while remaining > 0 {
+        match response.chunk().await.ok()? {
+            Some(chunk) => remaining = remaining.saturating_sub(chunk.len() as u64),
+            None => break,
+        }
+    }
+    // The image may be smaller than what was asked for.
+    Some(remaining < u64::from(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{SocketAddr, TcpListener};
+
+    use super::*;
+
+    /// Serves `status` with a few bytes, and nobody before `after` requests were refused.
+    fn node(status: u16, after: usize) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            for (at, stream) in listener.incoming().enumerate() {
+                let mut stream = stream.unwrap();
+                let mut head = [0; 4_096];
+                let length = stream.read(&mut head).unwrap();
+                assert!(String::from_utf8_lossy(&head[..length]).contains("range: bytes=0-9"));
+                let status = if at < after { 503 } else { status };
+                let _ = write!(
+                    stream,
+                    "HTTP/1.1 {status} X\r\ncontent-length: 4\r\nconnection: close\r\n\r\nimag"
+                );
+            }
+        });
+        address
+    }
+
+    fn succeeded(endpoints: &Endpoints, url: &str) -> bool {
+        let fetch = ImageDownloader::start(endpoints).unwrap().fetch(url, 10);
+        let started = Instant::now();
+        loop {
+            match fetch.outcome() {
+                Some(succeeded) => return succeeded,
+                None if started.elapsed() > RETRY_TIMEOUT => panic!("no end"),
+                None => std::thread::sleep(Duration::from_millis(5)),
+            }
+        }
+    }
+
+    #[test]
+    fn downloads_retry_and_reach_only_the_target() {
+        let address = node(206, 1);
+        let endpoints = Endpoints {
+            http: vec![address.into()],
+            ..Default::default()
+        };
+        assert!(succeeded(&endpoints, &format!("http://{address}/image")));
+        let expired = node(403, 0);
+        assert!(
+            !succeeded(&endpoints, &format!("http://{expired}/image")),
+            "the link has ended"
+        );
+        for foreign_url in ["http://192.0.2.1/image", "ftp://127.0.0.1/image", "image"] {
+            assert!(!succeeded(&endpoints, foreign_url), "{foreign_url}");
+        }
+    }
+}

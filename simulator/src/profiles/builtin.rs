@@ -1,0 +1,74 @@
+//! The profiles that ship, as files anybody can read and copy.
+
+use std::collections::BTreeMap;
+
+use super::DeviceProfile;
+
+const FILES: [(&str, &str); 13] = [
+    ("bad-citizen", include_str!("../../profiles/bad-citizen.toml")),
+    ("constant", include_str!("../../profiles/constant.toml")),
+    ("data-logger", include_str!("../../profiles/data-logger.toml")),
+    ("elevator", include_str!("../../profiles/elevator.toml")),
+    ("firmware-updater", include_str!("../../profiles/firmware-updater.toml")),
+    ("gateway", include_str!("../../profiles/gateway.toml")),
+    ("idle", include_str!("../../profiles/idle.toml")),
+    ("no-ids", include_str!("../../profiles/no-ids.toml")),
+    ("sleeping-sensor", include_str!("../../profiles/sleeping-sensor.toml")),
+    ("smart-meter", include_str!("../../profiles/smart-meter.toml")),
+    ("thermostat", include_str!("../../profiles/thermostat.toml")),
+    ("vehicle", include_str!("../../profiles/vehicle.toml")),
+    ("vibration-sensor", include_str!("../../profiles/vibration-sensor.toml")),
+];
+
+/// Their names, in order.
+pub const NAMES: [&str; FILES.len()] = {
+    let mut names = [""; FILES.len()];
+    let mut at = 0;
+    while at < FILES.len() {
+        names[at] = FILES[at].0;
+        at += 1;
+    }
+    names
+};
+
+/// The text of a shipped profile.
+pub fn source(name: &str) -> Option<&'static str> {
+    FILES.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
+}
+
+/// All of them, by name.
+pub fn builtin_profiles() -> BTreeMap<String, DeviceProfile> {
+    let read = |(name, text): &(&str, &str)| {
+        let profile = toml::from_str(text).expect("a test reads every shipped profile");
+        ((*name).to_owned(), profile)
+    };
+    FILES.iter().map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// But for those that are only a load.
+    #[test]
+    fn builtin_profiles_apply_desired_and_answer_methods() {
+        for (name, profile) in builtin_profiles() {
+            let is_load = ["constant", "idle", "no-ids"].contains(&name.as_str());
+            let obeys = profile.twin.as_ref().is_some_and(|twin| !twin.obey.is_empty());
+            assert_eq!((obeys, profile.methods.is_some()), (!is_load, !is_load), "{name}");
+        }
+    }
+
+    #[test]
+    fn every_builtin_profile_is_valid() {
+        for (name, profile) in builtin_profiles() {
+            let problems = crate::scenario::check::profile_problems(&profile);
+            assert_eq!(problems, [], "{name}");
+            assert!(!profile.title.is_empty() && profile.title.len() < 80, "{name}");
+            assert!(
+                source(&name).unwrap().starts_with('#'),
+                "{name} does not say what it is for"
+            );
+        }
+    }
+}

@@ -1,0 +1,532 @@
+//! The verdict: what was promised by the scenario and by the product, against what happened.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::attribution::{ProblemCause, RunConditions};
+use super::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+use crate::audit::{AuditFindings, AuditInvariant};
+use crate::drive::stats::{LoadCounters, LoadStats};
+use crate::leak_detection::{GrowthFinding, Trend};
+use crate::run::directory::RunFile;
+use crate::scenario::{AbortOn, HumanDuration, RunThresholds, ScopedThresholds};
+
+/// One threshold, and whether it held.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ThresholdCheck {
+    pub name: String,
+    pub limit: String,
+    pub value: String,
+    /// `false` also where nothing could be judged.
+    pub holds: bool,
+    /// Why it says nothing about the server: nothing was measured, or something else decided it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_judged: Option<String>,
+    /// Whose doing it was, where it does not hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub who: Option<ProblemCause>,
+}
+
+impl ThresholdCheck {
+    fn new(name: &str, limit: String, value: String, holds: bool, who: ProblemCause) -> Self {
+        Self {
+            name: name.to_owned(),
+            limit,
+            value,
+            holds,
+            not_judged: None,
+            who: (!holds).then_some(who),
+        }
+    }
+
+    fn not_evaluated(name: &str, limit: String, reason: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            limit,
+            value: "not measured".into(),
+            holds: false,
+            not_judged: Some(reason.to_owned()),
+            who: None,
+        }
+    }
+
+    pub fn mark_not_evaluated(&mut self, reason: &str) {
+        (self.holds, self.who, self.not_judged) = (false, None, Some(reason.to_owned()));
+    }
+
+    pub fn is_failed(&self) -> bool {
+        !self.holds && self.not_judged.is_none()
+    }
+
+    /// For a table.
+    pub fn status_label(&self) -> &'static str {
+        match (self.holds, &self.not_judged) {
+            (true, _) => "holds",
+            (false, None) => "BROKEN",
+            (false, Some(_)) => "NOT JUDGED",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SimulatorVerdict {
+    Pass,
+    /// A promise or a threshold was broken.
+    Violation,
+    /// The test itself failed, or was stopped; says nothing about the product.
+    HarnessFailure,
+}
+
+impl SimulatorVerdict {
+    pub fn exit_code(self) -> u8 {
+        match self {
+            Self::Pass => 0,
+            Self::Violation => 1,
+            Self::HarnessFailure => 75,
+        }
+    }
+}
+
+impl fmt::Display for SimulatorVerdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Pass => "pass",
+            Self::Violation => "violation",
+            Self::HarnessFailure => "no verdict",
+        })
+    }
+}
+
+/// What a fleet, a phase or the whole run did.
+pub struct ThresholdMeasurements<'a> {
+    /// ` of the fleet meters`, or nothing.
+    pub of: &'a str,
+    pub counts: &'a LoadCounters,
+    /// Messages that waited for the server and were not served.
+    pub unserved: u64,
+    pub latency: &'a LatencyPercentiles,
+    /// Acknowledged a second; `None`: nothing was to be sent, or only a whole run can be held to it.
+    pub per_second: Option<f64>,
+}
+
+/// What only the run as a whole is held against.
+pub struct RunLevelInputs<'a> {
+    pub run: &'a RunFile,
+    pub lag: &'a LatencyPercentiles,
+    pub growth: &'a [GrowthFinding],
+    pub conditions: &'a RunConditions,
+}
+
+/// Limits of a fleet, a phase or the whole run.
+pub fn limits(
+    limits: &ScopedThresholds,
+    measured: &ThresholdMeasurements<'_>,
+    conditions: &RunConditions,
+) -> Vec<ThresholdCheck> {
+    let mut found = Vec::new();
+    let (counts, latency) = (measured.counts, measured.latency);
+    let no_data_reason = match counts.unconfirmed {
+        0 => "nothing was acknowledged",
+        _ => "with QoS 0 nothing is ever acknowledged, so there is no latency",
+    };
+    for (name, limit, ms, own_ms) in [
+        ("latency p50", limits.latency_p50, latency.p50, conditions.lag.p50),
+        ("latency p99", limits.latency_p99, latency.p99, conditions.lag.p99),
+        ("latency p99.9", limits.latency_p999, latency.p999, conditions.lag.p999),
+        ("latency max", limits.latency_max, latency.max, conditions.lag.max),
+    ] {
+        let Some(limit) = limit else { continue };
+        let (name, limit_ms) = (format!("{name}{}", measured.of), limit.as_secs_f64() * 1e3);
+        let allowed = format!("at most {}", millis(limit_ms));
+        if latency.count == 0 {
+            found.push(ThresholdCheck::not_evaluated(&name, allowed, no_data_reason));
+            continue;
+        }
+        let mut check = ThresholdCheck::new(&name, allowed, millis(ms), ms <= limit_ms, conditions.likely_cause());
+        if let (false, Some((who, reason))) = (check.holds, conditions.non_server_cause(ms, own_ms, limit_ms)) {
+            (check.who, check.not_judged) = (Some(who), Some(reason));
+        }
+        found.push(check);
+    }
+    let completed = counts.acked + counts.refused + measured.unserved;
+    for (name, limit, part, who) in [
+        (
+            "refused",
+            limits.refused_share_max,
+            counts.refused,
+            ProblemCause::Product,
+        ),
+        (
+            "unknown",
+            limits.unknown_share_max,
+            measured.unserved,
+            conditions.likely_cause(),
+        ),
+    ] {
+        let Some(limit) = limit else { continue };
+        let (name, allowed) = (
+            format!("share {name}{}", measured.of),
+            format!("at most {:.3} %", limit * 100.0),
+        );
+        if completed == 0 {
+            found.push(ThresholdCheck::not_evaluated(&name, allowed, no_data_reason));
+            continue;
+        }
+        let share = part as f64 / completed as f64;
+        let value = format!("{:.3} %", share * 100.0);
+        found.push(ThresholdCheck::new(&name, allowed, value, share <= limit, who));
+    }
+    if let (Some(limit), Some(reached)) = (limits.throughput_min, measured.per_second) {
+        let name = format!("throughput{}", measured.of);
+        let allowed = format!("at least {}/s", rate(limit));
+        // Everything that was due came through: there was no more.
+        let all_acked = counts.refused + measured.unserved == 0 && !conditions.is_saturated();
+        let who = if all_acked {
+            ProblemCause::Generator
+        } else {
+            conditions.likely_cause()
+        };
+        found.push(ThresholdCheck::new(
+            &name,
+            allowed,
+            format!("{}/s", rate(reached)),
+            reached >= limit,
+            who,
+        ));
+    }
+    found
+}
+
+/// Limits that only the run as a whole has.
+pub fn check_run_thresholds(
+    thresholds: &RunThresholds,
+    counts: &LoadCounters,
+    inputs: &RunLevelInputs<'_>,
+) -> Vec<ThresholdCheck> {
+    let mut found = Vec::new();
+    let conditions = inputs.conditions;
+    if let Some(limit) = thresholds.send_lag_p99 {
+        let (limit_ms, ms) = (limit.as_secs_f64() * 1e3, inputs.lag.p99);
+        let allowed = format!("at most {}", millis(limit_ms));
+        found.push(match inputs.lag.count {
+            0 => ThresholdCheck::not_evaluated("send lag p99", allowed, "nothing was sent at a time that was planned"),
+            _ => ThresholdCheck::new(
+                "send lag p99",
+                allowed,
+                millis(ms),
+                ms <= limit_ms,
+                ProblemCause::Generator,
+            ),
+        });
+    }
+    if let (Some(limit), true) = (thresholds.connected_share_min, inputs.run.is_complete()) {
+        let share = f64::from(inputs.run.connected_at_end) / f64::from(inputs.run.devices.max(1));
+        found.push(ThresholdCheck::new(
+            "devices connected at the end",
+            format!("at least {:.1} %", limit * 100.0),
+            format!("{:.1} %", share * 100.0),
+            share >= limit,
+            conditions.likely_cause(),
+        ));
+    }
+    if let Some(limit) = thresholds.disconnects_max {
+        let (allowed, value) = (format!("at most {limit}"), counts.lost.to_string());
+        found.push(ThresholdCheck::new(
+            "connections lost",
+            allowed,
+            value,
+            counts.lost <= limit,
+            conditions.likely_cause(),
+        ));
+    }
+    if let Some(limit) = thresholds.memory_growth_max {
+        found.extend(memory(limit, inputs.growth));
+    }
+    found
+}
+
+fn memory(limit: f64, growth: &[GrowthFinding]) -> Vec<ThresholdCheck> {
+    let allowed = format!("at most {limit} MiB/h");
+    let memory = growth.iter().filter(|growth| growth.figure == "memory");
+    let check = |growth: &GrowthFinding| {
+        let name = format!("memory growth of node {}", growth.node.unwrap_or(0));
+        if growth.trend == Trend::Unknown {
+            return ThresholdCheck::not_evaluated(
+                &name,
+                allowed.clone(),
+                "the run was too short to tell growth from chance",
+            );
+        }
+        let holds = growth.slope.is_none_or(|slope| slope.low <= limit);
+        ThresholdCheck::new(
+            &name,
+            allowed.clone(),
+            growth.text.clone(),
+            holds,
+            ProblemCause::Product,
+        )
+    };
+    let found: Vec<ThresholdCheck> = memory.map(check).collect();
+    match found.is_empty() {
+        true => vec![ThresholdCheck::not_evaluated(
+            "memory growth",
+            allowed,
+            "no node told its memory",
+        )],
+        false => found,
+    }
+}
+
+/// A limit that shall end the run and is broken by what there is so far.
+pub fn abort_reason(thresholds: &RunThresholds, total: &LoadStats) -> Option<String> {
+    let latency = LatencyPercentiles::from(&total.latency);
+    let late = |name: &str, limit: Option<HumanDuration>, ms: f64| {
+        let limit_ms = limit?.as_secs_f64() * 1e3;
+        (ms > limit_ms).then(|| format!("{name} is {}, allowed is at most {}", millis(ms), millis(limit_ms)))
+    };
+    let counts = &total.counts;
+    thresholds.abort_on.iter().find_map(|on| match on {
+        AbortOn::LatencyP50 => late("latency p50", thresholds.latency_p50, latency.p50),
+        AbortOn::LatencyP99 => late("latency p99", thresholds.latency_p99, latency.p99),
+        AbortOn::LatencyP999 => late("latency p99.9", thresholds.latency_p999, latency.p999),
+        AbortOn::LatencyMax => late("latency max", thresholds.latency_max, latency.max),
+        AbortOn::RefusedShareMax => {
+            let limit = thresholds.refused_share_max?;
+            let share = counts.refused as f64 / (counts.acked + counts.refused).max(1) as f64;
+            let is = || {
+                format!(
+                    "share refused is {:.3} %, allowed is at most {:.3} %",
+                    share * 100.0,
+                    limit * 100.0
+                )
+            };
+            (share > limit).then(is)
+        }
+        AbortOn::DisconnectsMax => {
+            let limit = thresholds.disconnects_max?;
+            (counts.lost > limit).then(|| format!("connections lost is {}, allowed is at most {limit}", counts.lost))
+        }
+    })
+}
+
+/// What the verdict rests on.
+pub struct VerdictInputs<'a> {
+    pub run: &'a RunFile,
+    pub counts: &'a LoadCounters,
+    pub unserved: u64,
+    pub checks: &'a [ThresholdCheck],
+    pub audit: Option<&'a AuditFindings>,
+    pub conditions: &'a RunConditions,
+    /// Faults of the simulator.
+    pub harness_failures: &'a [String],
+    /// The scenario has something to send.
+    pub sends: bool,
+}
+
+/// The verdict and the reasons for it, the weightiest first.
+pub fn verdict(case: &VerdictInputs<'_>) -> (SimulatorVerdict, Vec<String>) {
+    let violations = violation_reasons(case);
+    if !violations.is_empty() {
+        return (SimulatorVerdict::Violation, violations);
+    }
+    let reasons = inconclusive_reasons(case);
+    if !reasons.is_empty() {
+        return (SimulatorVerdict::HarnessFailure, reasons);
+    }
+    let mut summary = format!("held for {}", format_duration(case.run.ended_us.unwrap_or(0)));
+    if case.unserved > 0 {
+        summary += &format!(
+            "; {} messages that were due were never served, and no threshold forbids that",
+            grouped(case.unserved)
+        );
+    }
+    (SimulatorVerdict::Pass, vec![summary])
+}
+
+fn violation_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if let Some(audit) = case.audit {
+        let violations = audit.counts.iter().map(|(fact, count)| {
+            let who = violation_cause(*fact, audit);
+            format!("{fact} is broken {count} times ({who})")
+        });
+        reasons.extend(violations);
+    }
+    let ended = case.run.aborted.iter();
+    reasons.extend(ended.map(|reason| format!("ended early: {reason} ({})", case.conditions.likely_cause())));
+    let failed = case.checks.iter().filter(|check| check.is_failed());
+    reasons.extend(failed.map(|check| {
+        let who = check.who.unwrap_or_default();
+        format!("{} is {}, allowed is {} ({who})", check.name, check.value, check.limit)
+    }));
+    reasons
+}
+
+/// Who breaks a promise about what is stored: the product, unless somebody deleted what is missing.
+fn violation_cause(fact: AuditInvariant, audit: &AuditFindings) -> String {
+    let is_about_loss = matches!(
+        fact,
+        AuditInvariant::AckedSurvive | AuditInvariant::TwinWritesSurvive | AuditInvariant::SeqGapFree
+    );
+    match audit.deleted.first() {
+        Some(device) if is_about_loss => {
+            let count = audit.deleted.len();
+            format!("{count} devices are not registered any more, or anew, such as {device}: somebody deleted them, or the product lost them; {}", ProblemCause::Unclear)
+        }
+        _ => ProblemCause::Product.to_string(),
+    }
+}
+
+/// Why nobody can say that everything held.
+fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
+    let (run, counts, conditions) = (case.run, case.counts, case.conditions);
+    let mut reasons = case.harness_failures.to_vec();
+    if let Some(reason) = &run.incomplete {
+        reasons.push(format!("incomplete: {reason}"));
+    }
+    if run.ended_us.is_none() {
+        reasons
+            .push("the run was broken off, or still goes on; `holdfast sim run DIR --resume` goes on with it".into());
+    }
+    if counts.sent > 0 && counts.acked == 0 && counts.unconfirmed < counts.sent {
+        reasons.push("nothing was acknowledged, so nothing was tested".into());
+    }
+    if counts.connects == 0 {
+        reasons.push("no device ever connected, so nothing was tested".into());
+    } else if case.sends && counts.sent + counts.dropped + counts.reports == 0 {
+        reasons.push("nothing was sent, so nothing was tested: the run was shorter than the devices' intervals".into());
+    }
+    if conditions.taken_over > 0 {
+        reasons.push(format!(
+            "{} ({})",
+            conditions.takeover_message(),
+            ProblemCause::SomebodyElse
+        ));
+    }
+    // A few that misbehave say nothing about the rest.
+    let are_many = conditions.repeatedly_closed * 10 >= u64::from(run.devices);
+    reasons.extend(conditions.repeated_close_message().filter(|_| are_many));
+    reasons.extend(conditions.unresponsive_message().filter(|_| counts.acked > 0));
+    for check in case.checks {
+        if let Some(reason) = &check.not_judged {
+            let cause_suffix = check.who.map_or(String::new(), |who| format!(" ({who})"));
+            reasons.push(format!("{} could not be judged: {reason}{cause_suffix}", check.name));
+        }
+    }
+    reasons.extend(case.audit.and_then(|audit| empty_audit_reason(audit, counts)));
+    reasons
+}
+
+/// An audit that had nothing in its hands proves nothing.
+fn empty_audit_reason(audit: &AuditFindings, counts: &LoadCounters) -> Option<String> {
+    let checked = audit.acked - audit.expired.min(audit.acked);
+    if counts.acked == 0 || checked > 0 {
+        return None;
+    }
+    Some(match audit.expired {
+        0 => {
+            "the audit looked at none of the acknowledged messages: the scenario or the history is not that of this run"
+                .into()
+        }
+        _ => "the audit found nothing to judge: retention has removed every acknowledged message since".into(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: ScopedThresholds = ScopedThresholds {
+        latency_p50: None,
+        latency_p99: Some(HumanDuration(std::time::Duration::from_millis(100))),
+        latency_p999: None,
+        latency_max: None,
+        throughput_min: None,
+        refused_share_max: Some(0.5),
+        unknown_share_max: None,
+    };
+
+    fn evaluate_limits(p99: f64, counts: LoadCounters, conditions: &RunConditions) -> Vec<ThresholdCheck> {
+        let latency = LatencyPercentiles {
+            count: counts.acked,
+            p99,
+            ..Default::default()
+        };
+        let measured = ThresholdMeasurements {
+            of: "",
+            counts: &counts,
+            unserved: 0,
+            latency: &latency,
+            per_second: None,
+        };
+        limits(&LIMIT, &measured, conditions)
+    }
+
+    /// Nothing was acknowledged: neither limit holds, and neither is broken.
+    #[test]
+    fn limit_without_data_is_not_evaluated() {
+        let counts = LoadCounters {
+            sent: 10,
+            unconfirmed: 10,
+            ..Default::default()
+        };
+        for check in evaluate_limits(0.0, counts, &RunConditions::default()) {
+            assert!(!check.holds && !check.is_failed(), "{check:?}");
+            assert!(check.not_judged.unwrap().contains("QoS 0"));
+        }
+    }
+
+    /// Rows: latency, the generator's own delay, connections taken over; and whose doing it is, if it is judged.
+    #[test]
+    fn failed_limit_names_its_cause() {
+        let counts = LoadCounters {
+            acked: 1_000,
+            ..Default::default()
+        };
+        for (p99, lag, taken_over, is_failed, who) in [
+            (90.0, 0.0, 0, false, None),
+            (300.0, 5.0, 0, true, Some(ProblemCause::Product)),
+            (300.0, 250.0, 0, false, Some(ProblemCause::Generator)),
+            (300.0, 5.0, 3, false, Some(ProblemCause::SomebodyElse)),
+        ] {
+            let conditions = RunConditions {
+                taken_over,
+                lag: LatencyPercentiles {
+                    p99: lag,
+                    ..Default::default()
+                },
+                ..Default::default()
+            };
+            let check = evaluate_limits(p99, counts, &conditions).remove(0);
+            assert_eq!(
+                (check.is_failed(), check.who),
+                (is_failed, who),
+                "{p99} {lag} {taken_over}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_abort_on_limits_abort_a_run() {
+        let mut thresholds = RunThresholds {
+            latency_max: Some(HumanDuration::millis(10)),
+            disconnects_max: Some(2),
+            abort_on: vec![AbortOn::DisconnectsMax],
+            ..Default::default()
+        };
+        let mut total = LoadStats::default();
+        total.latency.record(20_000).unwrap();
+        total.counts.lost = 2;
+        assert_eq!(abort_reason(&thresholds, &total), None);
+        total.counts.lost = 3;
+        assert!(abort_reason(&thresholds, &total)
+            .unwrap()
+            .starts_with("connections lost is 3"));
+        thresholds.abort_on = vec![AbortOn::LatencyMax];
+        assert!(abort_reason(&thresholds, &total)
+            .unwrap()
+            .starts_with("latency max is 20 ms"));
+    }
+}

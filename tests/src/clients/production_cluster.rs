@@ -1,0 +1,189 @@
+//! Production nodes as a person sets them up: a file each, the program started on it, its standard
+//! output apart from its log. Ended with the test.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use nix::sys::signal::{kill, Signal};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use super::dev::{binary, free_ports};
+use super::http::TestHttpClient;
+
+/// One to seven founders of a cluster.
+pub struct ProductionCluster {
+    dir: TempDir,
+    base: u16,
+    children: Vec<Option<Child>>,
+    starts: Vec<usize>,
+}
+
+impl ProductionCluster {
+    /// Writes the files; `more` is added to each, `security` to that section.
+    ///
+    /// # Panics
+    /// When the disk refuses.
+    pub fn configure(nodes: u16, security: &str, more: &str) -> Self {
+        let dir = tempfile::Builder::new().prefix("holdfast-founders-").tempdir();
+        let cluster = Self {
+            dir: dir.expect("a temporary directory"),
+            base: free_ports(nodes * 10),
+            children: (0..nodes).map(|_| None).collect(),
+            starts: vec![0; usize::from(nodes)],
+        };
+        let member = |id: usize| {
+            let [mqtt, http, peer] = cluster.ports(id);
+            format!(
+                "  {{ id = {id}, peer = \"{peer}\", mqtt = \"{mqtt}\", http = \"{http}\", zone = \"zone-{id}\" }},\n"
+            )
+        };
+        let members: String = cluster.ids().map(member).collect();
+        let replication = if nodes < 3 { 1 } else { 3 };
+        for id in cluster.ids() {
+            let [mqtt, http, peer] = cluster.ports(id);
+            let text = format!(
+                "[node]\nid = {id}\ndata_dir = \"data-{id}\"\nzone = \"zone-{id}\"\nworkers = 1\n\n\
+                 [cluster]\nid = \"founders\"\nsecret = \"a-secret-of-this-test\"\nshards = 4\n\
+                 replication = {replication}\nmembers = [\n{members}]\n\n\
+                 [listen]\nmqtt = \"{mqtt}\"\nhttp = \"{http}\"\npeer = \"{peer}\"\n\n\
+                 [security]\nmode = \"production\"\n{security}\n\n{more}\n"
+            );
+            fs::write(cluster.config(id), text).expect("written");
+            let mode = fs::Permissions::from_mode(0o600);
+            fs::set_permissions(cluster.config(id), mode).expect("it holds secrets");
+        }
+        cluster
+    }
+
+    fn ports(&self, id: usize) -> [SocketAddr; 3] {
+        let first = self.base + 10 * (u16::try_from(id).expect("few") - 1);
+        [0, 1, 2].map(|more| SocketAddr::from(([127, 0, 0, 1], first + more)))
+    }
+
+    pub fn ids(&self) -> std::ops::RangeInclusive<usize> {
+        1..=self.children.len()
+    }
+
+    pub fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    pub fn config(&self, id: usize) -> PathBuf {
+        self.path().join(format!("node-{id}.toml"))
+    }
+
+    pub fn data(&self, id: usize) -> PathBuf {
+        self.path().join(format!("data-{id}"))
+    }
+
+    /// Starts a node, with variables on top of the test's own. Returns at once.
+    ///
+    /// # Panics
+    /// When the program cannot be started.
+    pub fn start_with(&mut self, id: usize, variables: &[(&str, &str)]) {
+        let start = self.starts[id - 1] + 1;
+        self.starts[id - 1] = start;
+        let file = |kind: &str| File::create(self.path().join(format!("node-{id}.{start}.{kind}"))).expect("made");
+        let mut node = Command::new(binary());
+        node.args(["node", "--config"])
+            .arg(self.config(id))
+            .envs(variables.iter().copied());
+        let child = node.stdout(file("out")).stderr(file("log")).spawn();
+        self.children[id - 1] = Some(child.expect("the program can be started"));
+    }
+
+    pub fn start(&mut self, id: usize) {
+        self.start_with(id, &[]);
+    }
+
+    pub fn start_all(&mut self) {
+        self.ids().for_each(|id| self.start(id));
+    }
+
+    /// What a node said in its latest run, on standard output and in its log.
+    pub fn output(&self, id: usize) -> (String, String) {
+        let start = self.starts[id - 1];
+        let file = |kind: &str| fs::read_to_string(self.path().join(format!("node-{id}.{start}.{kind}")));
+        (file("out").unwrap_or_default(), file("log").unwrap_or_default())
+    }
+
+    /// `kill -9`.
+    pub fn kill(&mut self, id: usize) {
+        if let Some(mut child) = self.children[id - 1].take() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
+    /// The exit code of a node that ends by itself; `None` while it runs.
+    pub fn exit_code(&mut self, id: usize) -> Option<i32> {
+        let status = self.children[id - 1].as_mut()?.try_wait().expect("a child of ours")?;
+        status.code()
+    }
+
+    /// # Panics
+    /// When the node does not run.
+    pub fn signal(&self, id: usize, signal: Signal) {
+        let child = self.children[id - 1].as_ref().expect("it runs");
+        let pid = Pid::from_raw(i32::try_from(child.id()).expect("a pid"));
+        kill(pid, signal).expect("it runs");
+    }
+
+    pub fn http(&self, id: usize, token: &str) -> TestHttpClient {
+        TestHttpClient::new(self.ports(id)[1], token)
+    }
+
+    pub fn http_at(&self, id: usize) -> SocketAddr {
+        self.ports(id)[1]
+    }
+
+    pub fn mqtt_at(&self, id: usize) -> SocketAddr {
+        self.ports(id)[0]
+    }
+
+    /// Every file in the nodes' data directories.
+    pub fn files(&self) -> Vec<PathBuf> {
+        let mut found = Vec::new();
+        let mut pending: Vec<PathBuf> = self.ids().map(|id| self.data(id)).collect();
+        while let Some(dir) = pending.pop() {
+            let Ok(entries) = fs::read_dir(&dir) else { continue };
+            for entry in entries.flatten() {
+                let path = entry.path();
+                if path.is_dir() {
+                    pending.push(path);
+                } else {
+                    found.push(path);
+                }
+            }
+        }
+        found
+    }
+
+    /// The files in which one of the texts stands.
+    pub fn files_with(&self, texts: &[&[u8]]) -> Vec<PathBuf> {
+        let contains_any = |path: &PathBuf| {
+            let bytes = fs::read(path).unwrap_or_default();
+            let has = |text: &&[u8]| bytes.windows(text.len()).any(|window| window == *text);
+            texts.iter().any(has)
+        };
+        self.files().into_iter().filter(contains_any).collect()
+    }
+}
+
+impl Drop for ProductionCluster {
+    fn drop(&mut self) {
+        for id in self.ids() {
+            if std::thread::panicking() {
+                let (_, log) = self.output(id);
+                let tail: Vec<_> = log.lines().rev().take(15).collect();
+                eprintln!("--- the end of node {id}'s log");
+                tail.iter().rev().for_each(|line| eprintln!("{line}"));
+            }
+            self.kill(id);
+        }
+    }
+}
