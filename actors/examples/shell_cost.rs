@@ -1,8 +1,8 @@
-//! What the actor layer costs: resident bytes per active and per passive device, CPU per message.
+//! Benchmarks the actor layer: resident bytes per active and per passivated device, and CPU time per message.
 //!
-//! Prints one JSON line. `cargo run --release -p actors --example shell_cost [DEVICES]`
-//! (default 100,000). The journal settles at once and the store makes up its devices, so that
-//! nothing but the actor layer is measured; `core_ns` is the same work without actors.
+//! Prints one JSON line. Run it with `cargo run --release -p actors --example shell_cost [DEVICES]` (default 100,000).
+//! The journal completes writes immediately and the store synthesizes its devices, so only the actor layer is measured.
+//! `core_ns` is the same work without actors.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,9 +21,9 @@ use actors::time::{Clock, Timestamp};
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const IDLE_MS: u64 = 1_000;
-/// Delivered before the actors get their turn, as a gateway's batch is.
+/// Number of messages delivered before the actors run, like a gateway's batch.
 const BATCH: u64 = 256;
-/// How often all devices become passive and as many others active, between two looks at memory.
+/// Number of times all devices are passivated and replaced by new ones between two memory samples.
 const PASSIVE_ROUNDS: u64 = 4;
 const PAGE_BYTES: u64 = 4096;
 
@@ -32,7 +32,7 @@ struct ImmediateJournal(Cell<u64>);
 impl EventJournal for ImmediateJournal {
     fn submit(&self, item: Submission) -> Ticket {
         self.0.set(self.0.get() + 1);
-        let answer = item.outcome.expect("all that is sent here is accepted");
+        let answer = item.outcome.expect("all benchmark commands are accepted");
         item.reply.send(Ok(CallReply { answer, receipt: None }));
         Ticket(self.0.get())
     }
@@ -42,7 +42,7 @@ impl EventJournal for ImmediateJournal {
     }
 }
 
-/// Every device is registered and connected and has sent nothing yet.
+/// A store in which every device is registered, connected and has not sent anything.
 struct ConnectedDeviceStore(DeviceState);
 
 impl DeviceStateSource for ConnectedDeviceStore {
@@ -79,7 +79,7 @@ fn main() -> io::Result<()> {
 
 async fn measure(devices: u64) -> io::Result<()> {
     let mut bench = ShellBenchmark::new(devices);
-    // Buffers of batches and the runtime's own queues are nobody's device.
+    // Warm up, so that batch buffers and runtime queues are not attributed to devices.
     bench.telemetry(BATCH, 1..=1).await?;
     bench.passivate_all().await?;
 
@@ -94,7 +94,7 @@ async fn measure(devices: u64) -> io::Result<()> {
     bench.telemetry(devices, 41..=60).await?;
     let message_ns = (cpu_ns()? - cpu) / (bench.sent - sent);
 
-    // The allocator keeps what was freed; if others can live in it, nothing was left behind.
+    // The allocator retains freed memory. If new devices fit into it, passivation leaked nothing.
     let mut resident = [0; 2];
     for resident in &mut resident {
         for _ in 0..PASSIVE_ROUNDS {
@@ -126,7 +126,7 @@ impl ShellBenchmark {
             store: Rc::new(ConnectedDeviceStore(connected())),
             spawn: local_set_spawner(),
             limits: HostLimits {
-                active_max: usize::try_from(devices).expect("a count of devices fits memory"),
+                active_max: usize::try_from(devices).expect("the device count fits in usize"),
                 passivate_after_ms: IDLE_MS,
                 ..HostLimits::default()
             },
@@ -140,13 +140,13 @@ impl ShellBenchmark {
         }
     }
 
-    /// Each device sends the telemetry with these ordinals.
+    /// Sends one telemetry message per device for each ordinal.
     async fn telemetry(&mut self, devices: u64, ordinals: std::ops::RangeInclusive<u64>) -> io::Result<()> {
         for ordinal in ordinals {
             for device in 0..devices {
                 let replies = Arc::clone(&self.replies);
                 let reply = ReplyTo::new(move |result| {
-                    result.expect("nothing is refused here");
+                    result.expect("no benchmark command is rejected");
                     replies.fetch_add(1, Ordering::Relaxed);
                 });
                 self.host
@@ -177,17 +177,17 @@ impl ShellBenchmark {
 }
 
 fn key(device: u64) -> DeviceKey {
-    let id = DeviceId::parse(&format!("device-{device:08}")).expect("the name obeys the rules");
+    let id = DeviceId::parse(&format!("device-{device:08}")).expect("the device ID is valid");
     DeviceKey::new(TenantId::DEFAULT, id)
 }
 
-/// A QoS 1 publish without a message id, which is what most devices send.
+/// A QoS 1 publish without a message ID, the most common kind of message.
 fn telemetry(ordinal: u64) -> Command {
     Command::RecordTelemetry {
         origin: WriteOrigin::Session {
             fence: Fence { generation: 1, ordinal },
             delivery: Some(PublishDelivery {
-                packet_id: u16::try_from(ordinal).expect("few messages are sent"),
+                packet_id: u16::try_from(ordinal).expect("ordinals fit in a packet ID"),
                 dup: false,
                 digest: ordinal.wrapping_mul(0x9E37_79B9_7F4A_7C15),
             }),
@@ -226,14 +226,14 @@ fn connected() -> DeviceState {
 }
 
 fn execute(key: &DeviceKey, state: &mut DeviceState, command: &Command) {
-    let events = decide(key, state, command, &Policy::default(), NOW).expect("the command is acceptable");
+    let events = decide(key, state, command, &Policy::default(), NOW).expect("the command is valid");
     for event in &events {
-        apply(state, event, NOW).expect("a decided event fits");
+        apply(state, event, NOW).expect("a decided event can be applied");
     }
     std::hint::black_box(answer(&key.device, state, state, command, &events));
 }
 
-/// CPU of one telemetry without actors, host and reply: making, deciding and applying it.
+/// CPU time to create, decide and apply one telemetry command, without actors, host or reply.
 fn core_ns(messages: u64) -> io::Result<u64> {
     let mut state = connected();
     let cpu = cpu_ns()?;
@@ -255,7 +255,7 @@ fn resident_bytes() -> io::Result<u64> {
     number("/proc/self/statm", 1).map(|pages| pages * PAGE_BYTES)
 }
 
-/// CPU time of this thread, which is the only one.
+/// CPU time of the current thread, the only one in the process.
 fn cpu_ns() -> io::Result<u64> {
     number("/proc/thread-self/schedstat", 0)
 }

@@ -1,7 +1,7 @@
-//! Who caused a change, and what there was before and after it, as the audit log keeps it.
+//! Audit data for a change: who requested it, and the state before and after.
 //!
-//! Travels with a command and comes to lie in the log with the events it caused. Knows nothing of
-//! how records are chained; that is `cluster`'s.
+//! The data is attached to a command and written to the log with the resulting events. Chaining the audit records is
+//! done in `cluster`.
 
 use std::cell::Cell;
 
@@ -11,30 +11,30 @@ use serde_json::Value;
 
 use crate::id::NodeId;
 
-/// Bytes of each word of [`AuditOrigin`].
+/// Maximum size of each short text field of [`AuditOrigin`], in bytes.
 pub const FIELD_BYTES_MAX: usize = 128;
-/// Bytes of a text that says what there was before, or after.
+/// Maximum size of a before or after value, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
-/// Who asked for something, over which door.
+/// The caller, origin and operation of an audited request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct AuditOrigin {
     /// `config`, `token:ID`, `join:ID`, `enrollment:ID`, `node-N`, `nobody`, `others`.
     pub who: String,
-    /// What people call it; may be empty.
+    /// The caller's display name; may be empty.
     pub name: String,
-    /// The address it came from.
+    /// The client address.
     pub from: String,
-    /// The node that it came to.
+    /// The node that received the request.
     pub node: NodeId,
     /// The operation, such as `PATCH /api/v1/devices/{id}/twin`.
     pub what: String,
-    /// JSON that says more of it than the device's state does; may be empty.
+    /// JSON with request details that the device's state does not show; may be empty.
     pub detail: String,
 }
 
 impl AuditOrigin {
-    /// No longer than may be stored.
+    /// Truncates the fields to their storage limits. An oversized `detail` is dropped.
     #[must_use]
     pub fn truncated(self) -> Self {
         Self {
@@ -52,26 +52,26 @@ impl AuditOrigin {
     }
 }
 
-/// How much of a chain of records is kept. From the leader's policy, so that all replicas forget
-/// alike.
+/// Retention limits of an audit chain. They come from the leader's policy, so that all replicas delete the same
+/// records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct AuditRetention {
-    /// Records; at most a sixteenth more at times.
+    /// Maximum number of records; may be exceeded temporarily by up to 1/16.
     pub records_max: u32,
     pub age_secs: u32,
 }
 
-/// What the log of a device's shard says of a command beside its events.
+/// The audit data that a shard's log stores with a command's events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct AuditedChange {
     pub by: AuditOrigin,
-    /// JSON, or empty. Never a secret: keys are told as digests.
+    /// JSON, or empty. Never contains secrets: keys are recorded as digests.
     pub before: String,
     pub after: String,
     pub keep: AuditRetention,
 }
 
-/// At most `bytes_max` bytes of `text`, whole characters.
+/// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
 pub fn truncate_utf8(mut text: String, bytes_max: usize) -> String {
     if text.len() > bytes_max {
         let mut end = bytes_max;
@@ -83,7 +83,7 @@ pub fn truncate_utf8(mut text: String, bytes_max: usize) -> String {
     text
 }
 
-/// The value as it is stored: its text, or where that is too long its size and digest.
+/// The stored form of a value: its JSON text or, if that is too long, its size and digest.
 pub fn bounded_text(value: &Value) -> String {
     let text = match value {
         Value::Null => return String::new(),
@@ -95,7 +95,7 @@ pub fn bounded_text(value: &Value) -> String {
     serde_json::json!({ "bytes": text.len(), "sha256": digest(text.as_bytes()) }).to_string()
 }
 
-/// The first half of SHA-256, in hexadecimal digits: tells things apart and gives nothing away.
+/// The first half of the SHA-256 of `bytes`, in hexadecimal. Distinguishes values without revealing them.
 pub fn digest(bytes: &[u8]) -> String {
     use sha2::{Digest, Sha256};
     short_hex(&Sha256::digest(bytes))
@@ -106,16 +106,16 @@ pub(crate) fn short_hex(hash: &[u8]) -> String {
     hash.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Reads a value that holds one of its own kind, once: bytes from outside must not nest without end.
+/// Deserializes a recursive value with at most one level of nesting, so that untrusted input cannot nest without limit.
 ///
 /// # Errors
-/// It lies within another one.
+/// Fails if the value is nested within another one.
 pub fn unnested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     thread_local! {
         static INSIDE: Cell<bool> = const { Cell::new(false) };
     }
     if INSIDE.with(|inside| inside.replace(true)) {
-        return Err(D::Error::custom("an audited command within another"));
+        return Err(D::Error::custom("audited commands cannot be nested"));
     }
     let value = T::deserialize(from);
     INSIDE.with(|inside| inside.set(false));

@@ -6,14 +6,14 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 
-/// A limit, and how much all tenants use of it.
+/// A limit and its total usage by all tenants.
 #[derive(Debug)]
 pub struct SharedBudget {
     used: AtomicUsize,
     limit: AtomicUsize,
 }
 
-/// One tenant's use of a [`SharedBudget`]. The owner of the budget keeps one for each tenant.
+/// One tenant's usage of a [`SharedBudget`]. The owner of the budget keeps one for each tenant.
 #[derive(Debug)]
 pub struct TenantBudget {
     shared: Arc<SharedBudget>,
@@ -21,7 +21,7 @@ pub struct TenantBudget {
     rejections: AtomicU64,
 }
 
-/// Why capacity was not granted.
+/// The reason a capacity request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BudgetError {
     /// The limit is reached.
@@ -65,7 +65,7 @@ impl TenantBudget {
     /// capacity, so that a small reservation cannot lock out a large message.
     ///
     /// # Errors
-    /// Nothing was acquired.
+    /// Fails if the limit or the tenant's share is exhausted. Nothing is acquired then.
     pub fn try_acquire(&self, amount: usize, tenants: usize) -> Result<(), BudgetError> {
         let (limit, tenants) = (self.shared.limit(), tenants.max(1));
         let reservation = limit / 2 / tenants;
@@ -124,7 +124,11 @@ mod tests {
         let (busy, quiet) = (&all[0], &all[1]);
         assert_eq!(busy.try_acquire(80, 2), Ok(()));
         assert_eq!(busy.try_acquire(11, 2), Err(BudgetError::Share));
-        assert_eq!(quiet.try_acquire(40, 2), Ok(()), "it holds nothing");
+        assert_eq!(
+            quiet.try_acquire(40, 2),
+            Ok(()),
+            "a tenant that holds nothing may use any free capacity"
+        );
         assert_eq!(quiet.try_acquire(1, 2), Err(BudgetError::Limit));
         assert_eq!((busy.take_rejections(), quiet.take_rejections()), (Some(1), None));
         assert_eq!(busy.take_rejections(), None);

@@ -1,6 +1,6 @@
-//! Reads the event time of a message: when the device measured it, as opposed to when it was stored.
+//! Reads a message's event time: when the device took the measurement, as opposed to when the message was stored.
 //!
-//! Pure. A value that could be misread is an error and never a guess.
+//! The functions are pure. An ambiguous value is an error and is never guessed.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use crate::time::Timestamp;
 pub const DEVICE_TIME_PROPERTY: &str = "hf-device-time";
 /// The property in which Azure's SDKs send the device's time.
 pub const AZURE_TIME_PROPERTY: &str = "iothub-creation-time-utc";
-/// Its name in the property bag of an MQTT topic.
+/// The name of that property in the property bag of an MQTT topic.
 pub const AZURE_BAG_TIME_PROPERTY: &str = "$.ctime";
 /// In order of precedence.
 const TIME_PROPERTIES: [&str; 3] = [DEVICE_TIME_PROPERTY, AZURE_BAG_TIME_PROPERTY, AZURE_TIME_PROPERTY];
@@ -23,31 +23,31 @@ const TIME_PROPERTIES: [&str; 3] = [DEVICE_TIME_PROPERTY, AZURE_BAG_TIME_PROPERT
 /// and other dates come from a clock that was not set.
 const PLAUSIBLE_EPOCH_MS: Range<u64> = 1_000_000_000_000..4_102_444_800_000;
 
-/// Where the event time of a message comes from.
+/// The source of a message's event time.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TimeSource {
-    /// The protocol: [`TelemetryMessage::device_time`].
+    /// The time sent through the protocol: [`TelemetryMessage::device_time`].
     Device,
     /// A field of the body, or a property.
     Field(FieldPath),
 }
 
-/// Why the event time of a message cannot be read. The text follows the name of the field.
+/// The reason a message's event time cannot be read. The message is appended to the field name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
     #[error("is missing")]
     Missing,
-    #[error("is neither RFC 3339 with a time zone nor a number since 1970")]
+    #[error("is neither an RFC 3339 timestamp with a time zone nor a Unix timestamp")]
     Malformed,
     #[error("is not a time between September 2001 and 2100; check the device's clock")]
     Implausible,
 }
 
 impl TimeSource {
-    /// Parses the `time` option of a rule or a series. `None`: the time of storing.
+    /// Parses the `time` option of a rule or a series. `None` means the time at which the message was stored.
     ///
     /// # Errors
-    /// Lists the valid options.
+    /// Fails on an invalid option; the message lists the valid ones.
     pub fn parse(text: &str) -> Result<Option<Self>, String> {
         match text.trim() {
             "stored" => return Ok(None),
@@ -65,8 +65,8 @@ impl TimeSource {
         match FieldPath::parse_list(text, ExprDialect::Rule).as_deref() {
             Ok([name]) if is_field(name) => Ok(Some(Self::Field(name.clone()))),
             _ => Err(format!(
-                "time is \"stored\", \"device\" or a field of the message such as \"body.ts\" or \"properties.ts\", \
-                 not {text:?}"
+                "time must be \"stored\", \"device\" or a message field such as \"body.ts\" or \"properties.ts\", not \
+                 {text:?}"
             )),
         }
     }
@@ -78,10 +78,10 @@ impl TimeSource {
         }
     }
 
-    /// The event time; `None` if the protocol carried none. `body` looks up a name that begins with `body`.
+    /// Returns the event time, or `None` if the protocol carried none. `body` resolves names that start with `body`.
     ///
     /// # Errors
-    /// The message has a time that cannot be read, or lacks the field.
+    /// Fails if the time is invalid or the field is missing.
     pub fn read<'a>(
         &self,
         telemetry: &'a TelemetryMessage,
@@ -107,7 +107,7 @@ impl TimeSource {
         }
     }
 
-    /// Explains an error of [`Self::read`].
+    /// Formats an error of [`Self::read`].
     pub fn describe(&self, error: TimeError) -> String {
         match self {
             Self::Device => format!("the time property of the message {error}"),
@@ -116,10 +116,10 @@ impl TimeSource {
     }
 }
 
-/// The device's time in the properties of a message; `None` if they have none.
+/// The device time from a message's properties; `None` if there is no time property.
 ///
 /// # Errors
-/// They have time properties, and none is readable.
+/// Fails if there are time properties but none is valid.
 pub fn from_properties(properties: &[(String, String)]) -> Result<Option<Timestamp>, TimeError> {
     let mut result = Ok(None);
     for name in TIME_PROPERTIES {
@@ -138,7 +138,7 @@ pub fn from_properties(properties: &[(String, String)]) -> Result<Option<Timesta
     result
 }
 
-/// Azure defines its creation time as UTC, so the time zone may be left out.
+/// Azure defines its creation time as UTC, so the time zone may be omitted.
 pub fn parse_azure(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     Timestamp::from_number(text)

@@ -1,8 +1,8 @@
-//! The feed: what happened to devices, one record behind another, as back ends read it.
+//! Feed records: the ordered stream of device telemetry and changes that applications consume.
 //!
-//! Says which events are told, and how a record lies in bytes: its length (`u32`, little-endian), then bare bincode.
-//! Where records are kept, and how they are numbered, is `cluster`'s. Order of variants and fields is the stored
-//! format: append only.
+//! This module defines which events are published and how a record is encoded: its length (`u32`, little-endian), then
+//! plain bincode. The `cluster` crate stores and numbers the records. The order of variants and fields is part of the
+//! storage format: append only.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,13 +12,13 @@ use crate::rules::AlarmChanged;
 use crate::time::Timestamp;
 use crate::wire::codec::{self, CodecError};
 
-/// What a feed is about. The numbers are the stored format.
+/// The topic of a feed. The discriminants are part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum FeedTopic {
-    /// What devices sent.
+    /// Messages sent by devices.
     Telemetry = 0,
-    /// Twins, registrations, connections, and what became of messages to devices.
+    /// Changes to twins, registrations and connections, and outcomes of cloud-to-device messages.
     Changes = 1,
 }
 
@@ -41,45 +41,45 @@ impl FeedTopic {
     }
 }
 
-/// One tenant's feed of a shard. Each counts its records by itself.
+/// Identifies one tenant's feed within a shard. Each feed numbers its records independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FeedId {
     pub tenant: TenantId,
     pub topic: FeedTopic,
 }
 
-/// What a device sent.
+/// A record of the telemetry feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TelemetryRecord {
     pub device: DeviceId,
-    /// Counts the device's messages.
+    /// Per-device sequence number of the message.
     pub seq: u64,
-    /// From here on as the device's own telemetry is stored.
+    /// This field and the following ones have the same layout as the device's stored telemetry.
     pub at: Timestamp,
-    /// Of the log entry.
+    /// Raft term of the log entry.
     pub term: u64,
     pub index: u64,
-    /// The device's last will.
+    /// Whether the message is the device's last will.
     pub will: bool,
     pub telemetry: TelemetryMessage,
 }
 
-/// What happened to a device beside that.
+/// A record of the change feed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChangeRecord {
     pub device: DeviceId,
-    /// The device's, after it.
+    /// The device's version after the event.
     pub version: u64,
     pub at: Timestamp,
-    /// Of the log entry.
+    /// Raft term of the log entry.
     pub term: u64,
     pub index: u64,
-    /// Of the command within its entry, and of the event within its command.
+    /// Index of the command within its log entry, and of the event within its command.
     pub position: (u32, u32),
     pub event: Event,
 }
 
-/// Any record.
+/// A record of either feed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DecodedFeedRecord {
     Telemetry(Box<TelemetryRecord>),
@@ -88,7 +88,7 @@ pub enum DecodedFeedRecord {
 
 impl DecodedFeedRecord {
     /// # Errors
-    /// The bytes hold something else.
+    /// Fails if `bytes` is not a valid record of `topic`.
     pub fn decode(topic: FeedTopic, bytes: &[u8]) -> Result<Self, CodecError> {
         Ok(match topic {
             FeedTopic::Telemetry => Self::Telemetry(Box::new(codec::decode(bytes)?)),
@@ -111,7 +111,7 @@ impl DecodedFeedRecord {
     }
 }
 
-/// The event as the feed of changes tells it, without secrets; `None`: that feed does not tell it.
+/// Returns the event as published in the change feed, with secrets removed, or `None` if the feed omits it.
 pub fn to_published_event(event: &Event) -> Option<Event> {
     Some(match event {
         Event::TwinSectionChanged(_)
@@ -138,7 +138,7 @@ pub fn to_published_event(event: &Event) -> Option<Event> {
 
 const LENGTH_PREFIX_BYTES: usize = size_of::<u32>();
 
-/// Appends a record whose bytes `write` adds; says how many there are, its length included.
+/// Appends a record whose payload is produced by `write`. Returns its size, including the length prefix.
 pub fn append(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> usize {
     let start = out.len();
     out.extend_from_slice(&[0; LENGTH_PREFIX_BYTES]);
@@ -149,7 +149,7 @@ pub fn append(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> usize {
     out.len() - start
 }
 
-/// The records behind one another in `bytes`, each without its length; ends early where they are damaged.
+/// Iterates over the record payloads in `bytes`. Stops early at a truncated or corrupt record.
 pub fn split(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = bytes.split_first_chunk::<LENGTH_PREFIX_BYTES>()?;
@@ -159,8 +159,8 @@ pub fn split(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Bytes that the first `count` records take, and no more than `bytes_max` unless the first one does; with how many
-/// those are.
+/// Returns the size in bytes and the number of the leading records, limited to `count` records and `bytes_max` bytes.
+/// The first record may exceed `bytes_max`.
 pub fn prefix(bytes: &[u8], count: u64, bytes_max: usize) -> (usize, u64) {
     let (mut end, mut taken) = (0, 0);
     for record in split(bytes) {

@@ -1,4 +1,4 @@
-//! Names: tenants, devices, shards, nodes. Parsing one is where a bad name is refused.
+//! Identifiers of tenants, devices, shards and nodes. They are validated when they are parsed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// An organisation; the first component of every key. The catalog maps names to numbers.
+/// Identifies a tenant; the first component of every key. The catalog maps tenant names to these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TenantId(pub u32);
 
@@ -15,10 +15,10 @@ impl TenantId {
     pub const DEFAULT: TenantId = TenantId(1);
 }
 
-/// Longest device id, in bytes (all allowed characters are ASCII).
+/// Maximum length of a device id, in bytes (all allowed characters are ASCII).
 pub const DEVICE_ID_LEN_MAX: usize = 128;
 
-/// Which bytes a device id may hold.
+/// Lookup table of the bytes allowed in a device id.
 const ALLOWED: [bool; 256] = {
     let mut allowed = [false; 256];
     let mut byte = 0;
@@ -45,13 +45,13 @@ pub enum InvalidDeviceId {
     Empty,
     #[error("device id has {0} bytes, at most {DEVICE_ID_LEN_MAX} are allowed")]
     TooLong(usize),
-    #[error("device id holds {0:?}; allowed are letters, digits and - . _ : = @ , ; ! ( ) ' $ * %")]
+    #[error("device id contains {0:?}; allowed are letters, digits and - . _ : = @ , ; ! ( ) ' $ * %")]
     Character(char),
 }
 
 impl DeviceId {
     /// # Errors
-    /// Says which rule the name breaks; nothing is normalised.
+    /// Returns the rule that the id violates. The id is not normalised.
     pub fn parse(text: &str) -> Result<Self, InvalidDeviceId> {
         if text.is_empty() {
             return Err(InvalidDeviceId::Empty);
@@ -63,7 +63,10 @@ impl DeviceId {
             return Ok(Self(text.into()));
         }
         let allowed = |c: &char| c.is_ascii() && ALLOWED[*c as usize];
-        let bad = text.chars().find(|c| !allowed(c)).expect("a byte was not allowed");
+        let bad = text
+            .chars()
+            .find(|c| !allowed(c))
+            .expect("the id contains a disallowed character");
         Err(InvalidDeviceId::Character(bad))
     }
 
@@ -72,7 +75,7 @@ impl DeviceId {
     }
 }
 
-/// As a string. By hand, because it is done for every message and a `String` in between costs.
+/// Serializes as a string. Implemented by hand to avoid allocating a `String` for every message.
 impl Serialize for DeviceId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
@@ -105,7 +108,7 @@ impl fmt::Display for DeviceId {
     }
 }
 
-/// A device within its tenant: the key of everything a device owns.
+/// A device id qualified by its tenant: the key of all data of a device.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DeviceKey {
     pub tenant: TenantId,
@@ -117,9 +120,9 @@ impl DeviceKey {
         Self { tenant, device }
     }
 
-    /// The shard this device lives in, for ever: the shard count of a cluster never changes.
+    /// The shard of this device. It never changes, because the shard count of a cluster is fixed.
     pub fn shard(&self, shard_count: u16) -> ShardId {
-        // In one piece: the hasher that takes pieces sets up half a kilobyte first.
+        // Hash in one call: the streaming hasher first initializes about 512 bytes of state.
         let device = self.device.as_str().as_bytes();
         let mut key = [0; 4 + DEVICE_ID_LEN_MAX];
         key[..4].copy_from_slice(&self.tenant.0.to_be_bytes());
@@ -136,7 +139,7 @@ impl fmt::Display for DeviceKey {
     }
 }
 
-/// A fixed set of devices. `CATALOG` is the group that knows nodes, tenants and placement.
+/// Identifies a shard, a fixed set of devices. `CATALOG` is the Raft group that stores nodes, tenants and placement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ShardId(pub u16);
@@ -155,26 +158,26 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// A member of the cluster, from 1; never reused.
+/// Identifies a cluster member. Ids start at 1 and are never reused.
 pub type NodeId = u64;
 
-/// Which run of which node holds a connection. A restarted process has another `boot`, so its
-/// former connections are known to be gone.
+/// Identifies the node process that holds a connection. `boot` changes on restart, which marks the earlier connections
+/// as closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GatewayId {
     pub node: NodeId,
     pub boot: u64,
 }
 
-/// An image of firmware: the SHA-256 of its bytes.
+/// Identifies a firmware image by the SHA-256 of its content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ImageId(pub [u8; 32]);
 
-/// What an image's id may begin with, as it is written for people.
+/// Optional prefix of an image id in text form.
 const IMAGE_PREFIX: &str = "sha256:";
 
 impl ImageId {
-    /// 64 hexadecimal digits, with or without `sha256:` before them.
+    /// Parses 64 hexadecimal digits with an optional `sha256:` prefix.
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.strip_prefix(IMAGE_PREFIX).unwrap_or(text).as_bytes();
         if digits.len() != 64 {
@@ -188,7 +191,7 @@ impl ImageId {
         Some(Self(bytes))
     }
 
-    /// The digits alone, in lower case.
+    /// The lowercase hexadecimal digits, without the prefix.
     pub fn digits(&self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }

@@ -1,39 +1,41 @@
-//! The feature level: what all nodes of a cluster can read.
+//! Feature levels: which formats every node of a cluster can read.
 //!
-//! A program reads everything that earlier ones wrote and sent, and nothing that later ones added. So whatever is
-//! added to events, rows, requests and answers belongs to a level, and is used only where every member speaks it
-//! (`docs/adr/0053`). Knows nothing of who the members are.
+//! A binary reads everything that earlier versions wrote or sent, but nothing that later versions added. Every addition
+//! to events, rows, requests or responses therefore belongs to a level, and is used only when all members support that
+//! level (`docs/adr/0053`). This module does not track membership.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU16, Ordering};
 
+/// A feature level.
+///
 /// | level | adds |
 /// | --- | --- |
-/// | 0 | what commit `2ebfd92` wrote and sent |
-/// | 1 | sessions that end with a goodbye, the model that a device names, message counts of devices, reserved ids, lists and counts of devices by any [expression](crate::expr), jobs and standing configurations, images of firmware, feeds, rules and alarms, one heartbeat for all groups |
-/// | 2 | what was added after commit `85a7ab0b`: each constant below with this level names one addition |
+/// | 0 | the formats of commit `2ebfd92` |
+/// | 1 | graceful session close, the model reported by a device, per-device message counts, reserved ids, device lists and counts by any [expression](crate::expr), jobs and configurations, firmware images, feeds, rules and alarms, one heartbeat for all Raft groups |
+/// | 2 | additions after commit `85a7ab0b`: each constant below with this level describes one |
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Level(pub u16);
 
 impl Level {
     pub const FIRST: Self = Self(0);
-    /// Sessions end with a goodbye ([`crate::device::CloseCause::Goodbye`]), and answers carry more.
+    /// Sessions can close gracefully ([`crate::device::CloseCause::Goodbye`]), and responses have additional fields.
     pub const GOODBYE: Self = Self(1);
     /// Shards list and count devices by any [`crate::expr::Expr`].
     pub const EXPRESSIONS: Self = Self(1);
-    /// Devices have shares of jobs, and settings of standing configurations.
+    /// Devices store job executions and the settings of configurations.
     pub const JOBS: Self = Self(1);
-    /// The catalog's group names images of firmware, and nodes fetch them from one another.
+    /// The catalog group lists firmware images, and nodes fetch them from each other.
     pub const IMAGES: Self = Self(1);
     /// Shards write feeds.
     pub const FEEDS: Self = Self(1);
     /// Shards store the dead letters of routes, and nodes report why notifications fail.
     pub const DEAD_LETTERS: Self = Self(2);
-    /// Devices have alarms, and remember what rules gather.
+    /// Devices store alarms and the aggregation state of rules.
     pub const RULES: Self = Self(1);
     /// Expressions have `CAST`, `abs` and array indexes.
     pub const CASTS: Self = Self(2);
-    /// Alarms can be cleared by hand, and follow an edit of their rule's severity and destinations.
+    /// Alarms can be cleared manually, and adopt edits to their rule's severity and destinations.
     pub const ALARM_EDITS: Self = Self(2);
     /// Nodes report the readings that a rule could not evaluate.
     pub const UNEVALUATED: Self = Self(2);
@@ -43,13 +45,13 @@ impl Level {
     pub const TIME_FIELDS: Self = Self(2);
     /// Devices keep a list of their rejected messages.
     pub const REJECTIONS: Self = Self(2);
-    /// Nodes vouch for the groups that they lead.
+    /// One node heartbeat covers all Raft groups that the node leads.
     pub const HEARTBEAT: Self = Self(1);
     /// Shards record the catalog version that they decide with.
     pub const CATALOG_FENCE: Self = Self(2);
-    /// The job driver reads counts with a request of its own, by which shards notice its absence.
+    /// The job driver reads counts with a dedicated request, which lets shards detect its absence.
     pub const JOB_DRIVER_CONTACT: Self = Self(2);
-    /// The catalog refuses a step of the job driver that would undo an operator's `job advance`.
+    /// The catalog rejects a step of the job driver that would undo an operator's `job advance`.
     pub const JOB_ADVANCE_KEPT: Self = Self(2);
     /// The job driver grants start permits and extends waves, rates may be per hour, and devices keep undo records of
     /// twin patches.
@@ -62,24 +64,24 @@ impl Level {
     pub const RESTORE_PAUSE: Self = Self(2);
     /// Nodes relay messages for two peers whose direct link is down.
     pub const RELAY: Self = Self(2);
-    /// Nodes ask their peers which shard leaders they reach.
+    /// Nodes query their peers for the shard leaders that they can reach.
     pub const REACHABLE_LEADERS: Self = Self(2);
     /// Shards purge the tombstones of deleted devices, and keep a version floor for each tenant.
     pub const TOMBSTONE_PURGE: Self = Self(2);
     /// The catalog lists erased devices, so that a lost erasure record in the backup store is detected.
     pub const ERASURES: Self = Self(2);
-    /// Persistent MQTT sessions of back ends have an owner and an expiry.
+    /// Persistent MQTT sessions of applications have an owner and an expiry.
     pub const CONSUMER_SESSIONS: Self = Self(2);
-    /// The coordinator of a Kafka group is asked for members before the group is reset or deleted over HTTP.
+    /// The coordinator of a Kafka group is queried for members before the group is reset or deleted over HTTP.
     pub const ACTIVE_GROUP_CHECK: Self = Self(2);
-    /// The consumer groups of routes do not count against the limit of consumers' groups.
+    /// The consumer groups of routes do not count against the consumer group limit.
     pub const ROUTE_GROUP_SLOTS: Self = Self(2);
     /// Rules send reminders, and webhooks of rules and routes have templates.
     pub const NOTIFICATION_OPTIONS: Self = Self(2);
-    /// The highest that this program speaks.
+    /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 
-    /// How a node writes its version where all others read it: level 0 wrote the bare version.
+    /// Appends the level to the version string that a node advertises. Level 0 uses the bare version.
     pub fn tag_version(self, version: &str) -> String {
         match self {
             Self::FIRST => version.to_owned(),
@@ -87,7 +89,7 @@ impl Level {
         }
     }
 
-    /// The version and the level in what [`Self::tag_version`] wrote.
+    /// Splits the output of [`Self::tag_version`] into version and level.
     pub fn split_version(tagged: &str) -> (&str, Self) {
         let marked = tagged.split_once(LEVEL_MARKER);
         let level = marked.and_then(|(version, level)| Some((version, Self(level.parse().ok()?))));
@@ -95,7 +97,7 @@ impl Level {
     }
 }
 
-/// Before the level, as semantic versions write what is no part of their order.
+/// Precedes the level. This is SemVer build metadata, which does not affect version order.
 const LEVEL_MARKER: &str = "+level.";
 
 impl fmt::Display for Level {
@@ -104,7 +106,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// The cluster's level as this node knows it. Only ever raised.
+/// The cluster's feature level as known to this node. It never decreases.
 #[derive(Debug, Default)]
 pub struct CurrentLevel(AtomicU16);
 

@@ -1,7 +1,8 @@
-//! What a device is, and the actor that keeps it.
+//! The device domain model and the actors that run it.
 //!
-//! `device` holds the rules as pure functions, `shell` the actix actors that run them, `ports`
-//! what they need from below. No disk, no socket and no Raft is named here, and no clock is read.
+//! `device` implements the state machine as pure functions, `shell` contains the actix actors that run it, and `ports`
+//! defines the interfaces they need from lower layers. This crate does not use disks, sockets or Raft, and does not
+//! read the clock.
 
 pub mod audit;
 pub mod budget;

@@ -1,8 +1,8 @@
-//! Bugs put in on purpose, so that drills can show that they would find them.
+//! Planted bugs: deliberate defects that prove that drills can detect them.
 //!
-//! Compiled only with the feature `planted`, which nothing that ships has. One is chosen per
-//! process, by name, before anything runs. Where they are is where somebody would make the mistake:
-//! `grep -rn 'planted::is'`.
+//! Compiled only with the `planted` feature, which no release build enables. Each process selects one bug by name at
+//! startup. Each bug is placed where a developer could plausibly make the mistake; find them with `grep -rn
+//! 'planted::is'`.
 
 use std::sync::OnceLock;
 
@@ -10,7 +10,7 @@ macro_rules! planted {
     ($( $(#[$doc:meta])* $name:ident = $text:literal; )*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Planted {
-            /// The product as it is.
+            /// No bug is active.
             None,
             $( $(#[$doc])* $name, )*
         }
@@ -23,70 +23,71 @@ macro_rules! planted {
 }
 
 planted! {
-    /// Appends count as written before they are synced.
+    /// Log appends are acknowledged before they are synced.
     AckBeforeFsync = "ack-before-fsync";
-    /// A write that has no majority after a moment is acknowledged all the same.
+    /// A write that has not reached a quorum after a short delay is acknowledged anyway.
     AckBeforeQuorum = "ack-before-quorum";
-    /// A vote is given before it is on the disk.
+    /// A vote is granted before it is persisted.
     VoteNotSynced = "vote-not-synced";
-    /// The applied index is written by itself, before the rows it speaks of.
+    /// The applied index is written separately, before the rows that it covers.
     AppliedIndexOutsideBatch = "applied-index-outside-batch";
-    /// Now and then a message is applied twice.
+    /// A message is occasionally applied twice.
     ApplyTwice = "apply-twice";
     /// The first message that is forwarded after a reconnect is acknowledged and dropped.
     DropOnReconnect = "drop-on-reconnect";
-    /// A read does not ask whether this node still leads.
+    /// A read does not confirm that this node is still the leader.
     StaleRead = "stale-read";
-    /// A new session does not end the former one.
+    /// A new session does not close the previous one.
     TwoSessions = "two-sessions";
-    /// A new leader gives the last seq of a device once more.
+    /// A new leader reuses the last seq of a device.
     ReuseSeq = "reuse-seq";
     /// A snapshot lacks its last rows.
     ShortSnapshot = "short-snapshot";
-    /// The log is purged beyond what followers have.
+    /// The log is purged beyond what followers have replicated.
     PurgeTooFar = "purge-too-far";
-    /// A fault lease that ended acts on.
+    /// A fault stays active after its lease expires.
     LeaseNotHealed = "lease-not-healed";
-    /// Now and then a job does its work to a device twice.
+    /// A job is occasionally executed twice on a device.
     JobTwice = "job-twice";
-    /// Of each shard, only the first devices of a job are counted.
+    /// Only the first devices of a job are counted in each shard.
     ShareNotCounted = "share-not-counted";
-    /// The end of a job's time ends nothing.
+    /// Job executions do not end at the job's deadline.
     EndlessShare = "endless-share";
-    /// No rule looks at the first message that a device sends after it has moved.
+    /// Rules skip the first message of a device after a leader change.
     AlarmLost = "alarm-lost";
-    /// A device that has moved has forgotten its alarms.
+    /// A device loses its alarms on a leader change.
     AlarmTwice = "alarm-twice";
 }
 
 static CHOSEN: OnceLock<Planted> = OnceLock::new();
 
-/// The variable that names one.
+/// The environment variable that selects the bug.
 pub const ENV_VAR: &str = "HOLDFAST_PLANTED";
 
-/// Chooses for the life of this process what stands in [`ENV_VAR`], and returns its name.
+/// Selects the bug named by the value of [`ENV_VAR`] for the lifetime of the process, and returns its name.
 ///
 /// # Errors
-/// It names none of them; says which there are.
+/// Fails if the name is missing or unknown; the error lists the valid names.
 pub fn choose(name: Option<&str>) -> Result<&'static str, String> {
     let found = Planted::ALL.iter().find(|(_, text)| Some(*text) == name);
     let Some((planted, text)) = found else {
         let names: Vec<&str> = Planted::ALL.iter().map(|(_, text)| *text).collect();
         return Err(format!(
-            "this program has bugs planted in it and runs only when {ENV_VAR} names one, or \"none\"; there are {}",
+            "this binary contains planted bugs and runs only if {ENV_VAR} is set to one of them or to \"none\"; valid \
+             values: {}",
             names.join(", ")
         ));
     };
-    // The first choice stays: the process has begun to act by it.
+    // The first selection is final: the process may already have acted on it.
     let chosen = *CHOSEN.get_or_init(|| *planted);
     if chosen == *planted {
         Ok(text)
     } else {
-        Err(format!("{ENV_VAR} was read already"))
+        Err(format!("{ENV_VAR} was already read with a different value"))
     }
 }
 
-/// Whether this bug was chosen.
+/// Whether this bug is active.
 pub fn is(planted: Planted) -> bool {
     CHOSEN.get() == Some(&planted)
 }

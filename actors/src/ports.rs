@@ -1,5 +1,5 @@
-//! What the device actors need from below, as traits. `cluster` implements them with Raft and
-//! RocksDB, tests with memory.
+//! Traits through which device actors reach the log and the state store. `cluster` implements them with Raft and
+//! RocksDB; tests use in-memory versions.
 
 use std::fmt;
 use std::io;
@@ -11,43 +11,43 @@ use crate::id::{DeviceKey, GatewayId, NodeId, ShardId};
 use crate::time::Timestamp;
 use crate::wire::receipt::Receipt;
 
-/// Where a device's events become durable. One per led shard, on the shard's arbiter (`!Send`).
+/// Makes device events durable. There is one per shard that this node leads, on the shard's arbiter (`!Send`).
 pub trait EventJournal {
-    /// Takes the next item of its device and returns at once. Items of one shard are committed,
-    /// and answered, in the order of submission. An item without events is answered once all
-    /// earlier ones are, and once this node is known to lead still (read-index).
+    /// Queues the next item of a device and returns immediately. Items of one shard are committed and answered in
+    /// submission order. An item without events is answered after all earlier items, and after this node has confirmed
+    /// that it is still the leader (read index).
     fn submit(&self, item: Submission) -> Ticket;
 
-    /// Every item with a ticket up to this one has been answered.
+    /// All items up to and including this ticket have been answered.
     fn settled(&self) -> Ticket;
 }
 
-/// The order of submissions of one shard.
+/// Sequence number of a submission within its shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// One decided command on its way to the disks.
+/// A decided command that is waiting to be committed.
 pub struct Submission {
     pub key: DeviceKey,
-    /// The device's version before `events`. An item that does not fit is a counted no-op.
+    /// The device's version before `events`. If it does not match on apply, the item is skipped and counted.
     pub prev_version: u64,
-    /// When the leader decided; travels with the events.
+    /// Time of the leader's decision; replicated with the events.
     pub at: Timestamp,
     pub events: Vec<Event>,
-    /// What the caller learns, should this commit. A refusal may rest on uncommitted state, so it
-    /// waits like everything else.
+    /// The result for the caller if the item commits. A rejection may be based on uncommitted state, so it also waits
+    /// for the commit.
     pub outcome: Result<CommandResponse, Refusal>,
     pub reply: ReplyTo,
-    /// Sent once this has committed; dropped otherwise.
+    /// Sent after the commit; dropped if the item does not commit.
     pub downlinks: Vec<Downlink>,
 }
 
-/// Where a device's state comes from when it is activated.
+/// Loads the state of a device when its actor is activated.
 pub trait DeviceStateSource {
-    /// The committed state; the default state for a device nobody has heard of.
+    /// Returns the committed state, or the default state for an unknown device.
     ///
     /// # Errors
-    /// The disk failed or holds corrupt bytes; the shard host stops.
+    /// Fails on a disk error or corrupt data; the shard host then stops.
     fn load(&self, key: &DeviceKey) -> io::Result<DeviceState>;
 
     /// The committed counters of the tenant's purged devices; `None` if there are none.
@@ -56,7 +56,7 @@ pub trait DeviceStateSource {
     }
 }
 
-/// A note to the gateway that holds a device's connection. Volatile.
+/// A notification to the gateway that holds a device's connection. Not persisted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Downlink {
     pub gateway: GatewayId,
@@ -74,10 +74,11 @@ pub enum DownlinkBody {
     /// To be published to `devices/{id}/twin/desired` at `qos`: the desired patch as JSON text,
     /// with `"$version"`.
     DesiredChanged { json: String, qos: Qos, version: u64 },
-    /// A message that is this connection's to deliver, if it has what was queued before.
+    /// A cloud-to-device message for this connection to deliver, provided that it has the preceding messages of the
+    /// queue.
     Message(Box<MessagePushed>),
-    /// The queue may hold messages for this connection to ask for. Also told to a gateway that was taken
-    /// for lost, so that it says that it is there.
+    /// The queue may contain messages for this connection to fetch. Also sent to a gateway that was presumed lost, to
+    /// make it report back.
     MessagesWaiting,
 }
 
@@ -89,33 +90,33 @@ pub struct MessagePushed {
     pub message: CloudToDeviceMessage,
 }
 
-/// A positive answer. Everything in it is committed.
+/// A successful response. Everything in it is committed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CallReply {
     pub answer: CommandResponse,
-    /// There for writes: where in the log it stands.
+    /// The log position of a write; `None` for other commands.
     pub receipt: Option<Receipt>,
 }
 
-/// Why there is no positive answer. Only `Unknown` may have been committed.
+/// The reason why a call failed. Only an `Unknown` call may have been committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum CallError {
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Nothing was committed; ask `leader` if it is named, else try again shortly.
-    #[error("shard {shard} is not led here")]
+    /// Nothing was committed. Retry at `leader` if it is set, otherwise retry shortly.
+    #[error("this node is not the leader of shard {shard}")]
     NotLeader { shard: ShardId, leader: Option<NodeId> },
-    /// Nothing was committed; come back later.
-    #[error("too much is waiting already ({what})")]
+    /// Nothing was committed. Retry later.
+    #[error("overloaded: a limit was reached ({what})")]
     Overloaded { what: String },
-    /// It may have been committed. Read back, or send again with the same id.
+    /// The command may have been committed. Read the state back, or resend with the same id.
     #[error("the outcome is unknown")]
     Unknown,
 }
 
 pub type CallResult = Result<CallReply, CallError>;
 
-/// Answers exactly once. Dropped unanswered (a panic, a shutdown), it says `Unknown`.
+/// A callback that is invoked exactly once. If dropped without a result (panic, shutdown), it reports `Unknown`.
 pub struct ReplyTo(Option<Box<dyn FnOnce(CallResult) + Send>>);
 
 impl ReplyTo {
@@ -123,7 +124,7 @@ impl ReplyTo {
         Self(Some(Box::new(callback)))
     }
 
-    /// For commands whose answer interests nobody.
+    /// Discards the result, for commands that have no caller.
     pub fn discard() -> Self {
         Self(None)
     }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// Time after a resume in which no job expires: nodes apply the resume and the extended deadlines one after the other.
+/// Time after a resume in which no job expires, because nodes apply the resume and the extended deadlines in separate
+/// steps.
 const RESUME_MARGIN_MS: u64 = 10_000;
 
 /// The last restore. The default is a cluster that was never restored. Stored as JSON.
@@ -36,13 +37,13 @@ impl RestoreState {
         self.restored_to.is_some() && self.resumed_at.is_none()
     }
 
-    /// The end of the outage: timers of rules that began earlier count from here.
+    /// The end of the outage. Rule timers that started earlier count from here.
     pub fn outage_end(&self, now: Timestamp) -> Timestamp {
         self.restored_to
             .map_or(Timestamp(0), |_| self.started_at.unwrap_or(now))
     }
 
-    /// The end of the pause: timeouts of jobs and notifications that began earlier count from here.
+    /// The end of the pause. Job and notification timeouts that started earlier count from here.
     pub fn pause_end(&self, now: Timestamp) -> Timestamp {
         self.restored_to
             .map_or(Timestamp(0), |_| self.resumed_at.unwrap_or(now))
@@ -53,13 +54,13 @@ impl RestoreState {
         self.restored_to.is_some_and(|point| point < to) && from < self.outage_end(now)
     }
 
-    /// Whether the deadlines of jobs are not enforced.
+    /// Whether job deadlines are currently suspended.
     pub fn suspends_deadlines(&self, now: Timestamp) -> bool {
         self.restored_to.is_some() && now < self.pause_end(now).plus_millis(RESUME_MARGIN_MS)
     }
 
-    /// The time against which the age of feed records is measured. It stands still from the restore point to the
-    /// resume, so that routes find their backlog. One retention period after the resume it is `now` again.
+    /// The time against which the age of feed records is measured. It is frozen from the restore point until the
+    /// resume, so that routes keep their backlog. One retention period after the resume it is `now` again.
     pub fn retention_time(&self, now: Timestamp, retention_ms: u64) -> Timestamp {
         let running_ms = now.0.saturating_sub(self.pause_end(now).0);
         match self.restored_to {

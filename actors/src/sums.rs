@@ -1,12 +1,12 @@
-//! What is known of many numbers without keeping them: for series, and for the windows of rules.
+//! Running statistics over a sequence of numbers, without storing the numbers. Used for time series and rule windows.
 //!
-//! Pure, and the same on every replica. Two of them that follow one another make one.
+//! The computation is pure and identical on every replica. Two summaries can be merged into one.
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// Of at least one number. Order of fields is the stored format.
+/// Statistics of at least one number. The order of fields is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunningStats {
     pub count: u64,
@@ -15,9 +15,9 @@ pub struct RunningStats {
     pub max: f64,
     pub first: f64,
     pub last: f64,
-    /// The one before the last.
+    /// The second-to-last value.
     pub previous: Option<f64>,
-    /// Sum of the squares of all distances from the average.
+    /// Sum of squared deviations from the mean.
     spread: f64,
     pub first_at: Timestamp,
     pub last_at: Timestamp,
@@ -39,7 +39,7 @@ impl RunningStats {
         }
     }
 
-    /// The same value so many times; `None`: never.
+    /// Statistics of `value` repeated `count` times; `None` if `count` is 0.
     pub fn repeated(at: Timestamp, value: f64, count: u64) -> Option<Self> {
         (count > 0).then(|| Self {
             count,
@@ -48,14 +48,14 @@ impl RunningStats {
         })
     }
 
-    /// Both together; `later` came after these.
+    /// Merges with the statistics of values that came later.
     #[must_use]
     pub fn followed_by(&self, later: &Self) -> Self {
         let count = self.count + later.count;
         let (weight, delta) = (later.count as f64 / count as f64, later.avg - self.avg);
         Self {
             count,
-            // As precise for the millionth value as for the second.
+            // The incremental mean does not lose precision as the count grows.
             avg: self.avg + delta * weight,
             min: self.min.min(later.min),
             max: self.max.max(later.max),
@@ -68,7 +68,7 @@ impl RunningStats {
         }
     }
 
-    /// Both together, where neither came after the other.
+    /// Merges with the statistics of values whose time range may overlap this one.
     #[must_use]
     pub fn merge_unordered(&self, other: &Self) -> Self {
         let (first, last) = if self.last_at <= other.last_at {
@@ -84,7 +84,7 @@ impl RunningStats {
         }
     }
 
-    /// That of whole numbers is whole, in whichever order they came.
+    /// The sum. It is exact for integers, regardless of their order.
     pub fn sum(&self) -> f64 {
         let sum = self.avg * self.count as f64;
         let is_integer = (sum - sum.round()).abs() < sum.abs().min(1e6) * 1e-12;
@@ -95,12 +95,12 @@ impl RunningStats {
         }
     }
 
-    /// Of all of them, not estimated from a part.
+    /// The population standard deviation.
     pub fn stddev(&self) -> f64 {
         (self.spread / self.count as f64).sqrt()
     }
 
-    /// How fast it changed from the first to the last, in a second. `None`: they are of one moment.
+    /// The change per second from the first to the last value. `None` if they have the same timestamp.
     pub fn rate(&self) -> Option<f64> {
         let elapsed_ms = self.last_at.0.saturating_sub(self.first_at.0);
         (elapsed_ms > 0).then(|| (self.last - self.first) * 1000.0 / elapsed_ms as f64)
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn merged_parts_equal_the_total() {
         let values = [2.0, 4.0, 4.0, 4.0, 5.0, 5.0, 7.0, 9.0];
-        let total = all(&values).expect("there are some");
+        let total = all(&values).expect("the input is not empty");
         assert_eq!(
             (total.count, total.avg, total.stddev(), total.sum()),
             (8, 5.0, 2.0, 40.0)

@@ -1,4 +1,4 @@
-//! Time as a value. Who needs the time is handed a [`Clock`] or a [`Timestamp`].
+//! Time types. Code that needs the time receives a [`Clock`] or a [`Timestamp`] from its caller.
 
 mod steps;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 pub use steps::{ClockStep, ClockSteps, STEPS_MAX};
 
-/// Milliseconds since the Unix epoch, by the clock of whoever stamped it.
+/// Milliseconds since the Unix epoch, by the clock of the node or device that produced it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Timestamp(pub u64);
@@ -24,11 +24,11 @@ impl Timestamp {
         Self(self.0.saturating_sub(millis))
     }
 
-    /// A time that somebody wrote as a number since 1970. Its size tells the unit, for clocks count seconds (with a
-    /// fraction or without), milli-, micro- or nanoseconds: each is taken for a time between 1973 and 5138, and only
-    /// small numbers are seconds of before.
+    /// Parses a Unix timestamp and infers its unit from its magnitude: seconds (with an optional fraction),
+    /// milliseconds, microseconds or nanoseconds. Each unit covers the years 1973 to 5138; smaller numbers are seconds
+    /// before 1973.
     pub fn from_number(text: &str) -> Option<Self> {
-        /// Seconds until 5138, and with it the first number of the next finer unit.
+        /// The year 5138 in seconds, which is also the smallest value read as milliseconds.
         const SECS_MAX: u64 = 100_000_000_000;
         let (integer, fraction) = text.split_once('.').unwrap_or((text, "0"));
         let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -49,7 +49,7 @@ impl Timestamp {
     }
 }
 
-/// RFC 3339, to the second.
+/// Formats as RFC 3339 with second precision.
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = i64::try_from(self.0)
@@ -62,30 +62,31 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// The only way time enters `actors` and `cluster`. `node` gives the real one, tests their own.
+/// The only source of time for `actors` and `cluster`. `node` provides the real clock; tests provide their own.
 pub trait Clock: Send + Sync + 'static {
-    /// Wall time; may step.
+    /// Wall-clock time; may jump.
     fn now(&self) -> Timestamp;
-    /// Milliseconds that never run backwards, from an arbitrary start.
+    /// Monotonic milliseconds from an arbitrary origin.
     fn monotonic_ms(&self) -> u64;
-    /// The same, counted on while the machine sleeps, and from one start for all processes of a
-    /// [`Clock::boot`].
+    /// Like `monotonic_ms`, but it keeps counting while the machine is suspended, and all processes of one
+    /// [`Clock::boot`] share its origin.
     fn steady_ms(&self) -> u64 {
         self.monotonic_ms()
     }
-    /// Names the run of the machine through which `steady_ms` counts; 0: each process counts anew.
+    /// Identifies the machine boot that `steady_ms` refers to; 0 if each process has its own origin.
     fn boot(&self) -> u128 {
         0
     }
-    /// When the node was last known to run before this process, and when this process started. `None`: it is new.
+    /// When the node was last known to be running before this process, and when this process started. `None` for a new
+    /// node.
     fn downtime(&self) -> Option<(Timestamp, Timestamp)> {
         None
     }
-    /// Where this clock was corrected, so that no correction is taken for time that has passed.
+    /// The corrections applied to this clock, so that they are not counted as elapsed time.
     fn steps(&self) -> ClockSteps {
         ClockSteps::default()
     }
-    /// Whether the time may end something: not yet where others have still to be asked for it.
+    /// Whether the time is reliable enough to expire anything. False until it has been checked against the peers.
     fn is_settled(&self) -> bool {
         true
     }

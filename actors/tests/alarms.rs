@@ -1,4 +1,4 @@
-//! Rules: what raises an alarm, what ends it, and who is told, decided as a device's actor does.
+//! Tests of rule evaluation as a device actor performs it: raising and clearing alarms, and queueing notifications.
 
 #![allow(clippy::unwrap_used)]
 
@@ -35,7 +35,7 @@ const SEC: u64 = 1_000;
 const MIN: u64 = 60 * SEC;
 const START: u64 = 1_800_000_000_000;
 
-/// One device, and rules that look at it.
+/// Test fixture with one device and the rules that apply to it.
 struct RuleFixture {
     key: DeviceKey,
     state: DeviceState,
@@ -43,7 +43,7 @@ struct RuleFixture {
     rules: Arc<TenantRules>,
     policy: Policy,
     now: Timestamp,
-    /// Everything since somebody last looked.
+    /// The events since the test last took them.
     events: Vec<Event>,
 }
 
@@ -108,7 +108,7 @@ impl RuleFixture {
         self.events.extend(events);
     }
 
-    /// As the sweep does, each second, for whoever is due.
+    /// Advances time in steps of one second and re-evaluates the device when it is due, as the sweep does.
     fn advance(&mut self, ms: u64) {
         let end = self.now.plus_millis(ms);
         while self.now < end {
@@ -147,7 +147,7 @@ impl RuleFixture {
         });
     }
 
-    /// What has happened to alarms since somebody last looked.
+    /// Takes the alarm transitions since the last call.
     fn changes(&mut self) -> Vec<&'static str> {
         let events = std::mem::take(&mut self.events);
         let changes = events.iter().filter_map(|event| match event {
@@ -175,14 +175,18 @@ fn threshold_raises_once_and_clears_with_hysteresis() {
     }
     assert_eq!(fixture.changes(), ["raised"]);
     assert_eq!(fixture.values(), json!({ "body.t": 81 }));
-    // What is not there says nothing.
+    // A missing value does not change the alarm.
     fixture.send("", json!({ "p": 1 }), None);
     fixture.advance(10 * MIN);
     assert_eq!(fixture.changes(), [""; 0]);
     fixture.send_temperature(74.0);
     assert_eq!(fixture.changes(), ["cleared"]);
     let tracks = fixture.state.rules.as_deref().unwrap();
-    assert_eq!((tracks.all.len(), tracks.ended.len()), (0, 1), "only that it was there");
+    assert_eq!(
+        (tracks.all.len(), tracks.ended.len()),
+        (0, 1),
+        "only the record of the ended alarm remains"
+    );
 }
 
 #[test]
@@ -228,7 +232,11 @@ fn inactivity_is_detected_on_time_without_extra_writes() {
         .events
         .iter()
         .filter(|event| !matches!(event, Event::TelemetryRecorded(_)));
-    assert!(others.count() <= 2, "one look in ten minutes: {:?}", fixture.events);
+    assert!(
+        others.count() <= 2,
+        "about one timer evaluation in ten minutes: {:?}",
+        fixture.events
+    );
     assert_eq!(fixture.changes(), [""; 0]);
     fixture.advance(10 * MIN - SEC);
     assert_eq!(fixture.changes(), [""; 0]);
@@ -292,7 +300,11 @@ fn empty_window_has_count_zero() {
     assert_eq!(fixture.changes(), [""; 0]);
     fixture.advance(MIN);
     assert_eq!(fixture.changes(), ["raised"]);
-    assert_eq!(fixture.state.due().rules, None, "empty windows all say the same");
+    assert_eq!(
+        fixture.state.due().rules,
+        None,
+        "further empty windows need no evaluation"
+    );
 }
 
 #[test]
@@ -454,7 +466,11 @@ fn backlog_is_evaluated_by_event_time() {
     for (minute, t) in [(0, 20.0), (5, 99.0), (10, 20.0)] {
         send(&mut fixture, minute, t);
     }
-    assert_eq!(fixture.changes(), [""; 0], "the first window may still get something");
+    assert_eq!(
+        fixture.changes(),
+        [""; 0],
+        "the first window can still receive readings"
+    );
     send(&mut fixture, 12, 20.0);
     fixture.advance(SEC);
     send(&mut fixture, 13, 20.0);
@@ -462,7 +478,7 @@ fn backlog_is_evaluated_by_event_time() {
     send(&mut fixture, 1, 99.0);
     let track = &fixture.state.rules.as_deref().unwrap().all[0];
     assert_eq!(track.head.untimely.late, 1);
-    // What comes no more ends its windows as well.
+    // Windows also close when no more readings arrive.
     fixture.advance(10 * MIN);
     assert_eq!(fixture.changes(), ["cleared"]);
 }
@@ -541,15 +557,15 @@ fn alarm_transitions_trigger_device_actions() {
     assert!(fixture.alarm().unwrap().shadow);
 }
 
-/// The first thing that is wrong is named, with what to write instead.
+/// The error names the first problem and suggests a fix.
 #[test]
 fn invalid_rules_are_rejected_with_a_reason() {
     for (rule, expected) in [
-        (json!({}), "say when it raises an alarm"),
+        (json!({}), "a rule needs an alarm condition"),
         (json!({ "raize": "true" }), "unknown field `raize`"),
         (
             json!({ "raise": "temperature > 80" }),
-            "a value of a message is named as body.temperature",
+            "to refer to a message value, write body.temperature",
         ),
         (json!({ "raise": "avg(body.t) > 80" }), "window = { tumbling"),
         (
@@ -558,18 +574,18 @@ fn invalid_rules_are_rejected_with_a_reason() {
         ),
         (
             json!({ "raise": "body.t" , "where": "avg(body.t) > 1" }),
-            "stand in raise",
+            "use aggregates such as avg() in raise",
         ),
-        (json!({ "raise": "body.floor-2 > 1" }), "a minus stands between spaces"),
+        (json!({ "raise": "body.floor-2 > 1" }), "put spaces around a minus sign"),
         (
             json!({ "raise": "avg(max(body.t)) > 1" }),
-            "what another function has gathered",
+            "must not contain another aggregate function",
         ),
         (json!({ "silent": "10m", "raise": "true" }), "write a rule for each"),
         (json!({ "silent": "1s" }), "10s to 90d are allowed"),
         (
             json!({ "raise": "true", "hold": "ten minutes" }),
-            "hold: \"ten minutes\" is no duration",
+            "hold: \"ten minutes\" is not a duration",
         ),
         (
             json!({ "raise": "true", "severity": "fatal" }),
@@ -577,11 +593,11 @@ fn invalid_rules_are_rejected_with_a_reason() {
         ),
         (
             json!({ "raise": "true", "then": [{}] }),
-            "then: each part says exactly one thing",
+            "then: each action must have exactly one of",
         ),
         (
             json!({ "raise": "true", "then": [{ "webhook": "a", "email": "b" }] }),
-            "exactly one thing",
+            "exactly one of",
         ),
         (
             json!({ "raise": "true", "then": [{ "twin": { "desired": 7 } }] }),
@@ -589,7 +605,7 @@ fn invalid_rules_are_rejected_with_a_reason() {
         ),
         (
             json!({ "raise": "avg(body.a) + avg(body.b) + avg(body.c) > 1", "window": { "hopping": ["1h", "1m"] } }),
-            "60 parts with 3 values",
+            "60 panes with 3 aggregates",
         ),
     ] {
         let reason = Rule::compile("x", 1, &rule.to_string()).unwrap_err();

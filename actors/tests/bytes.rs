@@ -1,4 +1,4 @@
-//! Bytes and texts from outside: read back exactly, or refused; never a panic, never a large
+//! Tests that untrusted bytes and text either round-trip exactly or are rejected, without a panic or a large
 //! allocation.
 
 #![allow(clippy::unwrap_used)]
@@ -25,12 +25,12 @@ proptest! {
         prop_assert_eq!(codec::open(&codec::seal(&state)), Ok(state));
     }
 
-    /// G9: damaged bytes are detected.
+    /// G9: corrupt bytes are detected.
     #[test]
     fn corrupt_records_are_rejected(event in event()) {
         let sealed = codec::seal(&event);
         for len in 0..sealed.len() {
-            prop_assert!(codec::open::<actors::device::Event>(&sealed[..len]).is_err(), "cut to {}", len);
+            prop_assert!(codec::open::<actors::device::Event>(&sealed[..len]).is_err(), "truncated to {}", len);
         }
         for bit in 0..sealed.len() * 8 {
             let mut flipped = sealed.clone();
@@ -42,7 +42,7 @@ proptest! {
         prop_assert!(codec::open::<actors::device::Event>(&longer).is_err());
     }
 
-    /// Also where no checksum protects: any outcome but a panic.
+    /// Decoding must not panic, even where no checksum protects the input.
     #[test]
     fn garbage_decodes_or_is_rejected(bytes in prop::collection::vec(any::<u8>(), 0..200), command in command()) {
         let _ = codec::decode::<actors::device::Event>(&bytes);
@@ -88,7 +88,7 @@ proptest! {
     }
 }
 
-/// A command that says who asked for it may hold one command, and that one no further.
+/// An audited command may wrap one command, which must not be another audited command.
 #[test]
 fn audited_commands_do_not_nest() {
     let audited = |command| Command::Audited {
@@ -102,19 +102,19 @@ fn audited_commands_do_not_nest() {
         deep = audited(deep);
     }
     let bytes = codec::encode(&deep);
-    // Not even to be dropped: that would nest as deep.
+    // Leak it: dropping it would recurse just as deeply.
     std::mem::forget(deep);
     assert!(codec::decode::<Command>(&bytes).is_err());
     let after = audited(Command::ReadTwin);
     assert_eq!(
         codec::decode(&codec::encode(&after)),
         Ok(after),
-        "the next one is read again"
+        "the next command decodes normally"
     );
 }
 
-/// A length prefix that promises more than was sent. bincode would allocate what it promises; an
-/// allocation of this size ends the process.
+/// A length prefix that claims more than was sent must be rejected. bincode would allocate the claimed size, which
+/// aborts the process.
 #[test]
 fn oversized_length_prefixes_are_rejected() {
     for claimed in [1u64 << 20, 1 << 32, 1 << 46, u64::MAX] {
@@ -130,7 +130,7 @@ fn oversized_length_prefixes_are_rejected() {
     }
 }
 
-/// The limit on decoding must not refuse what encoding produced, whatever the size.
+/// The decoding limit must not reject the encoder's own output, at any size.
 #[test]
 fn large_values_round_trip() {
     for len in [0usize, 1, 1000, 16 * 1024, 16 * 1024 + 1, 1024 * 1024, 3 * 1024 * 1024] {
@@ -178,7 +178,7 @@ fn device_ids_follow_the_alphabet() {
     }
 }
 
-/// A stored fleet depends on it: the same device lives in the same shard in every release.
+/// Stored data depends on this: a device maps to the same shard in every release.
 #[test]
 fn devices_keep_their_shard() {
     let shard = |tenant, device: &str| {

@@ -1,5 +1,4 @@
-//! Stories of messages to a device: what is queued, handed over, settled, and what becomes of the
-//! rest.
+//! Tests of cloud-to-device messages: queueing, delivery, settlement, expiry and dead letters.
 
 #![allow(clippy::unwrap_used)]
 
@@ -50,7 +49,7 @@ impl MessageFixture {
         Ok(answer(&lamp().device, &before, &self.state, &command, &events))
     }
 
-    /// Connects, and says the generation.
+    /// Opens a session and returns its generation.
     fn connect(&mut self, clean_start: bool) -> u64 {
         let open = OpenSession {
             gateway: GatewayId { node: 1, boot: 1 },
@@ -114,13 +113,13 @@ impl MessageFixture {
             .unwrap();
     }
 
-    /// `id deliveries`, of each message in the queue.
+    /// `id deliveries` for each queued message.
     fn queued(&self) -> Vec<String> {
         let describe = |queued: &QueuedMessage| format!("{} {}", queued.id, queued.deliveries);
         self.state.messages().queue.iter().map(describe).collect()
     }
 
-    /// `id reason`, of each dead letter.
+    /// `id reason` for each dead letter.
     fn dead(&self) -> Vec<String> {
         let describe = |letter: &DeadLetterEntry| format!("{} {}", letter.id, letter.reason.name());
         self.state.messages().dead.iter().map(describe).collect()
@@ -132,11 +131,14 @@ fn message_waits_for_a_matching_subscription() {
     let mut fixture = MessageFixture::new();
     fixture.queue("a").unwrap();
     fixture.connect(true);
-    assert!(fixture.take(&[], 9).is_empty(), "it has not subscribed");
+    assert!(fixture.take(&[], 9).is_empty(), "the device has not subscribed");
     fixture.subscribe("devices/lamp/messages/b");
-    assert!(fixture.take(&[], 9).is_empty(), "to another message");
+    assert!(
+        fixture.take(&[], 9).is_empty(),
+        "the subscription is for another message"
+    );
     fixture.queue("b").unwrap();
-    assert_eq!(fixture.queued(), ["a 0", "b 0"], "not before a");
+    assert_eq!(fixture.queued(), ["a 0", "b 0"], "b is not pushed before a");
     assert_eq!(fixture.take(&[], 9).len(), 1);
     fixture.subscribe(FILTER);
     assert_eq!(fixture.take(&[fixture.state.messages().queue[1].number], 9).len(), 1);
@@ -163,9 +165,9 @@ fn caught_up_connection_is_pushed_new_messages() {
     assert_eq!(
         pushed_count(&fixture),
         PUSHED_MAX,
-        "no more than it can be expected to hold"
+        "at most PUSHED_MAX messages are pushed"
     );
-    // Nothing overtakes what waits.
+    // A new message does not overtake waiting ones.
     let first = fixture.state.messages().queue[0].number;
     fixture.settle(1, first, true);
     fixture.queue("late").unwrap();
@@ -216,10 +218,15 @@ fn settlement_counts_once_and_only_for_the_receiving_session() {
         fixture.state.messages().queue[1].number,
     );
     fixture.settle(first + 1, a, true);
-    assert_eq!(fixture.queued().len(), 2, "it was not handed to a later session");
+    assert_eq!(
+        fixture.queued().len(),
+        2,
+        "the message was not delivered to a later session"
+    );
     let second = fixture.connect(false);
     fixture.take(&[], 9);
-    // The device had it before its connection was lost; that it rejected one does not count then.
+    // The device received both before its connection was lost. The old session's acceptance counts, but its rejection
+    // does not.
     fixture.settle(first, a, true);
     fixture.settle(first, b, false);
     assert_eq!(fixture.queued(), ["b 2"]);
@@ -266,7 +273,7 @@ fn timers_expire_messages_and_remind_gateways() {
         (fixture.queued(), fixture.dead()),
         (vec!["long 0".to_owned()], vec!["short expired".to_owned()])
     );
-    // Nobody is there to be reminded.
+    // No gateway is connected, so no reminder is due.
     assert_eq!(fixture.state.due().messages, Some(Timestamp(101_000)));
     fixture.connect(true);
     fixture.subscribe(FILTER);
@@ -337,7 +344,7 @@ fn replayed_dead_letter_is_queued_at_the_end() {
     assert_eq!(
         fixture.apply_command(replay("b")).map(|_| ()),
         Ok(()),
-        "it is queued already"
+        "the message is already queued"
     );
     assert_eq!(fixture.apply_command(replay("c")), Err(Refusal::MessageNotFound));
     let row = fixture.state.messages().dead[0].row;
@@ -399,7 +406,7 @@ fn message_ids_are_deduplicated() {
             queued: None
         })
     ));
-    // Out of the window, but still here.
+    // The id is outside the deduplication window, but the message is still stored.
     fixture.policy.message_ids_max = 1;
     fixture.queue("b").unwrap();
     assert_eq!(fixture.queue("a"), Err(Refusal::MessageIdTaken));
@@ -454,7 +461,8 @@ fn only_the_live_session_may_take() {
     ));
 }
 
-/// The clock is put forward by two hours, as when it had shown local time: nobody has waited for so long.
+/// The clock jumps forward by two hours, as when it had been set to local time. The jump does not count as elapsed
+/// time.
 #[test]
 fn clock_correction_expires_neither_messages_nor_sessions() {
     let hour = 3_600_000;
@@ -475,8 +483,8 @@ fn clock_correction_expires_neither_messages_nor_sessions() {
     fixture.apply_command(Command::MaintainMessages).unwrap();
     fixture.apply_command(Command::ExpireSession).unwrap();
     assert_eq!(fixture.queued(), ["open-the-valve 0"]);
-    assert!(fixture.state.session.is_some(), "20 of its 60 s are left");
-    // Their time runs on.
+    assert!(fixture.state.session.is_some(), "20 s of the session's 60 s are left");
+    // They still expire once their real time has elapsed.
     fixture.now = to.plus_millis(40_000);
     fixture.apply_command(Command::ExpireSession).unwrap();
     assert!(fixture.state.session.is_none());

@@ -1,4 +1,4 @@
-//! What holds for every story a device can live through.
+//! Property tests of the device state machine over random sequences of commands, commits and failures.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,14 +16,14 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-/// What happens to a led device.
+/// One step of a random sequence at the shard leader.
 #[derive(Clone, Debug)]
 enum SequenceStep {
     Execute(Command),
     Wait(u64),
-    /// So many of the pending batches commit.
+    /// Commits this many pending batches.
     Commit(usize),
-    /// So many commit, the rest is lost, and the state is loaded again.
+    /// Commits this many pending batches, drops the rest, and reloads the state.
     Fail(usize),
 }
 
@@ -36,7 +36,7 @@ fn step() -> impl Strategy<Value = SequenceStep> {
     ]
 }
 
-/// Of a device that is mostly sent messages, for long enough that it is reminded of them.
+/// A step that mostly concerns cloud-to-device messages, with waits long enough to trigger reminders.
 fn message_step() -> impl Strategy<Value = SequenceStep> {
     prop_oneof![
         12 => messages().prop_map(SequenceStep::Execute),
@@ -53,11 +53,11 @@ fn steps() -> impl Strategy<Value = Vec<SequenceStep>> {
         1 => prop::collection::vec(message_step(), 1..80),
     ];
     (0..4u32, sequence).prop_map(|(delay_secs, mut steps)| {
-        // Random commands seldom resend a publish exactly.
+        // Random commands rarely resend a publish exactly.
         if delay_secs == 3 {
             steps.splice(0..0, [qos1(1, false), qos1(2, true)].map(SequenceStep::Execute));
         }
-        // Most begin with a device that is there and connected.
+        // Most sequences start with a registered, connected device.
         if delay_secs > 0 {
             steps.insert(0, SequenceStep::Execute(connect(delay_secs)));
         }
@@ -106,14 +106,14 @@ struct PendingBatch {
     events: Vec<Event>,
 }
 
-/// A leader with its speculative head, and a replica that sees what commits.
+/// A leader with its speculative state, and a replica that applies what commits.
 #[derive(Default)]
 struct ReplicatedDevice {
     head: DeviceState,
     pending: VecDeque<PendingBatch>,
     committed: DeviceState,
     log: Vec<(Event, Timestamp)>,
-    /// Seqs of the rows since the device was registered.
+    /// Seqs of the telemetry rows since the device was registered.
     rows: Vec<u64>,
     now: Timestamp,
 }
@@ -126,8 +126,8 @@ impl ReplicatedDevice {
             SequenceStep::Fail(count) => {
                 self.commit(count);
                 self.pending.clear();
-                self.head = codec::open(&codec::seal(&self.committed)).expect("a state survives its encoding");
-                // They have a row of their own.
+                self.head = codec::open(&codec::seal(&self.committed)).expect("the state round-trips");
+                // These are stored in separate rows.
                 self.head.jobs.clone_from(&self.committed.jobs);
                 self.head.rules.clone_from(&self.committed.rules);
                 self.head.rejections.clone_from(&self.committed.rejections);
@@ -145,7 +145,7 @@ impl ReplicatedDevice {
             return;
         };
         for event in &events {
-            apply(&mut self.head, event, self.now).expect("a decided event fits");
+            apply(&mut self.head, event, self.now).expect("a decided event applies");
         }
         let _ = answer(&lamp().device, &before, &self.head, command, &events);
         let is_forced = matches!(command.without_audit(), Command::Rules(RuleRequest::Reevaluate));
@@ -176,7 +176,8 @@ impl ReplicatedDevice {
             };
             assert_eq!(batch.prev_version, self.committed.version, "batches chain by version");
             for event in batch.events {
-                apply(&mut self.committed, &event, batch.at).expect("what the leader applied fits the replica");
+                apply(&mut self.committed, &event, batch.at)
+                    .expect("an event that applied on the leader applies on the replica");
                 match &event {
                     Event::DeviceRegistered { .. } | Event::DeviceDeleted => self.rows.clear(),
                     Event::TelemetryRecorded(recorded) => self.rows.push(recorded.seq),
@@ -193,7 +194,7 @@ fn check_step(before: &DeviceState, after: &DeviceState, events: &[Event], polic
     assert_eq!(
         after.version,
         before.version + changes.count() as u64,
-        "each event that changes something counts one"
+        "each state-changing event increments the version by one"
     );
     assert!(after.last_generation >= before.last_generation);
     let head = &after.telemetry;
@@ -210,7 +211,7 @@ fn check_step(before: &DeviceState, after: &DeviceState, events: &[Event], polic
     assert!(after.windows.heap_bytes() <= 2 * windows);
     for section in TwinSection::ALL {
         let json = after.twin.section(section).json.as_deref().unwrap_or("{}");
-        // The model that a device names has room of its own.
+        // The device's model id does not count against the section limit.
         assert!(split_model(json).0.len() <= policy.section_bytes_max);
         let value: serde_json::Value = serde_json::from_str(json).expect("a section is JSON");
         assert!(value.is_object());
@@ -227,11 +228,15 @@ fn check_step(before: &DeviceState, after: &DeviceState, events: &[Event], polic
     }
 }
 
-/// A message is in the queue, or a dead letter, or its end is told; and all of it is bounded.
+/// Checks that no message disappears without an event, and that the queue, dead letters and feedback stay within their
+/// limits.
 fn check_messages(before: &DeviceState, after: &DeviceState, events: &[Event], policy: &Policy) {
     let messages = after.messages();
     assert!(messages.queue.len() <= policy.message_queue_max);
-    assert!(messages.queue.is_sorted_by_key(|queued| queued.number), "numbers grow");
+    assert!(
+        messages.queue.is_sorted_by_key(|queued| queued.number),
+        "message numbers increase"
+    );
     assert!(messages.dead.len() <= policy.dead_letters_max);
     assert!(messages.feedback_count() <= policy.feedback_max + policy.feedback_max / 8);
     assert!(messages.queue.is_empty() == messages.due().is_none());
@@ -267,7 +272,7 @@ fn check_messages(before: &DeviceState, after: &DeviceState, events: &[Event], p
     }
 }
 
-/// After a due command nothing of its kind is still due: the due index cannot spin on a device.
+/// After a timer command nothing of its kind is still due, so the due index cannot loop on a device.
 fn check_due_is_settled(command: &Command, after: &DeviceState, policy: &Policy, now: Timestamp) {
     if matches!(
         command,
@@ -287,7 +292,7 @@ fn check_due_is_settled(command: &Command, after: &DeviceState, policy: &Policy,
     }
 }
 
-/// A gateway that sends in order and goes back when it must.
+/// A publish from a gateway that sends in order and resends after a failure.
 fn publish(ordinal: u64, generation: u64) -> Command {
     let with_id = ordinal.is_multiple_of(2);
     Command::RecordTelemetry {
@@ -324,13 +329,13 @@ proptest! {
         prop_assert_eq!(&device.rows, &expected, "seq is gap-free");
         let mut replayed = DeviceState::default();
         for (event, at) in &device.log {
-            let event: Event = codec::decode(&codec::encode(event)).expect("an event survives its encoding");
-            apply(&mut replayed, &event, *at).expect("the log fits from the start");
+            let event: Event = codec::decode(&codec::encode(event)).expect("the event round-trips");
+            apply(&mut replayed, &event, *at).expect("the log replays from the start");
         }
         prop_assert_eq!(&replayed, &device.committed);
     }
 
-    /// A command sent again over its session is never carried out again, and learns the same.
+    /// A command that is resent in its session is not executed again and gets the same answer.
     #[test]
     fn resent_commands_change_nothing(steps in steps()) {
         let policy = tight_policy();
@@ -345,7 +350,7 @@ proptest! {
             let before = state.clone();
             let Ok(events) = decide(&lamp(), &before, &command, &policy, now) else { continue };
             for event in &events {
-                apply(&mut state, event, now).expect("a decided event fits");
+                apply(&mut state, event, now).expect("a decided event applies");
             }
             let first = answer(&lamp().device, &before, &state, &command, &events);
             let fenced = match &command {
@@ -369,8 +374,8 @@ proptest! {
         }
     }
 
-    /// G2 and G3: whatever part of the pipeline is lost, a gateway that goes back to the first
-    /// unacknowledged ordinal gets each publish stored once and in order.
+    /// G2 and G3: after the loss of any part of the pipeline, each publish is stored once and in order if the gateway
+    /// resends from the first unacknowledged ordinal.
     #[test]
     fn each_publish_is_stored_once_and_in_order(losses in prop::collection::vec((1..9usize, 0..9usize), 1..20)) {
         let policy = Policy { auto_register: true, open_devices: true, ..Policy::default() };
@@ -384,7 +389,7 @@ proptest! {
             for ordinal in acknowledged + 1..=acknowledged + sent as u64 {
                 device.execute(&publish(ordinal, 1), &policy);
             }
-            // The leader is gone; some of it committed, and not all of that was acknowledged.
+            // The leader fails. Some publishes committed, and only some of those were acknowledged.
             device.run_step(SequenceStep::Fail(committed_count), &policy);
             acknowledged += (sent.min(committed_count) / 2) as u64;
         }
@@ -398,7 +403,7 @@ proptest! {
         prop_assert_eq!(stored, expected);
     }
 
-    /// Each message that was committed ends at most once, and is somewhere until then.
+    /// Each committed message ends at most once, and stays queued until then.
     #[test]
     fn each_message_ends_once(steps in steps()) {
         let policy = tight_policy();
@@ -422,7 +427,7 @@ proptest! {
         prop_assert_eq!(open.into_iter().collect::<Vec<_>>(), left);
     }
 
-    /// No input makes the rules panic, and an event that does not fit changes nothing.
+    /// No input causes a panic, and an event that fails to apply changes nothing.
     #[test]
     fn nothing_panics_on_any_state(
         state in arbitrary_state(),
@@ -454,7 +459,7 @@ proptest! {
         }
     }
 
-    /// The gateway's own check agrees with the device's, and neither panics on garbage.
+    /// The gateway's validation agrees with the device actor's, and neither panics on malformed input.
     #[test]
     fn section_writes_are_checked_alike(json in json(), merge in any::<bool>()) {
         let policy = tight_policy();
@@ -471,7 +476,7 @@ proptest! {
     }
 }
 
-/// All kinds of events, and which one an event is; it does not compile with one missing.
+/// Lists all event kinds and maps an event to its kind. Fails to compile if a kind is missing.
 macro_rules! kinds {
     ($($kind:ident),* $(,)?) => {
         const KINDS: &[&str] = &[$(stringify!($kind)),*];
@@ -479,10 +484,10 @@ macro_rules! kinds {
         fn kind(event: &Event) -> &'static str {
             match event {
                 $(Event::$kind { .. } => stringify!($kind),)*
-                // They need the actor, and are tested with it in `shell/tests/tombstones.rs`.
-                Event::TombstonePurged | Event::VersionsInherited(_) => unreachable!("no story purges"),
+                // These need the actor, and are tested in `shell/tests/tombstones.rs`.
+                Event::TombstonePurged | Event::VersionsInherited(_) => unreachable!("no sequence purges a tombstone"),
                 // Tested in `shares/control.rs`.
-                Event::RolloutsStopped(_) => unreachable!("no story rolls out a configuration"),
+                Event::RolloutsStopped(_) => unreachable!("no sequence rolls out a configuration"),
             }
         }
     };
@@ -499,7 +504,7 @@ kinds! {
     RuleStateChanged, AlarmChanged, NotificationsSettled, Rejections,
 }
 
-/// The properties above are worth as much as what the stories reach.
+/// The properties above are only meaningful if the random sequences produce every kind of event.
 #[test]
 fn random_sequences_cover_every_event() {
     let mut runner = TestRunner::deterministic();
@@ -509,7 +514,7 @@ fn random_sequences_cover_every_event() {
         let mut device = ReplicatedDevice::default();
         for step in steps()
             .new_tree(&mut runner)
-            .expect("stories are never rejected")
+            .expect("generated sequences are never rejected")
             .current()
         {
             device.run_step(step, &policy);

@@ -1,4 +1,5 @@
-//! The rules of a device as tables: a row is a short story, and how its last step ends.
+//! Table-driven tests of the device state machine. Each row is a sequence of steps and the expected result of the last
+//! one.
 
 #![allow(clippy::unwrap_used)]
 
@@ -6,14 +7,14 @@ use actors::device::*;
 use actors::id::{DeviceId, DeviceKey, GatewayId, TenantId};
 use actors::time::Timestamp;
 
-/// A device, driven by words.
+/// Test fixture that drives one device with textual steps.
 struct DeviceFixture {
     key: DeviceKey,
     state: DeviceState,
     policy: Policy,
     now: Timestamp,
     events: Vec<Event>,
-    /// Connections so far, without those that were asked for again.
+    /// The number of connects so far, excluding retries.
     connects: u64,
 }
 
@@ -43,7 +44,7 @@ impl DeviceFixture {
         let before = self.state.clone();
         self.events = decide(&self.key, &before, command, &self.policy, self.now)?;
         for event in &self.events {
-            apply(&mut self.state, event, self.now).expect("a decided event fits");
+            apply(&mut self.state, event, self.now).expect("a decided event applies");
         }
         Ok(answer(&self.key.device, &before, &self.state, command, &self.events))
     }
@@ -233,7 +234,7 @@ impl DeviceFixture {
                 return format!("{}..{}", head.first_seq, head.last_seq);
             }
             "session" => return format_session(&self.state),
-            other => panic!("no such word: {other}"),
+            other => panic!("unknown step: {other}"),
         };
         format_result(self.run_command(&command))
     }
@@ -275,7 +276,7 @@ fn format_result(result: Result<CommandResponse, Refusal>) -> String {
             let item = |(seq, repeated): &(u64, bool)| format!("{seq}{}", if *repeated { " again" } else { "" });
             items.iter().map(item).collect::<Vec<_>>().join(", ")
         }
-        // Messages have stories of their own.
+        // Messages are tested in `messages.rs`.
         Ok(answer) => format!("{answer:?}"),
         Err(refusal) => format!("error {}", name_of(&refusal)),
     }
@@ -286,7 +287,7 @@ fn name_of(refusal: &Refusal) -> String {
     text.split([' ', '{', '(']).next().unwrap_or_default().to_owned()
 }
 
-/// `step; step; … -> how the last one ends`
+/// Checks a row of the form `step; step; … -> result of the last step`.
 fn check(row: &str) {
     let (steps, expected) = row.rsplit_once(" -> ").expect("a row has an arrow");
     let mut fixture = DeviceFixture::new();
@@ -353,7 +354,7 @@ fn a_connection_takes_over_or_resumes_the_session() {
     check("put; open; disable; close; read -> disabled etag=3");
 }
 
-/// The answer to the first attempt got lost: the second finds what that opened, and learns the same.
+/// If the response to the first attempt is lost, the retry finds the session that it opened and gets the same answer.
 #[test]
 fn retried_connect_opens_one_session() {
     check("put; open expiry=9; open again expiry=9 -> gen=1 new");
@@ -449,7 +450,7 @@ fn session_commands_apply_once_in_ordinal_order() {
     check("put; open; report 1 {} match=1 -> refused StaleVersion");
 }
 
-/// G3, DESIGN §2; the windows here hold three.
+/// G3, DESIGN §2. The deduplication windows in these tests hold three entries.
 #[test]
 fn a_retry_is_stored_once() {
     check("put; open; pub 1 a id=x; pub 2 a id=x -> seq=1 again");
@@ -473,23 +474,23 @@ fn a_retry_is_stored_once() {
     check("put; open; pub 1 a pid=7; delete; put; open; pub 1 a pid=7 dup -> seq=1");
 }
 
-/// Packet ids are used again: DUP is about the latest publish under one, and only if its acknowledgement
-/// may have been lost with the connection.
+/// Packet ids are reused. DUP refers only to the latest publish with that id, and only if its acknowledgement may have
+/// been lost with the connection.
 #[test]
 fn reused_packet_id_is_not_treated_as_duplicate() {
     check("put; open; pub 1 a pid=7; pub 2 b id=x pid=7; open; pub 1 a pid=7 dup -> seq=3");
     check("put; open; pub 1 a pid=7; wait 3600; abort; open; pub 1 a pid=7 dup -> seq=2");
     check("put; open; pub 1 a pid=7; wait 3600; lose; open; pub 1 a pid=7 dup -> seq=2");
     check("put; open; pub 1 a pid=7; wait 3600; open; pub 1 a pid=7 dup -> seq=2");
-    // However long the device was away, and although its connection was found dead late.
+    // This holds however long the device was offline, even if the dead connection was detected late.
     check("put; open; pub 1 a pid=7; wait 150; abort; wait 86400; open; pub 1 a pid=7 dup -> seq=1 again");
     check("put; open expiry=9; pub 1 a pid=7; lose; wait 86400; open; pub 1 a pid=7 dup -> seq=1 again");
-    // Whoever says goodbye after its last acknowledgement sends nothing again.
+    // A device that disconnects gracefully after its last acknowledgement has nothing to resend.
     check("put; open; pub 1 a pid=7; bye; open; pub 1 a pid=7 dup -> seq=2");
     check("put; open expiry=9; pub 1 a pid=7; bye; open expiry=9; pub 1 a pid=7 dup -> seq=2");
     check("put; open; pub 1 a pid=7; bye unanswered; open; pub 1 a pid=7 dup -> seq=1 again");
     check("put; open; pub 1 a pid=7; bye; open; pub 1 a pid=7; abort; open; pub 1 a pid=7 dup -> seq=2 again");
-    // The acknowledgement of the repetition may be lost as well.
+    // The acknowledgement of the resent publish may be lost as well.
     let twice = "put; open; pub 1 a pid=7; abort; wait 3600; open; pub 1 a pid=7 dup; abort; open; ";
     check(&format!("{twice}pub 1 a pid=7 dup -> seq=1 again"));
 }
@@ -541,7 +542,7 @@ fn twin_sections_merge_within_limits() {
     check(&format!("put; desire {} -> error SectionTooDeep", "[".repeat(200)));
 }
 
-/// Nobody's condition on the former device's twin fits the next one's.
+/// A precondition on the twin of a deleted device never matches a new device with the same id.
 #[test]
 fn twin_versions_survive_device_deletion() {
     check("put; desire {\"a\":1}; delete; put; twin -> {} {}");
@@ -553,10 +554,10 @@ fn twin_versions_survive_device_deletion() {
     for step in ["put", "desire {\"a\":1}", "delete", "put"] {
         fixture.step(step);
     }
-    assert_eq!(fixture.state.twin.version, 2, "the ETag of the whole");
+    assert_eq!(fixture.state.twin.version, 2, "the ETag of the entire twin");
 }
 
-/// What a device that only sends telemetry costs in memory, its windows full.
+/// Measures the memory of a device that only sends telemetry, with full deduplication windows.
 #[test]
 fn an_active_device_is_small() {
     let mut fixture = DeviceFixture::new();
@@ -598,7 +599,7 @@ fn first_connection_auto_registers_if_allowed() {
     assert_eq!(fixture.step("open"), "error Disabled");
 }
 
-/// Those that there are stay, and can be had in every way.
+/// Existing devices with these ids keep working.
 #[test]
 fn dot_ids_are_reserved_for_new_devices() {
     for id in [".", ".."] {
@@ -636,7 +637,7 @@ fn a_desired_patch_carries_its_version() {
     assert_eq!(desired_patch_json(&write("?"), 7), r#"{"$version":7}"#);
 }
 
-/// The child's registration names who may act for it, and nobody else does.
+/// Only the gateway named in a child's registration may act for the child.
 #[test]
 fn a_gateway_acts_for_its_own_children_only() {
     check("open via=hub -> error NotRegistered");
@@ -652,7 +653,7 @@ fn a_gateway_acts_for_its_own_children_only() {
     check("put gateway=hub; delete; put; open via=hub -> error NotGateway");
 }
 
-/// The session of a gateway ends with its right to hold it; one of the child's own does not.
+/// A session held by a gateway ends when the gateway is unassigned; the child's own session does not.
 #[test]
 fn gateway_session_ends_when_gateway_is_unassigned() {
     check("put gateway=hub; open via=hub; pub 1 x; assign; pub 2 x -> error StaleSession");
@@ -661,7 +662,7 @@ fn gateway_session_ends_when_gateway_is_unassigned() {
     check("put gateway=hub; open; assign; pub 1 x -> seq=1");
 }
 
-/// The newest wins, and a session does not pass from one kind of holder to the other.
+/// The newest connection wins, and session state is not shared between the child and its gateway.
 #[test]
 fn child_and_gateway_take_over_from_each_other() {
     check("put gateway=hub; open via=hub; open; pub 1 x gen=1 -> error StaleSession");
@@ -672,7 +673,7 @@ fn child_and_gateway_take_over_from_each_other() {
     check("put gateway=hub; open via=hub; pub 1 x id=a; open; pub 1 x id=a -> seq=1 again");
 }
 
-/// As if the messages had come one by one.
+/// A batch behaves as if its messages had arrived one by one.
 #[test]
 fn a_batch_is_stored_in_order_and_each_id_once() {
     check("batch a -> error NotRegistered");
@@ -681,12 +682,13 @@ fn a_batch_is_stored_in_order_and_each_id_once() {
     check("put; batch a:m; batch b:n -> 2");
     check("put; disable; batch a -> error Disabled");
     check("put; open; batch a b; pub 1 x -> seq=3");
-    // What a batch adds pushes nothing out that it repeats, and it must be possible to repeat it.
+    // A batch's new ids do not evict the ids that it repeats, and a batch must fit the window so that it can be
+    // retried.
     check("put; batch a:1 b:2 c:3; ingest x id=4; batch a:1 b:2 c:3 -> 5, 2 again, 3 again");
     check("put; batch a:1 b:2 c:3 d:4 -> error TelemetryInvalid");
 }
 
-/// However many messages it has.
+/// This holds for any number of messages.
 #[test]
 fn a_batch_with_a_key_is_stored_once() {
     let five = "batch key=k a:k/0 b:k/1 c:k/2 d:k/3 e:k/4";
@@ -709,7 +711,7 @@ fn a_batch_with_a_key_is_stored_once() {
     ));
 }
 
-/// A device with credentials proves who it is; without any it needs none only where that is allowed.
+/// A device with credentials must authenticate. A device without credentials may connect only if the policy allows it.
 #[test]
 fn session_ends_when_its_credential_is_revoked() {
     let mut fixture = DeviceFixture::new();
@@ -742,27 +744,27 @@ fn session_ends_when_its_credential_is_revoked() {
     fixture.step("put");
     fixture
         .run_command(&open(AuthProof::Nothing))
-        .expect("the policy lets it in");
-    fixture.run_command(&set(Some(keys(1, 2)))).expect("they are lawful");
-    assert!(!is_live(&fixture), "it has proven nothing");
+        .expect("the policy allows devices without credentials");
+    fixture.run_command(&set(Some(keys(1, 2)))).expect("the keys are valid");
+    assert!(!is_live(&fixture), "the unauthenticated session must end");
     assert_eq!(fixture.run_command(&open(AuthProof::Nothing)), Err(Refusal::NotProven));
     assert_eq!(fixture.run_command(&open(password(3))), Err(Refusal::NotProven));
     assert!(!is_live(&fixture));
 
     fixture.run_command(&open(password(2))).expect("the secondary key");
-    fixture.run_command(&set(Some(keys(9, 2)))).expect("they are lawful");
+    fixture.run_command(&set(Some(keys(9, 2)))).expect("the keys are valid");
     assert!(is_live(&fixture), "the other key was replaced");
     let before = fixture.state.clone();
     fixture.run_command(&set(Some(keys(9, 2)))).expect("nothing changes");
     assert_eq!(fixture.state, before);
     assert_eq!(fixture.run_command(&open(password(1))), Err(Refusal::NotProven));
-    assert!(is_live(&fixture), "a wrong key ends nobody's session");
-    fixture.run_command(&set(Some(keys(9, 8)))).expect("they are lawful");
+    assert!(is_live(&fixture), "a wrong key must not end the live session");
+    fixture.run_command(&set(Some(keys(9, 8)))).expect("the keys are valid");
     assert!(!is_live(&fixture), "its key was replaced");
     assert!(fixture.step("announce").starts_with("error StaleSession"));
 
     fixture.policy.open_devices = false;
-    fixture.run_command(&set(None)).expect("taken away");
+    fixture.run_command(&set(None)).expect("the credentials are removed");
     assert_eq!(fixture.run_command(&open(AuthProof::Nothing)), Err(Refusal::NotProven));
     let short = DeviceCredentials::Keys {
         primary: SecretKey(vec![1; 15]),
@@ -774,7 +776,7 @@ fn session_ends_when_its_credential_is_revoked() {
     ));
 }
 
-/// The model that a device names lies in what it reports, where nobody sees it and it outlasts every report.
+/// The model id is stored as a hidden member of the reported section and survives every report.
 #[test]
 fn model_is_retained_until_the_device_changes_it() {
     let mut fixture = DeviceFixture::new();
@@ -807,7 +809,7 @@ fn model_is_retained_until_the_device_changes_it() {
             }],
             condition: None,
         };
-        fixture.run_command(&command).expect("it is lawful");
+        fixture.run_command(&command).expect("the report is valid");
     };
     let read_twin = |fixture: &DeviceFixture| {
         let answer = answer(
@@ -824,17 +826,21 @@ fn model_is_retained_until_the_device_changes_it() {
         (twin.model.clone(), reported.json.clone(), reported.version)
     };
     let lamp_1 = Some("dtmi:a:Lamp;1".to_owned());
-    fixture.run_command(&open(None)).expect("it may");
+    fixture.run_command(&open(None)).expect("the session opens");
     assert_eq!(read_twin(&fixture), (None, "{}".into(), 0));
-    fixture.run_command(&open(lamp_1.as_deref())).expect("it may");
+    fixture
+        .run_command(&open(lamp_1.as_deref()))
+        .expect("the session opens");
     report(&mut fixture, 1, r#"{"fw":1}"#);
     assert_eq!(read_twin(&fixture), (lamp_1.clone(), r#"{"fw":1}"#.into(), 2));
-    // The same, or nothing, changes nothing.
+    // The same model, or none, changes nothing.
     for model in [lamp_1.as_deref(), None] {
-        fixture.run_command(&open(model)).expect("it may");
+        fixture.run_command(&open(model)).expect("the session opens");
         assert_eq!(read_twin(&fixture), (lamp_1.clone(), r#"{"fw":1}"#.into(), 2));
     }
-    fixture.run_command(&open(Some("dtmi:a:Lamp;2"))).expect("it may");
+    fixture
+        .run_command(&open(Some("dtmi:a:Lamp;2")))
+        .expect("the session opens");
     report(&mut fixture, 1, r#"{"fw":null}"#);
     assert_eq!(read_twin(&fixture), (Some("dtmi:a:Lamp;2".into()), "{}".into(), 4));
 }

@@ -1,4 +1,4 @@
-//! Stories of jobs and standing configurations, as one device lives them.
+//! Tests of job executions and configurations on a single device.
 
 #![allow(clippy::unwrap_used)]
 
@@ -28,7 +28,7 @@ struct JobFixture {
     jobs: ActiveJobSet,
     now: Timestamp,
     ordinal: u64,
-    /// Every event that changed `desired`.
+    /// The number of events that changed `desired`.
     desired_changes: usize,
 }
 
@@ -111,7 +111,7 @@ impl JobFixture {
         self.publish_jobs();
     }
 
-    /// A job that is assigned to the device, and started if nothing blocks it.
+    /// Assigns a job to the device, and starts it if nothing blocks it.
     fn job(&mut self, job: ActiveJob) -> CommandResponse {
         self.order(job);
         let position = rollout_position(JOB, &lamp());
@@ -165,7 +165,7 @@ impl JobFixture {
         })
     }
 
-    /// One round of the dispatcher.
+    /// Runs one round of the dispatcher.
     fn dispatch(&mut self) -> Vec<JobId> {
         match self.submit(start(JOB)).unwrap() {
             CommandResponse::Started(jobs) => jobs,
@@ -178,7 +178,8 @@ impl JobFixture {
         self.dispatch();
     }
 
-    /// `state/why`; the end of it is in the last event.
+    /// Executes `command` and returns `state/reason` from its last execution event, which also covers executions that
+    /// ended.
     fn execution_after(&mut self, command: Command) -> String {
         let events = decide(&lamp(), &self.state, &command, &self.policy, self.now).unwrap();
         for event in &events {
@@ -252,7 +253,7 @@ fn a_patch_is_sent_once_and_done_when_the_device_reports_it() {
     assert_eq!(
         (fixture.desired_changes, fixture.execution_state().as_str()),
         (1, "ended"),
-        "it is not taken again"
+        "the job is not assigned again"
     );
 }
 
@@ -312,7 +313,11 @@ fn never_connected_is_missed_and_unresponsive_is_failed() {
     let mut offline = JobFixture::new();
     offline.job(order(desired(r#"{"a":1}"#)));
     offline.advance_and_dispatch(2 * HOUR_MS);
-    assert_eq!(offline.execution_state(), "sent/offline", "it has heard of nothing yet");
+    assert_eq!(
+        offline.execution_state(),
+        "sent/offline",
+        "the device has not received the job yet"
+    );
     offline.now = Timestamp(25 * HOUR_MS);
     assert_eq!(
         offline.execution_after(Command::JobExecution(ExecutionRequest::Evaluate)),
@@ -343,12 +348,12 @@ fn firmware_job_completes_after_reboot_and_soak() {
     assert_eq!(
         fixture.execution_state(),
         "sent/unseen",
-        "what failed before is not this"
+        "an earlier failure does not count for this job"
     );
     assert!(fixture.desired().contains(r#""job":"j-7""#), "{}", fixture.desired());
     fixture.report(r#"{"firmware":{"version":"2.4.0","state":"downloading","progress":40}}"#);
     assert_eq!(fixture.state.executions().get(JOB).unwrap().detail, "downloading 40 %");
-    // It says so before it has started again.
+    // The device reports the new version before it has rebooted.
     fixture.report(r#"{"firmware":{"version":"2.4.1","state":"installing"}}"#);
     assert_eq!(fixture.execution_state(), "working/step");
     fixture.disconnect();
@@ -413,7 +418,7 @@ fn method_is_called_once_and_only_when_connected() {
     assert_eq!(
         fixture.execution_state(),
         "waiting/turn",
-        "it queues for the dispatcher"
+        "the execution waits for the dispatcher"
     );
     assert_eq!(fixture.dispatch(), [JOB]);
     assert_eq!(fixture.dispatch(), []);
@@ -557,7 +562,7 @@ fn stopping_job_or_deleting_device_cancels_execution() {
     fixture.put();
     assert!(
         fixture.state.executions().has_job(JOB),
-        "a new device of this name is no part of the job"
+        "a new device with the same id is not part of the job"
     );
 }
 
@@ -576,7 +581,7 @@ fn job_windows_use_the_device_time_zone() {
         .write(WriteOrigin::Operator, TwinSection::Tags, r#"{"zone":"Asia/Tokyo"}"#)
         .unwrap();
     let mut job = order(desired(r#"{"a":1}"#));
-    // 1 o'clock in Tokyo is 16 o'clock in Greenwich.
+    // 01:00 in Tokyo is 16:00 UTC.
     job.window =
         Some(MaintenanceWindow::parse("0 1 * * *", 3600, WindowTimeZone::parse("tags.zone").unwrap()).unwrap());
     fixture.job(job);
@@ -685,13 +690,13 @@ fn managed_setting_is_rejected_unless_overridden() {
     fixture
         .write(WriteOrigin::Operator, TwinSection::Tags, r#"{"any":1}"#)
         .unwrap();
-    assert!(fixture.desired().contains(r#""interval":1"#), "it stays");
+    assert!(fixture.desired().contains(r#""interval":1"#), "the override stays");
     fixture
         .write(WriteOrigin::Overriding, TwinSection::Desired, r#"{"interval":null}"#)
         .unwrap();
     assert!(
         fixture.desired().contains(r#""interval":60"#),
-        "given back: {}",
+        "the configuration applies again: {}",
         fixture.desired()
     );
 }
@@ -726,7 +731,7 @@ fn changed_configuration_waits_for_rollout() {
     assert_eq!(
         fixture.desired(),
         r#"{"interval":60}"#,
-        "the rate holds in an open wave"
+        "the rate limit also applies in an open wave"
     );
     assert_eq!(fixture.execution_after(start(JOB)), "done/proved");
     assert_eq!(fixture.desired(), r#"{"interval":90}"#);
@@ -782,5 +787,8 @@ fn a_device_gets_time_to_reconnect_after_its_tenant_is_enabled() {
     assert!(fixture.state.executions().get(JOB).is_some());
     fixture.now = fixture.now.plus_millis(actors::rules::RECONNECT_GRACE_MS + 1);
     fixture.dispatch();
-    assert!(fixture.state.executions().get(JOB).is_none(), "it is silent");
+    assert!(
+        fixture.state.executions().get(JOB).is_none(),
+        "the execution must time out"
+    );
 }

@@ -1,4 +1,4 @@
-//! What a caller learns. Read from the state after the command's events were applied.
+//! Builds the response to a command from the device state after the command's events were applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,14 +25,14 @@ pub enum CommandResponse {
         session_present: bool,
         expiry_secs: u32,
         subscriptions: Vec<SessionSubscription>,
-        /// Messages in the queue.
+        /// Number of queued messages.
         messages: u32,
         /// Version of the desired section.
         desired: u64,
     },
-    /// Subscribe, unsubscribe, close, settle, expiry: done (or done before).
+    /// Success with no result, as for subscribe, unsubscribe, close, settle and expiry. Also returned for a retry.
     Done,
-    /// `seq` is 0 when a repeated telemetry fell out of the window, so its place is not known.
+    /// `seq` is 0 for a duplicate whose original has left the deduplication window.
     Telemetry {
         seq: u64,
         repeated: bool,
@@ -42,41 +42,41 @@ pub enum CommandResponse {
         /// In the order of [`TwinSection::ALL`].
         versions: [u64; 3],
     },
-    /// A session's command was refused, and that is committed: its ordinal is consumed.
+    /// A session command was rejected. The rejection is committed and consumes the command's ordinal.
     Refused(Refusal),
-    /// Of each message its seq, 0 if that is not known, and whether it was stored before.
+    /// For each message, its seq (0 if unknown) and whether it was a duplicate.
     Batch(Vec<(u64, bool)>),
 
-    /// The session announced is the live one, so many messages wait for it, and this is the version
-    /// of the desired section.
+    /// The announced session is the current one. Contains the number of queued messages and the desired section's
+    /// version.
     SessionLive {
         messages: u32,
         desired: u64,
     },
-    /// A message is in the queue, now or before.
+    /// The message was queued by this command or an earlier one.
     MessageQueued {
-        /// `None`: it was queued before, and has ended since.
+        /// `None` if the message was queued earlier and has since left the queue.
         queued: Option<Box<QueuedMessage>>,
         repeated: bool,
     },
     Messages(Box<MessagesView>),
     MessagesTaken {
         taken: Vec<TakenMessage>,
-        /// There is more than fits.
+        /// More messages are available than were returned.
         more: bool,
-        /// Messages that became dead letters instead.
+        /// Number of messages that were dead-lettered instead of delivered.
         ended: u32,
     },
-    /// So many messages left the queue, or so many dead letters were forgotten.
+    /// Number of messages removed from the queue, or of dead letters deleted.
     MessagesEnded {
         count: u32,
     },
 
     Credentials {
         credentials: Option<Box<DeviceCredentials>>,
-        /// Of the registration they are part of.
+        /// The etag of the registration that the credentials belong to.
         etag: u64,
-        /// Likewise: while it is disabled, they let nobody in.
+        /// The registration's status. A disabled device cannot authenticate.
         status: RegistrationStatus,
     },
     JobExecutions(Box<DeviceJobs>),
@@ -86,16 +86,16 @@ pub enum CommandResponse {
     Rejections(Box<RejectionLog>),
 }
 
-/// The head of a device's queue, for people.
+/// A device's queued messages and dead letters, without payloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagesView {
     pub queue: Vec<QueuedMessage>,
     pub dead: Vec<DeadLetterEntry>,
-    /// Generation of the live connection; what was sent to it is on its way.
+    /// Generation of the current connection. Messages sent to that generation are in flight.
     pub live: Option<u64>,
 }
 
-/// What a connection is handed; the content lies in row `row`.
+/// A message handed to a connection for delivery. Its content is stored in row `row`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenMessage {
     pub number: u64,
@@ -134,13 +134,13 @@ pub struct DeviceView {
     pub first_seq: u64,
     pub last_telemetry_at: Option<Timestamp>,
     pub twin_version: u64,
-    /// The gateway device that may act for it.
+    /// The gateway device that may act on its behalf.
     pub gateway: Option<DeviceId>,
-    /// What kind of credentials it has: `none`, `keys`, `thumbprints` or `authority`.
+    /// The kind of credentials: `none`, `keys`, `thumbprints` or `authority`.
     pub credentials: CredentialsKind,
-    /// If it registered itself.
+    /// Set if the device registered itself through an enrollment group.
     pub enrolled: Option<EnrollmentRecord>,
-    /// Messages that wait for it. Travels in [`super::ResponseExtension`].
+    /// Number of queued messages. Serialized in [`super::ResponseExtension`].
     #[serde(skip)]
     pub messages: u32,
 }
@@ -153,11 +153,11 @@ pub struct ConnectionView {
     pub since: Timestamp,
     pub protocol: u8,
     pub keep_alive_secs: u16,
-    /// The gateway device over whose connection it runs.
+    /// The gateway device whose connection carries this session.
     pub via: Option<DeviceId>,
     /// [`super::OpenSession::connect_id`] of the CONNECT that opened it.
     pub connect_id: u64,
-    /// It continues no former session.
+    /// Whether the session is new rather than resumed.
     pub is_new: bool,
 }
 
@@ -169,7 +169,7 @@ pub struct TwinView {
     pub twin_version: u64,
     /// In the order of [`TwinSection::ALL`].
     pub sections: [SectionView; 3],
-    /// The model after which the device says that it is built, if it ever said so. Travels in [`super::ResponseExtension`].
+    /// The model ID that the device announced, if any. Serialized in [`super::ResponseExtension`].
     #[serde(skip)]
     pub model: Option<String>,
 }
@@ -183,7 +183,7 @@ pub struct SectionView {
     pub json: String,
 }
 
-/// What the caller of `command` learns, given that `events` led from `before` to `after`.
+/// Builds the response to `command`, whose `events` changed the state from `before` to `after`.
 pub fn answer(
     id: &DeviceId,
     before: &DeviceState,
@@ -317,7 +317,7 @@ fn twin_view(id: &DeviceId, state: &DeviceState) -> TwinView {
     }
 }
 
-/// The refusal of this command, be it new or one whose answer got lost on the way.
+/// The rejection of this command: a new one, or the stored one if the command is a retry.
 fn rejection_of(before: &DeviceState, command: &Command, events: &[Event]) -> Option<Refusal> {
     let fence = fence_of(command)?;
     let new = events.iter().find_map(|event| match event {
@@ -343,7 +343,7 @@ fn fence_of(command: &Command) -> Option<&Fence> {
     }
 }
 
-/// The same to a CONNECT that is asked again.
+/// Returns the same response for a retried CONNECT.
 fn session_opened(after: &DeviceState) -> CommandResponse {
     let session = after.session.as_deref();
     CommandResponse::SessionOpened {
@@ -379,8 +379,7 @@ fn telemetry_recorded(
     }
 }
 
-/// Events are in the order of their messages, so that the next one is either this message's or
-/// that of a later one.
+/// Events are in message order, so the next event belongs to either the current message or a later one.
 fn batch_recorded(
     before: &DeviceState,
     after: &DeviceState,
@@ -405,8 +404,9 @@ fn batch_recorded(
     batch.iter().map(result_of).collect()
 }
 
-/// Its new messages lie one after the other from `first_seq`. Those with ids of their own may have been
-/// stored before it; once that is forgotten of one, nobody knows where the next ones lie.
+/// The response to a retried batch. The messages that it stored have consecutive seqs from `first_seq`. A message with
+/// its own ID may have been stored before the batch; once such an ID has left the window, the seqs of the following
+/// messages are unknown.
 fn batch_repeated(
     windows: &DedupWindows,
     (key, first_seq): (&str, u64),
@@ -441,7 +441,7 @@ fn message_queued(after: &DeviceState, id: &str, events: &[Event]) -> CommandRes
     }
 }
 
-/// Whatever was handed to the connection, now or before, that it does not hold.
+/// Returns the messages assigned to this connection, by this or an earlier command, that it does not already hold.
 fn messages_taken(
     after: &DeviceState,
     generation: u64,
@@ -449,7 +449,7 @@ fn messages_taken(
     events: &[Event],
 ) -> CommandResponse {
     let queue = after.messages().queue.iter();
-    // What is held may have been settled, and have left the queue.
+    // A held message may already have been settled and removed from the queue.
     let others = queue.filter(|queued| !held.contains(&queued.number));
     let own = others.clone().filter(|queued| queued.generation == generation);
     let taken: Vec<TakenMessage> = own.take(count_max).map(TakenMessage::from).collect();

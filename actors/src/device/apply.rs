@@ -1,7 +1,7 @@
-//! What an event does to a device.
+//! Applies events to the device state.
 //!
-//! Runs on every replica for committed events and on the leader for speculative ones. Either an
-//! event fits and is done whole, or nothing has changed.
+//! Runs on every replica for committed events, and on the leader for speculative ones. Each event is applied
+//! atomically: completely or not at all.
 
 mod messages;
 
@@ -16,21 +16,21 @@ use crate::id::{DeviceId, GatewayId};
 use crate::rules::DeviceRuleState;
 use crate::time::Timestamp;
 
-/// The event contradicts the state; the device must be quarantined.
+/// The event is inconsistent with the state, so the device must be quarantined.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("event does not fit the state: {0}")]
+#[error("event is inconsistent with the device state: {0}")]
 pub struct InvalidEvent(pub &'static str);
 
-/// Carries `event`, decided at `at`, out on `state`.
+/// Applies `event`, which was decided at time `at`, to `state`.
 ///
 /// # Errors
-/// `InvalidEvent` when the event was not decided on this state; the state is as it was.
+/// `InvalidEvent` if the event was not decided on this state. The state is then unchanged.
 pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<(), InvalidEvent> {
     require(!state.quarantined, "the device is quarantined")?;
     let version = state
         .version
         .checked_add(1)
-        .ok_or(InvalidEvent("the version is exhausted"))?;
+        .ok_or(InvalidEvent("the device version overflowed"))?;
     match event {
         Event::DeviceRegistered { status, automatic } => register(state, *status, *automatic, version, at)?,
         Event::StatusChanged { status } => change_status(state, *status, version, at)?,
@@ -93,7 +93,7 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
         Event::JobExecutionChanged(execution) => {
             require(state.registration.is_some(), "the device is not registered")?;
             let executions = state.jobs.get_or_insert_default();
-            require(executions.put(execution), "the share has ended before")?;
+            require(executions.put(execution), "the job execution has already finished")?;
         }
         Event::JobUndoChanged(records) => {
             require(state.registration.is_some(), "the device is not registered")?;
@@ -115,12 +115,12 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
         Event::AlarmChanged(changed) => change_rules(state, |tracks| tracks.apply_alarm(changed)),
         Event::NotificationsSettled(settled) => change_rules(state, |tracks| tracks.settle(settled, at)),
         Event::TombstonePurged => {
-            require(state.is_tombstone(), "the device is no tombstone")?;
+            require(state.is_tombstone(), "the device is not a tombstone")?;
             *state = DeviceState::default();
             return Ok(());
         }
         Event::VersionsInherited(floor) => {
-            require(state.version == 0, "the device has versions of its own")?;
+            require(state.version == 0, "the device already has its own versions")?;
             *state = floor.state();
             return Ok(());
         }
@@ -129,7 +129,7 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
     Ok(())
 }
 
-/// Also of a device that is gone: somebody may still have to be told of its alarms.
+/// Also applies to deleted devices, which may still have pending alarm notifications.
 fn change_rules(state: &mut DeviceState, change: impl FnOnce(&mut DeviceRuleState)) {
     let tracks = state.rules.get_or_insert_default();
     change(tracks);
@@ -153,7 +153,7 @@ fn register(
     version: u64,
     at: Timestamp,
 ) -> Result<(), InvalidEvent> {
-    require(state.registration.is_none(), "the device is registered already")?;
+    require(state.registration.is_none(), "the device is already registered")?;
     state.registration = Some(DeviceRegistration {
         status,
         etag: version,
@@ -181,14 +181,14 @@ fn change_status(
     registration.status = status;
     registration.etag = version;
     registration.updated_at = at;
-    // A disabled device writes nothing, not even its will.
+    // A disabled device must not write anything, including its will.
     if let (RegistrationStatus::Disabled, Some(session)) = (status, state.session.as_deref_mut()) {
         drop_will(session);
     }
     Ok(())
 }
 
-/// Nobody's condition on the registration is about this, so that its etag stays.
+/// Records an enrollment. The etag is unchanged, because conditional writes do not depend on this field.
 fn enroll(state: &mut DeviceState, group: &str, at: Timestamp) -> Result<(), InvalidEvent> {
     let registration = state.registration.as_mut();
     let registration = registration.ok_or(InvalidEvent("the device is not registered"))?;
@@ -257,9 +257,9 @@ fn open_session(state: &mut DeviceState, opened: &SessionOpened, at: Timestamp) 
     require(state.registration.is_some(), "the device is not registered")?;
     require(
         state.last_generation.checked_add(1) == Some(opened.generation),
-        "the session is not the next generation",
+        "the session generation is out of sequence",
     )?;
-    // It may have been taken over.
+    // End the previous connection, in case this is a takeover.
     state.end_connection(at);
     let (subscriptions, first_generation) = match state.session.take() {
         Some(previous) if !opened.clean => (previous.subscriptions, previous.first_generation),
@@ -296,7 +296,7 @@ fn close_session(
     at: Timestamp,
 ) -> Result<(), InvalidEvent> {
     let session = state.live_session(generation)?;
-    require(session.connected || session.lost, "the session is closed already")?;
+    require(session.connected || session.lost, "the session is already closed")?;
     match cause {
         CloseCause::Goodbye { is_answered: true, .. } => state.windows.clear_packets(),
         _ => state.end_connection(at),
@@ -328,7 +328,7 @@ fn resume_session(
     at: Timestamp,
 ) -> Result<(), InvalidEvent> {
     let session = state.live_session(generation)?;
-    require(!session.connected, "the session is connected already")?;
+    require(!session.connected, "the session is already connected")?;
     session.gateway = gateway;
     session.connected = true;
     session.lost = false;
@@ -362,12 +362,12 @@ fn record(state: &mut DeviceState, recorded: &TelemetryRecorded, at: Timestamp) 
     require(state.registration.is_some(), "the device is not registered")?;
     #[cfg(feature = "planted")]
     if crate::planted::is(crate::planted::Planted::ReuseSeq) && recorded.seq > 0 {
-        // The head may have been one back when this was decided.
+        // With this planted bug, `decide` may have seen a head that was one behind.
         state.telemetry.last_seq = recorded.seq - 1;
     }
     require(
         state.telemetry.last_seq.checked_add(1) == Some(recorded.seq),
-        "the telemetry is not the next one",
+        "the telemetry seq is out of sequence",
     )?;
     if recorded.will {
         let session = state.session.as_deref_mut().filter(|session| session.will.is_some());
@@ -386,7 +386,7 @@ fn record(state: &mut DeviceState, recorded: &TelemetryRecorded, at: Timestamp) 
     Ok(())
 }
 
-/// By its message id, if it has one, else by its packet id.
+/// Adds the message to the deduplication window, by message ID if it has one and otherwise by packet ID.
 fn add_to_dedup_window(windows: &mut DedupWindows, recorded: &TelemetryRecorded, at: Timestamp) {
     match (&recorded.telemetry.message_id, recorded.packet) {
         (None, Some(packet)) => windows.record_packet(packet, (recorded.seq, at), recorded.packet_ids_max),
@@ -406,11 +406,11 @@ fn trim(head: &mut TelemetryHead, before_seq: u64, oldest_at: Option<Timestamp>)
     let end = head.last_seq.saturating_add(1);
     require(
         (head.first_seq..=end).contains(&before_seq),
-        "the telemetry to trim is not there",
+        "the telemetry to trim does not exist",
     )?;
     require(
         oldest_at.is_some() == (before_seq < end),
-        "the oldest time does not fit what stays",
+        "the oldest timestamp does not match the remaining telemetry",
     )?;
     head.first_seq = before_seq;
     head.oldest_at = oldest_at;
@@ -422,13 +422,13 @@ fn change_section(state: &mut DeviceState, changed: &TwinSectionChanged, at: Tim
     let before = state.twin.section(changed.section).version;
     require(
         before.checked_add(1) == Some(changed.section_version),
-        "the section's version is not the next one",
+        "the section version is out of sequence",
     )?;
     let twin_version = state
         .twin
         .version
         .checked_add(1)
-        .ok_or(InvalidEvent("the twin's version is exhausted"))?;
+        .ok_or(InvalidEvent("the twin version overflowed"))?;
     if changed.ordinal != 0 {
         state.consume_ordinal(changed.ordinal)?;
     }
@@ -462,7 +462,7 @@ impl DeviceState {
     fn live_session(&mut self, generation: u64) -> Result<&mut DeviceSession, InvalidEvent> {
         let session = self.session.as_deref_mut();
         let live = session.filter(|session| session.generation == generation);
-        live.ok_or(InvalidEvent("the session is not the live one"))
+        live.ok_or(InvalidEvent("the session is not the current one"))
     }
 
     fn end_connection(&mut self, at: Timestamp) {
@@ -471,12 +471,12 @@ impl DeviceState {
         }
     }
 
-    /// Counts a command of the session in; `ordinal` must be the next.
+    /// Consumes the session's next ordinal. Fails if `ordinal` is any other.
     fn consume_ordinal(&mut self, ordinal: u64) -> Result<&mut DeviceSession, InvalidEvent> {
         let session = self.session.as_deref_mut().ok_or(InvalidEvent("there is no session"))?;
         require(
             session.last_ordinal.checked_add(1) == Some(ordinal),
-            "the ordinal is not the next one",
+            "the ordinal is out of sequence",
         )?;
         session.last_ordinal = ordinal;
         Ok(session)

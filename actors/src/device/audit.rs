@@ -1,4 +1,4 @@
-//! What a device was before some events and is after them, in a few words for the audit log.
+//! Summarizes a device's state before and after a command's events, for the audit log.
 
 use serde_json::{json, Map, Value};
 
@@ -6,11 +6,11 @@ use super::credentials::{DeviceCredentials, Thumbprint};
 use super::{DeviceState, Event, TwinSection, TwinSectionChanged};
 use crate::audit::{bounded_text, digest, AuditOrigin, AuditRetention, AuditedChange};
 
-/// Bytes of two sections that are compared field by field; of longer ones only version, size and
-/// digest are told.
+/// Maximum combined size of the two section versions for a field-by-field diff. For larger ones, only version, size and
+/// digest are recorded.
 const COMPARED_BYTES_MAX: usize = 16 * 1024;
 
-/// The note that follows `events`, which were decided on `state`.
+/// Builds the audit event that follows `events`, which were decided on `state`.
 pub(super) fn audit_event(state: &DeviceState, by: &AuditOrigin, retention: AuditRetention, events: &[Event]) -> Event {
     let (mut before, mut after) = (Map::new(), Map::new());
     for event in events {
@@ -108,7 +108,7 @@ fn push(summary: &mut Map<String, Value>, name: &str, value: Value) {
     }
 }
 
-/// Keys as digests; thumbprints are no secret.
+/// Keys are recorded as digests. Thumbprints are not secret.
 fn credentials_summary(credentials: Option<&DeviceCredentials>) -> Value {
     let hex = |thumbprint: &Option<Thumbprint>| {
         let bytes = thumbprint.as_ref().map(|t| &t.0);
@@ -126,7 +126,7 @@ fn credentials_summary(credentials: Option<&DeviceCredentials>) -> Value {
     }
 }
 
-/// A section before and after: its version, and of what differs the values.
+/// A section before and after the change: its version and the values that differ.
 fn section_summary(state: &DeviceState, change: &TwinSectionChanged) -> (Value, Value) {
     let stored = state.twin.section(change.section);
     let old = stored.json.as_deref().unwrap_or("{}");
@@ -143,7 +143,8 @@ fn section_summary(state: &DeviceState, change: &TwinSectionChanged) -> (Value, 
     )
 }
 
-/// Half of what a record may hold, so that two sections of one command fit.
+/// Replaces a value by its size and digest if it exceeds half the record limit, so that two sections of one command
+/// fit.
 fn bounded_value(value: Value) -> Value {
     let text = value.to_string();
     match text.len() <= crate::audit::TEXT_BYTES_MAX / 2 - 64 {
@@ -156,7 +157,7 @@ fn size_summary(text: &str) -> Value {
     json!({ "bytes": text.len(), "sha256": digest(text.as_bytes()) })
 }
 
-/// Only the members that differ, at any depth.
+/// Returns only the members that differ, at any depth.
 fn diff(old: &Value, new: &Value) -> (Value, Value) {
     let (Value::Object(old), Value::Object(new)) = (old, new) else {
         return (old.clone(), new.clone());

@@ -1,4 +1,4 @@
-//! What can be asked of a device.
+//! The commands that a device actor accepts, and the policy under which they are decided.
 
 use std::sync::Arc;
 
@@ -15,23 +15,23 @@ use crate::id::{DeviceId, GatewayId};
 use crate::rules::{RuleRequest, RuleSet};
 use crate::time::{ClockSteps, Timestamp};
 
-/// Everything a device's actor can be asked. Commands cross nodes when they are forwarded.
+/// A request to a device actor. Commands are serialized when they are forwarded to another node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// HTTP PUT: creates the device, or replaces its registration.
     PutDevice {
         status: RegistrationStatus,
         condition: Precondition,
-        /// The gateway device that may act for it.
+        /// The gateway device that may act on its behalf.
         gateway: Option<DeviceId>,
-        /// What it must prove from now on; `None`: a new device nothing, another what it had to.
+        /// The new credentials. With `None`, a new device has none and an existing device keeps its own.
         credentials: Option<Box<DeviceCredentials>>,
     },
-    /// HTTP PATCH: changes what is named. `None` leaves a field alone.
+    /// HTTP PATCH: updates the given fields. `None` leaves a field unchanged.
     PatchDevice {
         status: Option<RegistrationStatus>,
         condition: Precondition,
-        /// `Some(None)` takes the gateway away.
+        /// `Some(None)` removes the gateway.
         gateway: Option<Option<DeviceId>>,
         credentials: Option<Box<DeviceCredentials>>,
     },
@@ -45,7 +45,7 @@ pub enum Command {
         generation: u64,
         cause: CloseCause,
     },
-    /// A gateway says it still holds this session (to a new leader, or after a silence).
+    /// A gateway confirms that it still holds this session, after a leader change or a period without contact.
     AnnounceSession {
         generation: u64,
         gateway: GatewayId,
@@ -65,101 +65,100 @@ pub enum Command {
     },
 
     ReadTwin,
-    /// All writes or none.
+    /// Applies all writes atomically.
     UpdateTwin {
         origin: WriteOrigin,
         writes: Vec<SectionWrite>,
         condition: Option<TwinMatch>,
     },
 
-    /// From the due index: the session's expiry has passed. Decided again against `now`.
+    /// From the due index: the session has expired. The expiry is checked again against `now`.
     ExpireSession,
-    /// From the due index: the will's delay has passed.
+    /// From the due index: the will delay has elapsed.
     PublishWill,
-    /// From the due index: rows below `before_seq` are older than the retention; the oldest that
-    /// stays was enqueued at `oldest_at` (`None` when none stays).
+    /// From the due index: rows below `before_seq` are past retention. `oldest_at` is the enqueue time of the oldest
+    /// remaining row, or `None` if none remains.
     TrimTelemetry {
         before_seq: u64,
         oldest_at: Option<Timestamp>,
     },
 
-    /// Messages of one request, stored in their order in one commit; those whose id is known are
-    /// passed over.
+    /// The messages of one request, stored in order in one commit. Messages with a known ID are skipped.
     RecordBatch {
         telemetry: Vec<TelemetryMessage>,
-        /// Names the whole batch: sent again under it, nothing is stored. It also stands for the message
-        /// ids that begin with it and a slash.
+        /// Idempotency key of the batch: a retry with the same key stores nothing. It also covers the message IDs that
+        /// start with the key followed by a slash.
         key: Option<String>,
     },
-    /// Queues a message for the device. An id that is known is acknowledged again.
+    /// Queues a cloud-to-device message. A message with a known ID is acknowledged without being queued again.
     EnqueueMessage {
         message: Box<CloudToDeviceMessage>,
-        /// `None`: the policy's default.
+        /// `None` uses the policy's default.
         ttl_secs: Option<u32>,
     },
     ReadMessages,
-    /// A gateway asks for what its connection may be sent now.
+    /// A gateway requests the messages that can be delivered to its connection now.
     TakeMessages {
         generation: u64,
-        /// Numbers it has already, and that are not settled.
+        /// Numbers of the unsettled messages that the gateway already holds.
         held: Vec<u64>,
         count_max: u16,
     },
-    /// A gateway tells what the device answered. Idempotent.
+    /// A gateway reports the device's acknowledgements. Idempotent.
     SettleMessages {
         generation: u64,
         settled: Vec<Settlement>,
     },
-    /// Takes one message out of the queue, or all.
+    /// Removes one message from the queue, or all if `id` is `None`.
     PurgeMessages {
         id: Option<String>,
     },
-    /// Queues a dead letter again, as if it were new.
+    /// Requeues a dead letter as a new message.
     ReplayMessage {
         id: String,
         ttl_secs: Option<u32>,
     },
-    /// Forgets one dead letter, or all.
+    /// Deletes one dead letter, or all if `id` is `None`.
     DropDeadLetters {
         id: Option<String>,
     },
-    /// From the due index: a message has expired, or its gateway is to be reminded.
+    /// From the due index: a message has expired, or a delivery reminder to the gateway is due.
     MaintainMessages,
 
-    /// Replaces what the device must prove; `None`: nothing, where policy allows that.
+    /// Replaces the device's credentials. `None` removes them, if the policy allows that.
     SetCredentials {
         credentials: Option<Box<DeviceCredentials>>,
         condition: Precondition,
     },
-    /// The secrets themselves, for whoever may see them.
+    /// Returns the secrets. The caller must have checked authorization.
     ReadCredentials,
 
-    /// Another command, of which the audit log shall say who asked for it: what changes something
-    /// is recorded in the commit that does, a read in one of its own.
+    /// Wraps a command so that the audit log records its caller. A write is audited in the same commit; a read gets a
+    /// commit of its own.
     Audited {
         by: Box<AuditOrigin>,
         #[serde(deserialize_with = "unnested")]
         command: Box<Command>,
     },
-    /// The device registered itself, and this enrollment group vouched for it.
+    /// Records that the device registered itself through this enrollment group.
     RecordEnrollment {
         group: String,
     },
-    /// What a job wants of it. From [`crate::level::Level::JOBS`] on, like the next.
+    /// A command for a job execution on this device. Requires [`crate::level::Level::JOBS`].
     JobExecution(ExecutionRequest),
-    /// Its open shares, and what configurations hold.
+    /// Reads the open job executions and the settings held by configurations. Requires [`crate::level::Level::JOBS`].
     ReadJobExecutions,
-    /// From [`crate::level::Level::RULES`] on.
+    /// Requires [`crate::level::Level::RULES`].
     Rules(RuleRequest),
-    /// Removes the tombstone of a deleted device, unless it is still needed. From
-    /// [`crate::level::Level::TOMBSTONE_PURGE`] on.
+    /// Removes the tombstone of a deleted device, unless it is still needed. Requires
+    /// [`crate::level::Level::TOMBSTONE_PURGE`].
     PurgeTombstone,
-    /// From [`crate::level::Level::REJECTIONS`] on.
+    /// Requires [`crate::level::Level::REJECTIONS`].
     Rejections(RejectionCommand),
 }
 
 impl Command {
-    /// The command itself, without who asked for it.
+    /// The command without its audit wrapper.
     pub fn without_audit(&self) -> &Self {
         match self {
             Self::Audited { command, .. } => command,
@@ -167,7 +166,7 @@ impl Command {
         }
     }
 
-    /// Whether it changes nothing, whatever the device's state.
+    /// Whether the command is read-only in every device state.
     pub fn is_read_only(&self) -> bool {
         matches!(
             self,
@@ -181,62 +180,61 @@ impl Command {
     }
 }
 
-/// Settings that `decide` needs and that are the same for every device of the node. They never
-/// reach `apply`: what they cause travels in events.
+/// Node-wide settings for `decide`. They never reach `apply`; their effects are encoded in events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// Whether an unregistered device is registered by its first `OpenSession`.
     pub auto_register: bool,
-    /// Whether a device without credentials need not prove anything. Development only.
+    /// Whether devices without credentials may connect unauthenticated. For development only.
     pub open_devices: bool,
-    /// How long after its end a token still counts, because clocks differ. Default 300.
+    /// How long a token is still accepted after its expiry, to allow for clock skew. Default 300.
     pub token_tolerance_secs: u32,
-    /// Telemetry rows kept per device. Default 10,000,000; 1..=2^40.
+    /// Telemetry rows retained per device. Default 10,000,000; 1..=2^40.
     pub telemetry_count_max: u64,
-    /// Bytes of a tags section. Default 8 KiB.
+    /// Maximum size of the tags section, in bytes. Default 8 KiB.
     pub tags_bytes_max: usize,
-    /// Bytes of desired and of reported, each. Default 32 KiB.
+    /// Maximum size of each of the desired and reported sections, in bytes. Default 32 KiB.
     pub section_bytes_max: usize,
-    /// Levels of nesting in a twin section. Default 10.
+    /// Maximum nesting depth of a twin section. Default 10.
     pub twin_depth_max: usize,
-    /// Remembered message ids per device. Default 64.
+    /// Message IDs retained per device for deduplication. Default 64.
     pub message_ids_max: usize,
-    /// Remembered (packet id, digest) pairs per device. Default 32, at least the receive maximum.
+    /// (Packet ID, digest) pairs retained per device for deduplication. Default 32; at least the receive maximum.
     pub packet_ids_max: usize,
-    /// Subscriptions per session. Default 32.
+    /// Maximum subscriptions per session. Default 32.
     pub subscriptions_max: usize,
-    /// Longest session expiry a client gets, in seconds. Default 7 days.
+    /// Maximum session expiry granted to a client, in seconds. Default 7 days.
     pub session_expiry_secs_max: u32,
-    /// Messages waiting for one device. Default 50; 1..=1000.
+    /// Maximum queued messages per device. Default 50; 1..=1000.
     pub message_queue_max: usize,
-    /// Bytes of a message's payload. Default 64 KiB.
+    /// Maximum payload size of a message, in bytes. Default 64 KiB.
     pub message_bytes_max: usize,
-    /// Time to live of a message that names none. Default 1 hour.
+    /// TTL of a message that specifies none. Default 1 hour.
     pub message_ttl_secs: u32,
-    /// Longest time to live. Default 2 days.
+    /// Maximum message TTL. Default 2 days.
     pub message_ttl_secs_max: u32,
-    /// Deliveries after which a message that was never acknowledged is a dead letter. Default 10.
+    /// Delivery attempts after which an unacknowledged message is dead-lettered. Default 10.
     pub message_deliveries_max: u16,
-    /// Dead letters kept per device; the oldest give way. Default 50; 0..=1000.
+    /// Dead letters retained per device; the oldest are evicted. Default 50; 0..=1000.
     pub dead_letters_max: usize,
-    /// Feedback records kept per device; the oldest give way. Default 200.
+    /// Feedback records retained per device; the oldest are evicted. Default 200.
     pub feedback_max: u64,
-    /// Records kept of each chain of the audit log. Default 100,000; 1,000..=10,000,000.
+    /// Records retained per audit log chain. Default 100,000; 1,000..=10,000,000.
     pub audit_records_max: u32,
-    /// Age at which they go. Default 400 days; 1 day..=3650 days.
+    /// Retention period of audit records. Default 400 days; 1 day..=3650 days.
     pub audit_age_secs: u32,
-    /// How keys are kept.
+    /// How device keys are encrypted at rest.
     pub keys: KeyProtection,
-    /// Where the clock was corrected.
+    /// Past corrections of the clock.
     pub clock_steps: ClockSteps,
-    /// Jobs and configurations.
+    /// The active jobs and configurations.
     pub active_jobs: Arc<ActiveJobSet>,
-    /// What people want to be watched for.
+    /// The alarm rules.
     pub rules: Arc<RuleSet>,
 }
 
 impl Policy {
-    /// How much of the audit log is kept. Records do not grow old by a correction of the clock.
+    /// The audit log retention, extended so that forward clock corrections do not age records.
     pub fn audit_retention(&self) -> AuditRetention {
         let corrected = u32::try_from(self.clock_steps.forward_ms() / 1000).unwrap_or(u32::MAX);
         AuditRetention {
@@ -277,7 +275,7 @@ impl Default for Policy {
     }
 }
 
-/// What must be true of the registration before it is written.
+/// A condition that the registration must meet for a write to succeed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Precondition {
     #[default]
@@ -292,49 +290,48 @@ pub enum Precondition {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TwinMatch {
-    /// The twin's version (any section counts).
+    /// The twin's version, which changes with any section.
     Twin(u64),
     /// One section's version.
     Section(TwinSection, u64),
-    /// The versions of both sections that operators write: what the device reports meanwhile does
-    /// not matter.
+    /// The versions of the two sections that operators write. Changes to `reported` do not affect the match.
     Operators { tags: u64, desired: u64 },
 }
 
-/// Session generation, and the sequence number of the command in that session (from 1, no gaps).
+/// The session generation, and the command's sequence number in that session (from 1, without gaps).
 ///
-/// The device accepts the next ordinal, answers an older one again without storing anything,
-/// and refuses a later one ([`super::Refusal::OrdinalGap`]); the gateway then resends from the gap.
-/// A command that is refused for another reason consumes its ordinal: that is
-/// [`super::CommandResponse::Refused`], and the next ordinal may follow. Only `StaleSession`, `OrdinalGap`,
-/// `NotRegistered`, `Disabled` and `Quarantined` come as errors; they consume nothing.
+/// The device accepts the next ordinal, repeats its response to an older one without storing anything, and rejects a
+/// later one ([`super::Refusal::OrdinalGap`]); the gateway then resends from the gap. A command that is rejected for
+/// another reason consumes its ordinal and returns [`super::CommandResponse::Refused`], and the next ordinal may
+/// follow. Only `StaleSession`, `OrdinalGap`, `NotRegistered`, `Disabled` and `Quarantined` are returned as errors;
+/// they do not consume the ordinal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     pub generation: u64,
     pub ordinal: u64,
 }
 
-/// Who sends a write.
+/// The sender of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteOrigin {
-    /// A device over its session. `delivery` is there for QoS 1.
+    /// A device, through its session. `delivery` is set for QoS 1.
     Session {
         fence: Fence,
         delivery: Option<PublishDelivery>,
     },
     /// The operator API.
     Operator,
-    /// Likewise, also against what a standing configuration holds. From [`crate::level::Level::JOBS`] on.
+    /// The operator API, overriding values held by a configuration. Requires [`crate::level::Level::JOBS`].
     Overriding,
 }
 
-/// How a QoS 1 publish came in. For publishes without a message id, a DUP packet is matched
-/// against the window of (packet id, payload digest).
+/// MQTT delivery details of a QoS 1 publish. A DUP packet without a message ID is deduplicated against the window of
+/// (packet ID, payload digest) pairs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishDelivery {
     pub packet_id: u16,
     pub dup: bool,
-    /// xxh3 of topic, properties that matter and payload; computed once, by the gateway.
+    /// xxh3 of the topic, relevant properties and payload. Computed once, by the gateway.
     pub digest: u64,
 }
 
@@ -346,16 +343,16 @@ pub struct TelemetryMessage {
     pub content_type: Option<String>,
     /// User properties, in order; names may repeat.
     pub properties: Vec<(String, String)>,
-    /// The device's own time, when it gave one.
+    /// The timestamp supplied by the device, if any.
     pub device_time: Option<Timestamp>,
-    /// At most 128 bytes. Stored once within the window of [`Policy::message_ids_max`].
+    /// At most 128 bytes. Deduplicated within the window of [`Policy::message_ids_max`].
     pub message_id: Option<String>,
     #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
 }
 
 impl TelemetryMessage {
-    /// Bytes of its payload and of all that describes it.
+    /// Size of the payload and all metadata, in bytes.
     pub fn bytes(&self) -> usize {
         let properties = self.properties.iter().map(|(name, value)| name.len() + value.len());
         let text = |text: &Option<String>| text.as_ref().map_or(0, String::len);
@@ -390,7 +387,7 @@ impl TwinSection {
 pub struct SectionWrite {
     pub section: TwinSection,
     pub mode: WriteMode,
-    /// A JSON object as text; checked by `decide` (size, depth, that it is an object).
+    /// A JSON object as text. `decide` validates its size, depth and type.
     pub json: String,
 }
 
@@ -411,30 +408,29 @@ pub enum Qos {
 pub struct SessionSubscription {
     pub filter: String,
     pub qos: Qos,
-    /// What MQTT 5 clients find on messages that this filter let through; 0: nothing.
+    /// The MQTT 5 subscription identifier, attached to matching messages; 0 means none.
     pub identifier: u32,
 }
 
-/// CONNECT, as far as the device's state is concerned.
+/// The fields of a CONNECT that affect the device's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSession {
     pub gateway: GatewayId,
     /// MQTT 5 clean start, or 3.1.1 clean session.
     pub clean_start: bool,
-    /// Seconds the session outlives its connection; 0 ends with it. `decide` caps it by policy.
+    /// Seconds that the session outlives its connection; with 0 it ends on disconnect. `decide` caps it by policy.
     pub expiry_secs: u32,
     pub keep_alive_secs: u16,
     /// 4 (3.1.1) or 5.
     pub protocol: u8,
     pub will: Option<Will>,
-    /// The gateway device that opens it for this one, over its own connection.
+    /// The gateway device that opens this session over its own connection.
     pub via: Option<DeviceId>,
     pub proof: AuthProof,
-    /// Drawn for each CONNECT, and the same whenever it is asked again because its answer got lost: the
-    /// session that it has opened already is found by it. 0: it is never asked again.
+    /// A random ID per CONNECT that stays the same when the command is retried, so that a retry finds the session it
+    /// already opened. 0 if the command is never retried.
     pub connect_id: u64,
-    /// The model after which the device says that it is built; at most 256 bytes. `None`: it says nothing.
-    /// Travels in [`super::CommandExtension`].
+    /// The model ID that the device announces, if any; at most 256 bytes. Serialized in [`super::CommandExtension`].
     #[serde(skip)]
     pub model: Option<String>,
 }
@@ -446,30 +442,30 @@ pub struct Will {
     pub telemetry: TelemetryMessage,
 }
 
-/// A session expiry that no policy shortens: the session lasts as long as its device is registered.
+/// A session expiry that the policy does not cap: the session lasts as long as its device is registered.
 pub const EXPIRY_NEVER_SECS: u32 = u32::MAX - 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloseCause {
-    /// The will is dropped. `expiry_secs` as MQTT 5 may change it.
+    /// The will is dropped. MQTT 5 clients may change the session expiry with `expiry_secs`.
     Graceful { expiry_secs: Option<u32> },
-    /// Everything else that ends a connection: the will counts.
+    /// Any other end of a connection. The will is published.
     Abrupt,
-    /// The gateway's process is gone, or was silent for the grace period.
+    /// The gateway's process exited or was unreachable for the grace period.
     GatewayLost,
-    /// DISCONNECT, as the client said it. From level 1 on.
+    /// The client sent DISCONNECT. Requires feature level 1.
     Goodbye {
-        /// As MQTT 5 may change it.
+        /// The new session expiry, if an MQTT 5 client changed it.
         expiry_secs: Option<u32>,
-        /// The will shall be published all the same (reason 0x04).
+        /// Publish the will anyway (reason code 0x04).
         with_will: bool,
-        /// The client had an answer to each of its publishes: it sends none of them again.
+        /// All of the client's publishes were acknowledged, so it will not resend any.
         is_answered: bool,
     },
 }
 
 impl CloseCause {
-    /// What the session's expiry becomes, if the client changed it.
+    /// The new session expiry, if the client changed it.
     pub fn expiry_secs(self) -> Option<u32> {
         match self {
             Self::Graceful { expiry_secs } | Self::Goodbye { expiry_secs, .. } => expiry_secs,

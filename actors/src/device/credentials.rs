@@ -1,6 +1,6 @@
-//! How a device proves who it is, and whether what it presents does.
+//! Device credentials, and verification of the proof that a device presents.
 //!
-//! Pure: the time is handed in, and a comparison takes as long for a wrong key as for a right one.
+//! The functions are pure (the current time is a parameter), and key comparisons run in constant time.
 
 use std::fmt;
 
@@ -13,14 +13,14 @@ use super::Refusal;
 use crate::audit::short_hex;
 use crate::time::Timestamp;
 
-/// Shortest key, in bytes.
+/// Minimum key length, in bytes.
 pub const KEY_BYTES_MIN: usize = 16;
-/// Longest key, in bytes.
+/// Maximum key length, in bytes.
 pub const KEY_BYTES_MAX: usize = 64;
-/// Longest text a token signs, in bytes.
+/// Maximum length of the text that a token signs, in bytes.
 pub const SIGNED_BYTES_MAX: usize = 1024;
 
-/// A shared secret, as it is or wrapped (see `wrapped`). Never printed.
+/// A shared secret, in plaintext or wrapped (see `wrapped`). Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretKey(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
@@ -34,64 +34,64 @@ impl fmt::Debug for SecretKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Thumbprint(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
-/// What a device must prove. Two of each, so that one can be replaced while the other is in use.
+/// The credentials that a device authenticates with. Keys and thumbprints come in pairs, so that one can be rotated
+/// while the other is in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeviceCredentials {
-    /// Knowledge of one of two shared secrets.
+    /// Either of two shared secrets.
     Keys { primary: SecretKey, secondary: SecretKey },
-    /// Possession of the key of one of two certificates, whoever issued them.
+    /// Either of two certificates, identified by thumbprint regardless of issuer.
     Thumbprints {
         primary: Option<Thumbprint>,
         secondary: Option<Thumbprint>,
     },
-    /// Possession of the key of a certificate for its id, issued by an authority of the cluster.
+    /// A certificate for the device's ID, issued by a CA that the cluster trusts.
     Authority,
 }
 
-/// What a device presents with its CONNECT.
+/// The proof of identity that a device presents with its CONNECT.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthProof {
     #[default]
     Nothing,
-    /// A text and its HMAC-SHA256 by one of the keys. Whether the text speaks of this device was
-    /// checked before.
+    /// A text and its HMAC-SHA256 under one of the keys. The caller has already checked that the text refers to this
+    /// device.
     Signature {
         signed: String,
         #[serde(with = "serde_bytes")]
         signature: Vec<u8>,
         expires_at: Timestamp,
     },
-    /// One of the keys itself.
+    /// One of the keys, sent as the password.
     Password(SecretKey),
-    /// The TLS handshake proved that the client has the key of this certificate.
+    /// A client certificate whose private key was verified in the TLS handshake.
     Certificate {
         sha1: [u8; 20],
         sha256: [u8; 32],
-        /// It is valid, for this device's id, and issued by an authority of the cluster.
+        /// The certificate is valid, names this device's ID, and was issued by a CA that the cluster trusts.
         authorised: bool,
     },
-    /// Whoever has this key (SHA-256) of a shared access policy vouches for it; judged before.
+    /// The SHA-256 of a shared access policy key. The caller has already verified the token signed with it.
     Policy([u8; 32]),
 }
 
-/// By what a session was opened: once that is no credential of the device any more, it ends.
+/// The credential that a session was opened with. The session ends when that credential is revoked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VerifiedCredential {
-    /// Nothing was asked of it.
+    /// No authentication was required.
     #[default]
     Nothing,
     /// SHA-256 of the key.
     Key([u8; 32]),
     Thumbprint(Thumbprint),
     Authority,
-    /// Its gateway device opened it.
+    /// The session was opened by its gateway device.
     Gateway,
-    /// SHA-256 of the key of a policy that vouched for it. Whoever holds the connection ends it with
-    /// that key.
+    /// SHA-256 of the shared access policy key. The node that holds the connection closes it when the key is revoked.
     Policy([u8; 32]),
 }
 
-/// Told of a device without its secrets.
+/// The kind of a device's credentials, without the secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CredentialsKind {
@@ -123,7 +123,7 @@ impl CredentialsKind {
 
 impl DeviceCredentials {
     /// # Errors
-    /// A key or thumbprint of a length that is none, or no thumbprint at all.
+    /// Fails if a key or thumbprint has an invalid length, or no thumbprint is given.
     pub fn check(&self) -> Result<(), Refusal> {
         let bad = |reason: String| Err(Refusal::CredentialsInvalid { reason });
         match self {
@@ -133,12 +133,12 @@ impl DeviceCredentials {
             }
             DeviceCredentials::Thumbprints { primary, secondary } => {
                 if primary.is_none() && secondary.is_none() {
-                    return bad("at least one thumbprint is needed".to_owned());
+                    return bad("at least one thumbprint is required".to_owned());
                 }
                 let mut given = [primary, secondary].into_iter().flatten();
                 match given.find(|thumbprint| !matches!(thumbprint.0.len(), 20 | 32)) {
                     Some(invalid) => bad(format!(
-                        "a thumbprint has {} bytes; it is SHA-1 (20) or SHA-256 (32)",
+                        "a thumbprint has {} bytes; it must be SHA-1 (20) or SHA-256 (32)",
                         invalid.0.len()
                     )),
                     None => Ok(()),
@@ -148,11 +148,11 @@ impl DeviceCredentials {
         }
     }
 
-    /// What `proof` proves at `now`; a token may be `tolerance_secs` past its end. Keys are plain here.
+    /// Verifies `proof` at time `now`. A token may have expired up to `tolerance_secs` ago. The keys must be unwrapped.
     ///
     /// # Errors
-    /// It proves nothing: of another kind, of another key, or too late. One refusal for all, so
-    /// that nobody learns how close a guess was.
+    /// Fails if the proof is of the wrong kind, uses the wrong key or has expired. All cases return the same error, so
+    /// that it reveals nothing to an attacker.
     pub fn verify(
         &self,
         proof: &AuthProof,
@@ -187,13 +187,13 @@ impl DeviceCredentials {
             (DeviceCredentials::Authority, AuthProof::Certificate { authorised: true, .. }) => {
                 Ok(VerifiedCredential::Authority)
             }
-            // In the place of the device's own key, and of nothing else.
+            // A policy key can substitute for device keys only, not for certificates.
             (DeviceCredentials::Keys { .. }, AuthProof::Policy(key)) => Ok(VerifiedCredential::Policy(*key)),
             _ => Err(Refusal::NotProven),
         }
     }
 
-    /// Whether what opened a session is still a credential.
+    /// Whether the credential that a session was opened with is still valid.
     pub fn covers(&self, proven: &VerifiedCredential) -> bool {
         match (self, proven) {
             (_, VerifiedCredential::Gateway) => true,
@@ -212,40 +212,39 @@ impl DeviceCredentials {
 
 impl SecretKey {
     /// # Errors
-    /// It has a length that no key has.
+    /// Fails if the key has an invalid length.
     pub fn check(&self) -> Result<(), Refusal> {
         let bytes = self.0.len();
         if (KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&bytes) || self.wrapped().is_some() {
             return Ok(());
         }
-        let reason = format!("a key has {bytes} bytes, {KEY_BYTES_MIN} to {KEY_BYTES_MAX} are allowed");
+        let reason = format!("a key has {bytes} bytes; it must have {KEY_BYTES_MIN} to {KEY_BYTES_MAX}");
         Err(Refusal::CredentialsInvalid { reason })
     }
 
-    /// SHA-256 of the key itself, also of a wrapped one.
+    /// SHA-256 of the plaintext key, even if the key is wrapped.
     pub fn digest(&self) -> [u8; 32] {
         self.wrapped()
             .map_or_else(|| self.raw_digest(), |wrapped| wrapped.digest)
     }
 
-    /// What tells it apart from others and gives nothing away, in hexadecimal digits; the same wrapped
-    /// and plain.
+    /// A hexadecimal fingerprint that identifies the key without revealing it. The same for wrapped and plaintext keys.
     pub fn fingerprint(&self) -> String {
         short_hex(&self.digest())
     }
 
-    /// Of what stands here, whatever it looks like.
+    /// SHA-256 of the raw bytes, without checking whether they are a wrapped key.
     fn raw_digest(&self) -> [u8; 32] {
         Sha256::digest(&self.0).into()
     }
 
-    /// HMAC-SHA256 of `text`: how tokens are signed and keys of a group's devices are derived.
+    /// HMAC-SHA256 of `text`. Used to sign tokens and to derive device keys from a group key.
     pub fn sign(&self, text: &[u8]) -> [u8; 32] {
         self.mac(text).finalize().into_bytes().into()
     }
 
     fn mac(&self, text: &[u8]) -> Hmac<Sha256> {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC accepts keys of any length");
         mac.update(text);
         mac
     }
@@ -256,13 +255,13 @@ fn signature_matches(key: &SecretKey, signed: &[u8], signature: &[u8]) -> Choice
     expected.as_slice().ct_eq(signature)
 }
 
-/// Over digests, because keys differ in length. What is given is never a wrapped key: a digest that
-/// somebody read on a disk must not stand in for the key.
+/// Compares digests, because keys differ in length. `given` is never treated as a wrapped key, so that a digest read
+/// from disk cannot be used in place of the key.
 fn key_matches(key: &SecretKey, given: &SecretKey) -> Choice {
     key.digest().ct_eq(&given.raw_digest())
 }
 
-/// Both are always tried.
+/// Always checks both keys, so that timing does not reveal which one matched.
 fn match_either_key(
     primary: &SecretKey,
     secondary: &SecretKey,
@@ -302,7 +301,7 @@ mod tests {
         }
     }
 
-    /// Tokens that real clients made with this key, in each of their spellings.
+    /// Tokens that real clients generated with this key, in each of their URL encodings.
     #[test]
     fn tokens_from_real_clients_are_accepted() {
         for (resource, signature) in [
@@ -372,7 +371,7 @@ mod tests {
         assert!(!accepts(&DeviceCredentials::Authority, &certificate(false)));
     }
 
-    /// One key can be replaced while the other is in use; the session that used the old one ends.
+    /// Rotating the unused key keeps the session; rotating the key it used ends it.
     #[test]
     fn session_is_valid_while_its_credential_is() {
         let proven = keys()
@@ -384,7 +383,7 @@ mod tests {
             .unwrap();
         assert!(keys().covers(&proven));
         let DeviceCredentials::Keys { primary, secondary } = keys() else {
-            unreachable!("they are keys");
+            unreachable!("keys() returns key credentials");
         };
         let new = SecretKey(vec![7; 32]);
         let other_rotated = DeviceCredentials::Keys {

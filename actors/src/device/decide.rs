@@ -1,7 +1,7 @@
-//! What becomes of a command: events, or a refusal.
+//! Decides a command: returns either the events it causes or a rejection.
 //!
-//! Knows the state, the policy and the time it is handed, nothing else. Writes over a session go
-//! through [`DecisionContext::in_session`], which gives each its turn.
+//! Depends only on the state, the policy and the time passed in. Writes from a session go through
+//! [`DecisionContext::in_session`], which enforces their order.
 
 mod executions;
 mod firmware;
@@ -24,10 +24,10 @@ use crate::time::Timestamp;
 pub(super) use telemetry::check_properties;
 pub use telemetry::check_telemetry;
 
-/// The events that `command` causes on `state`; none for a read and for what was done before.
+/// Returns the events that `command` causes on `state`; none for a read or a retry.
 ///
 /// # Errors
-/// Why it was not carried out; nothing happened then, and no ordinal was consumed.
+/// Returns the reason for rejecting the command. Nothing has changed, and no ordinal was consumed.
 pub fn decide(
     key: &DeviceKey,
     state: &DeviceState,
@@ -138,7 +138,7 @@ impl DecisionContext<'_> {
     }
 }
 
-/// What a decision rests on.
+/// The inputs of a decision.
 #[derive(Clone, Copy)]
 struct DecisionContext<'a> {
     key: &'a DeviceKey,
@@ -148,17 +148,17 @@ struct DecisionContext<'a> {
 }
 
 impl DecisionContext<'_> {
-    /// The session, unless it has ended by now.
+    /// The session, unless it has expired.
     fn session(&self) -> Option<&DeviceSession> {
         self.state.session_at(self.now, &self.policy.clock_steps)
     }
 
-    /// Whether what began at `since` and lasts until `until` is over, however the clock was corrected.
+    /// Whether the period from `since` to `until` has elapsed, taking clock corrections into account.
     fn has_elapsed(&self, since: Timestamp, until: Timestamp) -> bool {
         self.policy.clock_steps.has_elapsed(since, until, self.now)
     }
 
-    /// A message over a session that was taken over is taken, as if that were still there.
+    /// Planted bug: accepts telemetry from a session that was taken over.
     #[cfg(feature = "planted")]
     fn planted_stale_session(&self, command: &Command) -> Option<Result<Vec<Event>, Refusal>> {
         use crate::planted::{is, Planted};
@@ -182,7 +182,7 @@ impl DecisionContext<'_> {
         self.state.registration.as_ref().ok_or(Refusal::NotRegistered)
     }
 
-    /// Whether a device of this name may be made; those that there are stay.
+    /// Rejects reserved IDs for new devices. Existing devices with such IDs are not affected.
     fn check_id_not_reserved(&self) -> Result<(), Refusal> {
         let id = &self.key.device;
         match matches!(id.as_str(), "." | "..") || rules::is_group(id) {
@@ -214,8 +214,8 @@ impl DecisionContext<'_> {
         }
     }
 
-    /// Lets a session's command act in its turn. Whatever comes of it, the turn is over: a refusal
-    /// by `act` becomes an event, and so does having nothing to do.
+    /// Runs a session command in ordinal order. The ordinal is always consumed: a rejection by `act` is recorded as an
+    /// event, and so is a no-op.
     fn in_session(
         &self,
         fence: &Fence,
@@ -236,7 +236,7 @@ impl DecisionContext<'_> {
         Ok(events)
     }
 
-    /// The events that must come before those of the command, or `None` for a repetition.
+    /// Checks the fence and returns the events that must precede the command's own, or `None` for a retry.
     fn admit(&self, fence: &Fence) -> Result<Option<Vec<Event>>, Refusal> {
         self.enabled()?;
         let live = self.session();

@@ -1,26 +1,25 @@
-//! Duplicate suppression: what the device sent lately, bounded.
+//! Deduplication windows: bounded records of what a device sent recently.
 //!
-//! Three windows, oldest first: message ids (as 128-bit hashes, which cannot collide by accident), the
-//! packet ids of QoS 1 publishes without a message id, and the keys of batches. All are flat bytes:
-//! they are written with every telemetry, and a fleet's worth of them is in memory.
+//! There are three windows, each ordered oldest first: message IDs (as 128-bit hashes, which do not collide by
+//! accident), packet IDs of QoS 1 publishes without a message ID, and batch keys. All are flat byte arrays, because
+//! they are written with every telemetry message and held in memory for a whole fleet.
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// hash u128 | seq u64
+/// Entry layout: hash u128 | seq u64.
 const MESSAGE_LEN: usize = 24;
-/// packet id u16 | digest, its low 48 bits | seq, its low 32 bits | when it was committed, u32 in s
+/// Entry layout: packet ID u16 | low 48 bits of the digest | low 32 bits of the seq | commit time u32, in seconds.
 const PACKET_LEN: usize = 16;
-/// hash of the key, its low 64 bits | digest u64 | seq u64
+/// Entry layout: low 64 bits of the key's hash | digest u64 | seq u64.
 const BATCH_LEN: usize = 24;
-/// Batches remembered per device.
+/// Batch keys retained per device.
 const BATCHES_MAX: u16 = 64;
 
-/// How long it may take until a connection without keep-alive, or with a long one, is found dead: TCP
-/// gives up by then.
+/// Maximum time to detect a dead connection with a long keep-alive or none; TCP times out by then.
 const DETECTION_SECS_MAX: u32 = 15 * 60;
-/// What passes beyond that until the end is committed, that of a node's silence included.
+/// Additional time until the disconnect is committed, including detection of a failed node.
 const COMMIT_DELAY_SECS_MAX: u32 = 60;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,24 +29,24 @@ pub struct DedupWindows {
     batches: EntryRing<BATCH_LEN>,
 }
 
-/// A batch that was stored under a key.
+/// A batch that was stored with an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KnownBatch {
-    /// Tells it from another one under the same key.
+    /// Distinguishes it from a different batch with the same key.
     pub digest: u64,
-    /// Where its first new message lies.
+    /// Seq of its first new message.
     pub first_seq: u64,
 }
 
 impl DedupWindows {
-    /// The seq under which `message_id` was stored, while the window remembers.
+    /// The seq at which `message_id` was stored, if it is still in the window.
     pub fn message(&self, message_id: &str) -> Option<u64> {
         let hash = hash_of(message_id);
         let entry = self.messages.entries().rev().find(|entry| entry[..16] == hash)?;
         Some(read_u64(&entry[16..]))
     }
 
-    /// The batch that was stored under `key`, while the window remembers.
+    /// The batch that was stored with `key`, if it is still in the window.
     pub(super) fn batch(&self, key: &str) -> Option<KnownBatch> {
         let hash = hash_of(key);
         let entry = self.batches.entries().rev().find(|entry| entry[..8] == hash[..8])?;
@@ -57,13 +56,12 @@ impl DedupWindows {
         })
     }
 
-    /// The seq under which this packet was stored, while the window remembers. `last_seq` is the
-    /// device's newest.
+    /// The seq at which this packet was stored, if it is still in the window. `last_seq` is the device's latest seq.
     pub fn packet(&self, packet_id: u16, digest: u64, last_seq: u64) -> Option<u64> {
         let key = packet_key(packet_id, digest);
         let entry = self.packets.entries().rev().find(|entry| entry[..8] == key)?;
         let low = read_u32(&entry[8..12]);
-        // Entries are young: the seq is the last one at or before `last_seq` that ends like this.
+        // Entries are recent, so the seq is the highest one up to `last_seq` with these low bits.
         let back = (last_seq as u32).wrapping_sub(low);
         Some(last_seq.saturating_sub(u64::from(back)))
     }
@@ -97,7 +95,7 @@ impl DedupWindows {
         self.packets.push(&entry, count_max);
     }
 
-    /// Its acknowledgement goes out again, and may be lost again.
+    /// Refreshes the entry's timestamp, because its acknowledgement is resent and may be lost again.
     pub(super) fn renew_packet(&mut self, packet_id: u16, at: Timestamp) {
         let entries = self.packets.bytes.chunks_exact_mut(PACKET_LEN);
         for entry in entries.filter(|entry| entry[..2] == packet_id.to_le_bytes()) {
@@ -105,34 +103,34 @@ impl DedupWindows {
         }
     }
 
-    /// Whether the packet id stands for something.
+    /// Whether the window has an entry for the packet ID.
     pub(super) fn contains_packet(&self, packet_id: u16) -> bool {
         self.packets
             .entries()
             .any(|entry| entry[..2] == packet_id.to_le_bytes())
     }
 
-    /// The client has used the packet id again: whatever it stood for before is forgotten.
+    /// Removes the entry for a packet ID that the client has reused.
     pub(super) fn free_packet(&mut self, packet_id: u16) {
         self.packets.remove_where(|entry| entry[..2] == packet_id.to_le_bytes());
     }
 
-    /// A connection ended at `at`. Of its publishes a client sends those again whose acknowledgement did
-    /// not reach it, and they were committed shortly before. An older one must not be taken for a new
-    /// one with the same packet id and payload that was lost on its way.
+    /// Evicts old packets when a connection ends at `at`. A client resends only the publishes whose acknowledgement it
+    /// missed, and those were committed shortly before. An older entry must not match a new publish with the same
+    /// packet ID and payload whose first attempt was lost.
     pub(super) fn connection_ended(&mut self, keep_alive_secs: u16, at: Timestamp) {
         let detection_secs = match u32::from(keep_alive_secs) * 3 / 2 {
             0 => DETECTION_SECS_MAX,
             secs => secs.min(DETECTION_SECS_MAX),
         };
         let age_max = detection_secs + COMMIT_DELAY_SECS_MAX;
-        // The clock of another leader may be behind: then the entry is young.
+        // Another leader's clock may be behind; the entry then counts as recent.
         self.packets
             .remove_where(|entry| secs(at).saturating_sub(read_u32(&entry[12..])) > age_max);
     }
 
-    /// The client has said goodbye, with an answer to all of its publishes: whatever comes under their packet
-    /// ids is new, also where it says that it was sent before.
+    /// Clears the packet window after a DISCONNECT with all publishes acknowledged. Later publishes with those packet
+    /// IDs are new, even with the DUP flag.
     pub(super) fn clear_packets(&mut self) {
         self.packets = EntryRing::EMPTY;
     }
@@ -143,8 +141,8 @@ impl DedupWindows {
     }
 }
 
-/// Whether the key of a batch stands for the message id, which was made from it and a place in the
-/// batch: then the batch is remembered, and not the id.
+/// Whether the message ID was derived from the batch key and an index in the batch. If so, the key is retained instead
+/// of the ID.
 pub(super) fn is_derived_id(key: Option<&str>, message_id: &str) -> bool {
     let rest = key.and_then(|key| message_id.strip_prefix(key)?.strip_prefix('/'));
     rest.is_some_and(|index| (1..=3).contains(&index.len()) && index.bytes().all(|byte| byte.is_ascii_digit()))
@@ -163,14 +161,14 @@ fn secs(at: Timestamp) -> u32 {
 }
 
 fn read_u64(bytes: &[u8]) -> u64 {
-    u64::from_le_bytes(bytes.try_into().expect("a number has 8 bytes"))
+    u64::from_le_bytes(bytes.try_into().expect("a u64 has 8 bytes"))
 }
 
 fn read_u32(bytes: &[u8]) -> u32 {
-    u32::from_le_bytes(bytes.try_into().expect("half a number has 4 bytes"))
+    u32::from_le_bytes(bytes.try_into().expect("a u32 has 4 bytes"))
 }
 
-/// Entries of `N` bytes, oldest first.
+/// A bounded FIFO of `N`-byte entries, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EntryRing<const N: usize> {
     #[serde(with = "serde_bytes")]
@@ -193,7 +191,7 @@ impl<const N: usize> EntryRing<N> {
         }
     }
 
-    /// Takes out every entry that is `gone`.
+    /// Removes all entries that match `should_remove`.
     fn remove_where(&mut self, should_remove: impl Fn(&[u8]) -> bool) {
         while let Some(index) = self
             .bytes

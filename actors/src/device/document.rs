@@ -1,7 +1,7 @@
-//! JSON documents whose numbers stay what they are.
+//! Canonical JSON documents that preserve numeric precision.
 //!
-//! A number that neither 64 bits nor a double hold exactly (the 20 digits of a SIM card, say) is kept as it was
-//! written; any other one in its shortest form. Keys are sorted, and there are no spaces.
+//! A number that neither a 64-bit integer nor a double represents exactly (such as a 20-digit SIM card ID) is stored as
+//! written; all others are stored in their shortest form. Keys are sorted, and there is no whitespace.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter, Write};
@@ -17,14 +17,14 @@ pub(super) enum CanonicalJson {
     JsonObject(CanonicalObject),
     Array(Vec<CanonicalJson>),
     Null,
-    /// Its canonical text.
+    /// A string, number or boolean, as canonical JSON text.
     Scalar(Box<str>),
 }
 
-/// Recursion is as deep as the text nests; callers bound that before.
+/// Parses a JSON object. Recurses as deeply as the text nests, so callers must limit the depth first.
 ///
 /// # Errors
-/// It is no JSON, no object, or holds a number that no double comes near.
+/// Fails if the text is not valid JSON, is not an object, or contains a number outside the range of a double.
 pub(super) fn parse_object(text: &str) -> Result<CanonicalObject, Error> {
     let members: BTreeMap<String, Box<RawValue>> = serde_json::from_str(text)?;
     let members = members.into_iter();
@@ -46,15 +46,15 @@ fn parse(text: &str) -> Result<CanonicalJson, Error> {
     })
 }
 
-/// Read and written, which leaves one form of all that mean the same.
+/// Parses and reserializes a scalar, so that equivalent spellings have one form.
 fn canonicalize<T: DeserializeOwned + serde::Serialize>(text: &str) -> Result<CanonicalJson, Error> {
     let value: T = serde_json::from_str(text)?;
     serde_json::to_string(&value).map(|text| CanonicalJson::Scalar(text.into()))
 }
 
 fn number(text: &str) -> Result<CanonicalJson, Error> {
-    let nearest: Number = serde_json::from_str(text)
-        .map_err(|_| Error::custom(format!("{text:.40} is larger than any number may be")))?;
+    let nearest: Number =
+        serde_json::from_str(text).map_err(|_| Error::custom(format!("the number {text:.40} is out of range")))?;
     let nearest = nearest.to_string();
     let is_exact = NormalizedDecimal::from_text(text) == NormalizedDecimal::from_text(&nearest);
     Ok(CanonicalJson::Scalar(if is_exact {
@@ -64,20 +64,20 @@ fn number(text: &str) -> Result<CanonicalJson, Error> {
     }))
 }
 
-/// Whether 64 bits or a double hold the number, as in most programs that read JSON.
+/// Whether a 64-bit integer or a double, as used by most JSON parsers, represents the number exactly.
 pub fn is_exact(number: &str) -> bool {
     let nearest = serde_json::from_str::<Number>(number);
     nearest
         .is_ok_and(|nearest| NormalizedDecimal::from_text(number) == NormalizedDecimal::from_text(&nearest.to_string()))
 }
 
-/// What a number is, however it is written.
+/// A number's exact value, independent of its notation.
 #[derive(Debug, PartialEq, Eq)]
 struct NormalizedDecimal {
     is_negative: bool,
-    /// Without zeros at either end.
+    /// Significant digits, without leading or trailing zeros.
     digits: String,
-    /// Of ten, for the last digit.
+    /// Power of ten of the last digit.
     exponent: i64,
 }
 
@@ -90,7 +90,7 @@ impl NormalizedDecimal {
         let significant = digits.trim_end_matches('0');
         let shift = digits.len() as i64 - significant.len() as i64 - fraction.len() as i64;
         let digits = significant.trim_start_matches('0').to_owned();
-        // One that does not fit belongs to nothing that has a near double.
+        // An exponent that overflows is far outside the range of a double.
         let exponent = exponent.parse::<i64>().unwrap_or(i64::MIN).saturating_add(shift);
         Self {
             is_negative,
@@ -101,7 +101,7 @@ impl NormalizedDecimal {
 }
 
 impl CanonicalJson {
-    /// Whether both say the same: 21 and 21.0 do.
+    /// Whether the values are semantically equal; for example, 21 equals 21.0.
     pub(super) fn is_equivalent(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Scalar(one), Self::Scalar(other)) => {
@@ -160,8 +160,8 @@ mod tests {
         CanonicalJson::JsonObject(object).to_string()
     }
 
-    /// What a double or 64 bits hold is written as `serde_json` does, so that documents that were stored before
-    /// stay as they are.
+    /// Exactly representable numbers are written as `serde_json` writes them, so that previously stored documents do
+    /// not change.
     #[test]
     fn numbers_keep_their_exact_value() {
         for usual in [

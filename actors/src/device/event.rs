@@ -1,4 +1,4 @@
-//! What happened to a device. Order of variants and fields is the stored format: append only.
+//! Device events. The order of variants and fields is the storage format, so only append.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,12 +14,12 @@ use crate::id::{DeviceId, GatewayId};
 use crate::rules::{AlarmChanged, NotificationOutcome, RuleStateUpdate};
 use crate::time::Timestamp;
 
-/// A decided fact. Each one raises the device's version by exactly 1, except `Audited`, `TombstonePurged` and
-/// `VersionsInherited`.
+/// A state change produced by `decide`. Each event increments the device's version by exactly 1, except `Audited`,
+/// `TombstonePurged` and `VersionsInherited`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// Also brings back a deleted device: telemetry starts again at seq 1, all versions and the session
-    /// generation go on growing.
+    /// Also re-creates a deleted device: telemetry restarts at seq 1, while all versions and the session generation
+    /// continue to increase.
     DeviceRegistered {
         status: RegistrationStatus,
         automatic: bool,
@@ -34,7 +34,7 @@ pub enum Event {
         generation: u64,
         cause: CloseCause,
     },
-    /// A session marked offline by mistake is alive after all.
+    /// A session that was wrongly marked offline is still connected.
     SessionResumed {
         generation: u64,
         gateway: GatewayId,
@@ -52,7 +52,7 @@ pub enum Event {
     },
 
     TelemetryRecorded(Box<TelemetryRecorded>),
-    /// Rows below `before_seq` are gone; `oldest_at` is when the first that stays was enqueued.
+    /// Rows below `before_seq` were deleted. `oldest_at` is the enqueue time of the first remaining row.
     TelemetryTrimmed {
         before_seq: u64,
         oldest_at: Option<Timestamp>,
@@ -60,40 +60,39 @@ pub enum Event {
 
     TwinSectionChanged(Box<TwinSectionChanged>),
 
-    /// A session's command changed nothing (a duplicate, a write of nothing) but had its turn.
+    /// A session command changed nothing (a duplicate or an empty write) but consumed its ordinal.
     OrdinalAdvanced {
         ordinal: u64,
     },
-    /// A session's command was refused for what the device's state is. It had its turn, so that
-    /// those behind it need not be renumbered; the refusal is kept, so that a repetition learns
-    /// the same.
+    /// A session command was rejected because of the device's state. It consumes its ordinal, so later commands need no
+    /// renumbering. The rejection is stored, so a retry gets the same response.
     SessionCommandRefused {
         ordinal: u64,
         refusal: Box<Refusal>,
     },
-    /// A will that was due had been stored before, under the same message id.
+    /// A due will was dropped, because a message with the same ID is already stored.
     WillDropped {
         generation: u64,
     },
-    /// From now on this gateway device, and no other, may act for the device.
+    /// Sets the only gateway device that may act on the device's behalf.
     GatewayAssigned {
         gateway: Option<DeviceId>,
     },
 
     MessageQueued(Box<MessageQueued>),
-    /// A message was handed to a connection.
+    /// A message was assigned to a connection for delivery.
     MessageSent {
         number: u64,
         generation: u64,
         packet_id: u16,
-        /// An earlier connection of the same session had it already.
+        /// It was already sent on an earlier connection of the same session.
         resent: bool,
     },
     MessageEnded {
         number: u64,
         outcome: DeliveryOutcome,
         feedback_seq: u64,
-        /// As a dead letter.
+        /// Whether it is retained as a dead letter.
         is_dead_lettered: bool,
     },
     DeadLetterDropped {
@@ -104,55 +103,55 @@ pub enum Event {
         new_number: u64,
         expires_at: Timestamp,
     },
-    /// Feedback below `before_seq` is gone.
+    /// Feedback below `before_seq` was deleted.
     FeedbackTrimmed {
         before_seq: u64,
     },
-    /// The gateway was reminded, and will be again at `next`.
+    /// The gateway was reminded of pending messages. The next reminder is due at `next`.
     DeliveryReminded {
         next: Option<Timestamp>,
     },
 
-    /// What the device must prove from now on.
+    /// The device's new credentials.
     CredentialsChanged {
         credentials: Option<Box<DeviceCredentials>>,
     },
-    /// Who caused the events before this one of the same commit, for the audit log. Changes nothing
-    /// of the device, its version included.
+    /// Audit data for the preceding events of the same commit. Does not change the device or its version.
     Audited(Box<AuditedChange>),
-    /// It registered itself, and this enrollment group vouched for it.
+    /// The device registered itself through this enrollment group.
     Enrolled {
         group: String,
     },
-    /// The telemetry before it came in one batch, under this key.
+    /// The preceding telemetry events form one batch with this idempotency key.
     BatchRecorded {
         key: Box<str>,
         digest: u64,
         /// Seq of the batch's first new message.
         first_seq: u64,
     },
-    /// A session sent again what is stored under this packet id.
+    /// A session resent the message that is stored under this packet ID.
     PacketRepeated {
         ordinal: u64,
         packet_id: u16,
     },
-    /// Its share of a job, as it is now. From [`crate::level::Level::JOBS`] on, like the next.
+    /// The new state of a job execution. Requires [`crate::level::Level::JOBS`], as does the next variant.
     JobExecutionChanged(Box<JobExecution>),
-    /// What standing configurations have set in `desired`.
+    /// The paths of `desired` that configurations manage.
     ManagedSettingsChanged(Vec<ManagedPath>),
-    /// What a rule remembers of it. From [`crate::level::Level::RULES`] on, like the next.
+    /// A change in a rule's per-device state. Requires [`crate::level::Level::RULES`], as does the next variant.
     RuleStateChanged(Box<RuleStateUpdate>),
     AlarmChanged(Box<AlarmChanged>),
-    /// What became of notices about alarms.
+    /// The delivery outcome of alarm notifications.
     NotificationsSettled(NotificationOutcome),
-    /// Resets a tombstone to the default state, which has no rows. Always alone in its item, like the next. From
-    /// [`crate::level::Level::TOMBSTONE_PURGE`] on.
+    /// Resets a tombstone to the default state, which has no rows. Always the only event in its item, and requires
+    /// [`crate::level::Level::TOMBSTONE_PURGE`]; both also apply to the next variant.
     TombstonePurged,
-    /// A device without rows starts at the counters of purged devices.
+    /// A device without rows inherits the version counters of purged devices.
     VersionsInherited(Box<VersionFloor>),
-    /// From [`crate::level::Level::REJECTIONS`] on.
+    /// Requires [`crate::level::Level::REJECTIONS`].
     Rejections(RejectionEvent),
-    /// All undo records of the device's job executions. From [`crate::level::Level::JOB_CONTROL`] on, like the next.
+    /// All undo records of the device's job executions. Requires [`crate::level::Level::JOB_CONTROL`], as does the next
+    /// variant.
     JobUndoChanged(Vec<super::jobs::PatchUndo>),
     /// The new value of [`super::Shares::stopped_rollouts`].
     RolloutsStopped(Vec<super::JobId>),
@@ -163,7 +162,8 @@ pub struct MessageQueued {
     /// The device's version after this event.
     pub number: u64,
     pub expires_at: Timestamp,
-    /// How many ids are remembered: from the leader's policy, so that all replicas forget alike.
+    /// Size of the ID deduplication window. Taken from the leader's policy, so that all replicas evict the same
+    /// entries.
     pub ids_max: u16,
     pub digest: u64,
     pub message: CloudToDeviceMessage,
@@ -173,13 +173,13 @@ pub struct MessageQueued {
 pub struct SessionOpened {
     pub generation: u64,
     pub gateway: GatewayId,
-    /// Subscriptions of the former session are dropped.
+    /// The previous session's subscriptions are dropped.
     pub clean: bool,
     pub expiry_secs: u32,
     pub keep_alive_secs: u16,
     pub protocol: u8,
     pub will: Option<Will>,
-    /// The gateway device that opened it for this one.
+    /// The gateway device that opened the session.
     pub via: Option<DeviceId>,
     pub proven: VerifiedCredential,
     /// [`super::OpenSession::connect_id`].
@@ -189,14 +189,14 @@ pub struct SessionOpened {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TelemetryRecorded {
     pub seq: u64,
-    /// 0 when it did not come over a session.
+    /// 0 if it did not arrive through a session.
     pub ordinal: u64,
-    /// The will of the session that ended, rather than something it published.
+    /// Whether this is the will of an ended session rather than a publish.
     pub will: bool,
     /// (packet id, digest) of a QoS 1 publish.
     pub packet: Option<(u16, u64)>,
-    /// How many ids and packets the windows keep: from the leader's policy, so that all replicas
-    /// forget alike. 0: this id is not remembered, the key of its batch is.
+    /// Size of the deduplication window, like `packet_ids_max`. Taken from the leader's policy, so that all replicas
+    /// evict the same entries. 0 means that the batch's key is retained instead of this ID.
     pub message_ids_max: u16,
     pub packet_ids_max: u16,
     pub telemetry: TelemetryMessage,
@@ -205,10 +205,10 @@ pub struct TelemetryRecorded {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinSectionChanged {
     pub section: TwinSection,
-    /// 0 when it did not come over a session, or when an earlier event of the same command has it.
+    /// 0 if the write did not come from a session, or an earlier event of the same command carries the ordinal.
     pub ordinal: u64,
     /// The section's version after this change.
     pub section_version: u64,
-    /// The whole section after this change, canonical JSON (keys sorted).
+    /// The complete section after this change, as canonical JSON (keys sorted).
     pub json: String,
 }

@@ -1,12 +1,12 @@
-//! What commands and answers have gained since their bytes were fixed. It travels behind them, where all nodes can
-//! read it; those that cannot are told in words that they know.
+//! Wire compatibility for commands and responses. Fields added after the original encoding was frozen are sent in a
+//! trailing extension once all nodes can read it. For older nodes, newer variants are downgraded to ones they know.
 
 use serde::{Deserialize, Serialize};
 
 use super::{CloseCause, Command, CommandResponse, Refusal};
 use crate::level::Level;
 
-/// Follows a command from level 1 on.
+/// The extension that follows a command from feature level 1 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandExtension {
     /// [`super::OpenSession::model`].
@@ -32,7 +32,7 @@ impl CommandExtension {
     }
 }
 
-/// Follows an answer from level 1 on.
+/// The extension that follows a response from feature level 1 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResponseExtension {
     /// [`super::DeviceView::messages`].
@@ -66,7 +66,7 @@ impl ResponseExtension {
 }
 
 impl Command {
-    /// The same as far as nodes of that level can read what comes of it.
+    /// Downgrades the command so that nodes at `level` can read the resulting events.
     pub fn at_level(mut self, level: Level) -> Self {
         if level >= Level::GOODBYE {
             return self;
@@ -81,7 +81,7 @@ impl Command {
 }
 
 impl CloseCause {
-    /// In words of level 0.
+    /// The equivalent at feature level 0.
     fn downgraded(self) -> Self {
         match self {
             Self::Goodbye { with_will: true, .. } => Self::Abrupt,
@@ -92,7 +92,7 @@ impl CloseCause {
 }
 
 impl Refusal {
-    /// In words of level 0.
+    /// The equivalent at feature level 0.
     pub fn downgraded(&self) -> Self {
         match self {
             Self::IdReserved { .. } => Self::GatewayInvalid {

@@ -1,7 +1,7 @@
-//! Messages from the cloud to a device: a bounded queue, its dead letters, and what became of each.
+//! Cloud-to-device messages: a bounded queue, its dead letters, and each message's delivery outcome.
 //!
-//! The head of the queue is here; content and feedback lie in rows of their own, because a head is
-//! read with every device and content only when it is sent.
+//! Only the queue's metadata is part of the device state. Content and feedback are stored in separate rows, because the
+//! metadata is loaded with every device, while content is needed only for delivery.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,22 +10,22 @@ use super::{check_properties, Policy, Refusal};
 use crate::id::DeviceId;
 use crate::time::Timestamp;
 
-/// Messages sent to one connection and not settled, as far as they are sent without being asked for.
+/// Maximum number of unsettled messages pushed to one connection without the gateway requesting them.
 pub const PUSHED_MAX: usize = 16;
-/// How long a connected device may leave messages unsettled before its gateway is reminded of
-/// them; doubled each time, because a reminder may get lost and a device may never answer.
+/// How long a connected device may leave messages unsettled before its gateway is reminded. The interval doubles each
+/// time, because a reminder may be lost or the device may never respond.
 pub(super) const REMINDER_AFTER_MS: u64 = 10_000;
-/// Doublings of that.
+/// Maximum number of times the reminder interval doubles.
 pub(super) const REMINDER_DOUBLINGS_MAX: u8 = 6;
-/// Packet ids of messages have the upper half to themselves: they outlive a connection.
+/// The upper half of the packet ID range is reserved for queued messages, because their IDs outlive a connection.
 pub const PACKET_IDS: std::ops::RangeInclusive<u16> = 0x8000..=u16::MAX;
-/// Names that stand for something else where a message id would stand.
+/// Names that have another meaning in the position of a message ID.
 const RESERVED_IDS: [&str; 4] = ["dead", "feedback", "events", "devicebound"];
 
-/// What an operator sends.
+/// A cloud-to-device message as submitted by an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CloudToDeviceMessage {
-    /// 1 to 128 of the characters of device ids; the last part of the topic.
+    /// 1 to 128 characters from the set allowed in device IDs. Forms the last level of the topic.
     pub id: String,
     pub content_type: Option<String>,
     /// In order; names may repeat.
@@ -35,14 +35,14 @@ pub struct CloudToDeviceMessage {
 }
 
 impl CloudToDeviceMessage {
-    /// Bytes of its payload and of all that describes it.
+    /// Size of the payload and all metadata, in bytes.
     pub fn bytes(&self) -> usize {
         let properties = self.properties.iter().map(|(name, value)| name.len() + value.len());
         let content_type = self.content_type.as_ref().map_or(0, String::len);
         self.body.len() + self.id.len() + content_type + properties.sum::<usize>()
     }
 
-    /// Tells a repetition from another message under the same id.
+    /// Distinguishes a retry from a different message with the same ID.
     pub fn digest(&self) -> u64 {
         let mut hasher = xxhash_rust::xxh3::Xxh3::new();
         let mut field = |bytes: &[u8]| {
@@ -59,20 +59,17 @@ impl CloudToDeviceMessage {
     }
 }
 
-/// The checks of a message that need no device.
+/// Validates a message, which needs no device state.
 ///
 /// # Errors
-/// `MessageInvalid`, with the rule that is broken, or `MessageTooLarge`.
+/// `MessageInvalid`, naming the violated rule, or `MessageTooLarge`.
 pub fn check_message(message: &CloudToDeviceMessage, ttl_secs: Option<u32>, policy: &Policy) -> Result<(), Refusal> {
     let reject = |reason: String| Err(Refusal::MessageInvalid { reason });
     if DeviceId::parse(&message.id).is_err() {
-        return reject("a message id has 1 to 128 characters, those of device ids".to_owned());
+        return reject("a message id must have 1 to 128 characters, from the set allowed in device ids".to_owned());
     }
     if RESERVED_IDS.contains(&message.id.as_str()) {
-        return reject(format!(
-            "{:?} cannot be a message id, it names something else",
-            message.id
-        ));
+        return reject(format!("{:?} is reserved and cannot be a message id", message.id));
     }
     let (bytes, max) = (message.body.len() as u64, policy.message_bytes_max as u64);
     if bytes > max {
@@ -88,25 +85,25 @@ pub(super) fn check_ttl(ttl_secs: Option<u32>, policy: &Policy) -> Result<(), Re
     let max = policy.message_ttl_secs_max;
     match ttl_secs {
         Some(secs) if secs == 0 || secs > max => Err(Refusal::MessageInvalid {
-            reason: format!("a time to live of {secs} s is not in 1..={max}"),
+            reason: format!("a time to live of {secs} s is out of range 1..={max}"),
         }),
         _ => Ok(()),
     }
 }
 
-/// How the life of a message in the queue ended.
+/// The reason a message left the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DeliveryOutcome {
     /// The device acknowledged it.
     Completed,
-    /// Its time to live ran out.
+    /// Its TTL expired.
     Expired,
-    /// The device answered with a reason code of failure.
+    /// The device responded with a failure reason code.
     Rejected,
-    /// It was delivered as often as is allowed and never acknowledged.
+    /// It reached the delivery limit without being acknowledged.
     MaxDeliveries,
-    /// An operator took it out of the queue.
+    /// An operator removed it from the queue.
     Purged,
 }
 
@@ -129,50 +126,50 @@ impl DeliveryOutcome {
         }
     }
 
-    /// Whether the message is kept as a dead letter.
+    /// Whether the message is retained as a dead letter.
     pub fn is_dead_lettered(self) -> bool {
         self != DeliveryOutcome::Completed
     }
 }
 
-/// The head of a device's queue.
+/// The metadata of a device's message queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageQueueState {
-    /// In the order of their numbers, which is that of delivery.
+    /// Sorted by number, which is the delivery order.
     pub queue: Vec<QueuedMessage>,
     /// Oldest first.
     pub dead: Vec<DeadLetterEntry>,
-    /// Seq of the newest feedback; 0 before the first.
+    /// Seq of the latest feedback record; 0 before the first.
     pub last_feedback: u64,
-    /// Feedback up to this seq is gone.
+    /// Feedback up to this seq has been deleted.
     pub trimmed_feedback: u64,
-    /// The packet id given out last.
+    /// The most recently allocated packet ID.
     pub last_packet_id: u16,
-    /// Reminders since something was queued or settled.
+    /// Reminders sent since a message was last queued or settled.
     pub reminders: u8,
-    /// When the gateway is to be reminded; `None` while there is nothing to remind of.
+    /// When the next reminder to the gateway is due, if any.
     pub reminder_at: Option<Timestamp>,
     ids: MessageIds,
 }
 
-/// One message that waits, or is on its way.
+/// A message that is waiting or in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueuedMessage {
-    /// The device's version that queued it: grows, and is never used again.
+    /// The device version at which it was queued. Increases and is never reused.
     pub number: u64,
-    /// The number under which its content was stored; another one for a replayed dead letter.
+    /// The number under which its content is stored. Differs from `number` for a replayed dead letter.
     pub row: u64,
     pub id: Box<str>,
     pub bytes: u32,
     pub enqueued_at: Timestamp,
     pub expires_at: Timestamp,
-    /// How often it was handed to a connection.
+    /// Number of delivery attempts.
     pub deliveries: u16,
-    /// The session generation it was handed to last; 0 before the first.
+    /// The session generation of the last delivery; 0 before the first.
     pub generation: u64,
-    /// Its packet id in that session.
+    /// Its packet ID in that session.
     pub packet_id: u16,
-    /// An earlier connection of the same session had it already.
+    /// It was already sent on an earlier connection of the same session.
     pub resent: bool,
 }
 
@@ -188,11 +185,11 @@ pub struct DeadLetterEntry {
     pub reason: DeliveryOutcome,
 }
 
-/// What a gateway says of a message it had handed over.
+/// A device's acknowledgement of a message, as reported by its gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settlement {
     pub number: u64,
-    /// `false`: PUBACK with a reason code of failure.
+    /// `false` for a PUBACK with a failure reason code.
     pub accepted: bool,
 }
 
@@ -208,7 +205,7 @@ static NO_MESSAGES: MessageQueueState = MessageQueueState {
 };
 
 impl MessageQueueState {
-    /// Of a device that never had one.
+    /// The empty queue of a device that has never had a message.
     pub(super) fn none() -> &'static MessageQueueState {
         &NO_MESSAGES
     }
@@ -225,7 +222,7 @@ impl MessageQueueState {
         self.queue.binary_search_by_key(&number, |queued| queued.number).ok()
     }
 
-    /// The digest of a message with this id, as long as it is remembered.
+    /// The digest of the message with this ID, if it is still in the deduplication window.
     pub(super) fn known_digest(&self, id: &str) -> Option<u64> {
         self.ids.digest(id)
     }
@@ -234,7 +231,7 @@ impl MessageQueueState {
         self.ids.record_id(id, digest, count_max);
     }
 
-    /// Whether the id names a message that is still here.
+    /// Whether a queued message or dead letter has this ID.
     pub fn contains_id(&self, id: &str) -> bool {
         self.queue.iter().any(|queued| &*queued.id == id) || self.dead.iter().any(|letter| &*letter.id == id)
     }
@@ -243,17 +240,17 @@ impl MessageQueueState {
         self.last_feedback.saturating_sub(self.trimmed_feedback)
     }
 
-    /// When time will ask something of the queue.
+    /// The time of the next expiry or reminder.
     pub fn due(&self) -> Option<Timestamp> {
         let expiry = self.queue.iter().map(|queued| queued.expires_at).min();
         [expiry, self.reminder_at].into_iter().flatten().min()
     }
 }
 
-/// hash of the id u128 | digest u64
+/// Entry layout: ID hash u128 | digest u64.
 const ID_LEN: usize = 24;
 
-/// The ids queued lately, oldest first.
+/// The IDs of recently queued messages, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct MessageIds(EntryRing<ID_LEN>);
 

@@ -1,6 +1,7 @@
-//! The rules of a device: `decide` may refuse, `apply` may not, `answer` says what came of it.
+//! The device state machine. `decide` validates a command and either rejects it or produces events, `apply` applies
+//! events without business checks, and `answer` builds the response.
 //!
-//! Pure: the same state and the same input give the same bytes on every replica.
+//! All three are pure: the same state and input produce the same bytes on every replica.
 
 mod answer;
 mod apply;

@@ -1,4 +1,4 @@
-//! Why a command was not carried out. Nothing was written in any of these cases.
+//! The reasons for rejecting a command. A rejected command has no effect.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,17 +9,17 @@ use crate::id::DeviceId;
 pub enum Refusal {
     #[error("the device is not registered")]
     NotRegistered,
-    #[error("the device is registered already")]
+    #[error("the device is already registered")]
     AlreadyRegistered,
     #[error("the device is disabled")]
     Disabled,
-    /// The registration or twin has moved on; read it again.
-    #[error("the condition names version {expected}, the current one is {current}")]
+    /// The registration or twin has changed; the client must read it again.
+    #[error("the condition expects version {expected}, but the current version is {current}")]
     StaleVersion { expected: u64, current: u64 },
-    #[error("session generation {given} is not the live one ({live:?})")]
+    #[error("session generation {given} is not the current one ({live:?})")]
     StaleSession { given: u64, live: Option<u64> },
     /// The gateway must resend from `expected`.
-    #[error("ordinal {given} came before {expected}")]
+    #[error("received ordinal {given}, but expected {expected}")]
     OrdinalGap { given: u64, expected: u64 },
     #[error("section {} has {bytes} bytes, at most {max} are allowed", section.name())]
     SectionTooLarge { section: TwinSection, bytes: u64, max: u64 },
@@ -28,11 +28,11 @@ pub enum Refusal {
     #[error("section {}: {reason}", section.name())]
     SectionInvalid { section: TwinSection, reason: String },
     /// Devices write `reported`, operators `tags` and `desired`.
-    #[error("section {} cannot be written from this side", section.name())]
+    #[error("section {} is read-only for this caller", section.name())]
     SectionForbidden { section: TwinSection },
     #[error("more than {max} subscriptions")]
     TooManySubscriptions { max: u64 },
-    #[error("the device's state was damaged and is quarantined; see docs/operations")]
+    #[error("the device is quarantined because its state is corrupt; see docs/operations")]
     Quarantined,
     #[error("telemetry: {reason}")]
     TelemetryInvalid { reason: String },
@@ -46,37 +46,38 @@ pub enum Refusal {
     MessageInvalid { reason: String },
     #[error("the message's payload has {bytes} bytes, at most {max} are allowed")]
     MessageTooLarge { bytes: u64, max: u64 },
-    #[error("{max} messages wait for the device already")]
+    #[error("the device's queue is full ({max} messages)")]
     MessageQueueFull { max: u64 },
-    /// Another message has this id.
-    #[error("the message id is taken by another message")]
+    /// A different message already has this ID.
+    #[error("the message id is already used by another message")]
     MessageIdTaken,
-    #[error("there is no such message")]
+    #[error("message not found")]
     MessageNotFound,
-    /// What was presented at CONNECT is no credential of the device.
-    #[error("the device has not proven who it is")]
+    /// The proof presented at CONNECT does not match the device's credentials.
+    #[error("device authentication failed")]
     NotProven,
     #[error("credentials: {reason}")]
     CredentialsInvalid { reason: String },
-    /// Not the device's fault: nobody who has the root key was asked.
+    /// A server-side failure: this node cannot unwrap the stored key.
     #[error(
-        "the key is wrapped by the root key {root}, which this node does not have, or it was not wrapped for its place"
+        "failed to unwrap the key: this node does not have root key {root}, or the key was wrapped for a different \
+         owner"
     )]
     RootKeyUnavailable { root: String },
-    /// Not the device's to say: its tenant has as many devices as it may.
-    #[error("the tenant has {max} devices already, as many as its quota allows")]
+    /// The tenant has reached its device quota. Decided outside the device actor.
+    #[error("the tenant has reached its quota of {max} devices")]
     TenantFull { max: u64 },
-    /// Not the device's fault, nor the asker's: a key could not be wrapped.
-    #[error("the system gives no random bytes")]
+    /// A server-side failure: a key could not be wrapped.
+    #[error("failed to get random bytes from the operating system")]
     RandomUnavailable,
-    /// `.` or `..`: programs take such a name out of every address, so that the device could not be managed. Or the
-    /// name stands for a group.
-    #[error("a device cannot be called {id}: . and .. are places in an address, and @group-… stands for a group")]
+    /// The ID is `.` or `..`, which clients remove from URL paths so that the device could not be managed, or it is
+    /// reserved for a group.
+    #[error("a device cannot be called {id}: . and .. are special in URL paths, and @group-… is reserved for groups")]
     IdReserved { id: DeviceId },
-    #[error("the standing configuration {configuration} holds desired.{path}")]
+    #[error("desired.{path} is managed by the configuration {configuration}")]
     Managed { path: String, configuration: String },
-    #[error("the rule {rule} has no alarm for it")]
+    #[error("the rule {rule} has no alarm for this device")]
     AlarmNotFound { rule: String },
-    #[error("there is no such notice that nobody took")]
+    #[error("dead-lettered notification not found")]
     NotificationNotFound,
 }

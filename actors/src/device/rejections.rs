@@ -1,7 +1,7 @@
 //! The most recent messages of a device that were permanently rejected.
 //!
-//! MQTT 3.1.1 cannot report a rejection, so the gateway acknowledges the message. It commits a record here first, which
-//! is how an operator finds out. From [`crate::level::Level::REJECTIONS`] on.
+//! MQTT 3.1.1 cannot report a rejection, so the gateway acknowledges the message. It first commits a record here, so
+//! that operators can see the rejection. Requires [`crate::level::Level::REJECTIONS`].
 
 use std::collections::VecDeque;
 
@@ -10,29 +10,30 @@ use serde::{Deserialize, Serialize};
 use super::{DeviceState, Event, Refusal};
 use crate::time::Timestamp;
 
-/// Records per device; the oldest are deleted. All replicas must agree on it, so it is part of the stored format.
+/// Maximum records per device; the oldest are deleted. All replicas must agree on it, so it is part of the storage
+/// format.
 pub const REJECTIONS_MAX: usize = 32;
-/// Bytes kept of the payload, of the topic and of each other text.
+/// Bytes retained of the payload, the topic and each other text field.
 pub const REJECTED_BYTES_MAX: usize = 256;
 
-/// What is kept of a rejected message.
+/// The retained details of a rejected message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedMessage {
     pub topic: String,
     /// A stable code, such as `unknown_topic`.
     pub reason: String,
-    /// The rule or limit that the message broke.
+    /// The rule or limit that the message violated.
     pub detail: String,
     /// Whether it was sent with QoS 1.
     pub acknowledged: bool,
-    /// The size of the whole payload.
+    /// The size of the full payload.
     pub payload_bytes: u64,
     #[serde(with = "serde_bytes")]
     pub payload_start: Vec<u8>,
 }
 
 impl RejectedMessage {
-    /// Without a reason yet; see [`Self::with_reason`].
+    /// Creates a record without a reason; see [`Self::with_reason`].
     pub fn new(topic: &str, payload: &[u8], acknowledged: bool) -> Self {
         Self {
             topic: truncated(topic),
@@ -65,7 +66,7 @@ fn truncated(text: &str) -> String {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PublishPosition {
     pub generation: u64,
-    /// Grows within the connection, from 1.
+    /// Increases within the connection, starting at 1.
     pub number: u64,
 }
 
@@ -84,7 +85,7 @@ pub enum RejectionEvent {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectionLog {
-    /// Since the list was last cleared, including records that were deleted to stay within [`REJECTIONS_MAX`].
+    /// Rejections since the list was last cleared, including records deleted to stay within [`REJECTIONS_MAX`].
     pub total: u64,
     /// Oldest first.
     pub recent: VecDeque<(Timestamp, RejectedMessage)>,

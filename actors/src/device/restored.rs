@@ -1,20 +1,20 @@
-//! A device in a restored cluster: its counters continue at numbers that no earlier cluster has used.
+//! Adjusts a device's state after a restore, so that its counters continue at numbers that no earlier cluster has used.
 //!
-//! Its session stays, because some clients subscribe only once. The new nodes find that the node which held the
-//! connection is gone, as after any failure.
+//! The session is retained, because some clients subscribe only once. The new nodes detect that the node which held the
+//! connection is gone, as after any node failure.
 //!
-//! After the restore point the former cluster, or an earlier restore of the same backup, may have used more numbers. So
-//! counters continue at a number derived from the time of the first start (`docs/adr/0069`). Twin versions follow a
-//! slower clock, because some SDKs hold them in 32 bits (`docs/adr/0076`).
+//! After the restore point, the original cluster or an earlier restore of the same backup may have used more numbers.
+//! Counters therefore continue at a number derived from the time of the first start (`docs/adr/0069`). Twin versions
+//! advance more slowly, because some SDKs store them in 32 bits (`docs/adr/0076`).
 
 use super::DeviceState;
 use crate::time::Timestamp;
 
 /// No counter reaches this without a restore.
 const ERA: u64 = 1 << 40;
-/// Numbers reserved for each second; no device uses them as fast.
+/// Numbers reserved per second, more than any device can use.
 const NUMBERS_PER_SEC: u64 = 1 << 24;
-/// 2025-01-01. Counting from here keeps numbers below 2^53, which JSON parsers hold exactly, until 2042.
+/// 2025-01-01. With this epoch, numbers stay below 2^53, the exact range of JSON parsers, until 2042.
 const EPOCH_SECS: u64 = 1_735_689_600;
 /// A restore raises twin versions by at least this.
 pub const TWIN_VERSIONS_SKIPPED: u64 = 1 << 20;
@@ -28,7 +28,7 @@ pub fn next_era(number: u64) -> u64 {
     (number / ERA + 1).saturating_mul(ERA)
 }
 
-/// Where a counter continues in a restored cluster that first starts at `now`.
+/// The value at which a counter continues in a restored cluster that first starts at `now`.
 pub fn after_restore(number: u64, now: Timestamp) -> u64 {
     let secs = (now.0 / 1000).saturating_sub(EPOCH_SECS);
     match secs.saturating_mul(NUMBERS_PER_SEC).saturating_add(ERA) {
@@ -38,8 +38,9 @@ pub fn after_restore(number: u64, now: Timestamp) -> u64 {
     }
 }
 
-/// Where a twin version continues in a restored cluster that first starts at `now`. `restores` counts the restores in
-/// the cluster's lineage, including this one: it keeps the time-based version ahead of those of a restored ancestor.
+/// The value at which a twin version continues in a restored cluster that first starts at `now`. `restores` counts the
+/// restores in the cluster's lineage, including this one; it keeps the time-based version ahead of those of a restored
+/// ancestor.
 pub fn twin_version_after_restore(version: u64, now: Timestamp, restores: u64) -> u64 {
     let secs = (now.0 / 1000).saturating_sub(EPOCH_SECS);
     let by_time = (secs * TWIN_VERSIONS_PER_SEC).saturating_add(restores.saturating_mul(TWIN_VERSIONS_SKIPPED));
@@ -47,7 +48,7 @@ pub fn twin_version_after_restore(version: u64, now: Timestamp, restores: u64) -
     skipped.max(by_time.min(TWIN_VERSIONS_BY_TIME_MAX))
 }
 
-/// A lower bound of the numbers in `first..=last` that were used: a restore leaves a gap.
+/// A lower bound on how many numbers in `first..=last` were used, allowing for the gap that a restore leaves.
 pub(super) fn used_count(first: u64, last: u64) -> u64 {
     match last >= ERA && first / NUMBERS_PER_SEC < last / NUMBERS_PER_SEC {
         true => last % NUMBERS_PER_SEC,
@@ -56,11 +57,11 @@ pub(super) fn used_count(first: u64, last: u64) -> u64 {
 }
 
 impl DeviceState {
-    /// Turns the state at the restore point into that of a restored cluster which first starts at `now`.
+    /// Converts the state at the restore point into the state of a restored cluster that first starts at `now`.
     /// `restores` is as in [`twin_version_after_restore`].
     pub fn restored(&mut self, now: Timestamp, restores: u64) {
         self.version = after_restore(self.version, now);
-        // While there was no cluster, nobody could have come back to it.
+        // Restart the session and will timers, because devices could not reconnect while the cluster was down.
         if let Some(session) = self.session.as_deref_mut().filter(|session| !session.connected) {
             let restarted = |end: Timestamp| now.plus_millis(end.0.saturating_sub(session.since.0));
             (session.expires_at, session.will_due) =
@@ -69,7 +70,7 @@ impl DeviceState {
         }
         self.twin
             .skip_versions(|version| twin_version_after_restore(version, now, restores));
-        // Its first message may have come after the moment of the backup.
+        // Advance the seq even without rows, because the first message may have arrived after the restore point.
         let telemetry = &mut self.telemetry;
         let has_rows = telemetry.has_rows();
         telemetry.last_seq = after_restore(telemetry.last_seq, now);
@@ -131,7 +132,7 @@ mod tests {
         assert_eq!(after_restore(first + 5, at(1)), of_same_backup);
         assert!(
             after_restore(of_same_backup, at(0)) > of_same_backup,
-            "a clock is behind"
+            "the clock is behind"
         );
         assert!(of_same_backup < 1 << 53);
         assert_eq!(used_count(first + 1, of_same_backup + 2), 2);
@@ -146,7 +147,7 @@ mod tests {
         for (restores, start) in [(1, 0), (2, 1_000)] {
             let first = twin_version_after_restore(version, at(start), restores);
             assert!(first >= version + TWIN_VERSIONS_SKIPPED && first < 1 << 31);
-            // A minute later, and to an earlier restore point.
+            // A minute later, to an earlier restore point.
             let second = twin_version_after_restore(version - 5, at(start + 60), restores);
             assert_eq!(second, first + 60 * TWIN_VERSIONS_PER_SEC);
             version = second + 100;

@@ -1,4 +1,4 @@
-//! A device as it is kept: small, so that a million may be registered and thousands awake.
+//! The stored state of a device. It is kept small, so that a million devices can be registered and thousands active.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,29 +12,29 @@ use crate::id::{DeviceId, GatewayId};
 use crate::rules::DeviceRuleState;
 use crate::time::{ClockSteps, Timestamp};
 
-/// Everything a device is, except its telemetry and the content of its messages. `Default` is a device nobody has heard of.
+/// All state of a device except its telemetry and message content. `Default` is a device that has never existed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeviceState {
-    /// Number of events ever applied; never reset, not even by deletion.
+    /// Total number of events applied. Never reset, even by deletion.
     pub version: u64,
-    /// An event did not apply; the device refuses everything until it is repaired.
+    /// An event failed to apply. The device rejects all commands until it is repaired.
     pub quarantined: bool,
     pub registration: Option<DeviceRegistration>,
-    /// The last session generation given out; never reset.
+    /// The most recent session generation. Never reset.
     pub last_generation: u64,
     pub session: Option<Box<DeviceSession>>,
     pub telemetry: TelemetryHead,
     pub windows: DedupWindows,
     pub twin: DeviceTwin,
-    /// Once the device was sent a message.
+    /// Set once a message has been queued for the device.
     pub messages: Option<Box<MessageQueueState>>,
-    /// What jobs and standing configurations want of it, once any did. Has a row of its own.
+    /// Job executions and managed settings, if there ever were any. Stored in a separate row.
     #[serde(skip)]
     pub jobs: Option<Box<DeviceJobs>>,
-    /// What rules remember of it, if any does. Likewise.
+    /// Per-device rule state, if any. Stored in a separate row.
     #[serde(skip)]
     pub rules: Option<Box<DeviceRuleState>>,
-    /// Once a message of the device was rejected. Likewise.
+    /// Set once a message of the device has been rejected. Stored in a separate row.
     #[serde(skip)]
     pub rejections: Option<Box<RejectionLog>>,
 }
@@ -47,18 +47,18 @@ pub struct DeviceRegistration {
     pub created_at: Timestamp,
     pub updated_at: Timestamp,
     pub automatic: bool,
-    /// The gateway device that may act for it.
+    /// The gateway device that may act on its behalf.
     pub gateway: Option<DeviceId>,
-    /// What it must prove.
+    /// The credentials that it authenticates with.
     pub credentials: Option<Box<DeviceCredentials>>,
-    /// If it registered itself.
+    /// Set if it registered itself through an enrollment group.
     pub enrolled: Option<Box<EnrollmentRecord>>,
 }
 
-/// How a device registered itself.
+/// The record of a device's self-registration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrollmentRecord {
-    /// The enrollment group that vouched for it last.
+    /// The enrollment group of its most recent enrollment.
     pub group: String,
     pub first_at: Timestamp,
     pub last_at: Timestamp,
@@ -73,7 +73,7 @@ pub enum RegistrationStatus {
     Disabled,
 }
 
-/// Refusals remembered per session, for commands sent again after a failover.
+/// Rejections retained per session, to answer commands that are retried after a failover.
 pub const SESSION_REJECTIONS_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,8 +81,8 @@ pub struct DeviceSession {
     pub generation: u64,
     pub gateway: GatewayId,
     pub connected: bool,
-    /// Not connected because its gateway fell silent, not because the connection ended: it may
-    /// turn out to be alive.
+    /// Marked offline because its gateway became unreachable, not because the connection ended. The connection may
+    /// still be alive.
     pub lost: bool,
     /// When `connected` last changed.
     pub since: Timestamp,
@@ -91,20 +91,19 @@ pub struct DeviceSession {
     pub protocol: u8,
     /// The last ordinal whose command was applied.
     pub last_ordinal: u64,
-    /// Commands that were refused in their turn, by ordinal, newest last; at most
-    /// [`SESSION_REJECTIONS_MAX`]. A gateway must not have more commands than that in flight.
+    /// Rejected commands by ordinal, newest last; at most [`SESSION_REJECTIONS_MAX`]. A gateway must not have more
+    /// commands than that in flight.
     pub refused: Vec<(u64, Refusal)>,
     pub subscriptions: Vec<SessionSubscription>,
-    /// Kept while it may still have to be published.
+    /// Retained while it may still have to be published.
     pub will: Option<Box<Will>>,
     /// When the will is due, once the connection has ended.
     pub will_due: Option<Timestamp>,
-    /// When the session ends, once the connection has ended. `None` while connected.
+    /// When the session expires. `None` while connected.
     pub expires_at: Option<Timestamp>,
-    /// The gateway device over whose connection it runs; `None`: over its own.
+    /// The gateway device whose connection carries the session; `None` for a direct connection.
     pub via: Option<DeviceId>,
-    /// The generation of the session's first connection: what was sent since then was sent to the
-    /// same MQTT session.
+    /// The generation of the session's first connection. All generations since belong to the same MQTT session.
     pub first_generation: u64,
     pub proven: VerifiedCredential,
     /// [`super::OpenSession::connect_id`] of the CONNECT that opened it.
@@ -113,11 +112,11 @@ pub struct DeviceSession {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TelemetryHead {
-    /// Seq of the newest row ever; 0 before the first.
+    /// Seq of the latest row ever stored; 0 before the first.
     pub last_seq: u64,
-    /// Seq of the oldest row kept; `last_seq + 1` when none is.
+    /// Seq of the oldest retained row; `last_seq + 1` if there is none.
     pub first_seq: u64,
-    /// When the oldest row kept was enqueued.
+    /// Enqueue time of the oldest retained row.
     pub oldest_at: Option<Timestamp>,
     pub last_at: Option<Timestamp>,
 }
@@ -134,16 +133,16 @@ impl Default for TelemetryHead {
 }
 
 impl TelemetryHead {
-    /// Whether any row is kept.
+    /// Whether any row is retained.
     pub fn has_rows(&self) -> bool {
         self.first_seq <= self.last_seq
     }
 }
 
-/// Most devices never write some sections; those cost a pointer each.
+/// A device's twin. Sections are boxed, so that one that was never written costs only a pointer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceTwin {
-    /// Grows with each change of a section and with the device's deletion; never reset.
+    /// Increases with each section change and when the device is deleted. Never reset.
     pub version: u64,
     /// In the order of [`TwinSection::ALL`]; `None` for a section never written.
     sections: [Option<Box<SectionState>>; 3],
@@ -164,12 +163,12 @@ impl DeviceTwin {
         self.sections[section as usize].get_or_insert_default()
     }
 
-    /// Takes the documents out, in the order of [`TwinSection::ALL`], leaving versions and times.
+    /// Removes and returns the documents in the order of [`TwinSection::ALL`], leaving versions and timestamps.
     pub fn take_documents(&mut self) -> [Option<Box<str>>; 3] {
         self.sections.each_mut().map(|section| section.as_mut()?.json.take())
     }
 
-    /// Undoes [`Self::take_documents`].
+    /// Reverses [`Self::take_documents`].
     pub fn put_documents(&mut self, documents: [Option<Box<str>>; 3]) {
         for (section, json) in self.sections.iter_mut().zip(documents) {
             if let Some(section) = section {
@@ -178,8 +177,8 @@ impl DeviceTwin {
         }
     }
 
-    /// Drops the documents with the device. Versions go on growing instead: what was read of the former
-    /// device is no condition on the next one under its name. Those of sections never written stay 0.
+    /// Clears the documents when the device is deleted. Versions are incremented rather than reset, so that a condition
+    /// based on the deleted device cannot match a new one with the same ID. Sections that were never written stay at 0.
     pub(super) fn clear(&mut self) {
         for section in self.sections.iter_mut().flatten() {
             **section = SectionState {
@@ -192,7 +191,7 @@ impl DeviceTwin {
         }
     }
 
-    /// Leaves out versions that may have been given out elsewhere, also of sections that were never written here.
+    /// Skips versions that another cluster may have used, including for sections never written here.
     pub(super) fn skip_versions(&mut self, next: impl Fn(u64) -> u64) {
         for section in TwinSection::ALL {
             let version = &mut self.section_mut(section).version;
@@ -211,24 +210,24 @@ impl DeviceTwin {
 pub struct SectionState {
     pub version: u64,
     pub updated_at: Option<Timestamp>,
-    /// Canonical JSON; `None` stands for `{}`.
+    /// Canonical JSON; `None` means `{}`.
     pub json: Option<Box<str>>,
 }
 
-/// What the due index must hold for a device: the leader looks there, not at passive devices.
+/// A device's deadlines for the due index, which the leader scans so that it need not load passivated devices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeviceDeadlines {
     pub session_expiry: Option<Timestamp>,
     pub will: Option<Timestamp>,
-    /// When the oldest telemetry row was enqueued; due once older than the leader's retention.
+    /// Enqueue time of the oldest telemetry row. Due once it is older than the leader's retention.
     pub telemetry_oldest: Option<Timestamp>,
-    /// A message expires, or its gateway is to be reminded of it.
+    /// The next message expiry or delivery reminder.
     pub messages: Option<Timestamp>,
-    /// One of its shares is to be looked at.
+    /// The next evaluation of a job execution.
     pub executions: Option<Timestamp>,
-    /// Time may bring something to a rule.
+    /// The next time-based rule evaluation.
     pub rules: Option<Timestamp>,
-    /// Since when somebody has to be told of an alarm.
+    /// The time since which an alarm notification has been pending.
     pub notifications: Option<Timestamp>,
 }
 
@@ -246,7 +245,7 @@ impl DeviceState {
         }
     }
 
-    /// The session, unless it has ended by `now` and only its expiry is not yet recorded.
+    /// The session, or `None` if it has expired by `now`, even if the expiry is not yet recorded.
     pub fn session_at(&self, now: Timestamp, steps: &ClockSteps) -> Option<&DeviceSession> {
         let session = self.session.as_deref()?;
         match session.expires_at {

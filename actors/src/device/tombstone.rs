@@ -1,8 +1,8 @@
-//! The purge of deleted devices (`docs/adr/0074`).
+//! Purging of deleted devices (`docs/adr/0074`).
 //!
 //! A deleted device leaves a tombstone: a state without a registration, whose counters must never be reused. The purge
-//! removes it and folds its counters into a [`VersionFloor`], at which later devices start. Knows nothing of where the
-//! floor is stored.
+//! removes the tombstone and merges its counters into a [`VersionFloor`], at which later devices start. Storing the
+//! floor is the caller's responsibility.
 
 use serde::{Deserialize, Serialize};
 

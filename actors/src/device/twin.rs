@@ -1,23 +1,23 @@
-//! JSON merge patch, canonical form, bounds.
+//! Twin section writes: validation, JSON merge patch and canonical form.
 //!
-//! Canonical: keys sorted, no spaces, no `null` members. Sizes are counted on that text.
+//! The canonical form has sorted keys, no whitespace and no `null` members. Size limits apply to that text.
 
 use std::borrow::Cow;
 
 use super::document::{self, CanonicalJson, CanonicalObject};
 use super::{Policy, Refusal, SectionWrite, TwinSection, WriteMode};
 
-/// Under which name a device's model is kept in what it reports. Nobody else writes it, because names that
-/// start with `$` are reserved, and nobody reads it there: see [`split_model`].
+/// The key under which a device's model ID is stored in `reported`. Clients cannot write it, because names that start
+/// with `$` are reserved, and it is hidden from reads; see [`split_model`].
 pub(crate) const MODEL: &str = "$model";
-/// Room for it beside what the device reports.
+/// Extra bytes allowed in `reported` for the model ID.
 const MODEL_BYTES_MAX: usize = 1024;
 
-/// A text may be this many times longer than its canonical form is allowed to be: spaces, escapes.
+/// Raw input may exceed the canonical size limit by this factor, to allow for whitespace and escapes.
 const RAW_FACTOR: usize = 4;
 
-/// The checks of a write that need no device: size, depth, that it is an object with lawful keys.
-/// A gateway makes them before it asks the device; the device makes them again.
+/// Validates a write's size, depth, type and keys, which needs no device state. The gateway checks before it sends the
+/// command, and the device checks again.
 ///
 /// # Errors
 /// `SectionTooLarge`, `SectionTooDeep` or `SectionInvalid`.
@@ -40,7 +40,7 @@ pub(super) fn apply_write(current: Option<&str>, write: &SectionWrite, policy: &
     Ok(json)
 }
 
-/// The reported section's canonical text with the model that the device names; `None`: it is there already.
+/// The canonical text of `reported` with the announced model ID. `None` if it is already stored or is too long.
 pub(super) fn with_model(current: Option<&str>, model: &str) -> Option<String> {
     let mut object = document::parse_object(current.unwrap_or("{}")).ok()?;
     let model = CanonicalJson::Scalar(serde_json::to_string(model).ok()?.into());
@@ -51,7 +51,7 @@ pub(super) fn with_model(current: Option<&str>, model: &str) -> Option<String> {
     Some(CanonicalJson::JsonObject(object).to_string())
 }
 
-/// A section's document as it is told, and the model that is kept in it, if one is.
+/// Splits a stored section into its client-visible document and its model ID, if it has one.
 pub fn split_model(json: &str) -> (Cow<'_, str>, Option<String>) {
     if !json.contains(MODEL) {
         return (json.into(), None);
@@ -66,7 +66,7 @@ pub fn split_model(json: &str) -> (Cow<'_, str>, Option<String>) {
     }
 }
 
-/// What a device is told of a change of `desired`: the patch with `"$version"`.
+/// The notification that a device receives for a change of `desired`: the patch plus `"$version"`.
 pub fn desired_patch_json(write: &SectionWrite, version: u64) -> String {
     let mut patch = parse_object(write.section, &write.json).unwrap_or_default();
     patch.insert("$version".to_owned(), CanonicalJson::Scalar(version.to_string().into()));
@@ -77,10 +77,10 @@ fn parse_write(write: &SectionWrite, policy: &Policy) -> Result<CanonicalObject,
     let section = write.section;
     let max = bytes_max(section, policy);
     if write.json.len() > max.saturating_mul(RAW_FACTOR) {
-        // Told by the limit that counts, that of the canonical form.
+        // Report the canonical size limit in the error, because that is the documented one.
         check_size(section, write.json.len(), max)?;
     }
-    // Before parsing, so that no recursion depends on the input.
+    // Check the depth before parsing, so that input cannot cause unbounded recursion.
     if depth(&write.json) > policy.twin_depth_max {
         return Err(Refusal::SectionTooDeep {
             section,
@@ -122,7 +122,7 @@ fn check_keys(section: TwinSection, object: &CanonicalObject) -> Result<(), Refu
         if key.is_empty() || key.chars().any(char::is_control) {
             return Err(invalid(
                 section,
-                "a name is empty or holds a control character".to_owned(),
+                "a name is empty or contains a control character".to_owned(),
             ));
         }
         check_values(section, value)?;
@@ -161,7 +161,7 @@ fn merge(target: &mut CanonicalObject, patch: CanonicalObject) {
     }
 }
 
-/// The deepest nesting of objects and arrays; exact for JSON, harmless for anything else.
+/// The maximum nesting depth of objects and arrays. Exact for valid JSON, and safe on any other input.
 fn depth(text: &str) -> usize {
     let (mut depth, mut deepest) = (0usize, 0usize);
     let (mut in_string, mut escaped) = (false, false);

@@ -1,8 +1,8 @@
-//! Keys that are kept wrapped: encrypted by a root key that no part of the state holds.
+//! Encryption at rest for device keys: keys are wrapped with a root key that is not part of the replicated state.
 //!
-//! A wrapped key stands wherever a plain one may, and is told from it by its length. Its digest lies
-//! beside it, so that keys can be compared, and a session with the key that opened it, by whoever
-//! cannot unwrap. Nothing here is random and nothing here encrypts: both are handed in.
+//! A wrapped key can be used wherever a plaintext key can, and is recognized by its length. It carries the plaintext's
+//! digest, so keys can be compared, and sessions matched to their key, without unwrapping. Randomness and encryption
+//! are supplied by the caller through [`KeyWrapper`].
 
 use std::fmt;
 
@@ -12,14 +12,14 @@ use super::credentials::{DeviceCredentials, SecretKey, KEY_BYTES_MAX, KEY_BYTES_
 use super::Refusal;
 use crate::id::{DeviceKey, TenantId};
 
-/// `mark 4 | root 8 | digest 32 | nonce 12 | ciphertext, tag 16`.
+/// Layout of a wrapped key: `magic 4 | root 8 | digest 32 | nonce 12 | ciphertext, tag 16`.
 const MAGIC: [u8; 4] = *b"hfk1";
 const HEAD_BYTES: usize = 4 + 8 + 32;
-/// Of AES-256-GCM.
+/// Nonce size of AES-256-GCM.
 pub const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 
-/// What a root key is called: its check value, of which nobody learns the root key.
+/// Identifies a root key by its check value, which does not reveal the key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RootId(pub [u8; 8]);
 
@@ -35,7 +35,7 @@ impl fmt::Debug for RootId {
     }
 }
 
-/// Whose key it is: a wrapped key is good in its own place only.
+/// The owner of a key. A wrapped key can be unwrapped only for its own owner.
 #[derive(Clone, Copy, Debug)]
 pub enum KeyOwner<'a> {
     Device(&'a DeviceKey),
@@ -43,7 +43,7 @@ pub enum KeyOwner<'a> {
         tenant: TenantId,
         id: &'a str,
     },
-    /// A shared access policy, by its name.
+    /// A shared access policy, by name.
     Policy {
         tenant: TenantId,
         name: &'a str,
@@ -88,14 +88,14 @@ impl<'a> WrappedKey<'a> {
         })
     }
 
-    /// What is authenticated beside the key: everything that stands in front of it, and whose it is.
+    /// The associated data that is authenticated with the key: its header and its owner.
     pub fn context(&self, owner: &KeyOwner<'_>) -> Vec<u8> {
         let mut context = head(self.root, &self.digest);
         owner.put(&mut context);
         context
     }
 
-    /// The key as it is kept.
+    /// The key in its stored form.
     pub fn key(&self) -> SecretKey {
         let mut bytes = head(self.root, &self.digest);
         bytes.extend_from_slice(&self.nonce);
@@ -112,35 +112,37 @@ fn head(root: RootId, digest: &[u8; 32]) -> Vec<u8> {
     head
 }
 
-/// Wraps and unwraps: whoever has the root keys.
+/// Wraps and unwraps keys. Implemented by the holder of the root keys.
 pub trait KeyWrapper: Send + Sync {
-    /// By the root that is in use. Chance comes from whoever implements this; asked at the edge
-    /// only, never by an actor.
+    /// Wraps a key with the current root key. The implementation supplies the randomness, so this is called only at the
+    /// API layer and never by an actor.
     ///
     /// # Errors
-    /// The system gives no chance.
+    /// Fails if the system provides no random bytes.
     fn wrap(&self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, RandomUnavailableError>;
 
-    /// `None`: the root is not here, or it was not wrapped for this owner.
+    /// Returns `None` if the root key is unavailable or the key was wrapped for another owner.
     fn unwrap(&self, wrapped: &WrappedKey<'_>, owner: &KeyOwner<'_>) -> Option<SecretKey>;
 
-    /// The root that wraps.
+    /// The ID of the current root key.
     fn root(&self) -> RootId;
 }
 
-/// The system gives no random bytes.
+/// The operating system failed to provide random bytes.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the system gives no random bytes")]
+#[error("failed to get random bytes from the operating system")]
 pub struct RandomUnavailableError;
 
-/// How keys are kept: wrapped, or, where nobody has a root key, as they are. Lives as long as the
+/// How keys are stored: wrapped, or in plaintext if no root key is configured. The wrapper lives as long as the
 /// process.
 #[derive(Clone, Copy, Default)]
 pub struct KeyProtection(Option<&'static dyn KeyWrapper>);
 
 impl fmt::Debug for KeyProtection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("KeyCare").field(&self.0.map(KeyWrapper::root)).finish()
+        f.debug_tuple("KeyProtection")
+            .field(&self.0.map(KeyWrapper::root))
+            .finish()
     }
 }
 
@@ -157,15 +159,15 @@ impl KeyProtection {
         Self(Some(wrapper))
     }
 
-    /// The root that wraps.
+    /// The ID of the current root key, if there is one.
     pub fn root(self) -> Option<RootId> {
         self.0.map(KeyWrapper::root)
     }
 
-    /// As a key is to be kept: wrapped by the root in use, whatever it came as.
+    /// Returns the key in its storage form, wrapped with the current root key.
     ///
     /// # Errors
-    /// It is wrapped by a root that is not here, or it cannot be wrapped.
+    /// Fails if it is wrapped with an unavailable root key, or wrapping fails.
     pub fn for_storage(self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, Refusal> {
         let Some(wrapper) = self.0 else { return Ok(key.clone()) };
         if key.wrapped().is_some_and(|wrapped| wrapped.root == wrapper.root()) {
@@ -175,15 +177,15 @@ impl KeyProtection {
         wrapped.map_err(|RandomUnavailableError| Refusal::RandomUnavailable)
     }
 
-    /// As [`Self::for_storage`], of a key that comes from outside: that is never wrapped.
+    /// Like [`Self::for_storage`], for a client-supplied key, which must not be wrapped already.
     ///
     /// # Errors
-    /// It has a length that no key has, or it cannot be wrapped.
+    /// Fails if the key has an invalid length, or wrapping fails.
     pub fn import(self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, Refusal> {
         key.check()?;
         if key.wrapped().is_some() {
             let reason = format!(
-                "a key has {} bytes, {KEY_BYTES_MIN} to {KEY_BYTES_MAX} are allowed",
+                "a key has {} bytes; it must have {KEY_BYTES_MIN} to {KEY_BYTES_MAX}",
                 key.0.len()
             );
             return Err(Refusal::CredentialsInvalid { reason });
@@ -191,10 +193,10 @@ impl KeyProtection {
         self.for_storage(key, owner)
     }
 
-    /// The key itself.
+    /// Returns the plaintext key.
     ///
     /// # Errors
-    /// `RootKeyUnavailable`: its root is not here, or it is not this owner's.
+    /// `RootKeyUnavailable` if its root key is unavailable or it belongs to another owner.
     pub fn to_plaintext(self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, Refusal> {
         let Some(wrapped) = key.wrapped() else {
             return Ok(key.clone());
@@ -212,7 +214,7 @@ impl SecretKey {
         WrappedKey::read(&self.0)
     }
 
-    /// Whether another is the same key, kept in the same way.
+    /// Whether `other` is the same key, wrapped with the same root key or equally unwrapped.
     pub fn is_stored_as(&self, other: &SecretKey) -> bool {
         let root_of = |key: &SecretKey| key.wrapped().map(|wrapped| wrapped.root);
         root_of(self) == root_of(other) && self.digest() == other.digest()
@@ -220,10 +222,10 @@ impl SecretKey {
 }
 
 impl DeviceCredentials {
-    /// With each key as `change` makes it.
+    /// Returns the credentials with `change` applied to each key.
     ///
     /// # Errors
-    /// Those of `change`.
+    /// Propagates the errors of `change`.
     pub fn map_keys(&self, change: impl Fn(&SecretKey) -> Result<SecretKey, Refusal>) -> Result<Self, Refusal> {
         Ok(match self {
             DeviceCredentials::Keys { primary, secondary } => DeviceCredentials::Keys {
@@ -234,7 +236,7 @@ impl DeviceCredentials {
         })
     }
 
-    /// Whether others are the same, kept in the same way.
+    /// Whether `others` are the same credentials, stored in the same form.
     pub fn is_stored_as(&self, others: &DeviceCredentials) -> bool {
         match (self, others) {
             (
@@ -257,7 +259,7 @@ mod tests {
     use crate::id::DeviceId;
     use crate::time::Timestamp;
 
-    /// Shifts bytes: enough to see who asks for what.
+    /// A test wrapper that shifts bytes instead of encrypting.
     struct ShiftWrapper(u8);
 
     impl KeyWrapper for ShiftWrapper {
@@ -326,7 +328,7 @@ mod tests {
                 "{other:?}"
             );
         }
-        // What lay there before there was a root key can be read; what is wrapped needs it.
+        // Keys stored before a root key was configured stay readable; wrapped keys need the root key.
         assert_eq!(
             protection.to_plaintext(&plain, &KeyOwner::Device(&lamp)),
             Ok(plain.clone())
@@ -359,11 +361,11 @@ mod tests {
         assert!(new.for_storage(&SecretKey(vec![1; 32]), &owner).is_ok());
     }
 
-    /// Whoever read the disk knows digests. A password in the shape of a wrapped key is not one.
+    /// Digests can be read from disk, so a password in the format of a wrapped key must be rejected.
     #[test]
     fn digest_cannot_be_used_as_password() {
         let DeviceCredentials::Keys { primary, .. } = keys(1) else {
-            unreachable!("they are keys")
+            unreachable!("keys() returns key credentials")
         };
         let forged = WrappedKey {
             root: RootId([5; 8]),
@@ -380,7 +382,7 @@ mod tests {
         );
     }
 
-    /// Sessions outlast the wrapping of the key that opened them.
+    /// A session stays valid when the key it was opened with is wrapped.
     #[test]
     fn session_survives_wrapping_of_its_key() {
         let proven = keys(1)

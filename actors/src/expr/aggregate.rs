@@ -1,4 +1,4 @@
-//! Functions over all that a window holds; only rules have windows.
+//! Aggregate functions over a window of values. Only rules have windows.
 
 use super::names::StaticType;
 use super::{ExprNumber, ExprValue};
@@ -9,20 +9,20 @@ pub enum Aggregate {
     Count,
     Sum,
     Avg,
-    /// How much of it is true.
+    /// The fraction of values that are true.
     Fraction,
     Min,
     Max,
     First,
     Last,
     Stddev,
-    /// The value before the last one.
+    /// The second-to-last value.
     Lag,
-    /// From the first to the last value.
+    /// The difference between the last and the first value.
     Change,
-    /// Whether the last value differs from the one before.
+    /// Whether the last value differs from the previous one.
     Changed,
-    /// Change in a second.
+    /// The change per second.
     Rate,
 }
 
@@ -67,12 +67,12 @@ impl Aggregate {
         }
     }
 
-    /// Whether one message says nothing of it.
+    /// Whether the aggregate needs at least two values.
     pub fn needs_two_values(self) -> bool {
         matches!(self, Lag | Change | Changed | Rate)
     }
 
-    /// Of nothing at all there is only a count.
+    /// Computes the aggregate. For an empty window, `count` is 0 and all others are NULL.
     pub fn evaluate(self, sums: Option<&RunningStats>) -> ExprValue<'static> {
         let Some(sums) = sums else {
             return match self {

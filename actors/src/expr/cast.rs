@@ -10,7 +10,7 @@ pub enum CastType {
 }
 
 impl CastType {
-    /// Also accepts SQL's usual names. There is no integer type, whose rounding differs between databases.
+    /// Also accepts the common SQL type names. There is no integer type, because rounding differs between databases.
     pub fn from_name(name: &str) -> Option<Self> {
         match name.to_ascii_lowercase().as_str() {
             "number" | "numeric" | "float" | "double" | "real" => Some(Self::Number),

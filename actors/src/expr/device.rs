@@ -1,4 +1,4 @@
-//! A device as the subject of an expression: what its registration says, and its twin as far as it was read.
+//! Evaluates expressions against a device: its registration, and the twin sections loaded so far.
 
 use serde_json::Value as Json;
 
@@ -12,7 +12,7 @@ pub struct DeviceFacts<'a> {
 }
 
 impl NameRoot {
-    /// In which document of the twin it is.
+    /// The twin section that contains it, if any.
     pub(super) fn section(self) -> Option<TwinSection> {
         match self {
             Self::Tags => Some(TwinSection::Tags),
@@ -31,7 +31,7 @@ impl NameRoot {
 }
 
 impl FieldPath {
-    /// In which document of the twin its value lies.
+    /// The twin section that contains its value, if any.
     pub fn section(&self) -> Option<TwinSection> {
         self.root.section()
     }
@@ -43,10 +43,10 @@ impl ExprSubject for DeviceFacts<'_> {
     }
 }
 
-/// What a name says of a device; of its documents, in the order of [`TwinSection::ALL`], those that were read.
+/// Resolves a name for a device. `documents` holds the loaded sections, in the order of [`TwinSection::ALL`].
 ///
 /// # Errors
-/// It is in another one.
+/// Fails if the name refers to a section that has not been loaded.
 pub fn value_of<'a>(
     view: &'a DeviceView,
     documents: &'a [Option<Json>; 3],
@@ -82,11 +82,11 @@ impl<'a> DeviceFacts<'a> {
         }
     }
 
-    /// What `ask` comes to. Documents of the twin are read only when the rest does not decide, each once; `read` answers
-    /// null for one that was never written.
+    /// Runs `evaluate`, loading twin sections on demand: each at most once, and only if the result depends on it.
+    /// `read` returns null for a section that was never written.
     ///
     /// # Errors
-    /// What `read` says.
+    /// Propagates the errors of `read`.
     pub fn evaluate_lazily<T: Default, E>(
         &mut self,
         read: &mut dyn FnMut(TwinSection) -> Result<Json, E>,
@@ -106,10 +106,10 @@ impl<'a> DeviceFacts<'a> {
 }
 
 impl Expr {
-    /// Whether it is true of the device, with documents read as [`DeviceFacts::evaluate_lazily`] does.
+    /// Whether the expression is true for the device. Sections are loaded as in [`DeviceFacts::evaluate_lazily`].
     ///
     /// # Errors
-    /// What `read` says.
+    /// Propagates the errors of `read`.
     pub fn selects<E>(
         &self,
         view: &DeviceView,

@@ -1,10 +1,11 @@
-//! Explains why an expression has no result. Runs only after an evaluation came to NULL, and allocates only to describe.
+//! Explains why an expression has no result. Runs only after an evaluation returned NULL, and allocates only when
+//! formatting the description.
 
 use serde_json::Value as Json;
 
 use super::{Expr, ExprNode, ExprSubject, ExprValue, FieldPath, NameRoot};
 
-/// In ascending order of importance: of several causes, the last one is reported.
+/// In ascending order of priority: of several causes, the highest is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NullKind {
     MissingValue,
@@ -23,8 +24,8 @@ pub struct NullCause<'a> {
 }
 
 impl Expr {
-    /// Why the expression has no usable result for `subject`; a result that is not NULL counts as a wrong type.
-    /// `None`: only an aggregate is NULL, because its window has too few values.
+    /// The reason the expression has no usable result for `subject`. A non-NULL result counts as a wrong type. Returns
+    /// `None` if the only NULL is an aggregate whose window has too few values.
     pub fn null_cause(&self, subject: &dyn ExprSubject) -> Option<NullCause<'_>> {
         self.0.null_cause(subject)
     }
@@ -39,7 +40,7 @@ impl<'a> NullCause<'a> {
         }
     }
 
-    /// Names types and never values, which may be confidential.
+    /// Describes the cause. Mentions types but never values, which may be confidential.
     pub fn describe(&self, subject: &dyn ExprSubject) -> String {
         let node = self.node;
         match self.kind {

@@ -1,4 +1,4 @@
-//! A live event as the subject of an expression, in the form in which it is told.
+//! Evaluates expressions against a live event, in the JSON form that clients receive.
 
 use serde_json::Value as Json;
 
@@ -17,7 +17,7 @@ impl ExprSubject for EventFacts<'_> {
 }
 
 impl Expr {
-    /// Whether it, read with [`super::ExprDialect::Event`], is true of the event.
+    /// Whether the expression, parsed with [`super::ExprDialect::Event`], is true for the event.
     pub fn selects_event(&self, event: &Json) -> bool {
         self.matches(&EventFacts(event)) == Ok(true)
     }

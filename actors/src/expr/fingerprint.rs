@@ -1,8 +1,8 @@
-//! Fingerprints of what a device is: of each member of its twin, of each member with its value, and of what its
-//! registration and its session say.
+//! Fingerprints of a device: one per twin member, one per member and value, and several for its registration and
+//! session.
 //!
-//! [`Prefilter::may_match_fingerprints`](super::Clue::may_fit) asks for them, so that most devices need not be read. Two things may have the
-//! same print. They live in memory only and may change with every version.
+//! [`Prefilter::may_match_fingerprints`](super::Clue::may_fit) tests them so that a query can skip most devices without
+//! reading them. Fingerprints can collide. They are held in memory only and may change between releases.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -18,17 +18,17 @@ use crate::device::{DeviceState, RegistrationStatus, TwinSection};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint(u16);
 
-/// What the values of a name are mixed with.
+/// Hash of a field name, used as the seed for hashing the field's values.
 #[derive(Clone, Copy)]
 pub(super) struct FieldHash(u64);
 
 impl FieldHash {
-    /// Of what is not in the twin.
+    /// Hash of a field outside the twin.
     pub(super) fn of(root: NameRoot) -> Self {
         Self(xxh3_64_with_seed(root.text().as_bytes(), 0))
     }
 
-    /// Of a member, wherever it lies in the document.
+    /// Hash of a twin member, regardless of its depth in the document.
     pub(super) fn of_member(section: TwinSection, member: &str) -> Self {
         Self(xxh3_64_with_seed(member.as_bytes(), 1 + section as u64))
     }
@@ -45,7 +45,7 @@ impl FieldHash {
         self.with(1, &[u8::from(value)])
     }
 
-    /// Equal numbers are one double, however they are written.
+    /// Equal numbers hash to the same fingerprint, however they are written.
     fn with_number(self, number: f64) -> Fingerprint {
         self.with(2, &(number + 0.0).to_le_bytes())
     }
@@ -65,7 +65,7 @@ impl FieldHash {
 }
 
 impl Fingerprint {
-    /// What can be asked of a device without its twin.
+    /// Fingerprints of the fields that can be queried without the twin.
     pub fn of_state(state: &DeviceState) -> [Self; 4] {
         let Some(registration) = state.registration.as_ref() else {
             return Default::default();
@@ -78,7 +78,7 @@ impl Fingerprint {
         )
     }
 
-    /// As [`Self::of_state`].
+    /// Like [`Self::of_state`], for a device view.
     #[cfg(test)]
     pub fn of_view(view: &DeviceView) -> [Self; 4] {
         Self::of_fields(
@@ -107,10 +107,10 @@ impl Fingerprint {
         ]
     }
 
-    /// Those of a document of a twin, some of them more than once.
+    /// Appends the fingerprints of a twin document, possibly with duplicates.
     ///
     /// # Errors
-    /// It is no JSON object.
+    /// Fails if `json` is not a JSON object.
     pub fn of_document(
         section: TwinSection,
         json: &str,
@@ -139,7 +139,7 @@ impl<'de> Visitor<'de> for DocumentVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a document of a twin")
+        f.write_str("a twin document")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
@@ -157,11 +157,11 @@ impl<'de> Visitor<'de> for DocumentVisitor<'_> {
     }
 }
 
-/// A name that is copied only where it is written with `\`.
+/// A member name, copied only if it contains an escape sequence.
 #[derive(serde::Deserialize)]
 struct MemberName<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// What a member holds.
+/// Visitor that fingerprints the value of one member.
 struct MemberValueVisitor<'a> {
     field: FieldHash,
     section: TwinSection,
@@ -210,7 +210,7 @@ impl<'de> Visitor<'de> for MemberValueVisitor<'_> {
         Ok(())
     }
 
-    /// No expression asks for one item.
+    /// Array items are skipped: no prefilter tests a single item.
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
         while items.next_element::<serde::de::IgnoredAny>()?.is_some() {}
         Ok(())

@@ -1,5 +1,5 @@
-//! What rules do with expressions beyond asking: they name parts, gather numbers over many messages, and look at what
-//! concerns the device apart from what concerns the message.
+//! Expression features that rules need beyond conditions: named subexpressions, aggregate inputs collected over many
+//! messages, and splitting a condition into its device part and its message part.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +9,25 @@ use super::{
     NameRoot, NotLoaded,
 };
 
-/// Numbers that are gathered in a window.
+/// An expression whose values are collected in a window, as input to aggregates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AggregateInput {
     pub expr: Expr,
-    /// Only whether values differ is asked, so that texts count, too.
+    /// Only changes of the value matter, so non-numeric values are included by their digest.
     pub by_digest: bool,
 }
 
 impl AggregateInput {
-    /// What a message adds; `None`: nothing that is a number.
+    /// The number that a message contributes, or `None` if its value is not numeric.
     ///
     /// # Errors
-    /// It was not read yet.
+    /// Fails if the value has not been loaded.
     pub fn value(&self, subject: &dyn ExprSubject) -> Result<Option<f64>, NotLoaded> {
         Ok(match self.expr.value(subject)? {
             ExprValue::Number(number) => Some(number.to_f64()),
             ExprValue::Bool(is) => Some(f64::from(u8::from(is))),
             value @ (ExprValue::Text(_) | ExprValue::Json(_)) if self.by_digest => {
-                // What a double holds exactly.
+                // Keep 53 bits, which a double represents exactly.
                 let digest = xxhash_rust::xxh3::xxh3_64(value.to_json().as_bytes()) >> 11;
                 Some(digest as f64)
             }
@@ -37,15 +37,15 @@ impl AggregateInput {
 }
 
 impl Expr {
-    /// Any value, not only conditions.
+    /// Parses an expression of any type, not only a condition.
     ///
     /// # Errors
-    /// As [`Expr::parse`].
+    /// See [`Expr::parse`].
     pub fn formula(text: &str, words: ExprDialect) -> Result<Self, ExprParseError> {
         parse::formula(text, words, ParseLimits::USER_INPUT).map(Self)
     }
 
-    /// A member of what is told.
+    /// An expression that reads a top-level field of the event.
     pub fn member(name: &str) -> Self {
         Self(ExprNode::Name(FieldPath {
             root: NameRoot::Event,
@@ -54,15 +54,15 @@ impl Expr {
     }
 
     /// # Errors
-    /// It depends on something that was not read yet.
+    /// Fails if the result depends on data that has not been loaded.
     pub fn value<'a>(&'a self, subject: &'a dyn ExprSubject) -> Result<ExprValue<'a>, NotLoaded> {
         self.0.value(subject)
     }
 
-    /// `None`: NULL, or neither true nor false.
+    /// Returns `None` for NULL or a non-boolean value.
     ///
     /// # Errors
-    /// As [`Self::value`].
+    /// See [`Self::value`].
     pub fn truth(&self, subject: &dyn ExprSubject) -> Result<Option<bool>, NotLoaded> {
         self.0.truth_value(subject)
     }
@@ -77,7 +77,7 @@ impl Expr {
         names
     }
 
-    /// Names, and aggregates with what they are of, each with its text: what somebody wants to see who asks why.
+    /// The distinct names and aggregate calls in the expression, each with its text. Used to explain a rule's result.
     pub fn facts(&self) -> Vec<(String, Self)> {
         let mut facts: Vec<(String, Self)> = Vec::new();
         self.0.each_fact(&mut |node| {
@@ -89,10 +89,10 @@ impl Expr {
         facts
     }
 
-    /// Puts in what was given a name.
+    /// Replaces each reference to a named subexpression with its definition.
     ///
     /// # Errors
-    /// The first name that stands for nothing.
+    /// Returns the first undefined name.
     pub fn substitute(&mut self, definitions: &BTreeMap<String, Self>) -> Result<(), String> {
         let mut unknown = None;
         self.0.transform(&mut |node| {
@@ -111,7 +111,7 @@ impl Expr {
         unknown.map_or(Ok(()), Err)
     }
 
-    /// Gives each aggregate the place of its numbers among those that are gathered.
+    /// Assigns each aggregate the index of its input in `all`, adding inputs as needed.
     pub fn collect_aggregate_inputs(&mut self, all: &mut Vec<AggregateInput>) {
         self.0.transform(&mut |node| {
             if let ExprNode::Aggregate(aggregate, operand, at) = node {
@@ -131,7 +131,7 @@ impl Expr {
         self.0.has_aggregates()
     }
 
-    /// Whether it asks for something that one message does not have.
+    /// Whether it contains an aggregate that needs at least two values.
     pub fn needs_two_values(&self) -> bool {
         let mut needs_two_values = false;
         self.0.each_fact(&mut |node| {
@@ -140,7 +140,7 @@ impl Expr {
         needs_two_values
     }
 
-    /// Whether it needs the value before the last one.
+    /// Whether it needs the second-to-last value.
     pub fn uses_previous(&self) -> bool {
         let mut uses = false;
         self.0.each_fact(&mut |node| {
@@ -149,7 +149,7 @@ impl Expr {
         uses
     }
 
-    /// What can be judged by the device alone, and the rest; each is true of everything where it is `None`.
+    /// Splits the condition into the terms that depend only on the device, and the rest. `None` means always true.
     pub fn split_device_terms(self) -> (Option<Self>, Option<Self>) {
         let terms = match self.0 {
             ExprNode::All(terms) => terms,
@@ -200,7 +200,7 @@ impl ExprNode {
         }
     }
 
-    /// Innermost first; what is put in is not looked at again.
+    /// Transforms the tree bottom-up. Replacement nodes are not visited again.
     fn transform(&mut self, visit: &mut dyn FnMut(&mut Self)) {
         match self {
             Self::Literal(_) | Self::Name(_) => {}

@@ -1,4 +1,4 @@
-//! The closed list of functions. What is given NULL, or another type than it takes, comes to NULL.
+//! The built-in functions. Unless a function tests for it, a NULL argument or one of the wrong type yields NULL.
 
 use serde_json::Value as Json;
 
@@ -24,7 +24,7 @@ pub enum Function {
     IsObject,
     IsArray,
     Abs,
-    /// Has a syntax of its own.
+    /// Has its own syntax.
     Cast(CastType),
 }
 
@@ -51,7 +51,7 @@ const ALL: [(&str, Function); 15] = [
     ("abs", Abs),
 ];
 
-/// Azure's words for some of them.
+/// Azure IoT Hub's names for some of the functions.
 const AZURE: [(&str, Function); 3] = [
     ("startswith", StartsWith),
     ("endswith", EndsWith),
@@ -60,7 +60,7 @@ const AZURE: [(&str, Function); 3] = [
 
 impl Function {
     /// # Errors
-    /// Says which one may be meant.
+    /// Fails for an unknown function; the message suggests a similar name.
     pub fn from_name(name: &str, dialect: ExprDialect) -> Result<Self, String> {
         let lower = name.to_ascii_lowercase();
         let found = |list: &[(&str, Self)]| list.iter().find(|(known, _)| *known == lower).map(|(_, is)| *is);
@@ -75,10 +75,10 @@ impl Function {
         }
         let suggestion = azure.map(Self::name).or_else(|| closest_match(&lower, &known));
         let hint = suggestion.map_or_else(
-            || format!("there are {}", known.join(", ")),
+            || format!("available functions: {}", known.join(", ")),
             |suggestion| format!("did you mean `{suggestion}`?"),
         );
-        Err(format!("`{}` is no function that is known; {hint}", excerpt(name)))
+        Err(format!("unknown function `{}`; {hint}", excerpt(name)))
     }
 
     pub fn name(self) -> &'static str {
@@ -98,7 +98,7 @@ impl Function {
         }
     }
 
-    /// Whether it comes to NULL where one of those that it is given does.
+    /// Whether any NULL argument makes the result NULL.
     pub fn is_strict(self) -> bool {
         match self {
             Lower | Upper | Length | StartsWith | EndsWith | Contains | ToVersion | Abs | Cast(_) => true,
@@ -106,7 +106,7 @@ impl Function {
         }
     }
 
-    /// How many it takes, as a range.
+    /// The minimum and maximum number of arguments.
     pub fn arity(self) -> (usize, usize) {
         match self {
             StartsWith | EndsWith | Contains => (2, 2),
@@ -116,14 +116,17 @@ impl Function {
     }
 
     /// # Errors
-    /// Says why what is given can only come to NULL.
+    /// Fails if a literal argument would always make the result NULL.
     pub fn check(self, arguments: &[ExprNode]) -> Result<(), String> {
         match (self, arguments) {
-            (ToVersion, [ExprNode::Literal(Literal::Text(text))]) if ReleaseVersion::parse(text).is_none() => Err(
-                format!("'{}' is no version; one is written as 2.4.1 or 2.5-rc.1", excerpt(text)),
-            ),
+            (ToVersion, [ExprNode::Literal(Literal::Text(text))]) if ReleaseVersion::parse(text).is_none() => {
+                Err(format!(
+                    "invalid version '{}'; use a form such as 2.4.1 or 2.5-rc.1",
+                    excerpt(text)
+                ))
+            }
             (ToVersion, [ExprNode::Literal(Literal::Number(number))]) => {
-                Err(format!("a version is given as text: version('{number}')"))
+                Err(format!("a version must be given as text: version('{number}')"))
             }
             (Abs, [ExprNode::Literal(Literal::Text(_) | Literal::Bool(_))]) => Err("abs takes a number".to_owned()),
             _ => Ok(()),

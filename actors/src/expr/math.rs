@@ -1,4 +1,4 @@
-//! Arithmetic, which only rules have.
+//! Arithmetic operators, which are available only in rules.
 
 use super::{ExprNumber, ExprValue};
 
@@ -24,7 +24,7 @@ impl ArithmeticOp {
         matches!(self, Self::Plus | Self::Minus)
     }
 
-    /// NULL where one is no number, and where the result is none.
+    /// Applies the operator. Returns NULL if an operand is not a number or the result is not finite.
     pub fn apply(self, left: &ExprValue<'_>, right: &ExprValue<'_>) -> ExprValue<'static> {
         let (ExprValue::Number(left), ExprValue::Number(right)) = (left, right) else {
             return ExprValue::Null;

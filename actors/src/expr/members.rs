@@ -1,4 +1,5 @@
-//! Which parts of a twin are looked at, so that the rest of its documents is passed over instead of kept.
+//! Projection for JSON parsing: determines which top-level members of a twin or message body an expression uses, so
+//! that the parser can skip the rest.
 
 use std::fmt;
 
@@ -8,12 +9,12 @@ use serde_json::{Map, Value as Json};
 use super::{Expr, ExprNode, FieldPath, NameRoot};
 use crate::device::{TwinSection, MODEL};
 
-/// Members of the documents of a twin, by section.
+/// The top-level members that are needed from each twin section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TwinProjection([Vec<String>; 3]);
 
 impl TwinProjection {
-    /// Those that a condition and names look at.
+    /// The members that a condition and a list of names refer to.
     pub fn from_names(condition: Option<&Expr>, names: &[FieldPath]) -> Self {
         let mut members = Self::default();
         names.iter().for_each(|name| members.add(name));
@@ -37,33 +38,33 @@ impl TwinProjection {
         );
     }
 
-    /// Whether the section is looked at.
+    /// Whether any member of the section is needed.
     pub fn has(&self, section: TwinSection) -> bool {
         !self.0[section as usize].is_empty()
     }
 
-    /// A document with these members and no others.
+    /// Parses a document, retaining only the needed members.
     ///
     /// # Errors
-    /// It is no JSON object.
+    /// Fails if it is not a JSON object.
     pub fn read(&self, section: TwinSection, json: &[u8]) -> Result<Json, serde_json::Error> {
         parse_members(&self.0[section as usize], json)
     }
 }
 
-/// So many members of a message's body are kept without allocating.
+/// Number of body members that are stored inline, without allocating.
 const INLINE_MEMBERS: usize = 4;
 
-/// What was read of a message's body.
+/// The parsed parts of a message body.
 #[derive(Debug)]
 pub enum ParsedBody {
-    /// Values of the wanted members, in their order.
+    /// Values of the requested members, in request order.
     Inline([Json; INLINE_MEMBERS]),
     Document(Json),
 }
 
 impl ParsedBody {
-    /// Of an object only these members, unless all are wanted. What is no JSON is NULL.
+    /// Parses a body. For an object, retains only `members`, or all if `None`. Invalid JSON yields NULL.
     pub fn read(members: Option<&[String]>, json: &[u8]) -> Self {
         let is_object = json.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
         match members.filter(|_| is_object) {
@@ -81,7 +82,7 @@ impl ParsedBody {
         }
     }
 
-    /// What stands under `steps`; `members` are those with which it was read.
+    /// The value at path `steps`. `members` must be the list that the body was parsed with.
     pub fn get(&self, members: Option<&[String]>, steps: &[String]) -> Option<&Json> {
         let (json, steps) = match self {
             Self::Document(json) => (json, steps),
@@ -102,7 +103,7 @@ fn parse_members(members: &[String], json: &[u8]) -> Result<Json, serde_json::Er
     Ok(Json::Object(object))
 }
 
-/// Hands over the value of each wanted member of an object, with its place among them.
+/// Calls `on_value` with the index and value of each requested member of an object.
 fn for_each_member(
     members: &[String],
     json: &[u8],
@@ -119,7 +120,7 @@ impl<'de, F: FnMut(usize, Json)> Visitor<'de> for MemberVisitor<'_, F> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a document of a twin")
+        f.write_str("a twin document")
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut members: A) -> Result<(), A::Error> {
@@ -135,7 +136,7 @@ impl<'de, F: FnMut(usize, Json)> Visitor<'de> for MemberVisitor<'_, F> {
     }
 }
 
-/// The place of a name among those that are wanted.
+/// Deserializes a key to its index among the requested members.
 struct MemberIndexSeed<'a>(&'a [String]);
 
 impl<'de> DeserializeSeed<'de> for MemberIndexSeed<'_> {
@@ -168,7 +169,7 @@ impl ExprNode {
         });
     }
 
-    /// Outermost first; `look` says whether to look inside.
+    /// Visits the tree top-down. `visit` returns whether to descend.
     pub(super) fn walk(&self, visit: &mut dyn FnMut(&Self) -> bool) {
         if !visit(self) {
             return;

@@ -1,8 +1,10 @@
-//! One expression language for whatever is asked of devices: SQL's words over what a device is.
+//! The expression language for device queries, filters and rules: a subset of SQL over a device's registration, twin
+//! and events.
 //!
-//! Pure: reads no disk and no clock. What an expression may name is its [`ExprDialect`]; where the values come from is a
-//! [`ExprSubject`]. Cost is bounded by construction: no loops, no functions of users, and [`Expr::weight`] says how much of
-//! a value an evaluation reads. For people: `docs/reference/expressions.md`.
+//! Evaluation is pure and reads neither disk nor clock. The [`ExprDialect`] determines which names are available, and
+//! an [`ExprSubject`] supplies their values. Cost is bounded by design: there are no loops or user-defined functions,
+//! and [`Expr::weight`] limits how much data an evaluation reads. The user documentation is
+//! `docs/reference/expressions.md`.
 
 mod aggregate;
 mod cast;
@@ -47,23 +49,24 @@ use functions::Function;
 use math::ArithmeticOp;
 use pattern::Pattern;
 
-/// Longest text, in bytes.
+/// Maximum length of an expression, in bytes.
 pub const TEXT_BYTES_MAX: usize = 2048;
-/// Parentheses, functions and NOTs within one another.
+/// Maximum nesting depth of parentheses, function calls and NOT.
 pub const DEPTH_MAX: usize = 32;
-/// Names, values, comparisons, functions and what joins them.
+/// Maximum number of syntax nodes: names, literals, operators and function calls.
 pub const NODES_MAX: usize = 256;
 
-/// Why an expression is refused while the cluster is below its [`Expr::level`].
+/// The error for an expression whose [`Expr::level`] is above the cluster's feature level.
 pub const UPGRADE_NEEDED: &str =
-    "CAST, abs() and array indexes need every node to be upgraded; finish the upgrade with \
-                                  `holdfast cluster upgrade --finish`";
+    "CAST, abs() and array indexes require all nodes to be upgraded; finish the upgrade with `holdfast cluster \
+     upgrade --finish`";
 
-/// A condition that is true, false or NULL of a subject. Its text (`Display`) is read as the same condition.
+/// An expression that evaluates to true, false or NULL for a subject. Its `Display` output parses to the same
+/// expression.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Expr(ExprNode);
 
-/// Why a text is no expression. `position` counts characters from 1.
+/// A parse error. `position` is a 1-based character index.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("at position {position}: {reason}")]
 pub struct ExprParseError {
@@ -71,7 +74,7 @@ pub struct ExprParseError {
     pub reason: String,
 }
 
-/// What an expression is made of; everything else that SQL knows is refused by the parser.
+/// A node of the syntax tree. The parser rejects all other SQL constructs.
 #[derive(Clone, Debug, PartialEq)]
 enum ExprNode {
     Literal(Literal),
@@ -84,9 +87,9 @@ enum ExprNode {
     All(Vec<ExprNode>),
     Any(Vec<ExprNode>),
     Call(Function, Vec<ExprNode>),
-    /// In rules.
+    /// Arithmetic; only in rules.
     Math(Box<ExprNode>, ArithmeticOp, Box<ExprNode>),
-    /// … where the last is the place of its numbers; see [`Expr::gather`].
+    /// An aggregate; only in rules. The last field is the index of its input; see [`Expr::gather`].
     Aggregate(Aggregate, Box<ExprNode>, usize),
 }
 
@@ -114,40 +117,42 @@ enum IsPredicate {
     False,
 }
 
-/// Of this the subject has nothing at hand yet: read it, and evaluate again.
+/// The subject has not loaded this data yet. The caller must load it and evaluate again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotLoaded(pub NameRoot);
 
-/// What an expression is asked of.
+/// Supplies the values of names during evaluation.
 pub trait ExprSubject {
     /// # Errors
-    /// The value is there to be read, and was not.
+    /// Fails if the value exists but has not been loaded.
     fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded>;
 
-    /// Of the numbers that were gathered at this place.
+    /// The value of an aggregate over the input with this index.
     fn aggregate(&self, _function: Aggregate, _at: usize) -> ExprValue<'_> {
         ExprValue::Null
     }
 }
 
 impl FieldPath {
-    /// Names with commas between them, as `id, tags.site`. Documents of a twin may be named as a whole: `tags`.
+    /// Parses a comma-separated list of names, such as `id, tags.site`. Entire twin sections, such as `tags`, are
+    /// allowed.
     ///
     /// # Errors
-    /// As [`Expr::parse`].
+    /// See [`Expr::parse`].
     pub fn parse_list(text: &str, dialect: ExprDialect) -> Result<Vec<Self>, ExprParseError> {
         parse::names(text, dialect)
     }
 
-    /// What it is called by when devices are counted: its value as JSON, where equal ones are written alike.
+    /// The group label when devices are counted by this name: its value as JSON, with equal values formatted
+    /// identically.
     ///
     /// # Errors
-    /// It was not read yet.
+    /// Fails if the value has not been loaded.
     pub fn label(&self, subject: &dyn ExprSubject) -> Result<String, NotLoaded> {
         subject.value(self).map(|value| value.to_json())
     }
 
-    /// Whether it is a whole document, which compares with nothing.
+    /// Whether it names an entire twin section, which cannot be compared.
     pub fn is_document(&self) -> bool {
         self.root.is_document() && self.steps.is_empty()
     }
@@ -155,33 +160,33 @@ impl FieldPath {
 
 impl Expr {
     /// # Errors
-    /// Names the first place that is not understood, what was found there and what was expected.
+    /// Reports the position of the first error, what was found there and what was expected.
     pub fn parse(text: &str, dialect: ExprDialect) -> Result<Self, ExprParseError> {
         parse::parse(text, dialect, parse::ParseLimits::USER_INPUT).map(Self)
     }
 
-    /// Reads what another node wrote with `Display`, which may be a little longer than what a person gave.
+    /// Parses another node's `Display` output, which may be slightly longer than the user's input.
     ///
     /// # Errors
-    /// The other node knows more than this one.
+    /// Fails if the other node supports syntax that this one does not.
     pub fn parse_from_peer(text: &str, dialect: ExprDialect) -> Result<Self, ExprParseError> {
         parse::parse(text, dialect, parse::ParseLimits::RECEIVED).map(Self)
     }
 
-    /// Whether it is true; neither false nor NULL is.
+    /// Whether the expression is true, as opposed to false or NULL.
     ///
     /// # Errors
-    /// It depends on something that was not read yet.
+    /// Fails if the result depends on data that has not been loaded.
     pub fn matches(&self, subject: &dyn ExprSubject) -> Result<bool, NotLoaded> {
         Ok(self.0.truth_value(subject)? == Some(true))
     }
 
-    /// How often an evaluation may read through what it is given, at most.
+    /// Maximum number of times that one evaluation may scan its input.
     pub fn weight(&self) -> usize {
         self.0.weight()
     }
 
-    /// The feature level from which every node can parse it.
+    /// The minimum feature level at which every node can parse it.
     pub fn level(&self) -> Level {
         let mut level = Level::FIRST;
         self.0.walk(&mut |node| {
@@ -198,7 +203,7 @@ impl Expr {
         level
     }
 
-    /// True where both are.
+    /// The conjunction of both expressions.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let mut terms = Vec::new();
@@ -235,7 +240,7 @@ impl ExprNode {
         }
     }
 
-    /// True, false or, as `None`, NULL; what is neither true nor false is NULL here.
+    /// Evaluates to true, false or NULL (`None`). Non-boolean values count as NULL.
     fn truth_value(&self, subject: &dyn ExprSubject) -> Result<Option<bool>, NotLoaded> {
         Ok(match self.value(subject)? {
             ExprValue::Bool(is) => Some(is),
@@ -272,8 +277,8 @@ impl ExprNode {
     }
 }
 
-/// AND and OR of SQL: one that is `decisive` decides whatever the others are, unread ones included; otherwise one
-/// that is NULL makes all of it NULL.
+/// SQL's three-valued AND and OR. An operand equal to `decisive` determines the result, even if others are not loaded;
+/// otherwise any NULL operand makes the result NULL.
 fn join<T>(
     operands: &[T],
     decisive: bool,

@@ -1,51 +1,51 @@
-//! What expressions may name, in our words and in those of Azure's IoT Hub.
+//! The names that expressions can refer to, in Holdfast's dialects and in Azure IoT Hub's.
 
 use super::{ExprNode, Literal};
 
-/// Where a value comes from.
+/// The source of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NameRoot {
     Id,
     Status,
     Connected,
-    /// The enrollment group that vouched for the device when it registered itself.
+    /// The enrollment group through which the device registered itself.
     Enrolled,
-    /// The gateway device that may act for it.
+    /// The gateway device that may act on its behalf.
     Gateway,
-    /// After which it says that it is built.
+    /// The model ID that the device announced.
     Model,
     Tags,
     Desired,
     Reported,
-    /// A live event as it is told; `steps` begin at its members.
+    /// A live event in its JSON form; `steps` start at its top-level members.
     Event,
-    /// A column of a table of a rule's tenant.
+    /// A column of a lookup table of the rule's tenant.
     Table,
-    /// What a rule has given a name.
+    /// A named subexpression defined by the rule.
     Let,
 }
 
-/// A value of the subject; `steps` lead into a document.
+/// A reference to a value of the subject. `steps` is the path within a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldPath {
     pub root: NameRoot,
     pub steps: Vec<String>,
 }
 
-/// Whose names, functions and quotation marks a text is read with.
+/// The dialect of an expression, which determines its names, functions and quoting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExprDialect {
-    /// Ours, of devices.
+    /// Holdfast's dialect for device queries.
     Device,
-    /// Of Azure's IoT Hub, of devices.
+    /// Azure IoT Hub's dialect for device queries.
     Azure,
-    /// Ours, of live events.
+    /// Holdfast's dialect for live event filters.
     Event,
-    /// Ours, of what a rule sees: a message or another event, the device it is of, tables, and numbers over many.
+    /// Holdfast's dialect for rules: the message or other event, its device, lookup tables and aggregates.
     Rule,
 }
 
-/// What is known of a value before there is a subject.
+/// The static type of an expression, known before evaluation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StaticType {
     Unknown,
@@ -113,15 +113,18 @@ impl NameRoot {
         matches!(self, Self::Tags | Self::Desired | Self::Reported)
     }
 
-    /// The steps must fit what it is.
+    /// Builds a name, checking that `steps` is valid for this root.
     fn name(self, steps: &[String]) -> Result<ExprNode, String> {
         let text = self.text();
         match (self.is_document(), steps) {
-            (true, []) => Err(format!("{text} holds many values: name one, as {text}.site")),
-            (false, [step, ..]) => Err(format!("{text} has no parts, and so no `{}`", excerpt(step))),
-            (true, [step, ..]) if step.starts_with('$') => {
-                Err(format!("`{}` is not part of what expressions know", excerpt(step)))
-            }
+            (true, []) => Err(format!(
+                "{text} is a document; name one of its fields, such as {text}.site"
+            )),
+            (false, [step, ..]) => Err(format!("{text} has no fields, so `{}` does not exist", excerpt(step))),
+            (true, [step, ..]) if step.starts_with('$') => Err(format!(
+                "`{}` is reserved and not available in expressions",
+                excerpt(step)
+            )),
             _ => Ok(ExprNode::Name(FieldPath {
                 root: self,
                 steps: steps.to_vec(),
@@ -131,10 +134,10 @@ impl NameRoot {
 }
 
 impl ExprDialect {
-    /// What a list may name: a value, or a whole document.
+    /// Resolves an item of a name list: a value or an entire twin section.
     ///
     /// # Errors
-    /// As [`Self::name`].
+    /// See [`Self::name`].
     pub(super) fn list_item(self, steps: &[String]) -> Result<FieldPath, String> {
         let document = match (self, steps) {
             (Self::Device, [one]) => NameRoot::ALL.into_iter().find(|root| root.text() == one),
@@ -152,8 +155,10 @@ impl ExprDialect {
         }
     }
 
+    /// Resolves a name in this dialect.
+    ///
     /// # Errors
-    /// Says what is wrong with the name, and which one may be meant.
+    /// Fails for an invalid name; the message may suggest a similar one.
     pub(super) fn name(self, steps: &[String]) -> Result<ExprNode, String> {
         match self {
             Self::Device => resolve_device_name(steps),
@@ -163,20 +168,22 @@ impl ExprDialect {
         }
     }
 
-    /// A text that stands beside a name may be this service's word for what the name is here.
+    /// Validates a text literal that is compared with a name, and translates dialect-specific values such as Azure's
+    /// `'Connected'`.
     pub(super) fn literal(self, other_operand: &ExprNode, text: &str) -> Result<Option<ExprNode>, String> {
         let ExprNode::Name(FieldPath { root, .. }) = other_operand else {
             return Ok(None);
         };
         match (root, self) {
-            (NameRoot::Status, _) if !["enabled", "disabled"].contains(&text) => {
-                Err(format!("status is 'enabled' or 'disabled', never '{}'", excerpt(text)))
-            }
+            (NameRoot::Status, _) if !["enabled", "disabled"].contains(&text) => Err(format!(
+                "status must be 'enabled' or 'disabled', not '{}'",
+                excerpt(text)
+            )),
             (NameRoot::Connected, Self::Azure) => match text.to_ascii_lowercase().as_str() {
                 "connected" => Ok(Some(ExprNode::Literal(Literal::Bool(true)))),
                 "disconnected" => Ok(Some(ExprNode::Literal(Literal::Bool(false)))),
                 _ => Err(format!(
-                    "connectionState is 'Connected' or 'Disconnected', never '{}'",
+                    "connectionState must be 'Connected' or 'Disconnected', not '{}'",
                     excerpt(text)
                 )),
             },
@@ -198,15 +205,15 @@ fn resolve_device_name(steps: &[String]) -> Result<ExprNode, String> {
     };
     let hint = match suggestion {
         Some(suggestion) => format!("did you mean `{suggestion}`?"),
-        None => format!("there are {} and their parts, as tags.site", known.join(", ")),
+        None => format!(
+            "available fields: {} and their subfields, such as tags.site",
+            known.join(", ")
+        ),
     };
-    Err(format!(
-        "`{}` is no name of a device; {hint}",
-        excerpt(&steps.join("."))
-    ))
+    Err(format!("unknown device field `{}`; {hint}", excerpt(&steps.join("."))))
 }
 
-/// Members of live events; what they hold depends on the kind.
+/// The top-level fields of live events. Their content depends on the event kind.
 const EVENT_FIELDS: [&str; 23] = [
     "device",
     "kind",
@@ -235,11 +242,11 @@ const EVENT_FIELDS: [&str; 23] = [
 
 const TABLE: &str = "ref";
 
-/// One word that is nothing else may have been given a meaning by the rule.
+/// A single word that is not a built-in name is treated as a subexpression defined by the rule.
 fn resolve_rule_name(steps: &[String]) -> Result<ExprNode, String> {
     let root = match steps {
         [table, _, _] if table == TABLE => return Ok(name_node(NameRoot::Table, &steps[1..])),
-        [table, ..] if table == TABLE => return Err("a column of a table is named as ref.TABLE.COLUMN".to_owned()),
+        [table, ..] if table == TABLE => return Err("a table column must be written as ref.TABLE.COLUMN".to_owned()),
         [first, ..] => NameRoot::ALL.into_iter().find(|root| root.text() == first),
         [] => None,
     };
@@ -267,15 +274,12 @@ fn resolve_event_name(steps: &[String]) -> Result<ExprNode, String> {
     }
     let hint = match closest_match(first, &EVENT_FIELDS) {
         Some(suggestion) => format!("did you mean `{suggestion}`?"),
-        None => format!("there are {}", EVENT_FIELDS.join(", ")),
+        None => format!("available fields: {}", EVENT_FIELDS.join(", ")),
     };
-    Err(format!(
-        "`{}` is no member of an event; {hint}",
-        excerpt(&steps.join("."))
-    ))
+    Err(format!("unknown event field `{}`; {hint}", excerpt(&steps.join("."))))
 }
 
-/// Its own names are read in any case, as that service does.
+/// Built-in names are case-insensitive, as in Azure IoT Hub.
 fn resolve_azure_name(steps: &[String]) -> Result<ExprNode, String> {
     let steps = match steps {
         [first, rest @ ..] if !rest.is_empty() && first.eq_ignore_ascii_case("devices") => rest,
@@ -291,17 +295,17 @@ fn resolve_azure_name(steps: &[String]) -> Result<ExprNode, String> {
         ["tags", ..] => NameRoot::Tags.name(&steps[1..]),
         ["properties", "desired"] => NameRoot::Desired.name(&steps[2..]),
         ["properties", "reported"] => NameRoot::Reported.name(&steps[2..]),
-        // No device here is one.
+        // Holdfast has no IoT Edge devices.
         ["capabilities", "iotedge"] if steps.len() == 2 => Ok(ExprNode::Literal(Literal::Bool(false))),
         _ => Err(format!(
-            "`{}` is not supported in conditions; there are deviceId, status, connectionState, modelId, \
-             capabilities.iotEdge, tags.*, properties.desired.* and properties.reported.*",
+            "`{}` is not supported in conditions; use deviceId, status, connectionState, modelId, \
+             capabilities.iotEdge, tags.*, properties.desired.* or properties.reported.*",
             excerpt(&steps.join("."))
         )),
     }
 }
 
-/// The beginning of what somebody gave, for a message.
+/// The first 40 characters of user input, for error messages.
 pub fn excerpt(text: &str) -> String {
     match text.char_indices().nth(40) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -309,7 +313,7 @@ pub fn excerpt(text: &str) -> String {
     }
 }
 
-/// The known name that was most likely mistyped.
+/// The known name closest to a misspelled one, if any is close enough.
 pub fn closest_match<'a>(input: &str, known: &[&'a str]) -> Option<&'a str> {
     let input: Vec<char> = input.to_lowercase().chars().take(40).collect();
     let best = known.iter().map(|name| (distance(&input, name), *name)).min()?;
@@ -317,7 +321,7 @@ pub fn closest_match<'a>(input: &str, known: &[&'a str]) -> Option<&'a str> {
     (edits <= 2 && edits < name.len().min(input.len())).then_some(name)
 }
 
-/// Letters to change, add or leave out.
+/// The Levenshtein distance.
 fn distance(input: &[char], name: &str) -> usize {
     let mut row: Vec<usize> = (0..=input.len()).collect();
     for (at, letter) in name.chars().enumerate() {

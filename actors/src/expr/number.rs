@@ -1,18 +1,18 @@
-//! Numbers as people and JSON write them: whole ones are exact, the others are doubles, and both compare as numbers.
+//! Numbers in expressions. Integers are exact, all others are doubles, and the two compare by numeric value.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ExprNumber {
-    /// Within what JSON's readers keep exactly: `i64::MIN..=u64::MAX`.
+    /// An integer in `i64::MIN..=u64::MAX`, the range that JSON parsers preserve exactly.
     Integer(i128),
-    /// Finite.
+    /// Always finite.
     Double(f64),
 }
 
 impl ExprNumber {
-    /// `None`: no number, or one beyond every double.
+    /// Returns `None` if the text is not a number or is outside the range of a double.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let integer = text.parse().ok();
         match integer.filter(|integer| (i128::from(i64::MIN)..=i128::from(u64::MAX)).contains(integer)) {
@@ -40,7 +40,7 @@ impl ExprNumber {
         }
     }
 
-    /// As text that equal numbers share.
+    /// A canonical text that is the same for equal numbers.
     pub(super) fn canonical_text(self) -> String {
         match self {
             Self::Double(value) if value.fract() == 0.0 && value.abs() < 1e18 => (value as i128).to_string(),
@@ -58,7 +58,7 @@ impl ExprNumber {
     }
 }
 
-/// Without rounding either of them. Conversions to `i128` end at its bounds, beyond every whole number here.
+/// Compares without rounding either value. Conversion to `i128` saturates beyond the range of every integer used here.
 fn compare_exact(integer: i128, double: f64) -> Ordering {
     let floor = double.floor();
     integer.cmp(&(floor as i128)).then(match double > floor {
@@ -78,7 +78,7 @@ impl fmt::Display for ExprNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Integer(integer) => write!(f, "{integer}"),
-            // With an exponent where it is long.
+            // The `Debug` format uses an exponent for very large or small values.
             Self::Double(value) => write!(f, "{value:?}"),
         }
     }

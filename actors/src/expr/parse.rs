@@ -1,6 +1,6 @@
-//! Reads a text by SQL's rules: OR binds least, then AND, NOT, comparisons.
+//! Recursive-descent parser for expressions, with SQL precedence: OR binds weakest, then AND, NOT and comparisons.
 //!
-//! Goes over the text once and never back, so that its cost is that of the text.
+//! The parser never backtracks, so its cost is linear in the length of the text.
 
 use super::cast::CastType;
 use super::functions::Function;
@@ -26,7 +26,8 @@ impl ParseLimits {
         depth: DEPTH_MAX,
         nodes: NODES_MAX,
     };
-    /// Several that were given may be joined, and are written with all their spaces.
+    /// Limits for expressions received from another node. They are higher because several user expressions may be
+    /// combined, and the canonical text adds spaces.
     pub const RECEIVED: Self = Self {
         text_bytes: 8 * TEXT_BYTES_MAX,
         depth: 2 * DEPTH_MAX + 2,
@@ -44,7 +45,7 @@ struct Parser<'a> {
     nodes: usize,
 }
 
-/// A part with what is known of its value, and where it begins.
+/// A parsed subexpression with its static type and its byte offset in the text.
 struct TypedNode {
     node: ExprNode,
     kind: StaticType,
@@ -59,21 +60,21 @@ pub fn parse(text: &str, dialect: ExprDialect, limits: ParseLimits) -> ParseResu
     let condition = parser.condition(root)?;
     match parser.peek() {
         ExprToken::End => Ok(condition),
-        _ => Err(parser.expected("AND, OR or the end")),
+        _ => Err(parser.expected("AND, OR or the end of the expression")),
     }
 }
 
-/// Any value.
+/// Parses an expression of any type, not only a condition.
 pub fn formula(text: &str, dialect: ExprDialect, limits: ParseLimits) -> ParseResult<ExprNode> {
     let mut parser = Parser::new(text, dialect, limits)?;
     let root = parser.any()?;
     match parser.peek() {
         ExprToken::End => Ok(root.node),
-        _ => Err(parser.expected("the end")),
+        _ => Err(parser.expected("the end of the expression")),
     }
 }
 
-/// Names with commas between them.
+/// Parses a comma-separated list of field names.
 pub fn names(text: &str, dialect: ExprDialect) -> ParseResult<Vec<FieldPath>> {
     let mut parser = Parser::new(text, dialect, ParseLimits::USER_INPUT)?;
     let mut names = Vec::new();
@@ -92,14 +93,18 @@ pub fn names(text: &str, dialect: ExprDialect) -> ParseResult<Vec<FieldPath>> {
     }
     match parser.peek() {
         ExprToken::End => Ok(names),
-        _ => Err(parser.expected("`,` or the end")),
+        _ => Err(parser.expected("`,` or the end of the list")),
     }
 }
 
 impl<'a> Parser<'a> {
     fn new(text: &'a str, dialect: ExprDialect, limits: ParseLimits) -> ParseResult<Self> {
         if text.len() > limits.text_bytes {
-            let reason = format!("it has {} bytes, at most {} are allowed", text.len(), limits.text_bytes);
+            let reason = format!(
+                "the expression has {} bytes, at most {} are allowed",
+                text.len(),
+                limits.text_bytes
+            );
             return Err(fail(text, 0, reason));
         }
         Ok(Self {
@@ -121,7 +126,7 @@ impl<'a> Parser<'a> {
         self.tokens[self.next].0
     }
 
-    /// The last token stays.
+    /// Consumes the current token. Never advances past the final `End` token.
     fn take(&mut self) -> ExprToken {
         let token = self.peek().clone();
         self.next = (self.next + 1).min(self.tokens.len() - 1);
@@ -150,11 +155,11 @@ impl<'a> Parser<'a> {
 
     fn expected(&self, what: &str) -> ExprParseError {
         let hint = match self.peek() {
-            ExprToken::Symbol("-") => "; a name that holds `-` is written in quotation marks, as tags.\"floor-2\"",
-            ExprToken::Symbol("==") => "; equal is written =",
-            ExprToken::Symbol("&&") => "; write AND",
-            ExprToken::Symbol("||") => "; write OR",
-            ExprToken::Symbol("+" | "*" | "/" | "%") => "; there is no arithmetic",
+            ExprToken::Symbol("-") => "; quote a name that contains `-`, as in tags.\"floor-2\"",
+            ExprToken::Symbol("==") => "; use = to test for equality",
+            ExprToken::Symbol("&&") => "; use AND",
+            ExprToken::Symbol("||") => "; use OR",
+            ExprToken::Symbol("+" | "*" | "/" | "%") => "; arithmetic is not supported here",
             _ => "",
         };
         self.fail(
@@ -174,7 +179,7 @@ impl<'a> Parser<'a> {
         self.nodes += 1;
         if self.nodes > self.bounds.nodes {
             let reason = format!(
-                "more than {} names, values and conditions are not allowed",
+                "the expression has more than {} names, values and conditions",
                 self.bounds.nodes
             );
             return Err(self.fail(at, reason));
@@ -184,10 +189,7 @@ impl<'a> Parser<'a> {
 
     fn nested<T>(&mut self, inner: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
         if self.depth == self.bounds.depth {
-            let reason = format!(
-                "more than {} levels within one another are not allowed",
-                self.bounds.depth
-            );
+            let reason = format!("the expression is nested more than {} levels deep", self.bounds.depth);
             return Err(self.fail(self.at(), reason));
         }
         self.depth += 1;
@@ -196,13 +198,13 @@ impl<'a> Parser<'a> {
         found
     }
 
-    /// What can be true or false, because it is used as such.
+    /// Checks that a subexpression used as a condition can be boolean.
     fn condition(&self, part: TypedNode) -> ParseResult<ExprNode> {
         match part.kind {
             StaticType::Bool | StaticType::Unknown => Ok(part.node),
             kind => {
                 let reason = format!(
-                    "expected a condition, found `{}`, which is {}; compare it with something",
+                    "expected a condition, found `{}`, which is {}; compare it with a value",
                     super::names::excerpt(&part.node.to_string()),
                     kind.description()
                 );
@@ -273,7 +275,7 @@ impl<'a> Parser<'a> {
         )
     }
 
-    /// IS, IN, LIKE or BETWEEN, if one of them follows.
+    /// Parses an IS, IN, LIKE or BETWEEN predicate, if one follows.
     fn keyword_predicate(&mut self, left: TypedNode) -> ParseResult<TypedNode> {
         let (start, at) = (left.at, self.at());
         if self.word("is") {
@@ -298,14 +300,14 @@ impl<'a> Parser<'a> {
                 return Err(self.expected("a pattern such as 'pump-%'"));
             };
             if !matches!(left.kind, StaticType::Text | StaticType::Unknown) {
-                return Err(self.fail(at, format!("LIKE is for text, and this is {}", left.kind.description())));
+                return Err(self.fail(at, format!("LIKE requires text, found {}", left.kind.description())));
             }
             self.take();
             ExprNode::Like(Box::new(left.node), Pattern::parse(&pattern))
         } else if self.word("between") {
             let low = self.arithmetic()?;
             if !self.word("and") {
-                return Err(self.expected("AND and the highest value"));
+                return Err(self.expected("AND and the upper bound"));
             }
             let high = self.arithmetic()?;
             let left_copy = self.part(start, left.kind, left.node.clone())?;
@@ -358,7 +360,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Refuses what can never be true, because that is a mistake; `at` is where they are compared.
+    /// Rejects a comparison of incompatible types, which can never be true. `at` is the offset of the operator.
     fn check_comparable(&self, left: TypedNode, right: TypedNode, at: usize) -> ParseResult<(ExprNode, ExprNode)> {
         let left = self.translate_literal(&right.node, left)?;
         let right = self.translate_literal(&left.node, right)?;
@@ -367,11 +369,7 @@ impl<'a> Parser<'a> {
             (StaticType::Version, StaticType::Text) | (StaticType::Text, StaticType::Version) => {}
             (a, b) if a == b => {}
             (a, b) => {
-                let reason = format!(
-                    "{} is compared with {} here, which is never true",
-                    a.description(),
-                    b.description()
-                );
+                let reason = format!("comparing {} with {} is never true", a.description(), b.description());
                 return Err(self.fail(at, reason));
             }
         }
@@ -393,7 +391,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// What can be compared. Only rules reckon.
+    /// Parses one side of a comparison. Only rules support arithmetic.
     fn arithmetic(&mut self) -> ParseResult<TypedNode> {
         match self.words {
             ExprDialect::Rule => self.binary_chain(&[ArithmeticOp::Plus, ArithmeticOp::Minus], |parser| {
@@ -418,8 +416,7 @@ impl<'a> Parser<'a> {
                 return Ok(left);
             };
             if math == ArithmeticOp::Minus && !self.text[..at].ends_with(|c: char| c.is_whitespace() || c == ')') {
-                let reason = "a minus stands between spaces; a name that holds `-` is written in quotation marks, as \
-                              tags.\"floor-2\"";
+                let reason = "put spaces around a minus sign; quote a name that contains `-`, as in tags.\"floor-2\"";
                 return Err(self.fail(at, reason));
             }
             self.take();
@@ -427,7 +424,7 @@ impl<'a> Parser<'a> {
             for part in [&left, &right] {
                 if !matches!(part.kind, StaticType::Number | StaticType::Unknown) {
                     let reason = format!(
-                        "`{}` is for numbers, and this is {}",
+                        "`{}` requires numbers, found {}",
                         math.symbol(),
                         part.kind.description()
                     );
@@ -461,7 +458,7 @@ impl<'a> Parser<'a> {
             ExprToken::Word(word) if word.eq_ignore_ascii_case("true") => Literal::Bool(true),
             ExprToken::Word(word) if word.eq_ignore_ascii_case("false") => Literal::Bool(false),
             ExprToken::Word(word) if word.eq_ignore_ascii_case("null") => {
-                let reason = "nothing is equal to NULL, not even NULL: write IS NULL or IS NOT NULL";
+                let reason = "a comparison with NULL is never true; use IS NULL or IS NOT NULL";
                 return Err(self.fail(at, reason));
             }
             ExprToken::Word(word) if is_keyword(&word) => return Err(self.expected("a name, a value or a function")),
@@ -499,7 +496,11 @@ impl<'a> Parser<'a> {
         let (min, max) = function.arity();
         if !(min..=max).contains(&args.len()) {
             let more = if max > min { " or more" } else { "" };
-            let reason = format!("{} takes {min}{more}, and is given {}", function.name(), args.len());
+            let reason = format!(
+                "wrong number of arguments: {} takes {min}{more}, found {}",
+                function.name(),
+                args.len()
+            );
             return Err(self.fail(at, reason));
         }
         function.check(&args).map_err(|reason| self.fail(at, reason))?;
@@ -534,7 +535,10 @@ impl<'a> Parser<'a> {
             }
         };
         if argument.has_aggregates() {
-            let reason = format!("{} cannot be of what another function has gathered", aggregate.name());
+            let reason = format!(
+                "the argument of {} must not contain another aggregate function",
+                aggregate.name()
+            );
             return Err(self.fail(at, reason));
         }
         self.part(
@@ -570,7 +574,7 @@ impl<'a> Parser<'a> {
                     _ => None,
                 };
                 let step =
-                    step.ok_or_else(|| self.expected("an array index, or the next part of the name between ' and '"))?;
+                    step.ok_or_else(|| self.expected("an array index, or the next part of the name in single quotes"))?;
                 self.take();
                 self.expect("]")?;
                 steps.push(step);

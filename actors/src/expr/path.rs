@@ -1,10 +1,11 @@
-//! Follows the steps of a name into a JSON document, through members of objects and items of arrays.
+//! Resolves a field path in a JSON document, through object members and array items.
 //!
-//! The step of `body[0]` is the text `[0]`, so that it differs from the member `0`, which level 1 can name too.
+//! The index in `body[0]` is stored as the step `[0]`, to distinguish it from the member `0`, which feature level 1 can
+//! already express.
 
 use serde_json::Value as Json;
 
-/// The value under `steps`, if there is one.
+/// Returns the value at the path `steps`, if any.
 pub fn lookup<'a>(json: &'a Json, steps: &[String]) -> Option<&'a Json> {
     steps.iter().try_fold(json, |json, step| match json {
         Json::Array(items) => {
@@ -19,17 +20,17 @@ pub fn lookup<'a>(json: &'a Json, steps: &[String]) -> Option<&'a Json> {
     })
 }
 
-/// The step for an index; negative ones count from the end.
+/// Encodes an array index as a path step. Negative indexes count from the end.
 pub(super) fn subscript(index: i32) -> String {
     format!("[{index}]")
 }
 
-/// Whether it is a step that [`subscript`] makes.
+/// Whether `step` was produced by [`subscript`].
 pub(super) fn is_subscript(step: &str) -> bool {
     index_of(step).is_some_and(|index| subscript(index) == step)
 }
 
-/// The item that a step names in an array: `[0]`, or `0` as in `body.0`.
+/// Parses a step as an array index: `[0]`, or `0` as in `body.0`.
 pub(super) fn index_of(step: &str) -> Option<i32> {
     let inner = step.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     inner.unwrap_or(step).parse().ok()

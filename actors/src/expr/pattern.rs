@@ -1,4 +1,4 @@
-//! What stands after LIKE: `%` for any text, `_` for any character, `\` before one that means itself.
+//! LIKE patterns: `%` matches any text, `_` matches any character, and `\` escapes the next character.
 
 use std::fmt;
 
@@ -28,12 +28,12 @@ impl Pattern {
         Self(parts)
     }
 
-    /// Each part may be tried at each character.
+    /// Evaluation cost: in the worst case every element is tried at every character.
     pub fn weight(&self) -> usize {
         1 + self.0.len()
     }
 
-    /// What every text that matches begins with.
+    /// The literal prefix that every matching text starts with.
     pub fn literal_prefix(&self) -> String {
         let fixed = self.0.iter().map_while(|part| match part {
             PatternElement::Literal(c) => Some(*c),
@@ -44,7 +44,7 @@ impl Pattern {
 
     pub fn matches(&self, text: &str) -> bool {
         let (mut part, mut rest) = (0, text.chars());
-        // Where to go on when what follows the last `%` does not fit: one character further on.
+        // Backtrack point: if the elements after the last `%` do not match, retry one character later.
         let mut backtrack = None;
         loop {
             let before = rest.clone();
@@ -71,7 +71,7 @@ impl Pattern {
     }
 }
 
-/// As it is written between the quotation marks.
+/// Formats the pattern as it appears between the quotes.
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|part| match part {

@@ -1,7 +1,8 @@
-//! What a device must hold for a condition to be true: most are passed over without reading JSON.
+//! Prefilters: necessary conditions derived from an expression, which let a query skip most devices without parsing
+//! JSON.
 //!
-//! Certain of whom it rules out, and of nobody else. A text may be written with `\` in more than one way, so a document
-//! with one is never ruled out by its text.
+//! A prefilter has false positives but no false negatives. JSON escapes allow several spellings of a string, so a
+//! document that contains `\` is never excluded by a substring test.
 
 use super::fingerprint::{FieldHash, Fingerprint};
 use super::functions::Function;
@@ -11,21 +12,21 @@ use crate::device::{TwinSection, MODEL};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Prefilter {
-    /// The device has this print, and the document of this section holds this text.
+    /// The device has this fingerprint and, if given, the section's document contains this substring.
     Contains(Fingerprint, Option<(TwinSection, String)>),
     All(Vec<Prefilter>),
     Any(Vec<Prefilter>),
 }
 
 impl Expr {
-    /// `None`: it may be true whatever the documents hold.
+    /// Returns `None` if no necessary condition can be derived.
     pub fn prefilter(&self) -> Option<Prefilter> {
         self.0.prefilter()
     }
 }
 
 impl Prefilter {
-    /// Whether the condition may be true of a device with these documents, in the order of [`TwinSection::ALL`].
+    /// Whether the expression can be true for a device with these documents, in the order of [`TwinSection::ALL`].
     pub fn may_match(&self, documents: &[Option<&str>; 3]) -> bool {
         match self {
             Self::Contains(_, None) => true,
@@ -36,7 +37,7 @@ impl Prefilter {
         }
     }
 
-    /// Whether the condition may be true of one of the devices who have these prints together.
+    /// Whether the expression can be true for any device in a set whose combined fingerprints `has` tests.
     pub fn may_match_fingerprints(&self, has: &impl Fn(Fingerprint) -> bool) -> bool {
         match self {
             Self::Contains(fingerprint, _) => has(*fingerprint),
@@ -59,7 +60,7 @@ impl Prefilter {
 }
 
 impl ExprNode {
-    /// Of what makes it true.
+    /// A necessary condition for the node to be true.
     fn prefilter(&self) -> Option<Prefilter> {
         match self {
             Self::Compare(left, ComparisonOp::Equal, right) => {
@@ -89,7 +90,7 @@ impl ExprNode {
         }
     }
 
-    /// Of what makes it anything but NULL.
+    /// A necessary condition for the node to be non-NULL.
     fn not_null_filter(&self) -> Option<Prefilter> {
         match self {
             Self::Name(name) => {
@@ -104,7 +105,7 @@ impl ExprNode {
         }
     }
 
-    /// Of what makes a name equal to a value.
+    /// A necessary condition for a name to equal a literal.
     fn equality_filter(&self, other: &Self) -> Option<Prefilter> {
         match (self, other) {
             (Self::Name(name), Self::Literal(value)) => name.equality_filter(value),
@@ -114,11 +115,11 @@ impl ExprNode {
 }
 
 impl FieldPath {
-    /// By which the document calls its value.
+    /// The key under which the document stores the value.
     fn member(&self) -> Option<&str> {
         match self.root {
             NameRoot::Model => Some(MODEL),
-            // The index does not cover the items of arrays.
+            // The index does not cover array items.
             _ if self.steps.iter().skip(1).any(|step| index_of(step).is_some()) => None,
             _ => self.steps.last().map(String::as_str),
         }
@@ -135,7 +136,8 @@ impl FieldPath {
             return Some(Prefilter::Contains(FieldHash::of(self.root).with_literal(value), None));
         };
         let member = self.member()?;
-        // The text stands in its document as JSON writes it; numbers are written in many ways.
+        // Strings appear in the document in their JSON form. Numbers have many spellings, so search for the key
+        // instead.
         let needle = match value {
             Literal::Text(text) => quoted(text)?,
             Literal::Bool(_) | Literal::Number(_) => quoted(member)?,

@@ -1,11 +1,12 @@
-//! What is looked up rather than tried on each device: the simplest conditions, and how ids begin.
+//! Extracts the parts of an expression that an index can answer without evaluating each device: simple conditions and
+//! the id prefix.
 
 use super::functions::Function;
 use super::{ComparisonOp, Expr, ExprNode, FieldPath, Literal, NameRoot};
 use crate::device::RegistrationStatus;
 use crate::id::DeviceId;
 
-/// Conditions that lists of devices always knew; each that is there must be true.
+/// The basic filters of the device list. All filters that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeviceFilters {
     pub id_prefix: Option<String>,
@@ -27,7 +28,7 @@ fn text(text: impl ToString) -> ExprNode {
 }
 
 impl DeviceFilters {
-    /// `None`: all devices are meant.
+    /// Converts the filters to an expression. `None` means all devices.
     pub fn expr(&self) -> Option<Expr> {
         let equal = |root, value| ExprNode::Compare(name(root), ComparisonOp::Equal, Box::new(value));
         let id = |prefix| ExprNode::Call(Function::StartsWith, vec![*name(NameRoot::Id), text(prefix)]);
@@ -58,7 +59,7 @@ impl DeviceFilters {
 }
 
 impl Expr {
-    /// The same as [`DeviceFilters`]; `None`: it says more than they can.
+    /// Converts the expression to [`DeviceFilters`]. Returns `None` if they cannot represent it.
     pub fn terms(&self) -> Option<DeviceFilters> {
         let mut terms = DeviceFilters::default();
         for node in self.conjuncts() {
@@ -100,7 +101,7 @@ impl Expr {
         Some(terms)
     }
 
-    /// How the id of every device begins of which it can be true; nothing, if it does not say.
+    /// The id prefix shared by all devices that can match; empty if the expression implies none.
     pub fn id_prefix(&self) -> String {
         let prefixes = self.conjuncts().iter().filter_map(implied_id_prefix);
         prefixes.max_by_key(String::len).unwrap_or_default()
@@ -111,7 +112,7 @@ fn is_id(node: &ExprNode) -> bool {
     matches!(node, ExprNode::Name(name) if name.root == NameRoot::Id)
 }
 
-/// How ids begin of which one condition can be true.
+/// The id prefix implied by a single condition.
 fn implied_id_prefix(node: &ExprNode) -> Option<String> {
     let literal = |node: &ExprNode| match node {
         ExprNode::Literal(Literal::Text(text)) => Some(text.clone()),

@@ -1,4 +1,4 @@
-//! Expressions with what they come to, and those that are refused.
+//! Tests of expression evaluation and of parse errors.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -78,7 +78,8 @@ fn evaluate(expr: &Expr) -> (Option<bool>, usize) {
     (value, read / 2)
 }
 
-/// Whoever searches looks for a clue first, and reads only the members that are named.
+/// Checks that the query optimizations (prefilter, fingerprints, reading only referenced members) agree with full
+/// evaluation.
 fn assert_optimizations_agree(expr: &Expr, is_true: bool) {
     let documents = TwinSection::ALL.map(|section| document(section).to_string());
     let texts = documents.each_ref().map(|text| Some(text.as_str()));
@@ -102,13 +103,13 @@ fn assert_optimizations_agree(expr: &Expr, is_true: bool) {
     assert_eq!(expr.selects(&pump(), picked).unwrap(), is_true, "{expr}");
 }
 
-/// `None` is NULL. The text that an expression writes of itself is read as the same one.
+/// Checks each expected result (`None` is NULL), and that the canonical text parses back to the same expression.
 fn check(dialect: ExprDialect, table: &[(&str, Option<bool>)]) {
     for (text, expected) in table {
         let expr = Expr::parse(text, dialect).unwrap_or_else(|error| panic!("{text}: {error}"));
         assert_eq!(evaluate(&expr).0, *expected, "{text}");
         let reparsed = Expr::parse_from_peer(&expr.to_string(), ExprDialect::Device);
-        assert_eq!(reparsed.as_ref(), Ok(&expr), "{text} is written as {expr}");
+        assert_eq!(reparsed.as_ref(), Ok(&expr), "{text} is formatted as {expr}");
     }
 }
 
@@ -139,7 +140,7 @@ fn evaluation_follows_sql_semantics() {
             ("not false or true", TRUE),
             ("not (false or true)", FALSE),
             ("not not connected", TRUE),
-            // What is missing, and what is of another type, is NULL.
+            // Missing fields and type mismatches evaluate to NULL.
             ("tags.nothing = 'north'", None),
             ("not tags.nothing = 'north'", None),
             ("tags.site.deeper = 1", None),
@@ -177,7 +178,7 @@ fn evaluation_follows_sql_semantics() {
             ("tags.\"50%\" like 'a\\%b\\_c'", TRUE),
             ("tags.\"50%\" like 'a\\%'", FALSE),
             ("id like '%p%-%7%' and id not like 'pump' and id like '%'", TRUE),
-            // Numbers are exact where JSON keeps them, and whole ones compare with others.
+            // Numbers are exact as far as JSON preserves them, and integers compare with floats.
             (
                 "desired.interval = 2.5 and desired.interval > 2 and desired.interval < 3",
                 TRUE,
@@ -313,20 +314,24 @@ fn parse_errors_report_reason_and_position() {
     for (text, position, part) in [
         ("", 1, "expected a name, a value or a function, found the end"),
         ("tags.site = ", 13, "found the end"),
-        ("tags.site == 'x'", 11, "equal is written ="),
-        ("tags.site = ‘x’", 13, "no quotation mark"),
-        ("tags.site = 'x", 13, "has no end"),
+        ("tags.site == 'x'", 11, "use = to test for equality"),
+        ("tags.site = ‘x’", 13, "not a valid quote"),
+        ("tags.site = 'x", 13, "unterminated"),
         ("tags.floor-2 = 'x'", 11, "tags.\"floor-2\""),
         ("ä = 1", 1, "`ä` is no name of a device"),
-        ("tags.ä = 'ö' nad 1", 14, "expected AND, OR or the end, found `nad`"),
+        (
+            "tags.ä = 'ö' nad 1",
+            14,
+            "expected AND, OR or the end of the expression, found `nad`",
+        ),
         ("sttaus = 'enabled'", 1, "did you mean `status`?"),
         ("deviceId = 'x'", 1, "did you mean `id`?"),
         ("properties.reported.fw = 'x'", 1, "did you mean `reported.fw`?"),
         ("enrollment = 'x'", 1, "did you mean `enrolled`?"),
         ("start_with(id, 'x')", 1, "did you mean `starts_with`?"),
-        ("starts_with(id)", 1, "takes 2, and is given 1"),
+        ("starts_with(id)", 1, "takes 2, found 1"),
         ("status = 'on'", 10, "'enabled' or 'disabled'"),
-        ("connected = 'yes'", 11, "true or false is compared with text"),
+        ("connected = 'yes'", 11, "with text is never true"),
         ("connected and id", 15, "expected a condition, found `id`"),
         ("tags.x = null", 10, "IS NULL"),
         ("tags = 'x'", 1, "name one"),
@@ -334,10 +339,10 @@ fn parse_errors_report_reason_and_position() {
         ("id.x = 1", 1, "has no parts"),
         ("tags.x in 'a'", 11, "expected a list"),
         ("tags.x in ('a' 'b')", 16, "expected `,` or `)`"),
-        ("tags.x > 1 + 1", 12, "no arithmetic"),
+        ("tags.x > 1 + 1", 12, "arithmetic is not supported"),
         ("tags.x = 1 = 2", 12, "found `=`"),
-        ("tags.x = 12ab", 10, "no number"),
-        ("tags.x = 1e999", 10, "no number"),
+        ("tags.x = 12ab", 10, "not a valid number"),
+        ("tags.x = 1e999", 10, "not a valid number"),
         ("tags. = 1", 7, "next part of the name"),
         ("(connected", 11, "expected `)`, found the end"),
         ("connected; drop", 10, "one condition"),
@@ -379,7 +384,7 @@ fn documents_are_read_only_when_needed() {
     }
 }
 
-/// Each rules out a device with these tags, or does not.
+/// Each row states whether the prefilter lets the plain tags and the escaped tags pass.
 #[test]
 fn prefilter_excludes_most_devices() {
     let plain = r#"{"floor":3,"site":"north"}"#;
@@ -491,7 +496,7 @@ fn simple_filters_are_extracted() {
     }
 }
 
-/// Pieces that make expressions which are often right, and always odd.
+/// Fragments that combine into unusual but often valid expressions.
 const FRAGMENTS: [&str; 46] = [
     "id",
     "status",

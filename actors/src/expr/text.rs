@@ -1,4 +1,5 @@
-//! An expression as text: in our words, with the fewest parentheses. Read again, it is the same expression.
+//! Formats an expression as canonical text: native dialect, minimal parentheses. The text parses back to the same
+//! expression.
 
 use std::fmt::{self, Display, Formatter, Write as _};
 
@@ -13,7 +14,7 @@ impl Display for Expr {
     }
 }
 
-/// How tightly a node holds together; what stands inside another must hold at least as tightly as that needs.
+/// Precedence levels. A child node needs parentheses if its precedence is lower than its position requires.
 const ANY: u8 = 0;
 const ALL: u8 = 1;
 const NOT: u8 = 2;
@@ -122,7 +123,7 @@ impl Display for ExprNode {
 
 impl Display for FieldPath {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        // Events have no name of their own: the first step is one.
+        // Event fields and rule variables have no root prefix: the name starts with the first step.
         let steps = match (self.root, self.steps.as_slice()) {
             (NameRoot::Event | NameRoot::Let, [first, rest @ ..]) => {
                 f.write_str(first)?;

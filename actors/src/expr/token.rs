@@ -1,13 +1,13 @@
-//! Words, texts, numbers and signs, each with the byte where it begins.
+//! Tokenizer for expressions. Yields words, strings, numbers and operators, each with its byte offset.
 
 use super::names::excerpt;
 use super::{ExprDialect, ExprNumber, ExprParseError};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ExprToken {
-    /// A keyword, a function or a step of a name, as it was written.
+    /// A keyword, a function name or a path step, as written.
     Word(String),
-    /// A step of a name in quotation marks.
+    /// A quoted path step.
     Quoted(String),
     Text(String),
     Number(ExprNumber),
@@ -16,7 +16,7 @@ pub enum ExprToken {
 }
 
 impl ExprToken {
-    /// For "found …".
+    /// Describes the token for an "expected X, found Y" error.
     pub fn describe(&self) -> String {
         match self {
             Self::Word(word) => format!("`{}`", excerpt(word)),
@@ -24,12 +24,12 @@ impl ExprToken {
             Self::Text(text) => format!("'{}'", excerpt(text)),
             Self::Number(number) => format!("`{number}`"),
             Self::Symbol(sign) => format!("`{sign}`"),
-            Self::End => "the end".into(),
+            Self::End => "the end of the expression".into(),
         }
     }
 }
 
-/// Longer ones first.
+/// Operators and punctuation, longest first.
 const SYMBOLS: [&str; 21] = [
     "<>", "!=", "<=", ">=", "==", "||", "&&", "=", "<", ">", "(", ")", "[", "]", ",", ".", "-", "+", "*", "/", "%",
 ];
@@ -41,7 +41,7 @@ pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> ExprParseError 
     }
 }
 
-/// The last one is [`ExprToken::End`].
+/// Splits `text` into tokens. The last token is always [`ExprToken::End`].
 pub fn tokens(text: &str, dialect: ExprDialect) -> Result<Vec<(usize, ExprToken)>, ExprParseError> {
     let mut output: Vec<(usize, ExprToken)> = Vec::new();
     let mut at = 0;
@@ -51,7 +51,7 @@ pub fn tokens(text: &str, dialect: ExprDialect) -> Result<Vec<(usize, ExprToken)
             continue;
         }
         let rest = &text[at..];
-        // What follows the dot of a name may begin with a digit; elsewhere `.5` is a number.
+        // A path step after a dot may start with a digit; elsewhere `.5` is a number.
         let (in_name, after_name) = match output.as_slice() {
             [.., (_, ExprToken::Symbol("."))] => (true, false),
             [.., (_, ExprToken::Word(_) | ExprToken::Quoted(_) | ExprToken::Symbol("]"))] => (false, true),
@@ -89,14 +89,14 @@ fn is_word_char(c: char) -> bool {
 fn unexpected_char_reason(c: char) -> String {
     match c {
         '‘' | '’' | '“' | '”' | '´' | '`' | '„' => {
-            format!("`{c}` is no quotation mark here: text stands between ' and '")
+            format!("`{c}` is not a valid quote; enclose text in single quotes (')")
         }
-        ';' => "found `;`: one condition is all there may be".into(),
-        _ => format!("found `{}`, which means nothing here", c.escape_debug()),
+        ';' => "unexpected `;`: only one condition is allowed".into(),
+        _ => format!("unexpected character `{}`", c.escape_debug()),
     }
 }
 
-/// The text between the marks, where a doubled one stands for itself, and the bytes of it all.
+/// Returns the text between the quotes and the length of the token in bytes. A doubled quote is an escaped quote.
 fn quoted(text: &str, at: usize, quote: char) -> Result<(String, usize), ExprParseError> {
     let mut inner = String::new();
     let mut chars = text[at + 1..].char_indices().peekable();
@@ -112,7 +112,7 @@ fn quoted(text: &str, at: usize, quote: char) -> Result<(String, usize), ExprPar
     Err(fail(
         text,
         at,
-        format!("the text that begins here has no end: expected {quote}"),
+        format!("unterminated quoted text: expected a closing {quote}"),
     ))
 }
 
@@ -135,7 +135,10 @@ fn number(text: &str, at: usize) -> Result<(ExprToken, usize), ExprParseError> {
     match ExprNumber::parse(written).filter(|_| is_plain) {
         Some(number) => Ok((ExprToken::Number(number), length)),
         None => {
-            let reason = format!("`{}` is no number; text stands between ' and '", excerpt(written));
+            let reason = format!(
+                "`{}` is not a valid number; enclose text in single quotes (')",
+                excerpt(written)
+            );
             Err(fail(text, at, reason))
         }
     }

@@ -1,4 +1,4 @@
-//! What names, values and functions come to, and how two of them compare.
+//! Runtime values of expressions, and their comparison.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -10,14 +10,14 @@ use super::{ComparisonOp, ExprNumber, Literal};
 
 #[derive(Clone, Debug)]
 pub enum ExprValue<'a> {
-    /// Nothing is there, or nothing can be said.
+    /// A missing or unknown value.
     Null,
     Bool(bool),
     Number(ExprNumber),
     Text(Cow<'a, str>),
-    /// A text that compares as a version.
+    /// Text that is compared as a version.
     Version(Cow<'a, str>),
-    /// An object or an array: it is there, and compares with nothing.
+    /// An object or array. It counts as defined but is not comparable.
     Json(&'a Json),
 }
 
@@ -43,7 +43,7 @@ impl<'a> ExprValue<'a> {
         }
     }
 
-    /// As JSON; what is equal is written alike.
+    /// Serializes the value as JSON. Equal values produce the same text.
     pub fn to_json(&self) -> String {
         match self {
             Self::Null => "null".to_owned(),
@@ -54,7 +54,7 @@ impl<'a> ExprValue<'a> {
         }
     }
 
-    /// `None`: they are of different types, or one is NULL. A text beside a version is read as one.
+    /// Returns `None` if the types differ or either value is NULL. Text compared with a version is parsed as a version.
     pub(super) fn compare(&self, other: &ExprValue<'_>) -> Option<Ordering> {
         match (self, other) {
             (Self::Bool(a), ExprValue::Bool(b)) => Some(a.cmp(b)),

@@ -1,8 +1,8 @@
-//! Versions in the order of releases: 2.4.1 before 2.10, 2.10-rc.1 before 2.10.
+//! Version ordering for expressions: 2.4.1 sorts before 2.10, and 2.10-rc.1 before 2.10.
 
 use std::cmp::Ordering;
 
-/// A text that names one: numbers between dots, perhaps with a `v` before, `-…` and `+…` behind.
+/// A version string: dot-separated numbers, with an optional `v` prefix, `-prerelease` suffix and `+build` suffix.
 #[derive(Clone, Copy, Debug)]
 pub struct ReleaseVersion<'a> {
     numbers: &'a str,
@@ -46,13 +46,13 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Of any length.
+/// Compares decimal numbers of any length.
 fn compare_numbers(a: &str, b: &str) -> Ordering {
     let (a, b) = (a.trim_start_matches('0'), b.trim_start_matches('0'));
     a.len().cmp(&b.len()).then(a.cmp(b))
 }
 
-/// As semantic versions have it: numbers by their value and before words, the shorter one first.
+/// Compares pre-release identifiers as in SemVer: numbers by value and before words, and a shorter list first.
 fn compare_prereleases(a: &str, b: &str) -> Ordering {
     let (mut left, mut right) = (a.split('.'), b.split('.'));
     loop {

@@ -1,4 +1,4 @@
-//! What a rule does once it has raised an alarm, and once that is over.
+//! Actions that a rule runs when an alarm is raised or cleared, and their validation.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -12,33 +12,35 @@ use crate::device::{
 };
 use crate::wire::topic::is_method_name;
 
-/// Bytes of a subject, and of a text, of notices.
+/// Maximum sizes of a notification's subject and text, in bytes.
 const SUBJECT_BYTES_MAX: usize = 500;
 const TEXT_BYTES_MAX: usize = 8 * 1024;
-/// Bytes of what a method is given.
+/// Maximum size of a method payload, in bytes.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
-/// Mails are gathered for so long unless a rule says otherwise.
+/// Default batching delay for email.
 const MAIL_WAIT_MS: u64 = 30_000;
-/// … and devices for a job.
+/// Default delay for collecting the devices of a job.
 const JOB_WAIT_MS: u64 = 5_000;
-/// Begins [`super::PendingNotification::address`] of a job. Digits of what the job says follow, so that it outlasts other changes of its rule.
+/// Prefix of [`super::PendingNotification::address`] for a job. A digest of the job definition follows, so the address
+/// survives unrelated edits of the rule.
 pub(super) const JOB_PREFIX: &str = "job/";
 const JOB_DIGEST_DIGITS: usize = 16;
 
 #[derive(Clone, Debug)]
 pub enum RuleAction {
-    /// Outside of the device: once it is written down that it is owed.
+    /// An external action. It runs after it has been committed as a pending notification.
     Notify(Box<NotificationAction>),
-    /// In the commit that raises the alarm. Without an id, which a message gets from its alarm.
+    /// A command to the device, run in the commit that raises the alarm. A message has no id here; the id is derived
+    /// from the alarm.
     Execute(Box<Command>),
 }
 
 #[derive(Clone, Debug)]
 pub struct NotificationAction {
     pub target: NotificationTarget,
-    /// What comes within this time goes out together.
+    /// Notifications within this delay are sent as one batch.
     pub wait_ms: u64,
-    /// Nobody is told while it is open.
+    /// Quiet hours: no notifications are sent while this window is open.
     pub quiet: Option<MaintenanceWindow>,
     pub subject: Option<String>,
     pub text: Option<String>,
@@ -46,26 +48,26 @@ pub struct NotificationAction {
     pub body: Option<String>,
 }
 
-/// Where a notice goes.
+/// The target of a notification.
 #[derive(Clone, Debug, PartialEq)]
 pub enum NotificationTarget {
-    /// To a destination of the nodes' configuration: its kind and its name.
+    /// A destination from the node configuration, by name. The next three variants work the same way.
     Webhook(String),
     Email(String),
     Mqtt(String),
     Kafka(String),
-    /// To the device, which has to be connected.
+    /// A method call to the device, which must be connected.
     Method {
         name: String,
         payload: String,
         timeout_ms: u64,
     },
-    /// Into a job: the keys of a job's file as JSON, which are read where jobs are.
+    /// Starts a job. Contains the keys of a job file as JSON, which the job code parses.
     Job(String),
 }
 
 impl NotificationTarget {
-    /// The kind of a destination and its name, as [`super::PendingNotification::address`] has them.
+    /// The address of the target as stored in [`super::PendingNotification::address`]: `kind/name`.
     pub fn address(&self) -> String {
         if let Self::Job(text) = self {
             return format!("{JOB_PREFIX}{}", &digest(text.as_bytes())[..JOB_DIGEST_DIGITS]);
@@ -88,7 +90,7 @@ impl NotificationTarget {
     }
 }
 
-/// As people write it.
+/// An action as written in a rule definition.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ActionSpec {
@@ -134,7 +136,7 @@ struct MethodActionSpec {
     timeout: Option<String>,
 }
 
-/// As the windows of jobs.
+/// Quiet hours, in the same format as job windows.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct QuietHoursSpec {
@@ -145,17 +147,18 @@ struct QuietHoursSpec {
 }
 
 const ACTION_KINDS: &str = "webhook, email, mqtt, kafka, twin, message, method, job or disable";
-const DESTINATION_ONLY_ERROR: &str = "wait, quiet, subject, text and body apply only to destinations; a job may wait";
+const DESTINATION_ONLY_ERROR: &str =
+    "wait, quiet, subject, text and body apply only to destinations; a job also accepts wait";
 
 impl ActionSpec {
-    /// Whether it needs no device of its own, which a group has not.
+    /// Whether the action works without a device, as a group rule requires.
     pub fn supports_groups(&self) -> bool {
         let destinations = [&self.webhook, &self.email, &self.mqtt, &self.kafka];
         self.job.is_some() || destinations.into_iter().any(Option::is_some)
     }
 
     /// # Errors
-    /// Says what is wrong.
+    /// Describes the invalid key or combination of keys.
     pub fn compile(self) -> Result<RuleAction, String> {
         let notifications = [
             self.webhook.map(NotificationTarget::Webhook),
@@ -201,7 +204,9 @@ impl ActionSpec {
                 let has_text = self.subject.is_some() || self.text.is_some();
                 if has_text && !matches!(target, NotificationTarget::Email(_) | NotificationTarget::Webhook(_)) {
                     return Err(
-                        "subject and text are for email and webhooks with a format; others get JSON".to_owned(),
+                        "subject and text apply only to email and to webhooks with a format; other destinations \
+                         receive JSON"
+                            .to_owned(),
                     );
                 }
                 if self.body.is_some() && (has_text || !matches!(target, NotificationTarget::Webhook(_))) {
@@ -220,7 +225,7 @@ impl ActionSpec {
                     target,
                 })))
             }
-            _ => Err(format!("each part says exactly one thing: {ACTION_KINDS}")),
+            _ => Err(format!("each action must have exactly one of: {ACTION_KINDS}")),
         }
     }
 }
@@ -228,7 +233,7 @@ impl ActionSpec {
 /// Parses `remind` into milliseconds.
 ///
 /// # Errors
-/// It is out of range, or `then` names no destination.
+/// Fails if it is out of range, or if `then` has no destination.
 pub(super) fn reminder_interval(text: Option<&str>, then: &[RuleAction]) -> Result<Option<u64>, String> {
     let Some(text) = text else { return Ok(None) };
     let notifies = |action: &RuleAction| matches!(action, RuleAction::Notify(notification) if notification.target.destination().is_some());
@@ -242,7 +247,7 @@ fn quiet(spec: QuietHoursSpec) -> Result<MaintenanceWindow, String> {
     let lasts = parse_duration_in_range("quiet.for", &spec.lasts, 60_000, 7 * DAY_MS)?;
     let zone = WindowTimeZone::parse(spec.zone.as_deref().unwrap_or("UTC").trim())?;
     if matches!(zone, WindowTimeZone::InTwin(..)) {
-        return Err("quiet.zone is the zone of those who are told, as Europe/Berlin".to_owned());
+        return Err("quiet.zone must be the recipients' time zone, such as Europe/Berlin".to_owned());
     }
     MaintenanceWindow::parse(spec.cron.trim(), u32::try_from(lasts / 1000).unwrap_or(u32::MAX), zone)
 }
@@ -263,7 +268,7 @@ fn twin(spec: TwinActionSpec) -> Result<Command, String> {
     ];
     let writes = writes.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
     match writes.is_empty() {
-        true => Err("twin names tags, desired or both".to_owned()),
+        true => Err("twin must contain tags, desired or both".to_owned()),
         false => Ok(Command::UpdateTwin {
             origin: WriteOrigin::Operator,
             writes,
@@ -306,13 +311,15 @@ fn disable(spec: bool) -> Result<Command, String> {
             gateway: None,
             credentials: None,
         }),
-        false => Err("disable is true, or not there".to_owned()),
+        false => Err("disable must be true or omitted".to_owned()),
     }
 }
 
 fn method(spec: MethodActionSpec) -> Result<NotificationTarget, String> {
     if !is_method_name(&spec.name) {
-        return Err("method.name has 1 to 128 of the characters of device ids and is not `res`".to_owned());
+        return Err(
+            "method.name must have 1 to 128 of the characters allowed in device ids and must not be `res`".to_owned(),
+        );
     }
     let payload = spec.payload.to_string();
     if payload.len() > PAYLOAD_BYTES_MAX {

@@ -1,13 +1,13 @@
-//! The life of an alarm. Order of variants and fields is the stored format: append only.
+//! Alarm state and lifecycle. The order of variants and fields is part of the storage format: append only.
 
 use serde::{Deserialize, Serialize};
 
 use super::PendingNotification;
 use crate::time::Timestamp;
 
-/// Steps that an alarm remembers; the oldest but the first give way.
+/// Maximum length of an alarm's history. When it is full, the oldest entry after the first is evicted.
 const STEPS_MAX: usize = 16;
-/// Bytes of what somebody says of an alarm.
+/// Maximum size of a note on an alarm, in bytes.
 pub(super) const NOTE_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,13 +36,13 @@ impl Severity {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlarmState {
-    /// The condition is true, but not for long enough.
+    /// The condition is true, but has not yet held for the required time.
     Pending,
     Active,
     Acknowledged,
-    /// Nobody hears of it until a moment.
+    /// Notifications are suppressed until a given time.
     Snoozed,
-    /// The condition is over, and somebody has still to see it.
+    /// The condition has ended, but the alarm still needs an acknowledgement.
     Latched,
     Cleared,
 }
@@ -73,29 +73,29 @@ impl AlarmState {
     }
 }
 
-/// What has happened to an alarm.
+/// A transition in the lifecycle of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AlarmTransition {
-    /// The condition has become true, and has to stay so.
+    /// The condition became true and the hold time started.
     Began,
-    /// It did not.
+    /// The condition ended before the hold time elapsed.
     Passed,
     Raised,
-    /// The condition is over, and the alarm waits for somebody.
+    /// The condition ended, and the alarm waits for an acknowledgement.
     Latched,
-    /// The condition is true again, before anybody has seen that it was over.
+    /// The condition became true again while the alarm was latched.
     Returned,
     Acknowledged,
     Snoozed,
-    /// The time for which it was snoozed is over, and it is still there.
+    /// The snooze expired while the alarm was still open.
     Woke,
     Cleared,
-    /// Something that the rule wanted done was refused.
+    /// An action of the rule was rejected.
     Refused,
-    /// Its rule's severity or destinations were edited. From [`crate::level::Level::ALARM_EDITS`] on.
+    /// The rule's severity or destinations were edited. Requires [`crate::level::Level::ALARM_EDITS`].
     Edited,
-    /// The alarm is still active after the rule's `remind` interval. From
-    /// [`crate::level::Level::NOTIFICATION_OPTIONS`] on.
+    /// The alarm is still active after the rule's `remind` interval. Requires
+    /// [`crate::level::Level::NOTIFICATION_OPTIONS`].
     Reminded,
 }
 
@@ -122,12 +122,12 @@ impl AlarmTransition {
 pub struct AlarmHistoryEntry {
     pub at: Timestamp,
     pub change: AlarmTransition,
-    /// Who did it; empty: the rule.
+    /// The user who made the change; empty if the rule made it.
     pub by: String,
     pub note: String,
 }
 
-/// Begins the note of a step that changed the severity.
+/// Prefix of the note of a history entry that changed the severity.
 const SEVERITY_NOTE: &str = "severity changed from ";
 
 impl AlarmHistoryEntry {
@@ -135,7 +135,7 @@ impl AlarmHistoryEntry {
         format!("{SEVERITY_NOTE}{} to {}", from.name(), to.name())
     }
 
-    /// The alarm's severity before this step, if an edit of the rule changed it.
+    /// The alarm's severity before this entry, if an edit of the rule changed it.
     pub fn previous_severity(&self) -> Option<Severity> {
         let names = self
             .note
@@ -145,29 +145,29 @@ impl AlarmHistoryEntry {
     }
 }
 
-/// One alarm of one rule and one device.
+/// An alarm of one rule for one device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
-    /// The device's version that began it: grows, and is never given twice.
+    /// The device's version when the alarm started. Increasing and never reused.
     pub number: u64,
     pub severity: Severity,
-    /// Its rule only tries what it would do.
+    /// The rule is in shadow mode: it runs no actions.
     pub shadow: bool,
     /// When the condition became true.
     pub since: Timestamp,
     pub raised_at: Option<Timestamp>,
-    /// When the condition ended, if somebody has still to see that.
+    /// When the condition ended, if the alarm is latched.
     pub over_at: Option<Timestamp>,
     pub ended_at: Option<Timestamp>,
-    /// When, and by whom.
+    /// Time and user of the acknowledgement.
     pub acknowledged: Option<(Timestamp, String)>,
     pub snoozed_until: Option<Timestamp>,
-    /// What the rule saw, as a JSON object.
+    /// The values that the rule observed, as a JSON object.
     pub values: String,
     pub steps: Vec<AlarmHistoryEntry>,
-    /// The group that it is of, where it is not of a device.
+    /// The group, if the alarm belongs to a group instead of a device.
     pub group: Option<String>,
-    /// Who heard that it was raised, and is to hear of its end.
+    /// Destinations that were notified of the raise and must be notified when the alarm clears.
     pub notified: Vec<Box<str>>,
 }
 
@@ -205,7 +205,7 @@ impl Alarm {
             .max(self.raised_at)
     }
 
-    /// Notes what has happened.
+    /// Appends an entry to the history.
     #[must_use]
     pub(super) fn with_entry(mut self, step: AlarmHistoryEntry) -> Self {
         // Only the last reminder is kept, so reminders do not evict the history.
@@ -220,17 +220,17 @@ impl Alarm {
     }
 }
 
-/// An alarm is something else than before.
+/// Event that records a transition of an alarm.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AlarmChanged {
     pub rule: Box<str>,
-    /// Of the rule's definition.
+    /// Revision of the rule's definition.
     pub revision: u64,
     pub change: AlarmTransition,
-    /// As it is now.
+    /// The alarm after the transition.
     pub alarm: Alarm,
-    /// Who has to be told.
+    /// Notifications to queue for this transition.
     pub notifications: Vec<PendingNotification>,
-    /// It has ended, and is told all the same.
+    /// The alarm has ended and is retained in the device's list of ended alarms.
     pub is_retained: bool,
 }

@@ -1,4 +1,4 @@
-//! What a rule would have made of one device's messages: the same step, without anybody who is told.
+//! Backtests a rule against the stored messages of one device, using the real evaluator but sending no notifications.
 
 mod groups;
 
@@ -15,18 +15,18 @@ use crate::expr::{ExprValue, FieldPath, NameRoot};
 use crate::id::DeviceKey;
 use crate::time::{ClockSteps, Timestamp};
 
-/// Looks at what time brings between two messages; a rule that wants more is not worth waiting for.
+/// Maximum number of timer evaluations between two messages; limits the run time of a backtest.
 const TIMER_EVALUATIONS_MAX: usize = 100_000;
 
-/// An alarm that would have been.
+/// An alarm that the rule would have raised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BacktestAlarm {
     /// When the condition became true.
     pub since: Timestamp,
     pub raised_at: Timestamp,
-    /// `None`: it would be open still.
+    /// `None` if the alarm would still be open.
     pub ended_at: Option<Timestamp>,
-    /// What the rule saw, as a JSON object.
+    /// The values that the rule observed, as a JSON object.
     pub values: String,
 }
 
@@ -36,16 +36,16 @@ pub struct Backtest {
     cache: RuleEvalCache,
     rules: Arc<TenantRules>,
     steps: ClockSteps,
-    /// Values of messages that rules ask for, and whether any had one.
+    /// The message fields that the rules reference, and whether any message had a value for each.
     pub referenced_fields: Vec<(FieldPath, bool)>,
     pub alarms: Vec<BacktestAlarm>,
-    /// What the device adds to its group, if the rule has `per`.
+    /// The device's contribution to its group, if the rule has `per`.
     contribution: groups::GroupContribution,
 }
 
 impl Backtest {
-    /// `documents`: of the twin, in the order of [`TwinSection::ALL`]. `from`: the start of the trial, or the device's
-    /// registration if that is later.
+    /// `documents` are the twin sections in the order of [`TwinSection::ALL`]. `from` is the start of the backtest, or
+    /// the device's registration time if that is later.
     pub fn new(key: DeviceKey, documents: [Option<String>; 3], rules: Arc<TenantRules>, from: Timestamp) -> Self {
         let names = rules.all.iter().flat_map(|rule| rule.names());
         let mut referenced_fields: Vec<(FieldPath, bool)> = Vec::new();
@@ -123,7 +123,7 @@ impl Backtest {
         }
     }
 
-    /// Time passes without anything.
+    /// Advances time to `until` and processes the timers that become due.
     pub fn advance_to(&mut self, until: Timestamp) {
         self.record_windows(until);
         for _ in 0..TIMER_EVALUATIONS_MAX {

@@ -1,4 +1,4 @@
-//! What a rule sees: the device as it is, what has just come from it, and what was gathered before.
+//! The evaluation context of a rule: the device's current state, the incoming event, and the window aggregates.
 
 use std::cell::OnceCell;
 
@@ -13,23 +13,23 @@ use crate::id::DeviceId;
 use crate::sums::RunningStats;
 use crate::time::Timestamp;
 
-/// What need not be found out again for each message. Can be lost at any time.
+/// Per-device cache of values that need not be recomputed for each message. It can be dropped at any time.
 #[derive(Default)]
 pub struct RuleEvalCache(Option<Box<DeviceEvalData>>);
 
-/// What rules may ask of a device beside its messages.
+/// The device data that rules can read, apart from its messages.
 pub(super) struct DeviceEvalData {
     cache_key: EvalCacheKey,
     pub view: DeviceView,
-    /// What rules look at of each; in the order of [`TwinSection::ALL`].
+    /// The twin members that rules read, per section, in the order of [`TwinSection::ALL`].
     documents: [Option<Json>; 3],
-    /// In the order of the rules: whether each concerns the device.
+    /// For each rule, in order: whether it applies to the device.
     pub applicable: Vec<bool>,
-    /// Likewise: the group in which each counts the device.
+    /// For each rule, in order: the device's group.
     pub groups: Vec<Option<Box<str>>>,
 }
 
-/// While this is the same, so is the rest.
+/// The cached data is valid as long as this key is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct EvalCacheKey {
     rules: u64,
@@ -40,19 +40,19 @@ struct EvalCacheKey {
 }
 
 impl RuleEvalCache {
-    /// Nothing was found out yet.
+    /// Whether nothing is cached yet.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Whether the device was last looked at with these rules.
+    /// Whether the cache was built for these rules.
     pub(super) fn is_current_for(&self, rules: &TenantRules) -> bool {
         self.0
             .as_ref()
             .is_some_and(|cached| cached.cache_key.rules == rules.version)
     }
 
-    /// `None`: the device is not registered.
+    /// Returns the cached device data, refreshed if stale. `None` if the device is not registered.
     pub(super) fn get_or_refresh(
         &mut self,
         id: &DeviceId,
@@ -124,11 +124,11 @@ impl DeviceEvalData {
     }
 }
 
-/// Something that has come from a device, or happened to it.
+/// An event that rules evaluate: telemetry, or a twin, session or message change.
 pub(super) enum RuleInput<'a> {
     Telemetry {
         recorded: &'a TelemetryRecorded,
-        /// Read when somebody asks.
+        /// Parsed on first use.
         body: OnceCell<ParsedBody>,
         members: Option<&'a [String]>,
     },
@@ -136,7 +136,7 @@ pub(super) enum RuleInput<'a> {
 }
 
 impl<'a> RuleInput<'a> {
-    /// `None`: rules do not look at it. Names are those of live events.
+    /// Returns `None` for events that rules do not evaluate. Field names match those of live events.
     pub fn from_event(event: &'a Event, rules: &'a TenantRules) -> Option<(RuleTrigger, Self)> {
         let session = |change: &str, extra: Json| {
             let mut json = json!({ "kind": "session", "change": change });
@@ -186,7 +186,7 @@ impl<'a> RuleInput<'a> {
         }
     }
 
-    /// The event time for a rule; `None`: the time of storing applies.
+    /// The event time for a rule; `None` if the ingestion time applies.
     pub fn event_time(&self, rule: &Rule) -> Result<Option<Timestamp>, TimeError> {
         match (self, &rule.time) {
             (Self::Telemetry { recorded, .. }, Some(source)) => {
@@ -196,7 +196,7 @@ impl<'a> RuleInput<'a> {
         }
     }
 
-    /// What stands under these names.
+    /// The value at the path `steps`.
     pub fn value(&self, steps: &[String]) -> ExprValue<'_> {
         let (recorded, body, members) = match self {
             Self::Other(json) => {
@@ -235,18 +235,18 @@ impl<'a> RuleInput<'a> {
     }
 }
 
-/// What a rule looks at.
+/// The subject of an evaluation.
 #[derive(Clone, Copy)]
 pub(super) enum EvalSubject<'a> {
     Device(&'a DeviceEvalData),
-    /// What all its devices have in common: a value, by its name.
+    /// A group: the grouping field and the value that its devices share.
     Group(Option<&'a FieldPath>, &'a str),
 }
 
 pub(super) struct EvalContext<'a> {
     pub subject: EvalSubject<'a>,
     pub input: Option<&'a RuleInput<'a>>,
-    /// In the order of what the rule gathers.
+    /// In the order of the rule's aggregates.
     pub sums: &'a [Option<RunningStats>],
     pub tables: &'a Tables,
 }

@@ -64,7 +64,7 @@ pub fn release_deferred(
         let alarm = (&pending.rule, pending.alarm.number);
         let open = tracks.get(&pending.rule).and_then(|track| track.alarm.as_deref());
         let is_silent = open.is_some_and(|open| open.number == alarm.1 && open.over_at.is_none());
-        // A device that has reported in the meantime must not be disabled for its former silence.
+        // A device that has reported in the meantime must not be disabled for its earlier inactivity.
         if rule.silent_ms.is_some() && pending.change == AlarmTransition::Raised && !is_silent {
             skipped_alarms.push(alarm);
         }

@@ -1,4 +1,5 @@
-//! A rule as people write it, checked and made ready. A mistake is found here, and not by 7,000 devices.
+//! Parses, validates and compiles a rule definition, so that errors are reported when the rule is created instead of on
+//! every device.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,22 +13,22 @@ use crate::expr::{AggregateInput, Expr, ExprDialect, FieldPath, NameRoot};
 use crate::time::Timestamp;
 use crate::wire::duration;
 
-/// Rules that remember something of one device; others pass it over.
+/// Maximum number of rules that keep state for one device. Further rules skip the device.
 pub(super) const RULES_PER_DEVICE_MAX: usize = 32;
-/// Of `then`, and of `after`.
+/// Maximum number of actions in each of `then` and `after`.
 const ACTIONS_MAX: usize = 8;
-/// Parts of a window, times what is gathered in each.
+/// Maximum of window panes times aggregates per pane.
 const ACCUMULATORS_MAX: u64 = 120;
 pub(super) const PANES_MAX: u64 = 60;
 const LETS_MAX: usize = 16;
-/// How often a rule may read through what it is given.
+/// Maximum evaluation cost of an expression: how many times it may scan its input.
 const WEIGHT_MAX: usize = 256;
-/// Values that an alarm tells.
+/// Maximum number of values reported with an alarm.
 const REPORTED_VALUES_MAX: usize = 8;
 const LATE_MS_DEFAULT: u64 = 60_000;
 pub(super) const DAY_MS: u64 = 86_400_000;
 
-/// What a rule looks at.
+/// The kind of event that a rule evaluates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RuleTrigger {
@@ -75,7 +76,7 @@ struct RuleSpec {
     per: Option<String>,
     #[serde(default)]
     after: Vec<action::ActionSpec>,
-    /// For people.
+    /// Free-text description; not evaluated.
     #[serde(rename = "about")]
     _about: Option<String>,
 }
@@ -91,13 +92,13 @@ enum RuleWindowSpec {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RuleWindow {
-    /// Each message is judged by itself.
+    /// Each message is evaluated on its own.
     None,
     Hopping {
         size_ms: u64,
         hop_ms: u64,
     },
-    /// Ends when nothing has come for so long.
+    /// Ends after `gap_ms` without a message.
     Session {
         gap_ms: u64,
     },
@@ -107,12 +108,12 @@ pub(super) enum RuleWindow {
 #[derive(Debug)]
 pub struct Rule {
     pub name: String,
-    /// Of its definition.
+    /// Revision of the definition.
     pub revision: u64,
     pub on: RuleTrigger,
-    /// What must be true of the device.
+    /// The part of `where` that filters devices.
     pub device_filter: Option<Expr>,
-    /// What must be true of the message.
+    /// The part of `where` that filters messages.
     pub(super) message_filter: Option<Expr>,
     pub(super) window: RuleWindow,
     pub(super) aggregates: Vec<AggregateInput>,
@@ -125,23 +126,24 @@ pub struct Rule {
     /// The interval of reminders for an active alarm.
     pub remind_ms: Option<u64>,
     pub shadow: bool,
-    /// The source of the event time; `None`: the rule uses the time of storing.
+    /// The source of the event time. With `None`, the rule uses the ingestion time.
     pub time: Option<TimeSource>,
-    /// Whether it uses `lag` or `changed`.
+    /// Whether the rule uses `lag` or `changed`.
     pub(super) uses_previous: bool,
-    /// How long it waits for readings that arrive out of order.
+    /// How long the rule waits for out-of-order readings.
     pub(super) late_ms: Option<u64>,
-    /// … and so far ahead; beyond, a message is taken to bear no time.
+    /// How far ahead of the server's clock an event time may be. Beyond this, the message is treated as having no event
+    /// time.
     pub(super) early_ms: u64,
     pub(super) reported_values: Vec<(String, Expr)>,
-    /// What groups are made by: it looks at all devices together that have the same value here.
+    /// Grouping key: all devices with the same value of this field are evaluated together.
     pub per: Option<FieldPath>,
     pub then: Vec<RuleAction>,
     pub after: Vec<RuleAction>,
-    /// It has failed in a way that no rule should, and nobody goes by it on this node.
+    /// The rule failed unexpectedly and is no longer evaluated on this node.
     quarantined: AtomicBool,
     pub undecided: UndecidedCounter,
-    /// Earlier revisions, the newest first, and whether their windows and timers still hold.
+    /// Earlier revisions, newest first, and whether their windows and timers are still valid.
     pub(super) predecessors: Vec<(u64, bool)>,
     /// The last known edit after which `where` may exclude messages that it selected before; 0: there was none.
     pub(super) narrowed_at: Timestamp,
@@ -149,10 +151,10 @@ pub struct Rule {
     pub unevaluated: SkipCounters,
 }
 
-/// A duration in milliseconds.
+/// Parses a duration into milliseconds.
 ///
 /// # Errors
-/// It is none, or out of range.
+/// Fails if the text is not a duration or is out of range.
 pub(super) fn parse_duration_in_range(name: &str, text: &str, min: u64, max: u64) -> Result<u64, String> {
     let parsed = duration::parse(text.trim()).map_err(|error| format!("{name}: {error}"))?;
     let ms = u64::try_from(parsed.as_millis()).unwrap_or(u64::MAX);
@@ -178,8 +180,8 @@ impl RuleWindowSpec {
                 let (size_ms, hop_ms) = (length("window.hopping", size)?, length("window.hopping", hop)?);
                 if size_ms % hop_ms != 0 || size_ms / hop_ms > PANES_MAX {
                     return Err(format!(
-                        "window.hopping is how long each window is and how often one ends, as [\"10m\", \"1m\"]: the first \
-                         is a multiple of the second, at most {PANES_MAX} times it"
+                        "window.hopping must be a window size and a hop, such as [\"10m\", \"1m\"]; the size must be \
+                         a multiple of the hop, at most {PANES_MAX} times it"
                     ));
                 }
                 RuleWindow::Hopping { size_ms, hop_ms }
@@ -189,13 +191,13 @@ impl RuleWindowSpec {
             },
             Self::Last(count) => match usize::try_from(*count) {
                 Ok(count @ 2..=60) => RuleWindow::Last(count),
-                _ => return Err("window.last is a number of messages from 2 to 60".to_owned()),
+                _ => return Err("window.last must be a number of messages from 2 to 60".to_owned()),
             },
         })
     }
 }
 
-/// Reads one expression of a rule.
+/// Parses one expression of a rule and substitutes its `let` variables.
 fn expression(key: &str, text: &str, variables: &BTreeMap<String, Expr>) -> Result<Expr, String> {
     let mut expr = match key {
         "raise" | "clear" | "where" => Expr::parse(text, ExprDialect::Rule),
@@ -206,27 +208,30 @@ fn expression(key: &str, text: &str, variables: &BTreeMap<String, Expr>) -> Resu
         let known: Vec<&str> = variables.keys().map(String::as_str).collect();
         let known = match known.is_empty() {
             true => String::new(),
-            false => format!("; `let` names {}", known.join(", ")),
+            false => format!("; `let` defines {}", known.join(", ")),
         };
-        format!("{key}: `{name}` is nothing that a rule knows{known}; a value of a message is named as body.{name}")
+        format!("{key}: unknown name `{name}`{known}; to refer to a message value, write body.{name}")
     })?;
     match expr.weight() <= WEIGHT_MAX {
         true => Ok(expr),
         false => Err(format!(
-            "{key}: it is too long: names, values and characters of LIKE are {WEIGHT_MAX} at most"
+            "{key}: the expression is too long: at most {WEIGHT_MAX} names, values and LIKE pattern characters are \
+             allowed"
         )),
     }
 }
 
 impl Rule {
+    /// Compiles a rule from its JSON definition. Returns `None` if its mode is `off`.
+    ///
     /// # Errors
-    /// Says what is wrong with the text, which is a JSON object.
+    /// Describes the invalid part of the definition.
     pub fn compile(name: &str, revision: u64, text: &str) -> Result<Option<Self>, String> {
         let spec: RuleSpec = serde_json::from_str(text).map_err(|error| without_position(&error))?;
         let none = BTreeMap::new();
         if spec.lets.len() > LETS_MAX {
             return Err(format!(
-                "let names {} values, at most {LETS_MAX} are allowed",
+                "let defines {} values, at most {LETS_MAX} are allowed",
                 spec.lets.len()
             ));
         }
@@ -241,9 +246,7 @@ impl Rule {
         let condition = spec.condition.as_deref().filter(|text| !text.trim().is_empty());
         let condition = condition.map(|text| expression("where", text, &none)).transpose()?;
         if condition.as_ref().is_some_and(Expr::has_aggregates) {
-            return Err(
-                "where: it says which messages count, each by itself; avg() and the like stand in raise".to_owned(),
-            );
+            return Err("where: filters individual messages; use aggregates such as avg() in raise".to_owned());
         }
         let (device_filter, message_filter) = condition.map_or((None, None), Expr::split_device_terms);
         let read =
@@ -257,14 +260,19 @@ impl Rule {
         match (&raise, silent_ms) {
             _ if per.is_some() => {}
             (None, None) => {
-                return Err("say when it raises an alarm: raise = \"body.t > 80\", or silent = \"10m\"".to_owned())
+                return Err(
+                    "a rule needs an alarm condition, such as raise = \"body.t > 80\" or silent = \"10m\"".to_owned(),
+                )
             }
-            (Some(_), Some(_)) => return Err("it has raise and silent; write a rule for each".to_owned()),
+            (Some(_), Some(_)) => return Err("raise and silent cannot be combined; write a rule for each".to_owned()),
             (None, Some(_)) if clear.is_some() || spec.window.is_some() || !lets.is_empty() => {
-                return Err("silent stands without window, let and clear: whatever comes ends the silence".to_owned())
+                return Err(
+                    "silent cannot be combined with window, let or clear: any matching event clears the alarm"
+                        .to_owned(),
+                )
             }
             (None, Some(_)) if spec.hold.is_some() => {
-                return Err("silent says how long it lasts; leave out hold".to_owned())
+                return Err("silent already sets the duration; remove hold".to_owned())
             }
             _ => {}
         }
@@ -299,7 +307,9 @@ impl Rule {
             .for_each(|(_, part)| part.collect_aggregate_inputs(&mut aggregates));
         let silent = Expr::member(SILENT);
         if per.is_some() && silent_ms.is_some() && aggregates.iter().any(|aggregates| aggregates.expr != silent) {
-            return Err("with silent, a group is asked how many of it are: share(silent) or sum(silent)".to_owned());
+            return Err(
+                "with per and silent, only silent can be aggregated: use share(silent) or sum(silent)".to_owned(),
+            );
         }
         let late = spec
             .late
@@ -323,7 +333,7 @@ impl Rule {
         let uses_previous = parts().any(Expr::uses_previous);
         let late_ms = time.as_ref().map(|_| match window {
             RuleWindow::None if hold_ms == 0 && silent_ms.is_none() => late.unwrap_or(0),
-            // The reorder buffer keeps only the values that aggregates gather.
+            // The reorder buffer stores only the inputs of aggregates.
             RuleWindow::Last(_) if parts().any(|part| message_value(part).is_some()) => 0,
             _ => late.unwrap_or(LATE_MS_DEFAULT),
         });
@@ -337,18 +347,18 @@ impl Rule {
         };
         if panes * aggregates.len() as u64 > ACCUMULATORS_MAX {
             return Err(format!(
-                "the window has {panes} parts with {} values each, at most {ACCUMULATORS_MAX} of all are allowed; let it end less \
-                 often, or gather less",
+                "the window has {panes} panes with {} aggregates each, at most {ACCUMULATORS_MAX} in total are \
+                 allowed; use a longer hop or fewer aggregates",
                 aggregates.len()
             ));
         }
         let severity = spec.severity.as_deref().map(|text| {
             let known = Severity::ALL.map(Severity::name).join(", ");
-            Severity::from_name(text.trim()).ok_or(format!("severity is one of {known}, and not {text:?}"))
+            Severity::from_name(text.trim()).ok_or(format!("severity must be one of {known}, not {text:?}"))
         });
         let (then, after) = (actions("then", spec.then)?, actions("after", spec.after)?);
         if (late.is_some() || spec.early.is_some()) && time.is_none() {
-            let reason = "late is for time = \"device\" or a time field, and so is early";
+            let reason = "late and early require time = \"device\" or a time field";
             return Err(reason.to_owned());
         }
         let rule = Self {
@@ -384,7 +394,8 @@ impl Rule {
         Ok((spec.mode != RuleMode::Off).then_some(rule))
     }
 
-    /// Who is told, and what is done outside of the device's own commit; at the places of [`super::PendingNotification::action`].
+    /// The actions that run outside the device's commit, each with its index as in
+    /// [`super::PendingNotification::action`].
     pub fn notifications(&self) -> impl Iterator<Item = (usize, &action::NotificationAction)> {
         let all = self.then.iter().chain(&self.after).enumerate();
         all.filter_map(|(index, action)| match action {
@@ -407,7 +418,8 @@ impl Rule {
         self.quarantined.store(true, Ordering::Relaxed);
     }
 
-    /// How long a group's windows are, how often one ends, and how long after its end it is judged; in milliseconds.
+    /// For a group rule: the window size, the hop, and the delay from the end of a window to its evaluation, in
+    /// milliseconds.
     pub(super) fn group_times(&self) -> (u64, u64, u64) {
         let (size_ms, hop_ms) = match (self.window, self.silent_ms) {
             (RuleWindow::Hopping { size_ms, hop_ms }, None) => (size_ms, hop_ms),
@@ -423,7 +435,8 @@ impl Rule {
         )
     }
 
-    /// Whether the device's own record of its telemetry says when the rule heard of it last.
+    /// Whether the rule sees all telemetry, so that the device's last telemetry time is also the rule's last input
+    /// time.
     pub(super) fn sees_all_telemetry(&self) -> bool {
         self.on == RuleTrigger::Telemetry && self.message_filter.is_none()
     }
@@ -442,7 +455,7 @@ impl Rule {
         names.chain(self.per.clone()).chain(time).collect()
     }
 
-    /// Those members of a body that names lead into; `None`: somebody wants all of it.
+    /// The body members that `names` refer to. `None` if a name refers to the entire body.
     pub(super) fn body_members(names: &[FieldPath]) -> Option<Vec<String>> {
         let of_body = names
             .iter()
@@ -452,20 +465,20 @@ impl Rule {
     }
 }
 
-/// Windows of groups end no more often.
+/// Minimum hop of a group window.
 const GROUP_HOP_MS_MIN: u64 = 10_000;
-/// So long after its end a group's window is judged: clocks of nodes differ, and messages are still on their way.
+/// Delay between the end of a group window and its evaluation, to allow for clock skew and messages in flight.
 const GROUP_EVALUATION_DELAY_MS: u64 = 2_000;
-/// So many parts more than the window has are remembered for its group: until it is judged, others begin.
+/// Extra panes retained for a group window, because new panes start before the window is evaluated.
 pub(super) const GROUP_EXTRA_PANES: u64 = 2;
-/// Within `share(silent)`: whether a device of the group is.
+/// The variable in `share(silent)`: whether a device of the group is inactive.
 const SILENT: &str = "silent";
 
 fn group(text: &str) -> Result<FieldPath, String> {
     let mut names = FieldPath::parse_list(text, ExprDialect::Device).map_err(|error| format!("per: {error}"))?;
     match names.pop() {
         Some(name) if names.is_empty() && !name.is_document() => Ok(name),
-        _ => Err("per is one value of devices, as tags.site".to_owned()),
+        _ => Err("per must be a single device field, such as tags.site".to_owned()),
     }
 }
 
@@ -476,28 +489,29 @@ fn check_group<'a>(
     let is_valid = match (raise, is_silent, window) {
         (Some(raise), true, RuleWindow::None | RuleWindow::Last(_)) => raise.has_aggregates(),
         (Some(_), false, RuleWindow::Hopping { hop_ms, .. }) if hop_ms < GROUP_HOP_MS_MIN => {
-            return Err("window: those of groups end every 10 s at most".to_owned());
+            return Err("window: the hop of a group window must be at least 10 s".to_owned());
         }
         (Some(_), false, RuleWindow::Hopping { .. }) => true,
         _ => false,
     };
     if !is_valid {
         return Err(
-            "per looks at many devices together: say window = { tumbling = \"5m\" } and raise = \"avg(body.t) > \
-                    80\", or silent = \"10m\" and raise = \"share(silent) > 0.2\""
+            "per aggregates over many devices: use window = { tumbling = \"5m\" } and raise = \"avg(body.t) > 80\", \
+             or silent = \"10m\" and raise = \"share(silent) > 0.2\""
                 .to_owned(),
         );
     }
     match actions.any(|action| !action.supports_groups()) {
         true => Err(
-            "a group has no twin and takes no messages; tell webhook, email, mqtt or kafka, or give its devices a job"
+            "a group has no twin and receives no messages; notify a webhook, email, mqtt or kafka destination, or \
+             start a job on its devices"
                 .to_owned(),
         ),
         false => Ok(()),
     }
 }
 
-/// A value of one message has no place where a window holds many; and some functions need a window.
+/// Rejects single-message values in a time window, and aggregates that need a window but have none.
 fn check_window(key: &str, part: &Expr, window: &mut RuleWindow) -> Result<(), String> {
     if *window == RuleWindow::None && part.has_aggregates() {
         if part
@@ -506,7 +520,7 @@ fn check_window(key: &str, part: &Expr, window: &mut RuleWindow) -> Result<(), S
             .any(|(_, fact)| fact.has_aggregates() && !fact.needs_two_values())
         {
             return Err(format!(
-                "{key}: functions such as avg() are over many messages; say over which: window = {{ tumbling = \"5m\" }}"
+                "{key}: aggregates such as avg() require a window, such as window = {{ tumbling = \"5m\" }}"
             ));
         }
         *window = RuleWindow::Last(2);
@@ -514,8 +528,8 @@ fn check_window(key: &str, part: &Expr, window: &mut RuleWindow) -> Result<(), S
     let is_timed = matches!(window, RuleWindow::Hopping { .. } | RuleWindow::Session { .. });
     match message_value(part).filter(|_| is_timed) {
         Some(text) => Err(format!(
-            "{key}: `{text}` is a value of one message, and a window holds many; write avg({text}), max({text}) or \
-             last({text})"
+            "{key}: `{text}` is a value of a single message, but the window contains many; write avg({text}), \
+             max({text}) or last({text})"
         )),
         None => Ok(()),
     }
@@ -532,7 +546,7 @@ fn message_value(part: &Expr) -> Option<String> {
 fn actions(key: &str, spec: Vec<action::ActionSpec>) -> Result<Vec<RuleAction>, String> {
     if spec.len() > ACTIONS_MAX {
         return Err(format!(
-            "{key} has {} parts, at most {ACTIONS_MAX} are allowed",
+            "{key} has {} actions, at most {ACTIONS_MAX} are allowed",
             spec.len()
         ));
     }
@@ -542,7 +556,7 @@ fn actions(key: &str, spec: Vec<action::ActionSpec>) -> Result<Vec<RuleAction>, 
         .map_err(|error| format!("{key}: {error}"))
 }
 
-/// Without the place in a text that nobody has written so.
+/// Formats a JSON error without its line and column, which refer to generated text.
 fn without_position(error: &serde_json::Error) -> String {
     let text = error.to_string();
     match text.rsplit_once(" at line ") {

@@ -1,4 +1,4 @@
-//! What rules want done to a device in the commit that raises an alarm or ends one.
+//! Device actions: commands that rules run on a device in the commit that raises or clears an alarm.
 
 use super::alarm::NOTE_BYTES_MAX;
 use super::{AlarmChanged, AlarmHistoryEntry, AlarmTransition, RuleAction, TenantRules};
@@ -6,18 +6,18 @@ use crate::audit::truncate_utf8;
 use crate::device::{Command, DeviceState, Event, Refusal};
 use crate::time::Timestamp;
 
-/// Something that a rule wants done to its device.
+/// A command that a rule runs on its device.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DeviceAction {
     pub rule: Box<str>,
     pub command: Command,
 }
 
-/// What the rules of these alarms want done to the device, in its next events.
+/// Returns the device actions triggered by the alarm transitions in `events`.
 pub fn device_actions<'a>(rules: &TenantRules, events: impl IntoIterator<Item = &'a Event>) -> Vec<DeviceAction> {
     let mut device_actions = Vec::new();
     if rules.restore.is_paused() {
-        // They are queued with the alarm instead.
+        // The actions are deferred with the alarm instead.
         return device_actions;
     }
     for event in events {
@@ -34,7 +34,8 @@ pub fn device_actions<'a>(rules: &TenantRules, events: impl IntoIterator<Item = 
             let RuleAction::Execute(command) = action else { continue };
             let mut command = (**command).clone();
             if let Command::EnqueueMessage { message, .. } = &mut command {
-                // Each step raises the device's version, from which numbers come: no two alarms share a sum.
+                // Alarm numbers are device versions, and each history entry increments the version, so this sum is
+                // unique across alarms.
                 message.id = format!(
                     "{}-{}-{position}",
                     rule.name,
@@ -50,7 +51,7 @@ pub fn device_actions<'a>(rules: &TenantRules, events: impl IntoIterator<Item = 
     device_actions
 }
 
-/// Notes that something was not done, if the alarm is still there.
+/// Records a rejected action in the alarm's history, if the alarm still exists.
 pub fn rejection_event(state: &DeviceState, rule: &str, reason: &Refusal, now: Timestamp) -> Option<Event> {
     let track = state.rules.as_deref()?.get(rule)?;
     let alarm = track.alarm.as_deref()?.clone();

@@ -1,6 +1,6 @@
-//! What rules make of what happens to a device, and of time that passes without anything.
+//! The rule evaluator: applies rules to a device's events and to its expired timers.
 //!
-//! Each step is decided on the device as it is after the one before, and becomes an event.
+//! Each state change is emitted as an event and applied immediately, so the next step sees the updated device.
 
 mod edits;
 mod event_time;
@@ -29,8 +29,8 @@ use crate::time::{ClockSteps, Timestamp};
 /// The longest time that devices get to reconnect after their tenant was enabled.
 pub const RECONNECT_GRACE_MS: u64 = 300_000;
 
-/// What follows from `happened`, which `state` has taken in; it takes in what follows as well. `is_asked`: look at
-/// everything, though nothing has happened.
+/// Evaluates the rules for events that are already applied to the device state. Returns the resulting events, which are
+/// applied too. The flag next to the events forces a check of which rules apply to the device.
 pub fn evaluate_rules(
     cache: &mut RuleEvalCache,
     device: (&DeviceKey, &mut DeviceState),
@@ -41,7 +41,7 @@ pub fn evaluate_rules(
     evaluate_rules_after_outages(&RecentOutages::NONE, cache, device, applied, rules, now)
 }
 
-/// As [`evaluate_rules`], for a shard that was not always available.
+/// Like [`evaluate_rules`], but takes the recent outages of the shard into account.
 pub fn evaluate_rules_after_outages(
     outages: &RecentOutages,
     cache: &mut RuleEvalCache,
@@ -87,7 +87,7 @@ fn may_change_applicable_rules(event: &Event) -> bool {
     )
 }
 
-/// Sets a rule aside by whose fault the process would otherwise fail again and again.
+/// Quarantines a rule if its evaluation panics, so that it cannot crash the process repeatedly.
 struct QuarantineOnPanic<'a>(&'a Rule);
 
 impl Drop for QuarantineOnPanic<'_> {
@@ -96,13 +96,13 @@ impl Drop for QuarantineOnPanic<'_> {
             self.0.quarantine();
             tracing::error!(
                 rule = self.0.name,
-                "a rule fails, and is set aside on this node; change it, or report it"
+                "rule evaluation panicked; the rule is quarantined on this node; change the rule or report a bug"
             );
         }
     }
 }
 
-/// One device at one moment, and what rules make of it.
+/// Evaluates rules for one device at one point in time.
 pub(super) struct RuleEvaluator<'a> {
     cache: &'a mut RuleEvalCache,
     key: &'a DeviceKey,
@@ -134,7 +134,7 @@ impl<'a> RuleEvaluator<'a> {
     }
 
     fn push(&mut self, event: Event) {
-        // Decided on this very state.
+        // The event was decided on exactly this state, so it should apply.
         if apply(self.state, &event, self.now).is_ok() {
             self.events.push(event);
         }
@@ -161,7 +161,7 @@ impl<'a> RuleEvaluator<'a> {
         false
     }
 
-    /// When it will have lasted for so long; `None`: it has.
+    /// When `for_ms` will have elapsed since `since`; `None` if it already has.
     fn pending_until(&self, since: Timestamp, for_ms: u64) -> Option<Timestamp> {
         let since = since.max(self.rules.restore.outage_end(self.now));
         let passed = self.steps.elapsed_ms(since, self.now);
@@ -216,7 +216,7 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// Something has come that ends a silence.
+    /// Records activity for a `silent` rule, which ends any inactivity.
     fn record_activity(&mut self, rule: &Rule) {
         let Some(track) = self.track(&rule.name) else {
             return self.start_silence_timer(rule);
@@ -226,7 +226,7 @@ impl<'a> RuleEvaluator<'a> {
             ..track.head
         };
         if rule.per.is_some() {
-            // Its group asks for that.
+            // The group evaluation reads this state.
             if head.until.is_some() || !rule.sees_all_telemetry() {
                 self.update_track(rule, RuleTimers { until: None, ..head }, None);
             }
@@ -243,12 +243,12 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// From now on the device's silence is noticed.
+    /// Starts the inactivity timer of the device.
     fn start_silence_timer(&mut self, rule: &Rule) {
         if !self.has_capacity(&rule.name) {
             return;
         }
-        // It may have been silent for long already.
+        // The device may already have been inactive for a long time.
         let last_active = self.state.telemetry.last_at.filter(|_| rule.sees_all_telemetry());
         let head = RuleTimers {
             revision: rule.revision,
@@ -267,8 +267,8 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// When the device will count as silent; `None`: it does. Devices get time to reconnect after an outage, and after
-    /// their tenant was disabled.
+    /// When the device will count as inactive; `None` if it already does. Devices get time to reconnect after an outage
+    /// and after their tenant is re-enabled.
     fn silent_from(&self, last_active: Timestamp, silent_ms: u64) -> Option<Timestamp> {
         let grace = self.pending_until(self.rules.tenant_changed, silent_ms.min(RECONNECT_GRACE_MS));
         let outages = self.outages.after(last_active);
@@ -290,18 +290,18 @@ impl<'a> RuleEvaluator<'a> {
             .collect();
         for name in due {
             match rules.get(&name) {
-                // Its alarms stay as they are: nobody can say that they are over.
+                // Its alarms do not change, because the condition can no longer be evaluated.
                 Some(rule) if rule.is_quarantined() => {}
                 Some(rule) => {
                     let _guard = QuarantineOnPanic(rule);
                     self.process_rule_timers(rule);
                 }
-                None => self.detach_rule(&name, "its rule is gone"),
+                None => self.detach_rule(&name, "the rule was deleted or turned off"),
             }
         }
     }
 
-    /// What time has brought to one rule.
+    /// Processes the due timers of one rule.
     fn process_rule_timers(&mut self, rule: &Rule) {
         match rule.window {
             _ if rule.time.is_some() => self.advance_event_time(rule),
@@ -340,7 +340,7 @@ impl<'a> RuleEvaluator<'a> {
             }
         }
         match self.alarm(&rule.name).cloned() {
-            // The watermark ends its hold.
+            // The watermark ends the hold of an event-time rule.
             Some(alarm) if alarm.raised_at.is_none() && rule.time.is_some() => {}
             Some(alarm) if alarm.raised_at.is_none() => {
                 let verdict = RuleVerdict {
@@ -372,7 +372,7 @@ impl<'a> RuleEvaluator<'a> {
         )
     }
 
-    /// Whom rules concern may have changed, and so may the rules.
+    /// Re-checks which rules apply to the device, after a change to the device or to the rules.
     fn refresh_applicable_rules(&mut self) {
         let rules = self.rules;
         let is_enabled = matches!(&self.state.registration, Some(known) if known.status == RegistrationStatus::Enabled);
@@ -390,10 +390,8 @@ impl<'a> RuleEvaluator<'a> {
             let reason = match (&applicable, index) {
                 (None, Some(index)) if is_group(&self.key.device) && rules.all[index].per.is_some() => continue,
                 (None, _) if !is_group(&self.key.device) => "the device was deleted",
-                (None, _) | (_, None) => "its rule is gone",
-                (Some(applicable), Some(index)) if !applicable[index] => {
-                    "the rule does not concern the device any more"
-                }
+                (None, _) | (_, None) => "the rule was deleted or turned off",
+                (Some(applicable), Some(index)) if !applicable[index] => "the rule no longer applies to the device",
                 (_, Some(index)) if rules.all[index].silent_ms.is_some() && !is_enabled => "the device is disabled",
                 (_, Some(index)) if groups.as_ref().is_some_and(|groups| groups[index] != group) => {
                     "the device is in another group"
@@ -412,7 +410,7 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// The rule has nothing to do with the device any more.
+    /// Ends the alarm and removes the state of a rule that no longer applies to the device.
     pub fn detach_rule(&mut self, name: &str, reason: &str) {
         if let Some(mut alarm) = self.alarm(name).cloned() {
             alarm.ended_at = Some(self.now);
@@ -431,7 +429,7 @@ impl<'a> RuleEvaluator<'a> {
         })));
     }
 
-    /// What a verdict does to the rule's alarm.
+    /// Advances the rule's alarm according to a verdict.
     pub fn apply_verdict(&mut self, rule: &Rule, verdict: RuleVerdict) {
         let now = verdict.at.unwrap_or(self.now);
         let open = self.alarm(&rule.name);
@@ -513,7 +511,8 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// Who is told: whoever hears that an alarm was raised also hears of its end.
+    /// The notifications for a transition. Every destination that was notified of the raise is also notified of the
+    /// clear.
     fn owed(&self, rule: &str, alarm: &Alarm, change: AlarmTransition) -> Vec<PendingNotification> {
         if alarm.shadow {
             return Vec::new();
@@ -567,7 +566,8 @@ impl<'a> RuleEvaluator<'a> {
                 to: to.into(),
                 change,
                 alarm: Box::new(Alarm {
-                    // Alertmanager identifies an alert by its severity too, so the former ones have to be resolved.
+                    // Alertmanager also identifies an alert by its severity, so alerts with earlier severities must be
+                    // resolved.
                     steps: alarm
                         .steps
                         .iter()
@@ -582,7 +582,7 @@ impl<'a> RuleEvaluator<'a> {
         owed.collect()
     }
 
-    /// Notes what is remembered, and when it has to be looked at again, unless that was known.
+    /// Emits the rule's new state and next due time, unless nothing changed.
     fn update_track(&mut self, rule: &Rule, mut head: RuleTimers, panes: Option<(Timestamp, Option<Pane>)>) {
         head.due = self.due(rule, &head);
         let is_known = self.track(&rule.name).is_some_and(|track| track.head == head);
@@ -600,7 +600,7 @@ impl<'a> RuleEvaluator<'a> {
         })));
     }
 
-    /// In which the rule counts the device.
+    /// The device's group under this rule.
     fn group(&mut self, rule: &Rule) -> Option<Box<str>> {
         let index = self
             .rules
@@ -638,7 +638,7 @@ impl<'a> RuleEvaluator<'a> {
             .into_iter()
             .flatten()
             .min()?;
-        // To look too early does no harm, and each message would move it otherwise.
+        // Keep an earlier due time: an early check is harmless, and otherwise every message would move it.
         Some(match head.due {
             Some(scheduled) if now < scheduled && scheduled <= earliest => scheduled,
             _ => earliest,
@@ -654,7 +654,7 @@ mod tests {
     use crate::device::{TwinSection, TwinSectionChanged};
     use crate::id::{DeviceId, TenantId};
 
-    /// Time goes on for a pending alarm, and for one of a rule that has failed it does not.
+    /// A pending alarm of a quarantined rule is not raised when its hold time elapses.
     #[test]
     fn quarantined_rule_leaves_alarms_unchanged() {
         let text = r#"{"on":"twin","raise":"section = 'tags'","hold":"10s"}"#;

@@ -1,7 +1,8 @@
-//! Rules over groups: all devices that have the same value somewhere are looked at together.
+//! Group rules: all devices with the same value of a field are evaluated together.
 //!
-//! Each device remembers its own part of the window. Somebody adds them up when it has ended, judges them here, and tells
-//! the verdict to the actor that stands for the group: there the alarm lives as any other does.
+//! Each device stores its own part of the window. When the window ends, the cluster merges the parts, evaluates them
+//! with this module, and sends the verdict to the actor that represents the group. That actor manages the alarm like
+//! any other.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
@@ -16,27 +17,27 @@ use crate::id::DeviceId;
 use crate::sums::RunningStats;
 use crate::time::Timestamp;
 
-/// Begins the ids of actors that stand for groups; no device may be made with such a one.
+/// Id prefix of the actors that represent groups. Devices cannot be created with it.
 const ID_PREFIX: &str = "@group-";
 
-/// What was seen of a group.
+/// The result of evaluating a rule for one group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupVerdict {
     pub rule: String,
     pub group: String,
-    /// `None`: it cannot be said.
+    /// `None` if the condition evaluated to NULL.
     pub raise: Option<bool>,
     pub clear: bool,
     pub values: String,
-    /// No device is in it any more.
+    /// The group no longer has any devices.
     pub is_gone: bool,
 }
 
-/// A rule's window that has ended, as whoever adds up its groups asks for it.
+/// Identifies a finished window of a group rule in a request to aggregate it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupWindow {
     pub rule: String,
-    /// Of the rule's definition.
+    /// Revision of the rule's definition.
     pub revision: u64,
     pub from: Timestamp,
     pub to: Timestamp,
@@ -44,21 +45,21 @@ pub struct GroupWindow {
     aggregate_count: u32,
 }
 
-/// The actor of a rule's group.
+/// The id of the actor that represents a rule's group.
 pub fn id_of(rule: &str, group: &str) -> DeviceId {
     let digits = digest(format!("{rule}/{group}").as_bytes());
-    DeviceId::parse(&format!("{ID_PREFIX}{digits}")).expect("letters and digits")
+    DeviceId::parse(&format!("{ID_PREFIX}{digits}")).expect("the id contains only valid characters")
 }
 
 pub fn is_group(id: &DeviceId) -> bool {
     id.as_str().starts_with(ID_PREFIX)
 }
 
-/// The devices of one of a rule's groups, as a condition.
+/// A filter expression that selects the devices of a rule's group.
 pub fn group_filter(rule: &Rule, group: &str) -> Option<String> {
     let per = rule.per.as_ref()?;
     let mut condition = format!("{per} = '{}'", group.replace('\'', "''"));
-    // The text 7 and the number are one group.
+    // The text `'7'` and the number 7 belong to the same group.
     let is_plain = matches!(serde_json::from_str(group), Ok(Json::Number(_) | Json::Bool(_)));
     if is_plain && per.root.is_document() {
         condition = format!("({condition} OR {per} = {group})");
@@ -71,14 +72,14 @@ pub fn group_filter(rule: &Rule, group: &str) -> Option<String> {
     })
 }
 
-/// When the next of a rule's windows is judged.
+/// When the next window of a rule is evaluated.
 pub(super) fn next_evaluation_after(rule: &Rule, at: Timestamp) -> Timestamp {
     let (_, hop_ms, delay_ms) = rule.group_times();
     GroupWindow::latest(rule, at).to.plus_millis(hop_ms + delay_ms)
 }
 
 impl GroupWindow {
-    /// The last one that can be judged.
+    /// The latest window that is ready for evaluation.
     pub fn latest(rule: &Rule, now: Timestamp) -> Self {
         let (size_ms, hop_ms, delay_ms) = rule.group_times();
         let to = Timestamp(now.minus_millis(delay_ms).0 / hop_ms * hop_ms);
@@ -93,13 +94,14 @@ impl GroupWindow {
         }
     }
 
-    /// The one after the window that ends at `end`.
+    /// The window after the one that ends at `end`.
     pub fn after(rule: &Rule, end: Timestamp) -> Self {
         let (_, hop_ms, delay_ms) = rule.group_times();
         Self::latest(rule, end.plus_millis(hop_ms + delay_ms))
     }
 
-    /// A device's group, and what it adds there, in the order of what the rule gathers; nothing: it was not heard.
+    /// A device's group and its partial aggregates, in the order of the rule's aggregates. The list is empty if the
+    /// device sent nothing in the window.
     pub fn partial_aggregates<'a>(&self, tracks: &'a DeviceRuleState) -> Option<(&'a str, Vec<Option<RunningStats>>)> {
         let track = tracks.get(&self.rule)?;
         let group = track.group.as_deref()?;
@@ -113,13 +115,13 @@ impl GroupWindow {
         }
         let is_within = |pane: &&Pane| self.from <= pane.begin && pane.begin < self.to;
         let panes = track.panes.iter().filter(is_within);
-        // What was gathered for another definition is about something else.
+        // Panes of another revision are not comparable.
         let panes = panes.filter(|_| track.head.revision == self.revision);
         Some((group, panes.fold(Vec::new(), |all, pane| merged(all, &pane.sums))))
     }
 }
 
-/// What two parts of a group say together.
+/// Merges two partial aggregates of a group.
 pub fn merged(mut all: Vec<Option<RunningStats>>, other: &[Option<RunningStats>]) -> Vec<Option<RunningStats>> {
     if all.is_empty() {
         return other.to_vec();
@@ -153,7 +155,7 @@ impl GroupVerdict {
         }
     }
 
-    /// Nobody is in it.
+    /// The verdict for a group that has no devices left.
     pub fn gone(rule: &str, group: &str) -> Self {
         Self {
             rule: rule.to_owned(),

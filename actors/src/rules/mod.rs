@@ -1,8 +1,9 @@
-//! Rules that people write for their devices: what raises an alarm, what clears it, and what happens then.
+//! User-defined rules: the conditions that raise and clear alarms, and the actions that follow.
 //!
-//! A rule runs in the device's own actor, in the commit that stores what it looks at: message, window and alarm are one
-//! entry of the log (`docs/adr/0064`). [`Rule`] is what was written, [`RuleState`] what a rule remembers of a device,
-//! [`evaluate_rules`] the step from one to the next. Pure: replicas apply what was decided and know no rules.
+//! A rule is evaluated in the device's actor, in the commit that stores its input, so the message, the window state and
+//! the alarm share one log entry (`docs/adr/0064`). [`Rule`] is the compiled definition, [`RuleState`] is a rule's
+//! state for one device, and [`evaluate_rules`] advances that state. The module is pure. Replicas apply the resulting
+//! events and never evaluate rules.
 
 mod action;
 mod alarm;

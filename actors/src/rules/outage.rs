@@ -1,4 +1,4 @@
-//! Times in which the cluster could not receive a device's messages, so that its silence proves nothing
+//! Periods in which the cluster could not receive a device's messages, and which must not count as device inactivity
 //! (`docs/adr/0080`).
 
 use super::RECONNECT_GRACE_MS;
@@ -6,7 +6,7 @@ use crate::time::Timestamp;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outage {
-    /// 0: there was none.
+    /// 0 if there was no outage.
     pub end: Timestamp,
     pub duration_ms: u64,
 }
@@ -17,21 +17,21 @@ impl Outage {
         duration_ms: 0,
     };
 
-    /// How long after the end no silence alarm is raised: as long as the outage lasted, and long enough to reconnect,
-    /// but no longer than the rule itself waits.
+    /// How long after the outage no inactivity alarm is raised: the length of the outage, at least the reconnect grace
+    /// period, and at most the rule's own duration.
     pub fn grace_ms(&self, silent_ms: u64) -> u64 {
         self.duration_ms.max(RECONNECT_GRACE_MS).min(silent_ms)
     }
 }
 
-/// What the leader of a shard knows of recent outages.
+/// The recent outages known to the leader of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecentOutages {
-    /// The change of leader by which it began to serve.
+    /// The leader change that made this node the leader.
     pub takeover: Outage,
-    /// A time in which it knew no leader of the shard.
+    /// A period in which this node knew no leader of the shard.
     pub leaderless: Outage,
-    /// The time before its process started.
+    /// The downtime before this process started.
     pub downtime: Outage,
 }
 
@@ -48,7 +48,7 @@ impl RecentOutages {
         self.after(from).filter(overlaps).map(|outage| outage.end).max()
     }
 
-    /// Those that ended after `heard_at`.
+    /// The outages that ended after `last_active`.
     pub fn after(&self, last_active: Timestamp) -> impl Iterator<Item = Outage> {
         let all = [self.takeover, self.leaderless, self.downtime];
         all.into_iter().filter(move |outage| outage.end > last_active)

@@ -1,4 +1,4 @@
-//! What devices are asked because of rules, by people and by nodes.
+//! Rule-related requests to a device actor, from operators and from other nodes.
 
 use std::sync::Arc;
 
@@ -11,17 +11,17 @@ use crate::device::{DeviceState, Event, Policy, Refusal};
 use crate::id::DeviceKey;
 use crate::time::Timestamp;
 
-/// What a device is asked because of rules.
+/// A rule-related request to a device actor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RuleRequest {
-    /// Time may have brought something, or there are other rules.
+    /// Re-evaluates the device because a timer may be due or the rules have changed.
     Reevaluate,
     Acknowledge {
         rule: String,
         by: String,
         note: String,
     },
-    /// Nobody is told of the alarm until then.
+    /// Suppresses notifications for the alarm until `until`.
     Snooze {
         rule: String,
         until: Timestamp,
@@ -29,24 +29,24 @@ pub enum RuleRequest {
         note: String,
     },
     Settle(NotificationOutcome),
-    /// To the actor that stands for a group.
+    /// Sent to the actor that represents a group.
     Group(GroupVerdict),
-    /// Ends the alarm by hand. From [`crate::level::Level::ALARM_EDITS`] on, like the next.
+    /// Clears the alarm manually. Requires [`crate::level::Level::ALARM_EDITS`], as does `ApplyEdits`.
     Clear {
         rule: String,
         by: String,
         note: String,
     },
-    /// As `Reevaluate`; raised alarms also take the severity and the destinations of their edited rules.
+    /// Like `Reevaluate`, but raised alarms also adopt the severity and destinations of their edited rules.
     ApplyEdits,
     /// As `Group`, with the end of the window. From [`crate::level::Level::GROUP_EVENT_TIME`] on.
     GroupAt(GroupVerdict, Timestamp),
 }
 
-/// What `ask` changes; see [`follow`] for what time does.
+/// Returns the events for `request`. Timers are handled by [`follow`].
 ///
 /// # Errors
-/// There is no such alarm.
+/// Fails if the alarm or the notification does not exist.
 pub fn decide(
     request: &RuleRequest,
     (key, state): (&DeviceKey, &DeviceState),
@@ -60,7 +60,8 @@ pub fn decide(
                 .rules
                 .as_deref()
                 .is_some_and(|tracks| tracks.contains_any(settled));
-            // People ask for one by its number; the others tell what they have done.
+            // Operators replay or drop a notification by number, so it must exist. The other variants only report
+            // delivery results.
             if !known
                 && matches!(
                     settled,
@@ -132,7 +133,7 @@ fn evaluate_group(
     now: Timestamp,
 ) -> Vec<Event> {
     let rules = policy.rules.for_tenant(key.tenant);
-    // Whoever knows of it first tells others, again and again.
+    // This node may not know the rule yet. The sender retries the verdict.
     let Some((rules, rule)) = rules.and_then(|rules| Some((rules, rules.get(&verdict.rule)?))) else {
         return Vec::new();
     };

@@ -1,6 +1,6 @@
-//! Which state of a rule's earlier revisions still holds after an edit (`docs/adr/0080`).
+//! Determines whether the state of a rule's earlier revisions is still valid after an edit (`docs/adr/0080`).
 //!
-//! A node knows only the revisions that it has read since it started.
+//! A node knows only the revisions that it has loaded since it started.
 
 use std::borrow::Cow;
 
@@ -10,7 +10,7 @@ use crate::expr::Expr;
 use crate::level::Level;
 use crate::time::Timestamp;
 
-/// Earlier revisions that a rule remembers.
+/// Maximum number of earlier revisions that a rule records.
 const PREDECESSORS_MAX: usize = 16;
 
 impl Rule {
@@ -30,19 +30,19 @@ impl Rule {
         self
     }
 
-    /// Whether windows and timers of that revision mean the same in this one; `None`: the revision is unknown.
+    /// Whether the windows and timers of `revision` are valid for this revision; `None` if `revision` is unknown.
     pub fn shares_state_with(&self, revision: u64) -> Option<bool> {
         let mut known = self.predecessors.iter().copied().chain([(self.revision, true)]);
         known.find(|(known, _)| *known == revision).map(|(_, is_same)| is_same)
     }
 
-    /// Whether the track may have to be brought up to date, given that all tracks were at definitions version `checked`.
-    /// A track that holds only an alarm names no revision.
+    /// Whether `track` may need migration, given that all rule state was current at definitions version `checked`.
+    /// State that contains only an alarm has no revision.
     pub fn may_be_newer_than(&self, track: &RuleState, checked: u64) -> bool {
         (1..self.revision).contains(&track.head.revision) || track.alarm.is_some() && self.revision > checked
     }
 
-    /// The feature level from which every node can parse its expressions.
+    /// The feature level that is required to parse the rule's expressions.
     pub fn expression_level(&self) -> Level {
         let conditions = [&self.device_filter, &self.message_filter, &self.raise, &self.clear]
             .into_iter()
@@ -60,15 +60,15 @@ impl Rule {
             && self.late_ms == other.late_ms
             && self.time == other.time
             && (self.time.is_none() || self.uses_previous == other.uses_previous)
-            // The reorder buffer of a rule without a window holds the values that its alarms show.
+            // The reorder buffer of a rule without a window stores the values that its alarms report.
             && (self.time.is_none() || self.window != RuleWindow::None || self.reported_values == other.reported_values)
             && self.silent_ms.is_some() == other.silent_ms.is_some()
     }
 }
 
 impl GroupWindow {
-    /// The same window at the revision of a device's track, if an edit between the two kept the sums. Devices migrate
-    /// one by one, and a group must not be evaluated by a part of them.
+    /// The same window at the revision of a device's rule state, if the edits between the two preserved the aggregates.
+    /// Devices migrate one by one, and a group must not be evaluated from only some of them.
     pub fn across_edits(&self, rule: Option<&Rule>, tracks: &DeviceRuleState) -> Cow<'_, Self> {
         let is_shared = |revision| rule.and_then(|rule| rule.shares_state_with(revision)) == Some(true);
         match tracks.get(&self.rule).map(|track| track.head.revision) {

@@ -1,4 +1,4 @@
-//! All rules of all tenants, as the node that decides knows them. Handed to decisions, never to `apply`.
+//! The rules of all tenants, as known to the deciding node. They are passed to decisions, never to `apply`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -9,40 +9,40 @@ use crate::id::TenantId;
 use crate::restore::RestoreState;
 use crate::time::Timestamp;
 
-/// Tables by name: what a row is looked up by, and its columns.
+/// Lookup tables by name, each with its key field and columns.
 pub type Tables = BTreeMap<String, Arc<LookupTable>>;
 
 #[derive(Clone, Debug, Default)]
 pub struct RuleSet {
-    /// Tells one from another.
+    /// Distinguishes rule sets; equality compares only this.
     pub version: u64,
-    /// The version of all definitions that it was read from.
+    /// Version of the definitions that this set was built from.
     pub definitions_version: u64,
     /// The node's catalog is not confirmed, so it may lack the newest rules.
     pub is_behind: bool,
-    /// Disabled tenants. Their rules are not evaluated, and their alarms stay as they are.
+    /// Disabled tenants. Their rules are not evaluated, and their alarms do not change.
     pub disabled: BTreeSet<TenantId>,
     tenants: BTreeMap<TenantId, Arc<TenantRules>>,
     restore: RestoreState,
 }
 
-/// The rules of one tenant, in the order of their names.
+/// The rules of one tenant, sorted by name.
 #[derive(Debug, Default)]
 pub struct TenantRules {
     pub version: u64,
     pub all: Vec<Arc<Rule>>,
     pub tables: Tables,
-    /// When the tenant was last changed, and so perhaps enabled again.
+    /// When the tenant was last updated, which may have re-enabled it.
     pub tenant_changed: Timestamp,
     pub restore: RestoreState,
-    /// What of a twin they look at.
+    /// The twin members that the rules read.
     pub(super) members: TwinProjection,
-    /// Members of a message's body that they look at; `None`: all of it.
+    /// The members of a message body that the rules read; `None` means the entire body.
     pub(super) body: Option<Vec<String>>,
 }
 
 impl RuleSet {
-    /// What cannot be read is left out: another version has written it.
+    /// Builds a rule set without tables. Callers omit rules that they cannot parse, which another version wrote.
     pub fn new(version: u64, rules: impl IntoIterator<Item = (TenantId, Arc<Rule>)>) -> Self {
         Self::with_tables(version, rules, BTreeMap::new())
     }
@@ -70,12 +70,12 @@ impl RuleSet {
         }
     }
 
-    /// Sets the restore state of a book that was just built and is not shared yet.
+    /// Sets the restore state of a rule set that was just built and is not shared yet.
     #[must_use]
     pub fn with_restore(mut self, restore: RestoreState) -> Self {
         self.restore = restore;
         for rules in self.tenants.values_mut() {
-            Arc::get_mut(rules).expect("the book is not shared yet").restore = restore;
+            Arc::get_mut(rules).expect("the rule set is not shared yet").restore = restore;
         }
         self
     }
@@ -88,7 +88,7 @@ impl RuleSet {
         self.tenants.get(&tenant)
     }
 
-    /// Whether a device remembers a rule that may be missing here only because the book is behind.
+    /// Whether a device has state for a rule that may be missing only because this rule set is out of date.
     pub fn may_be_missing_rule(&self, tenant: TenantId, tracks: Option<&DeviceRuleState>) -> bool {
         let is_unknown = |track: &RuleState| {
             self.for_tenant(tenant)
@@ -102,7 +102,7 @@ impl RuleSet {
         self.tenants.iter().map(|(tenant, rules)| (*tenant, rules))
     }
 
-    /// Sets [`TenantRules::tenant_changed`] in a book that is not shared yet.
+    /// Sets [`TenantRules::tenant_changed`] in a rule set that is not shared yet.
     pub fn set_tenant_changed(&mut self, tenant: TenantId, at: Timestamp) {
         if let Some(rules) = self.tenants.get_mut(&tenant).and_then(Arc::get_mut) {
             rules.tenant_changed = at;
@@ -123,7 +123,7 @@ impl PartialEq for RuleSet {
 impl Eq for RuleSet {}
 
 impl TenantRules {
-    /// Of a tenant that has none.
+    /// The rules of a tenant that has none.
     pub fn none() -> &'static Self {
         static NONE: LazyLock<TenantRules> = LazyLock::new(TenantRules::default);
         &NONE
@@ -131,7 +131,7 @@ impl TenantRules {
 
     pub fn new(version: u64, all: Vec<Arc<Rule>>, tables: Tables) -> Self {
         let mut names: Vec<_> = all.iter().flat_map(|rule| rule.names()).collect();
-        // Rows of tables are looked up by what stands in a twin.
+        // Table rows are looked up by twin values, so those members must be read too.
         names.extend(tables.values().filter_map(|table| table.key.clone()));
         let body = Rule::body_members(&names);
         Self {

@@ -1,4 +1,5 @@
-//! What rules remember of a device. Order of variants and fields is the stored format: append only.
+//! Per-device rule state: windows, timers, alarms and notifications. The order of variants and fields is part of the
+//! storage format: append only.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,58 +11,60 @@ use crate::id::DeviceKey;
 use crate::sums::RunningStats;
 use crate::time::Timestamp;
 
-/// Notices that a device has not got rid of; beyond, the newest takes the place of one of the same alarm.
+/// Maximum pending notifications per device. When full, a new notification replaces the newest one of the same rule and
+/// action.
 const PENDING_MAX: usize = 64;
-/// Notices that nobody took; the oldest give way.
+/// Maximum dead-lettered notifications per device; the oldest are evicted.
 const DEAD_MAX: usize = 32;
-/// Alarms of a device that are told after their end; the oldest give way.
+/// Maximum ended alarms retained per device; the oldest are evicted.
 const ENDED_MAX: usize = 32;
 
-/// Has a row of its own.
+/// All rule state of one device. Stored in its own row.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeviceRuleState {
-    /// In the order in which their rules met the device.
+    /// In the order in which the rules first stored state for the device.
     pub all: Vec<RuleState>,
-    /// Oldest first.
+    /// Pending notifications, oldest first.
     pub pending: Vec<PendingNotification>,
     pub dead: Vec<DeadNotification>,
-    /// Alarms that have ended and are still told, by rule and number; oldest first.
+    /// Ended alarms that are still retained, by rule and number; oldest first.
     pub ended: Vec<(Box<str>, u64)>,
-    /// The number that a notice was given last.
+    /// The most recently assigned notification number.
     pub last_notification_number: u64,
 }
 
-/// What one rule remembers.
+/// The state of one rule for one device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RuleState {
     pub rule: Box<str>,
-    /// In which the rule counts the device, if it is about groups.
+    /// The device's group, if this is a group rule.
     pub group: Option<Box<str>>,
     pub head: RuleTimers,
     /// Oldest first.
     pub panes: Vec<Pane>,
-    /// If it has not ended.
+    /// The open alarm, if any.
     pub alarm: Option<Box<Alarm>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleTimers {
-    /// Of the definition that the windows are of.
+    /// Revision of the definition that the panes belong to.
     pub revision: u64,
-    /// Event-time rules use this and `until` as the modules of `judge` describe.
+    /// Event-time rules use this and `until` as described in the submodules of `evaluator`.
     pub began_at: Timestamp,
-    /// When something came that concerns the rule.
+    /// When the rule last received a matching event.
     pub last_input_at: Option<Timestamp>,
-    /// The newest time that the device itself gave.
+    /// The newest event time reported by the device.
     pub newest: Option<Timestamp>,
-    /// When the window ends that is judged next.
+    /// The end of the next window to evaluate.
     pub until: Option<Timestamp>,
-    /// When time may bring something.
+    /// When the rule's next timer is due.
     pub due: Option<Timestamp>,
     pub untimely: MistimedCounts,
 }
 
-/// How many messages came too late for their window, and how many bore a time too far ahead. Stored as one number.
+/// Counts of messages that were too late for their window, or whose time was too far in the future. Stored as one
+/// `u64`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u64", into = "u64")]
 pub struct MistimedCounts {
@@ -84,43 +87,43 @@ impl From<MistimedCounts> for u64 {
     }
 }
 
-/// A part of a window.
+/// A time slice of a window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Pane {
     pub begin: Timestamp,
-    /// In the order of what the rule gathers; `None`: there was no number.
+    /// In the order of the rule's aggregates; `None` if there was no numeric value.
     pub sums: Vec<Option<RunningStats>>,
 }
 
-/// What a rule remembers is something else than before.
+/// Event that updates the state of one rule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RuleStateUpdate {
     pub rule: Box<str>,
-    /// `None`: it remembers nothing any more.
+    /// `None` deletes the state.
     pub head: Option<RuleTimers>,
-    /// Panes that begin before are gone.
+    /// Panes that start before this time are deleted.
     pub from: Timestamp,
-    /// Takes the place of the one that begins with it.
+    /// Inserted, replacing any pane with the same start.
     pub pane: Option<Pane>,
-    /// As in [`RuleState`].
+    /// See [`RuleState`].
     pub group: Option<Box<str>>,
 }
 
-/// Somebody has to be told of an alarm, or something is to be done outside of the device.
+/// A pending notification of an alarm, or another action that runs outside the device's commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingNotification {
-    /// Of the device, and never given twice.
+    /// Per-device sequence number; never reused.
     pub number: u64,
     pub at: Timestamp,
     pub rule: Box<str>,
     pub revision: u64,
-    /// The place of what is to be done among what the rule does: first `then`, then `after`.
+    /// Index of the action in the rule: first `then`, then `after`.
     pub action: u8,
-    /// Kind and name of a destination, as `webhook/pager`; a job, as `job/3fa9…`; empty: the device itself.
+    /// The target: a destination (`webhook/pager`), a job (`job/3fa9…`), or empty for the device itself.
     pub to: Box<str>,
     pub change: AlarmTransition,
     pub alarm: Box<Alarm>,
-    /// Notices of the same alarm in whose place it stands.
+    /// The number of earlier notifications that this one replaced.
     pub merged: u32,
 }
 
@@ -129,7 +132,7 @@ impl PendingNotification {
         self.to.starts_with(JOB_PREFIX)
     }
 
-    /// The same however often somebody is told, and of no other notice.
+    /// A unique id that is stable across delivery attempts.
     pub fn id(&self, device: &DeviceKey) -> String {
         let (alarm, number) = (&self.alarm, self.number);
         let what = format!("{}/{}/{}/{}", device.tenant.0, device.device, self.rule, alarm.since.0);
@@ -138,7 +141,7 @@ impl PendingNotification {
     }
 }
 
-/// A notice that nobody took.
+/// A dead-lettered notification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadNotification {
     pub notification: PendingNotification,
@@ -146,18 +149,19 @@ pub struct DeadNotification {
     pub reason: String,
 }
 
-/// What became of notices.
+/// The outcome of notifications, by number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NotificationOutcome {
-    /// They arrived.
+    /// Delivered.
     Sent(Vec<u64>),
-    /// Nobody will take them.
+    /// Delivery failed permanently, with the reason.
     Died(Vec<u64>, String),
-    /// They are owed again.
+    /// Moved from the dead letters back to the pending queue.
     Replayed(Vec<u64>),
-    /// Nobody wants to know.
+    /// Deleted from the dead letters.
     Dropped(Vec<u64>),
-    /// They were given up before they were tried, and have not left after all: owed again, for the rest of their time.
+    /// Dead-lettered before the delivery attempt and then not sent. They are pending again with their original
+    /// deadline.
     Unsent(Vec<u64>),
 }
 
@@ -166,15 +170,15 @@ impl DeviceRuleState {
         self.all.iter().find(|track| &*track.rule == rule)
     }
 
-    /// When time may bring something to a rule.
+    /// When the earliest rule timer is due.
     pub fn due(&self) -> Option<Timestamp> {
         self.all.iter().filter_map(|track| track.head.due).min()
     }
 
-    /// Since when somebody has to be told something.
+    /// The time of the oldest pending notification.
     pub fn pending_since(&self) -> Option<Timestamp> {
         let pending = self.pending.first().map(|pending| pending.at);
-        // Those that are dead wait for people.
+        // Dead letters wait for an operator and are never due.
         pending.or_else(|| (!self.dead.is_empty()).then_some(NEVER))
     }
 
@@ -191,7 +195,7 @@ impl DeviceRuleState {
         }
     }
 
-    /// The ended alarm that is told no longer once the event has happened, by rule and number.
+    /// The ended alarm that `event` evicts, by rule and number.
     pub fn evicted_by(&self, event: &Event) -> Option<(Box<str>, u64)> {
         let Event::AlarmChanged(changed) = event else {
             return None;
@@ -200,7 +204,7 @@ impl DeviceRuleState {
         self.ended.first().filter(|_| is_full).cloned()
     }
 
-    /// About how much memory it takes.
+    /// Approximate memory usage.
     pub fn heap_bytes(&self) -> usize {
         let panes = self.all.iter().flat_map(|track| &track.panes);
         let panes: usize = panes.map(|pane| size_of_val(&*pane.sums)).sum();
@@ -208,7 +212,7 @@ impl DeviceRuleState {
         size_of::<Self>() + panes + alarms * 2 * size_of::<Alarm>() + size_of_val(&*self.ended)
     }
 
-    /// The device is gone, and with it what there was to tell of it.
+    /// Drops the ended alarms of a deleted device.
     pub(crate) fn clear_ended(&mut self) {
         self.ended.clear();
     }
@@ -307,7 +311,7 @@ impl DeviceRuleState {
                     std::mem::take(&mut self.dead).into_iter().partition(is_selected);
                 self.dead = dead;
                 self.pending.extend(requeued.into_iter().map(|dead| match outcome {
-                    // From now on they have as much time as new ones.
+                    // Replayed notifications get a full delivery period, like new ones.
                     NotificationOutcome::Replayed(_) => PendingNotification {
                         at,
                         ..dead.notification
@@ -319,5 +323,5 @@ impl DeviceRuleState {
     }
 }
 
-/// Beyond every moment at which something is due.
+/// A time later than any real due time.
 pub(crate) const NEVER: Timestamp = Timestamp(u64::MAX / 4);

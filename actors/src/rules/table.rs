@@ -1,4 +1,4 @@
-//! Reference tables: values that rules look up by what a device is.
+//! Lookup tables: reference values that rules select by a device field.
 
 use std::collections::BTreeMap;
 
@@ -6,27 +6,28 @@ use serde_json::{Map, Value as Json};
 
 use crate::expr::{ExprDialect, ExprValue, FieldPath};
 
-/// Column numbers with their values. A map for each row would need several times the memory.
+/// Column indexes with their values. A map per row would need several times the memory.
 type Cells = Box<[(usize, Json)]>;
 
-/// One column names what rows are looked up by, as `tags.model`; without one, the table is a single row for all.
+/// A lookup table. The key column is named after a device field, such as `tags.model`. A table without a key column has
+/// a single row that applies to all devices.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LookupTable {
     pub(super) key: Option<FieldPath>,
-    /// By the value of the key as JSON writes it.
+    /// Rows by the JSON text of their key.
     rows: BTreeMap<String, Cells>,
     columns: BTreeMap<String, usize>,
-    /// The text keys that a device's number or boolean also finds, such as "2.50" for 2.5.
+    /// Maps a number or boolean to the text key that it also matches, such as 2.5 to "2.50".
     aliases: BTreeMap<String, String>,
 }
 
 impl LookupTable {
     pub const ROWS_MAX: usize = 50_000;
-    /// As JSON without white space.
+    /// Maximum size as JSON without white space.
     pub const BYTES_MAX: usize = 4 << 20;
 
     /// # Errors
-    /// Names the limit.
+    /// Fails if `count` exceeds the row limit.
     pub fn check_rows(count: usize) -> Result<(), String> {
         match count > Self::ROWS_MAX {
             true => Err(format!("the table has more than the limit of {} rows", Self::ROWS_MAX)),
@@ -35,7 +36,7 @@ impl LookupTable {
     }
 
     /// # Errors
-    /// Names the limit.
+    /// Fails if `count` exceeds the size limit.
     pub fn check_bytes(count: usize) -> Result<(), String> {
         match count > Self::BYTES_MAX {
             true => Err(format!(
@@ -47,18 +48,22 @@ impl LookupTable {
         }
     }
 
-    /// Whether rows are looked up by a column of this name.
+    /// Whether a column of this name is a key column.
     pub fn is_key(column: &str) -> bool {
         key(column).is_some()
     }
 
+    /// Parses a JSON array of objects, or a single object.
+    ///
     /// # Errors
-    /// Says what is wrong with the text: a JSON array of objects, or one object.
+    /// Describes the invalid row or column.
     pub fn parse(text: &str) -> Result<Self, String> {
         let rows = match serde_json::from_str(text) {
             Ok(Json::Object(row)) => vec![Json::Object(row)],
             Ok(Json::Array(rows)) => rows,
-            Ok(_) => return Err("a table is a list of rows, each with its columns by name".to_owned()),
+            Ok(_) => {
+                return Err("a table must be a list of rows, each an object of column names and values".to_owned())
+            }
             Err(error) => return Err(error.to_string()),
         };
         Self::check_rows(rows.len())?;
@@ -70,26 +75,28 @@ impl LookupTable {
         if keys.len() > 1 {
             let names: Vec<&str> = keys.iter().map(|(name, _)| name.as_str()).collect();
             return Err(format!(
-                "columns {} are all names of a device, and rows are looked up by one",
+                "columns {} are all device fields, but a table can have only one key column",
                 names.join(", ")
             ));
         }
         let key = keys.into_iter().next();
         if key.is_none() && rows.len() > 1 {
             return Err(
-                "no column says which devices a row is for; name one as a value of devices, such as id or tags.model"
+                "the table has no key column; name one column after a device field, such as id or tags.model"
                     .to_owned(),
             );
         }
         let (mut by_key, mut columns, mut aliases) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for (number, row) in (1..).zip(rows) {
             let Json::Object(mut row) = row else {
-                return Err(format!("row {number} is no object"));
+                return Err(format!("row {number} is not an object"));
             };
             let label = match &key {
                 None => String::new(),
                 Some((name, _)) => match row.remove(name) {
-                    None | Some(Json::Null) => return Err(format!("row {number} has nothing in {name}")),
+                    None | Some(Json::Null) => {
+                        return Err(format!("row {number} has no value in the key column {name}"))
+                    }
                     Some(value) => {
                         let label = ExprValue::of_json(Some(&value)).to_json();
                         if let Some(alias) = value.as_str().and_then(alias) {
@@ -104,7 +111,7 @@ impl LookupTable {
                 (*columns.entry(name).or_insert(next), value)
             });
             if by_key.insert(label.clone(), cells.collect::<Cells>()).is_some() {
-                return Err(format!("row {number} is for {label}, as another one before it is"));
+                return Err(format!("row {number} has the duplicate key {label}"));
             }
         }
         Ok(Self {
@@ -115,10 +122,10 @@ impl LookupTable {
         })
     }
 
-    /// The value in a column, for whom the key has this value.
+    /// The value of `column` in the row for `key`.
     pub(super) fn value(&self, key: Option<&ExprValue<'_>>, column: &str) -> ExprValue<'_> {
         let label = key.map(ExprValue::to_json).unwrap_or_default();
-        // Spreadsheets do not tell the text 7 from the number.
+        // Spreadsheets do not distinguish the text `7` from the number 7.
         let other = || match label.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             Some(text) => self.rows.get(text),
             None => self.rows.get(&format!("\"{label}\"")),
@@ -131,9 +138,9 @@ impl LookupTable {
     }
 }
 
-/// The number or boolean that a text key spells in another way than JSON does.
+/// The canonical JSON of a text key that spells a number or boolean differently from JSON.
 fn alias(key: &str) -> Option<String> {
-    // 1,200 may be 1200.
+    // 1,200 may mean 1200.
     let is_decimal_comma = key.split_once(',').is_some_and(|(_, fraction)| fraction.len() != 3);
     let spelled = if is_decimal_comma {
         key.replace(',', ".")
@@ -200,10 +207,10 @@ mod tests {
         for (text, expected) in [
             ("7", "a list of rows"),
             ("[]", "0 rows"),
-            (r#"[{"max":1},{"max":2}]"#, "which devices"),
-            (r#"[{"id":"a","tags.kind":"b"}]"#, "looked up by one"),
-            (r#"[{"id":"a"},{"id":"a"}]"#, "row 2 is for \"a\""),
-            (r#"[{"id":"a"},{"max":2}]"#, "row 2 has nothing in id"),
+            (r#"[{"max":1},{"max":2}]"#, "no key column"),
+            (r#"[{"id":"a","tags.kind":"b"}]"#, "only one key column"),
+            (r#"[{"id":"a"},{"id":"a"}]"#, "row 2 has the duplicate key \"a\""),
+            (r#"[{"id":"a"},{"max":2}]"#, "row 2 has no value in the key column id"),
         ] {
             let reason = LookupTable::parse(text).unwrap_err();
             assert!(reason.contains(expected), "{text}: {reason}");

@@ -1,5 +1,6 @@
-//! Notices a rule that is always wrong: one whose `raise` has never been true or false, because a name is misspelt, or it
-//! compares text with a number. Known to one node, since it has read the rule; no decision depends on it.
+//! Detects a rule whose `raise` condition always evaluates to NULL, for example because of a misspelt name or a
+//! comparison of text with a number. The counters are local to a node and start when it loads the rule. No decision
+//! depends on them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -10,7 +11,7 @@ pub struct UndecidedCounter {
 }
 
 impl UndecidedCounter {
-    /// Once the rule has decided something, threads only read here.
+    /// Records an evaluation. After the first definite result, threads only read the shared state.
     pub(super) fn record(&self, is_decided: bool) {
         match (self.has_decided.load(Ordering::Relaxed), is_decided) {
             (true, _) => {}
@@ -21,7 +22,7 @@ impl UndecidedCounter {
         }
     }
 
-    /// How often nothing could be said; `None`: at least once something could.
+    /// The number of NULL results, or `None` if any evaluation was true or false.
     pub fn undecided(&self) -> Option<u64> {
         (!self.has_decided.load(Ordering::Relaxed)).then(|| self.undecided.load(Ordering::Relaxed))
     }

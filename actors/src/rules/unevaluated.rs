@@ -1,7 +1,7 @@
 //! Counts the readings that a rule could not evaluate, by reason.
 //!
-//! The counts are in the memory of the node that evaluated, and start at zero when the node starts or the rule is
-//! edited. No decision depends on them, and a reading that is evaluated does not touch them.
+//! The counts are held in the memory of the evaluating node, and reset when the node starts or the rule is edited. No
+//! decision depends on them, and a successful evaluation does not touch them.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
@@ -13,7 +13,7 @@ use super::Rule;
 use crate::audit::truncate_utf8;
 use crate::expr::{Expr, NullCause, NullKind};
 
-/// After so many readings, the example of a reason is replaced only once in so many.
+/// After this many readings, the example for a reason is replaced only once per this many.
 const EXAMPLE_INTERVAL: u64 = 64;
 const DETAIL_BYTES_MAX: usize = 256;
 
@@ -42,7 +42,7 @@ impl SkipReason {
         Self::TooManyRules,
     ];
 
-    /// In the API and in metrics.
+    /// The name used in the API and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Late => "late",
@@ -56,7 +56,7 @@ impl SkipReason {
         }
     }
 
-    /// The detail of an example for which nothing more specific is known.
+    /// The default detail text of an example.
     pub fn description(self) -> &'static str {
         match self {
             Self::Late => "the reading arrived after its time had been evaluated",
@@ -71,7 +71,7 @@ impl SkipReason {
     }
 }
 
-/// The readings of one reason, with a recent example.
+/// The number of readings skipped for one reason, with a recent example.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkipCount {
     pub reason: SkipReason,
@@ -100,7 +100,7 @@ impl SkipCounters {
         self.record_with(reason, device, || reason.description().to_owned());
     }
 
-    /// As [`Self::record`]; `detail` is called only if the reading becomes the example.
+    /// Like [`Self::record`]; `detail` is called only if the reading becomes the example.
     pub fn record_with(&self, reason: SkipReason, device: &str, detail: impl FnOnce() -> String) {
         let counter = &self.0[reason as usize];
         let before = counter.count.fetch_add(1, Relaxed);
@@ -125,7 +125,7 @@ impl SkipCounters {
         counts.filter(|counted| counted.count > 0).collect()
     }
 
-    /// Passes the growth of each count since the last call to `export`.
+    /// Passes the increase of each count since the last call to `export`.
     pub fn take_increments(&self, mut export: impl FnMut(SkipReason, u64)) {
         for (reason, counter) in SkipReason::ALL.into_iter().zip(&self.0) {
             let count = counter.count.load(Relaxed);
@@ -137,7 +137,7 @@ impl SkipCounters {
     }
 }
 
-/// Counts a reading, or a window, of which `raise` is neither true nor false.
+/// Counts a reading or window for which `raise` is NULL.
 #[cold]
 pub(super) fn record_undecided(rule: &Rule, context: &EvalContext<'_>) {
     if let Some(cause) = rule.raise.as_ref().and_then(|raise| raise.null_cause(context)) {
@@ -145,8 +145,8 @@ pub(super) fn record_undecided(rule: &Rule, context: &EvalContext<'_>) {
     }
 }
 
-/// Whether the part of `where` that looks at the message selects it. A missing value is an ordinary way not to be
-/// selected; other failures are counted.
+/// Whether the message part of `where` selects the message. A missing value is a normal mismatch; other failures are
+/// counted.
 pub(super) fn selects(rule: &Rule, condition: &Expr, context: &EvalContext<'_>) -> bool {
     let truth = condition.truth(context).ok().flatten();
     if truth.is_none() {
@@ -158,8 +158,8 @@ pub(super) fn selects(rule: &Rule, condition: &Expr, context: &EvalContext<'_>) 
     truth == Some(true)
 }
 
-/// Counts a reading that could not add `values` to a window, once. Missing values count only if all are missing:
-/// devices may send the values of one rule in separate messages.
+/// Counts, once, a reading that could not add `values` to a window. Missing values count only if all are missing,
+/// because devices may send the values of one rule in separate messages.
 pub(super) fn record_unaggregated(rule: &Rule, context: &EvalContext<'_>, values: &[Option<f64>]) {
     let failed = rule.aggregates.iter().zip(values).filter(|(_, value)| value.is_none());
     let causes = failed.filter_map(|(aggregate, _)| aggregate.expr.null_cause(context));
@@ -185,7 +185,7 @@ fn record_cause(rule: &Rule, cause: NullCause<'_>, context: &EvalContext<'_>) {
         EvalSubject::Group(_, group) => group,
     };
     rule.unevaluated.record_with(reason, device, || match (reason, table) {
-        (SkipReason::MissingTable, Some(table)) => format!("there is no table {table:?}"),
+        (SkipReason::MissingTable, Some(table)) => format!("table {table:?} does not exist"),
         _ => cause.describe(context),
     });
 }

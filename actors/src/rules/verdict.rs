@@ -1,4 +1,4 @@
-//! What a rule says of what it sees.
+//! Evaluates the `raise` and `clear` conditions of a rule.
 
 use serde_json::{Map, Value as Json};
 
@@ -7,26 +7,26 @@ use super::{Alarm, GroupVerdict, Rule};
 use crate::expr::Expr;
 use crate::time::Timestamp;
 
-/// Bytes of what an alarm tells of what its rule saw.
+/// Maximum size of the values reported with an alarm, in bytes.
 const VALUES_BYTES_MAX: usize = 1024;
 
-/// What a rule says of what it saw.
+/// The result of evaluating a rule.
 #[derive(Clone, Debug, Default)]
 pub struct RuleVerdict {
-    /// `None`: it cannot be said.
+    /// `None` if the condition evaluated to NULL.
     pub raise: Option<bool>,
     pub clear: bool,
-    /// There if somebody will be told.
+    /// The observed values. Set only if the verdict changes the alarm.
     pub values: String,
-    /// When it became true, if not now.
+    /// When the condition became true, if earlier than now.
     pub since: Option<Timestamp>,
-    /// The event time that it applies to; `None`: now.
+    /// The event time that the verdict applies to; `None` means now.
     pub at: Option<Timestamp>,
-    /// Of which it is said, if not of a device.
+    /// The group, if the verdict is about a group instead of a device.
     pub group: Option<String>,
 }
 
-/// Whether the rule raises an alarm, if that can be said, and whether it clears one.
+/// Returns the result of `raise` (`None` if NULL), and whether an alarm should be cleared.
 pub fn evaluate_conditions(rule: &Rule, context: &EvalContext<'_>, is_empty: bool) -> (Option<bool>, bool) {
     let evaluate = |part: &Option<Expr>| part.as_ref().and_then(|part| part.truth(context).ok().flatten());
     let raise = evaluate(&rule.raise);
@@ -36,7 +36,7 @@ pub fn evaluate_conditions(rule: &Rule, context: &EvalContext<'_>, is_empty: boo
             super::unevaluated::record_undecided(rule, context);
         }
     }
-    // Nothing that has not come clears an alarm.
+    // Missing data never clears an alarm.
     let clear = !is_empty
         && raise != Some(true)
         && match &rule.clear {

@@ -1,7 +1,8 @@
-//! Counts the commands of a shard that are not answered yet, and refuses beyond the limit or the tenant's share of it.
+//! Admission control for a shard: counts unanswered commands, and rejects new ones above the limit or above the
+//! tenant's share of it.
 //!
-//! The count follows the reply port, so it comes down however a command ends: answered by the
-//! journal, refused on the way, or dropped by a panic.
+//! The count is tied to the reply callback, so it is released however a command ends: answered by the journal, rejected
+//! earlier, or dropped by a panic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ impl ShardAdmission {
         self.total.used()
     }
 
-    /// The reply port to carry on with, or `None` when the command was refused through `reply`.
+    /// Returns the wrapped reply callback, or `None` if the command was rejected through `reply`.
     pub(super) fn admit(&mut self, tenant: TenantId, enabled_tenants: usize, reply: ReplyTo) -> Option<ReplyTo> {
         let total = &self.total;
         let budget = self.budgets.entry(tenant).or_insert_with(|| TenantBudget::new(total));

@@ -1,8 +1,8 @@
-//! The actor that keeps one active device.
+//! The actor of one active device.
 //!
-//! It decides against its speculative head, applies what it decided, hands the events to the
-//! journal together with the reply, and takes the next message. It never waits for a disk and
-//! never answers a success itself; what became of the events is the journal's word.
+//! It decides each command against its speculative state, applies the resulting events, submits them to the journal
+//! with the reply callback, and takes the next message. It never waits for disk I/O and never reports success itself;
+//! the journal replies after the commit.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -24,14 +24,14 @@ use crate::time::{Clock, Timestamp};
 /// The signature of [`crate::device::decide`].
 pub type Decide = fn(&DeviceKey, &DeviceState, &Command, &Policy, Timestamp) -> Result<Vec<Event>, Refusal>;
 
-/// What all devices of a node are judged by.
+/// The policy, clock and decision function shared by all devices of a node.
 #[derive(Clone)]
 pub struct DeviceActorEnv {
     pub policy: LivePolicy,
     pub clock: Arc<dyn Clock>,
-    /// `device::decide`; tests put one that panics.
+    /// Normally `device::decide`; tests substitute one that panics.
     pub decide: Decide,
-    /// Of the host's shard.
+    /// Recent outages of the host's shard.
     pub outages: RecentOutages,
 }
 
@@ -46,14 +46,14 @@ impl DeviceActorEnv {
     }
 }
 
-/// What the actors of one host share between two resets.
+/// State shared by the actors of one host between two resets.
 pub(super) struct HostShared {
     pub(super) rules: Rc<DeviceActorEnv>,
     pub(super) journal: Rc<dyn EventJournal>,
-    /// Set by a reset. An actor that still finds messages in its mailbox must not submit them:
-    /// its head may hold events that were never committed, under versions that will be used again.
+    /// Set by a reset. An actor must not submit the messages left in its mailbox: its state may contain uncommitted
+    /// events, with versions that will be reused.
     pub(super) retired: Cell<bool>,
-    /// Devices whose actor panicked since the host last looked.
+    /// Devices whose actor panicked since the host last checked.
     pub(super) panicked: RefCell<Vec<Rc<DeviceSlot>>>,
 }
 
@@ -68,18 +68,19 @@ impl HostShared {
     }
 }
 
-/// What the host and the actor of one device both see.
+/// State shared between the host and the actor of one device.
 pub(super) struct DeviceSlot {
     pub(super) key: DeviceKey,
-    /// The device's newest submission.
+    /// Ticket of the device's newest submission.
     pub(super) last_ticket: Cell<Ticket>,
     /// Messages in the mailbox.
     pub(super) queued: Cell<u32>,
-    /// A handler runs, or ended in a panic: nobody else on this thread looks while one runs.
+    /// Set while a handler runs. The actor's thread runs nothing else meanwhile, so any other code that sees it set
+    /// knows that the handler panicked.
     pub(super) handling: Cell<bool>,
-    /// The host's tick of the last message.
+    /// The host's tick at the last message.
     pub(super) used_ms: Cell<u64>,
-    /// Where the device stands in the idle order.
+    /// The device's position in the idle order.
     pub(super) listed_ms: Cell<u64>,
 }
 
@@ -95,13 +96,14 @@ impl DeviceSlot {
         }
     }
 
-    /// Whether the committed state, once `settled` is, is all there is to know of the device.
+    /// Whether the device has no queued commands and no submissions after `settled`, so that its committed state is
+    /// complete.
     pub(super) fn is_quiescent(&self, settled: Ticket) -> bool {
         self.queued.get() == 0 && self.last_ticket.get() <= settled
     }
 }
 
-/// A command for a device, as it lies in a mailbox.
+/// A command in a device's mailbox.
 pub(super) struct QueuedCommand {
     pub(super) command: Command,
     pub(super) reply: ReplyTo,
@@ -112,9 +114,9 @@ impl Message for QueuedCommand {
 }
 
 pub struct DeviceActor {
-    /// The committed state plus everything submitted since.
+    /// The speculative state: the committed state plus everything submitted since.
     head: DeviceState,
-    /// Set while the device has no rows and `head` only holds this floor: the first write commits it.
+    /// Set while the device has no rows and `head` contains only this floor. The first write commits it.
     floor: Option<Box<VersionFloor>>,
     rule_cache: RuleEvalCache,
     slot: Rc<DeviceSlot>,
@@ -204,7 +206,7 @@ impl DeviceActor {
         self.slot.last_ticket.set(ticket);
     }
 
-    /// Adds what the tenant's rules make of it, in the same commit.
+    /// Evaluates the tenant's rules and adds their events to the same commit.
     fn evaluate_rules(
         &mut self,
         command: &Command,
@@ -220,14 +222,14 @@ impl DeviceActor {
         if (tenant_rules.is_none() && self.head.rules.is_none()) || (events.is_empty() && !is_forced) {
             return;
         }
-        // Its alarms would end as those of a rule that was deleted.
+        // Otherwise the alarms of the missing rule would end as if the rule had been deleted.
         if policy
             .rules
             .may_be_missing_rule(self.slot.key.tenant, self.head.rules.as_deref())
         {
             return;
         }
-        // A deleted device leaves no alarms behind, also in a disabled tenant.
+        // A deleted device leaves no alarms behind, even in a disabled tenant.
         if policy.rules.disabled.contains(&self.slot.key.tenant) && self.head.registration.is_some() {
             return;
         }
@@ -265,26 +267,25 @@ impl DeviceActor {
                 }
             }
         }
-        // Who asked for it stands last.
+        // The audit event stays last.
         let last = events.len() - usize::from(matches!(events.last(), Some(Event::Audited(_))));
         events.splice(last..last, extra_events);
     }
 
-    /// Moves the head over `events`; says what the caller and the gateways learn once they have
-    /// committed.
+    /// Applies `events` to the speculative state. Returns the answer and the downlinks to send after the commit.
     fn advance(&mut self, command: &Command, events: &[Event], at: Timestamp) -> (CommandResponse, Vec<Downlink>) {
         let device = &self.slot.key.device;
         if events.is_empty() {
             return (answer(device, &self.head, &self.head, command, events), Vec::new());
         }
-        // Telemetry is most of the traffic, its answer lies in its events and no gateway hears of
-        // it: no copy of the state.
+        // Avoid copying the state for telemetry: it is most of the traffic, its answer follows from its events, and it
+        // causes no downlinks.
         let before = (!matches!(command, Command::RecordTelemetry { .. })).then(|| self.head.clone());
         for event in events {
             if let Err(mismatch) = apply(&mut self.head, event, at) {
-                // The head may be half changed. The panic takes it away, and only it: the host
-                // starts the device again from what is committed.
-                panic!("device {}: a decided event was not applied: {mismatch}", self.slot.key);
+                // The state may be partially updated. The panic discards only this actor; the host restarts it from the
+                // committed state.
+                panic!("device {}: failed to apply a decided event: {mismatch}", self.slot.key);
             }
         }
         match before {
@@ -314,14 +315,14 @@ impl Handler<QueuedCommand> for DeviceActor {
 impl Drop for DeviceActor {
     fn drop(&mut self) {
         if self.slot.handling.get() {
-            // The handler never came back: this is the unwinding of its panic.
-            tracing::error!(device = %self.slot.key, "device actor panicked; it starts again from what is committed");
+            // The handler did not return, so its panic is unwinding.
+            tracing::error!(device = %self.slot.key, "device actor panicked; restarting it from the committed state");
             self.shared.panicked.borrow_mut().push(Rc::clone(&self.slot));
         }
     }
 }
 
-/// What a device that has moved gets wrong about its alarms.
+/// Planted bugs that lose or duplicate alarms after a leader change.
 #[cfg(feature = "planted")]
 fn inject_alarm_bugs<'a>(head: &mut DeviceState, has_moved: bool, applied: (&'a [Event], bool)) -> (&'a [Event], bool) {
     use crate::planted::{is, Planted};

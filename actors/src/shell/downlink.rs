@@ -1,6 +1,6 @@
-//! Which downlinks an accepted command causes.
+//! Computes the downlinks that an accepted command causes.
 //!
-//! Downlinks travel with the submission and are sent once it has committed; nothing is sent here.
+//! Downlinks are attached to the submission and sent after it commits; this module sends nothing.
 
 use serde_json::Value;
 
@@ -31,7 +31,7 @@ impl LiveConnection {
     }
 }
 
-/// `events` led from `before` to `after`.
+/// The downlinks for `events`, which changed the state from `before` to `after`.
 pub(super) fn downlinks<'e>(
     key: &DeviceKey,
     before: &'e DeviceState,
@@ -73,8 +73,8 @@ pub(super) fn downlinks<'e>(
                     },
                 )
             }
-            // The connection may be there all the same, behind a broken link, and nothing else would tell it. A
-            // note that does not arrive counts as lost, and then the gateway announces its sessions again.
+            // The connection may still exist behind a broken link, and nothing else would notify it. An undelivered
+            // downlink counts as lost, which makes the gateway announce its sessions again.
             Event::SessionClosed {
                 cause: CloseCause::GatewayLost,
                 ..
@@ -95,7 +95,8 @@ pub(super) fn downlinks<'e>(
     events.iter().filter_map(to_downlink).collect()
 }
 
-/// The message itself when it was handed to the connection as it was queued.
+/// Pushes the message itself if it was marked as sent when it was queued; otherwise only signals that messages are
+/// waiting.
 fn message(after: &DeviceState, event: &MessageQueued, events: &[Event]) -> DownlinkBody {
     let sent = |e: &Event| matches!(e, Event::MessageSent { number, .. } if *number == event.number);
     let queue = &after.messages().queue;
@@ -111,8 +112,8 @@ fn message(after: &DeviceState, event: &MessageQueued, events: &[Event]) -> Down
     }))
 }
 
-/// The QoS at which the device wants to hear of changes to `desired`; the highest of all
-/// subscriptions that match, as MQTT has it. `None` when it does not want to, or is not there.
+/// The QoS for changes to `desired`: the highest of all matching subscriptions, as in MQTT. `None` if the device is not
+/// subscribed or not connected.
 fn desired_qos(key: &DeviceKey, state: &DeviceState) -> Option<Qos> {
     let session = state.session.as_deref().filter(|s| s.connected)?;
     let topics = topic::twin_desired_in_all_dialects(&key.device);
@@ -121,8 +122,8 @@ fn desired_qos(key: &DeviceKey, state: &DeviceState) -> Option<Qos> {
     matching.map(|s| s.qos).max()
 }
 
-/// The merge patch for `desired` that somebody has sent, which is the first change that its command makes. Jobs and
-/// standing configurations may add others.
+/// The caller's merge patch for `desired`, which is the first change that the command makes. Jobs and configurations
+/// may add further changes.
 fn caller_patch(command: &Command) -> Option<&SectionWrite> {
     let Command::UpdateTwin { writes, .. } = command else {
         return None;
@@ -131,7 +132,7 @@ fn caller_patch(command: &Command) -> Option<&SectionWrite> {
     (write.mode == WriteMode::Merge).then_some(write)
 }
 
-/// The merge patch that takes the device's copy of `desired` to the new one, with `"$version"`.
+/// The merge patch that updates the device's copy of `desired`, including `"$version"`.
 fn desired_patch(previous: Option<&str>, change: &TwinSectionChanged) -> Option<String> {
     let old: JsonObject = serde_json::from_str(previous.unwrap_or("{}")).ok()?;
     let new: JsonObject = serde_json::from_str(&change.json).ok()?;

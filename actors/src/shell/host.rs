@@ -1,8 +1,8 @@
-//! The host of one led shard: finds, starts and retires the actors of its devices.
+//! Hosts the device actors of one shard that this node leads: looks them up, activates them and passivates them.
 //!
-//! Lives on the shard's arbiter for one term of leadership. It bounds what may wait, keeps only
-//! devices in memory that are in use, and contains the panic of a device to that device. It does
-//! not know what a command means nor how events become durable.
+//! The host lives on the shard's arbiter for one leadership term. It limits queued commands, keeps only devices that
+//! are in use in memory, and isolates a panic to the device that caused it. It neither interprets commands nor persists
+//! events.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,29 +22,29 @@ use crate::device::Command;
 use crate::id::{DeviceKey, TenantId};
 use crate::ports::{DeviceStateSource, EventJournal, ReplyTo, Ticket};
 
-/// Hashed with fixed keys: the order is the same in every run. A set of boxes, because its slots
-/// are up to twice as many as its devices.
+/// Uses fixed hash keys, so the iteration order is the same in every run. Entries are boxed because the set has up to
+/// twice as many slots as devices.
 #[allow(clippy::disallowed_types)]
 type ActiveSet = std::collections::HashSet<Box<ActiveDevice>, BuildHasherDefault<DefaultHasher>>;
 
-/// Looks at the idle order per tick: bounds how long a tick keeps the arbiter.
+/// Maximum number of idle devices examined per tick, which limits how long a tick blocks the arbiter.
 const IDLE_CHECKS_PER_TICK: usize = 1024;
-/// Looks before an activation beyond `active_max` is refused.
+/// Maximum number of idle devices examined before an activation beyond `active_max` is rejected.
 const IDLE_CHECKS_PER_ACTIVATION: usize = 16;
 
-/// Slots of the map that are not worth giving back.
+/// The active set is not shrunk while its capacity is at most this.
 const SHRINK_CAPACITY_MIN: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostLimits {
-    /// Messages one device may hold, in its mailbox or while it waits to be started again.
-    /// Default 64; 1..=1024.
+    /// Maximum messages queued for one device, in its mailbox or while it waits for a restart. Default 64; 1..=1024.
     pub mailbox_max: usize,
-    /// Commands the host may hold that are not yet answered. Default 8192; 1..=1,000,000.
+    /// Maximum unanswered commands in the host. Default 8192; 1..=1,000,000.
     pub queue_max: usize,
-    /// Devices in memory. Default 100,000; at least 1. Beyond, the longest idle leave at once.
+    /// Maximum devices in memory. Default 100,000; at least 1. At the limit, the longest idle devices are passivated
+    /// immediately.
     pub active_max: usize,
-    /// Idle time after which a device leaves memory. Default 60,000.
+    /// Idle time after which a device is passivated. Default 60,000.
     pub passivate_after_ms: u64,
 }
 
@@ -59,7 +59,7 @@ impl Default for HostLimits {
     }
 }
 
-/// What a host is made of.
+/// The dependencies and limits of a host.
 pub struct HostParts {
     pub rules: Rc<DeviceActorEnv>,
     pub journal: Rc<dyn EventJournal>,
@@ -68,28 +68,28 @@ pub struct HostParts {
     pub limits: HostLimits,
 }
 
-/// What a host has done and holds; for metrics.
+/// Counters and gauges of a host, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostCounts {
     pub active: usize,
-    /// Devices that panicked and wait until what they had submitted is settled.
+    /// Devices that panicked and are waiting for their submissions to settle.
     pub recovering: usize,
     /// Commands not yet answered.
     pub outstanding: usize,
     pub activations: u64,
     pub passivations: u64,
     pub panics: u64,
-    /// Commands refused because something was full.
+    /// Commands rejected because a limit was reached.
     pub overloaded: u64,
 }
 
-/// Takes commands for the devices of one shard. `!Send`; see the module.
+/// Accepts commands for the devices of one shard. `!Send`; see the module documentation.
 pub struct ShardHost {
     shared: Rc<HostShared>,
     store: Rc<dyn DeviceStateSource>,
     spawn: DeviceSpawner,
     limits: HostLimits,
-    /// Devices that may stay in memory while they are idle; see [`Self::limit_active`].
+    /// Soft limit on devices in memory, enforced only on idle ones; see [`Self::limit_active`].
     active_soft_max: usize,
     admission: ShardAdmission,
     active: ActiveSet,
@@ -97,7 +97,7 @@ pub struct ShardHost {
     /// Devices that were not registered when they were activated.
     unregistered: VecDeque<Rc<DeviceSlot>>,
     recovering: BTreeMap<DeviceKey, RecoveringDevice>,
-    /// Of the last tick. Coarse on purpose: a message reads no clock for it.
+    /// Time of the last tick. Deliberately coarse, so that delivering a message does not read the clock.
     now_ms: u64,
     counts: HostCounts,
 }
@@ -151,12 +151,13 @@ impl ShardHost {
         }
     }
 
-    /// Hands `command` to its device, which is activated if need be. Returns at once; the outcome
-    /// goes to `reply`: `Overloaded` from here, anything else through the journal. Commands of
-    /// one device are decided in the order of the calls.
+    /// Delivers `command` to its device, activating the device if necessary. Returns immediately. The outcome goes to
+    /// `reply`: `Overloaded` from the host, anything else through the journal. Commands for one device are decided in
+    /// call order.
     ///
     /// # Errors
-    /// The device's state could not be read (its caller hears `Unknown`). Stop serving the shard.
+    /// Fails if the device's state cannot be loaded; `reply` then receives `Unknown`. The caller must stop serving the
+    /// shard.
     pub fn deliver(&mut self, key: DeviceKey, command: Command, reply: ReplyTo) -> io::Result<()> {
         let enabled_tenants = self.shared.rules.policy.enabled_tenants();
         let Some(reply) = self.admission.admit(key.tenant, enabled_tenants, reply) else {
@@ -171,11 +172,10 @@ impl ShardHost {
         self.deliver_active(&key, queued)
     }
 
-    /// To be called regularly (every second or so) with the clock's monotonic time: starts
-    /// recovering devices, lets idle ones leave memory.
+    /// Restarts recovering devices and passivates idle ones. Call it about once per second with the monotonic time.
     ///
     /// # Errors
-    /// As [`Self::deliver`].
+    /// Same as [`Self::deliver`].
     pub fn tick(&mut self, monotonic_ms: u64) -> io::Result<()> {
         self.now_ms = self.now_ms.max(monotonic_ms);
         self.on_settled()?;
@@ -184,11 +184,11 @@ impl ShardHost {
         Ok(())
     }
 
-    /// Starts devices again that panicked and whose submissions are all settled. Cheap when there
-    /// are none; to be called when the journal has settled something.
+    /// Restarts panicked devices whose submissions have all settled. Call it whenever the journal settles submissions;
+    /// it is cheap if there are no such devices.
     ///
     /// # Errors
-    /// As [`Self::deliver`].
+    /// Same as [`Self::deliver`].
     pub fn on_settled(&mut self) -> io::Result<()> {
         self.collect_panicked();
         if self.recovering.is_empty() {
@@ -200,9 +200,9 @@ impl ShardHost {
         ready.iter().try_for_each(|key| self.recover(key))
     }
 
-    /// Forgets every device, because a proposal failed or leadership is lost. What had not been
-    /// answered by the journal ends as `Unknown`. Devices are activated anew from the store, so
-    /// the caller delivers nothing until the store is known to hold all that is committed.
+    /// Drops all devices after a failed proposal or a loss of leadership. Commands that the journal has not answered
+    /// end as `Unknown`. Devices are reloaded from the store, so the caller must not deliver commands until the store
+    /// contains everything committed.
     pub fn reset(&mut self) {
         self.collect_panicked();
         self.shared.retired.set(true);
@@ -216,13 +216,13 @@ impl ShardHost {
         self.unregistered.clear();
     }
 
-    /// Idle devices leave with the next ticks until no more than `awake_max` are in memory. Nobody is
-    /// refused for it: that is for `active_max` alone. For use under memory pressure.
+    /// Sets a soft limit for use under memory pressure: the next ticks passivate idle devices until at most
+    /// `active_soft_max` are in memory. Unlike `active_max`, it never causes a rejection.
     pub fn limit_active(&mut self, active_soft_max: usize) {
         self.active_soft_max = active_soft_max;
     }
 
-    /// Commands that were refused since the last call because their tenant had used its share of `queue_max`.
+    /// The number of commands rejected since the last call because their tenant had used its share of `queue_max`.
     pub fn take_share_rejections(&self) -> Vec<(TenantId, u64)> {
         self.admission.take_share_rejections()
     }
@@ -254,14 +254,17 @@ impl ShardHost {
     }
 
     fn deliver_recovering(&mut self, key: &DeviceKey, queued: QueuedCommand) -> io::Result<()> {
-        let recovering = self.recovering.get_mut(key).expect("the caller has just found it");
+        let recovering = self
+            .recovering
+            .get_mut(key)
+            .expect("the caller checked that the device is recovering");
         if recovering.until <= self.shared.journal.settled() {
             self.recover(key)?;
             return self.deliver_active(key, queued);
         }
         if recovering.queue.len() >= self.limits.mailbox_max {
             self.counts.overloaded += 1;
-            reject_overloaded(queued.reply, "messages of a device that is starting again");
+            reject_overloaded(queued.reply, "messages of a restarting device");
         } else {
             recovering.queue.push_back(queued);
         }
@@ -290,10 +293,10 @@ impl ShardHost {
             self.unregistered.push_back(Rc::clone(&slot));
         }
         self.active.insert(Box::new(ActiveDevice { addr, slot }));
-        Ok(self.active.get(key).expect("it was inserted just now"))
+        Ok(self.active.get(key).expect("the device was just inserted"))
     }
 
-    /// Notes the devices whose actors panicked. What lay in their mailboxes is answered already.
+    /// Marks devices whose actors panicked as recovering. The commands in their mailboxes have already been answered.
     fn collect_panicked(&mut self) {
         if self.shared.panicked.borrow().is_empty() {
             return;
@@ -320,7 +323,7 @@ impl ShardHost {
             .try_for_each(|queued| self.deliver_active(key, queued))
     }
 
-    /// Passivates devices that are still not registered: anybody can invent ids, without end.
+    /// Passivates devices that are still not registered, because clients can send any number of made-up ids.
     fn passivate_unregistered(&mut self) -> io::Result<()> {
         let settled = self.shared.journal.settled();
         for _ in 0..self.unregistered.len().min(IDLE_CHECKS_PER_TICK) {
@@ -349,14 +352,14 @@ impl ShardHost {
         self.passivate_while(IDLE_CHECKS_PER_TICK, |host, used_ms| {
             used_ms < idle_since_ms || surplus(host)
         });
-        // A map keeps the room it once needed, which would be memory of passive devices.
+        // A hash set never shrinks by itself, so it would retain memory for passivated devices.
         let slots = self.active.capacity();
         if slots > SHRINK_CAPACITY_MIN && self.active.len() < slots / 8 {
             self.active.shrink_to(slots / 4);
         }
     }
 
-    /// Whether one more device may be activated; makes room if that is possible.
+    /// Whether another device can be activated. Passivates idle devices to free capacity if possible.
     fn ensure_capacity(&mut self) -> bool {
         let full = |host: &Self| host.active.len() >= host.limits.active_max;
         if full(self) {
@@ -365,7 +368,7 @@ impl ShardHost {
         !full(self)
     }
 
-    /// Passivates the longest idle devices, as long as `go` returns true for the next one.
+    /// Passivates the longest idle devices while `should_passivate` returns true for the next one.
     fn passivate_while(&mut self, checks_max: usize, should_passivate: impl Fn(&Self, u64) -> bool) {
         let settled = self.shared.journal.settled();
         let mut busy = Vec::new();
@@ -380,8 +383,8 @@ impl ShardHost {
                 break;
             }
             if slot.is_quiescent(settled) {
-                // Dropping the address stops the actor. It has no message and nothing unsettled,
-                // so the next message may load the same state from the store at once.
+                // Dropping the address stops the actor. It has no queued messages and no unsettled events, so the next
+                // message can immediately load the same state from the store.
                 self.active.remove(&slot.key);
                 self.counts.passivations += 1;
             } else {
@@ -396,7 +399,7 @@ impl ShardHost {
 
 impl Drop for ShardHost {
     fn drop(&mut self) {
-        // Actors outlive their addresses by what is in their mailboxes; none of it may be submitted.
+        // An actor outlives its address until its mailbox is empty. Those messages must not be submitted.
         self.shared.retired.set(true);
     }
 }
@@ -418,14 +421,14 @@ impl ActiveDevice {
                 reject_overloaded(queued.reply, "messages of this device");
                 MailboxSendResult::Full
             }
-            // The runtime has dropped the actor's task: this thread is shutting down. The reply
-            // says `Unknown` as it goes.
+            // The runtime has dropped the actor's task because this thread is shutting down. Dropping the reply reports
+            // `Unknown`.
             Err(SendError::Closed(_)) => MailboxSendResult::Accepted,
         }
     }
 }
 
-/// What was recorded last seems not to be there.
+/// Planted bug: forgets the last telemetry seq, so that it is reused.
 #[cfg(feature = "planted")]
 fn rewind_last_seq(mut head: crate::device::DeviceState) -> crate::device::DeviceState {
     if crate::planted::is(crate::planted::Planted::ReuseSeq) && head.telemetry.last_seq > head.telemetry.first_seq {

@@ -1,36 +1,36 @@
-//! Which active device has been idle longest.
+//! Tracks which active device has been idle the longest.
 //!
-//! A message does not touch this order: it only notes its time at the device. The order is
-//! corrected when it is asked, so the hot path pays nothing and the answer is still exact.
+//! A message only updates a timestamp in the device's slot. The order is corrected lazily when it is queried, so the
+//! hot path has no extra cost and the result is still exact.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::device_actor::DeviceSlot;
 
-/// Every active device once, under a time not later than its last use. Times are those of ticks,
-/// so many devices share one.
+/// Lists each active device once, under a time no later than its last use. Times are tick times, so many devices share
+/// one.
 #[derive(Default)]
 pub(super) struct IdleOrder(BTreeMap<u64, Vec<Rc<DeviceSlot>>>);
 
-/// What [`IdleOrder::longest_idle`] found.
+/// The result of [`IdleOrder::longest_idle`].
 pub(super) enum IdleCandidate {
-    /// It is taken out.
+    /// The longest idle device, removed from the order.
     Idle(Rc<DeviceSlot>),
-    /// A device had been used since it was listed; it now stands where it belongs.
+    /// The candidate had been used since it was listed, and was reinserted at its correct position.
     Reinserted,
     Empty,
 }
 
 impl IdleOrder {
-    /// Lists a device by its last use.
+    /// Inserts a device at the time of its last use.
     pub(super) fn insert(&mut self, slot: Rc<DeviceSlot>) {
         let used_ms = slot.used_ms.get();
         slot.listed_ms.set(used_ms);
         self.0.entry(used_ms).or_default().push(slot);
     }
 
-    /// Walks along all devices listed with this one: for what happens rarely.
+    /// Scans all devices listed under the same time, so use it only for rare events.
     pub(super) fn remove(&mut self, slot: &Rc<DeviceSlot>) {
         let listed_ms = slot.listed_ms.get();
         let Some(slots) = self.0.get_mut(&listed_ms) else {
@@ -48,12 +48,12 @@ impl IdleOrder {
         self.0.clear();
     }
 
-    /// One step towards the longest idle device.
+    /// Examines the next candidate for the longest idle device.
     pub(super) fn longest_idle(&mut self) -> IdleCandidate {
         let Some(mut oldest) = self.0.first_entry() else {
             return IdleCandidate::Empty;
         };
-        let slot = oldest.get_mut().pop().expect("a time without devices is removed");
+        let slot = oldest.get_mut().pop().expect("empty entries are removed");
         if oldest.get().is_empty() {
             oldest.remove();
         }

@@ -1,6 +1,6 @@
-//! The policy in force, which an operator may change while devices run.
+//! The current policy, which an operator can change at runtime.
 //!
-//! A change is seen by the next decision. `apply` never reads it, so replicas cannot differ by it.
+//! A change takes effect with the next decision. `apply` never reads the policy, so it cannot make replicas diverge.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
@@ -28,7 +28,7 @@ impl LivePolicy {
         self.policy.read().expect("no holder of this lock panics").clone()
     }
 
-    /// Jobs, configurations and rules stay: see [`Self::set_jobs`] and [`Self::set_rules`].
+    /// Replaces the policy except for jobs, configurations and rules; see [`Self::set_jobs`] and [`Self::set_rules`].
     pub fn set(&self, policy: Policy) {
         let mut current = self.policy.write().expect("no holder of this lock panics");
         let (active_jobs, rules) = (
@@ -42,17 +42,17 @@ impl LivePolicy {
         };
     }
 
-    /// From now on devices go by these jobs and configurations.
+    /// Replaces the jobs and configurations that devices follow.
     pub fn set_jobs(&self, standing: Arc<ActiveJobSet>) {
         self.policy.write().expect("no holder of this lock panics").active_jobs = standing;
     }
 
-    /// From now on devices go by these rules.
+    /// Replaces the rules that devices evaluate.
     pub fn set_rules(&self, rules: Arc<RuleSet>) {
         self.policy.write().expect("no holder of this lock panics").rules = rules;
     }
 
-    /// Among how many tenants a [`crate::budget::SharedBudget`] is divided; 0 until it is set.
+    /// The number of tenants that divide a [`crate::budget::SharedBudget`]; 0 until it is set.
     pub fn enabled_tenants(&self) -> usize {
         self.enabled_tenants.load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
-//! The actors that keep devices: one actix actor per active device, the host of a shard's actors,
-//! and (`supervisor`) the ractor supervision of the long-lived tasks.
+//! The actor runtime: one actix actor per active device, the host of a shard's actors, and ractor supervision of
+//! long-lived tasks (`supervisor`).
 //!
-//! Callers hold a [`ShardHost`] or a [`SupervisorHandle`] and see no mailbox. Nothing here knows Raft,
-//! a disk or a socket: events go to a `EventJournal`, state comes from a `DeviceStateSource`.
+//! Callers use a [`ShardHost`] or a [`SupervisorHandle`] and never see a mailbox. This module has no access to Raft,
+//! disks or sockets: events go to a `EventJournal`, and state is loaded from a `DeviceStateSource`.
 
 mod admission;
 mod device_actor;

@@ -1,6 +1,7 @@
-//! Runs a supervised task that must stay on one arbiter: a shard's host and its Raft tasks.
+//! Runs a supervised task that must stay on one arbiter, such as a shard's host and its Raft tasks.
 //!
-//! The actors of the supervisor are Send; a shard is not. Its task waits here, and the body runs there.
+//! The supervisor's actors are `Send`, but a shard is not. The supervised task waits here while its body runs on the
+//! arbiter.
 
 use std::future::Future;
 
@@ -12,11 +13,10 @@ use super::supervisor::{StopSignal, TaskError};
 
 type TaskResult = Result<(), TaskError>;
 
-/// Runs `body` on `arbiter` and says how it ended; its panic becomes an error. Dropped, it drops
-/// the body at its next await.
+/// Runs `body` on `arbiter` and returns its result. Dropping the future cancels the body at its next await.
 ///
 /// # Errors
-/// Those of `body`, its panic, or that the arbiter has stopped.
+/// Fails if `body` fails or panics, or if the arbiter has stopped.
 pub async fn run_on<F, B>(arbiter: ArbiterHandle, stop: StopSignal, body: F) -> Result<(), TaskError>
 where
     F: FnOnce(StopSignal) -> B + Send + 'static,
@@ -40,6 +40,6 @@ async fn forward_result(mut task: JoinHandle<TaskResult>, mut result_tx: oneshot
         result = &mut task => result,
         () = result_tx.closed() => return task.abort(),
     };
-    // Nobody to tell: the supervisor is gone as well.
+    // The send fails only if the supervisor is gone too.
     let _ = result_tx.send(result.unwrap_or_else(|panic| Err(panic.into())));
 }

@@ -1,7 +1,7 @@
-//! How a device actor's future gets onto a thread.
+//! Spawning of device actor futures.
 //!
-//! A port, so that a simulation can run the actors of all its nodes in one `LocalSet`, or order
-//! them itself. Which thread that is, and whether there is an actix `System`, is not known here.
+//! The spawner is injected so that a simulation can run the actors of all its nodes in one `LocalSet`, or schedule them
+//! itself. This module does not depend on a particular thread or on an actix `System`.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -13,8 +13,8 @@ use actix::Context;
 
 use super::device_actor::DeviceActor;
 
-/// The life of one device actor, as a future that never leaves its thread. Boxed, because tokio
-/// rounds its tasks up to 128 bytes: measured, 50 bytes less per active device.
+/// The future of one device actor; it never leaves its thread. Boxed because tokio rounds task sizes up to 128 bytes,
+/// which measurably saves 50 bytes per active device.
 pub struct DeviceTask(pub(super) Box<ContextFut<DeviceActor, Context<DeviceActor>>>);
 
 impl Future for DeviceTask {
@@ -25,12 +25,12 @@ impl Future for DeviceTask {
     }
 }
 
-/// Takes a device's task and drives it until it ends. A panic in it must end this task only.
+/// Drives a device's task to completion. A panic must end only that task.
 pub type DeviceSpawner = Rc<dyn Fn(DeviceTask)>;
 
-/// Spawns on the `LocalSet` that is current when the host is called: an actix arbiter, a
-/// `tokio::task::LocalSet`, a turmoil host.
+/// Spawns on the `LocalSet` that is current when the host is called: an actix arbiter, a `tokio::task::LocalSet` or a
+/// turmoil host.
 pub fn local_set_spawner() -> DeviceSpawner {
-    // tokio catches the panic of a task at its edge; nobody waits for the handle.
+    // tokio catches a task's panic at the task boundary, so the handle is not needed.
     Rc::new(|task| drop(actix_rt::spawn(task)))
 }

@@ -1,9 +1,8 @@
-//! Supervision of the long-lived tasks of a node, as ractor actors under one root.
+//! Supervises the long-lived tasks of a node as ractor actors under one root.
 //!
-//! Each task says in advance what shall follow its failure. The supervisor restarts, counts and
-//! reports; what a task does, and what an escalation means for the process, is not known here.
-//! Actors have no names and join no group: ractor's registries are shared by the whole process,
-//! hence by all nodes of a simulation.
+//! Each task declares a restart policy. The supervisor restarts tasks, counts restarts and reports failures; the caller
+//! decides what an escalation means for the process. The actors are unnamed and join no group, because ractor's
+//! registries are process-wide and would be shared by all nodes of a simulation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,33 +18,32 @@ use crate::time::Clock;
 /// Why a task failed.
 pub type TaskError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What follows when a task fails: panics, or ends with an error. A task that ends with `Ok` has
-/// done its work and is left alone.
+/// The policy for a task that panics or returns an error. A task that returns `Ok` is finished and is not restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestartPolicy {
-    /// Start it again at once, at most `max` times within `within_ms`; the next failure escalates.
+    /// Restart immediately, at most `max` times within `within_ms`; the next failure escalates.
     Always { max: u32, within_ms: u64 },
-    /// Leave it down. It is logged.
+    /// Log the failure and do not restart.
     Never,
-    /// The node cannot do without it: call `on_escalate`.
+    /// The task is essential to the node: call `on_escalate`.
     Escalate,
 }
 
 /// One long-lived task.
 pub struct SupervisedTask {
-    /// Unique in its supervisor; for logs and metrics.
+    /// Unique within its supervisor; used in logs and metrics.
     pub name: &'static str,
     pub restart: RestartPolicy,
-    /// Makes the body, anew at each start. It should end soon after the signal.
+    /// Creates the task's future at each start. The future should finish soon after the stop signal.
     pub start: Box<dyn Fn(StopSignal) -> BoxFuture<'static, Result<(), TaskError>> + Send + Sync>,
 }
 
-/// Tells a task that it shall end.
+/// Signals a task to stop.
 #[derive(Clone)]
 pub struct StopSignal(watch::Receiver<bool>);
 
 impl StopSignal {
-    /// Resolves when the task shall end, at once if that was said before.
+    /// Resolves when a stop is requested, or immediately if it already was.
     pub async fn stopped(&mut self) {
         // An error means that the supervisor itself is gone.
         let _ = self.0.wait_for(|stop| *stop).await;
@@ -56,11 +54,11 @@ impl StopSignal {
     }
 }
 
-/// A task failed and will not be started again. The other tasks go on.
+/// Reports a task that failed and will not be restarted. The other tasks keep running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskEscalation {
     pub task: &'static str,
-    /// How often it had been started again before.
+    /// The number of earlier restarts.
     pub restarts: u64,
     pub reason: String,
 }
@@ -77,7 +75,7 @@ pub struct Supervisor {
     stop: watch::Receiver<bool>,
 }
 
-/// Holds a supervisor. Dropped without [`Self::stop`], it tells the tasks to stop and does not wait.
+/// Handle to a supervisor. Dropping it without [`Self::stop`] signals the tasks to stop but does not wait for them.
 pub struct SupervisorHandle {
     root: ActorRef<SupervisorMsg>,
     root_task: Option<ractor::concurrency::JoinHandle<()>>,
@@ -89,7 +87,7 @@ impl Supervisor {
     /// Starts all tasks, in order, on the current tokio runtime.
     ///
     /// # Errors
-    /// An actor could not be started; nothing is left running.
+    /// Fails if an actor cannot be started; nothing is left running.
     pub async fn start(
         tasks: Vec<SupervisedTask>,
         clock: Arc<dyn Clock>,
@@ -125,7 +123,7 @@ impl Supervisor {
         };
         let (actor, _) = Actor::spawn_linked(None, body, (), root.get_cell()).await?;
         state.running.insert(actor.get_id(), task);
-        // Cannot fail: the actor runs, and it can only end by what it is told here.
+        // Cannot fail: the actor is running and exits only after this message.
         let _ = actor.cast(RunTask);
         Ok(())
     }
@@ -143,14 +141,14 @@ impl Supervisor {
             return;
         }
         match restart {
-            RestartPolicy::Never => tracing::warn!(task = name, reason, "task failed and stays down"),
+            RestartPolicy::Never => tracing::warn!(task = name, reason, "task failed and will not be restarted"),
             RestartPolicy::Escalate => self.escalate(name, reason),
             RestartPolicy::Always { max, within_ms } => {
                 if !state.may_restart(task, self.clock.monotonic_ms(), max, within_ms) {
                     return self.escalate(name, reason);
                 }
                 self.restarts[name].fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(task = name, reason, "task failed, starting it again");
+                tracing::warn!(task = name, reason, "task failed; restarting it");
                 if let Err(err) = self.start_task(root, state, task).await {
                     self.escalate(name, err.to_string());
                 }
@@ -160,19 +158,19 @@ impl Supervisor {
 
     fn escalate(&self, task: &'static str, reason: String) {
         let restarts = self.restarts[task].load(Ordering::Relaxed);
-        tracing::error!(task, reason, restarts, "task failed for good");
+        tracing::error!(task, reason, restarts, "task failed permanently");
         (self.on_escalate)(TaskEscalation { task, restarts, reason });
     }
 }
 
 impl SupervisorHandle {
-    /// How often the task was started again; `None` for a name the supervisor does not have.
+    /// The number of restarts of a task; `None` for an unknown name.
     pub fn restarts(&self, task: &str) -> Option<u64> {
         self.restarts.get(task).map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// Tells all tasks to stop and waits for them, at most `grace`; what still runs then is
-    /// dropped at its next await. Says whether all ended by themselves.
+    /// Signals all tasks to stop and waits for at most `grace`. Tasks that are still running are then cancelled at
+    /// their next await. Returns whether all stopped in time.
     pub async fn stop(mut self, grace: Duration) -> bool {
         self.stop.send_replace(true);
         let _ = self.root.cast(SupervisorMsg::StopWhenEmpty);
@@ -182,7 +180,7 @@ impl SupervisorHandle {
         if tokio::time::timeout(grace, &mut root_task).await.is_ok() {
             return true;
         }
-        tracing::warn!("tasks did not stop within {} ms and are dropped", grace.as_millis());
+        tracing::warn!("tasks did not stop within {} ms; cancelling them", grace.as_millis());
         for task in self.root.get_children() {
             task.kill();
         }
@@ -198,18 +196,18 @@ impl Drop for SupervisorHandle {
     }
 }
 
-/// What the root is told besides the ends of its children. Public only because ractor asks for it.
+/// Messages to the root, other than supervision events. Public only because ractor requires it.
 #[doc(hidden)]
 pub enum SupervisorMsg {
     StopWhenEmpty,
 }
 
-/// The running tasks and when they restarted. Public only because ractor asks for it.
+/// The running tasks and their restart times. Public only because ractor requires it.
 #[doc(hidden)]
 #[derive(Default)]
 pub struct SupervisorState {
     running: BTreeMap<ActorId, usize>,
-    /// Per task, when it was started again lately: at most `max` entries each.
+    /// Recent restart times per task, at most `max` entries each.
     restarted_ms: BTreeMap<usize, VecDeque<u64>>,
     closing: bool,
 }
@@ -274,7 +272,7 @@ impl Actor for Supervisor {
             SupervisionEvent::ActorFailed(_, error) => {
                 self.on_task_failed(&myself, children, task, error.to_string()).await
             }
-            _ => tracing::debug!(task = self.tasks[task].name, "task ended"),
+            _ => tracing::debug!(task = self.tasks[task].name, "task finished"),
         }
         if children.closing && children.running.is_empty() {
             myself.stop(None);

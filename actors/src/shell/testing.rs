@@ -1,7 +1,7 @@
-//! A journal and a store in memory, for tests of what stands on them.
+//! An in-memory journal and store for tests.
 //!
-//! One [`MemoryJournal`] plays both: what it commits, it serves. It commits when told to, in order, and
-//! fails when told to; it has no thread and no timer.
+//! [`MemoryJournal`] implements both, and serves the state that it has committed. The test controls when submissions
+//! commit or fail; there is no thread and no timer.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -13,13 +13,13 @@ use crate::ports::{CallError, CallReply, DeviceStateSource, Downlink, EventJourn
 use crate::time::{Clock, Timestamp};
 use crate::wire::receipt::Receipt;
 
-/// What a submission meets.
+/// When submissions are committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JournalCommitMode {
     /// Committed and answered within `submit`.
     #[default]
     Immediate,
-    /// Waits for [`MemoryJournal::commit`] or [`MemoryJournal::fail_pending`].
+    /// Pending until [`MemoryJournal::commit`] or [`MemoryJournal::fail_pending`] is called.
     Manual,
 }
 
@@ -60,7 +60,7 @@ impl MemoryJournal {
         self.commit(usize::MAX);
     }
 
-    /// Loses all pending submissions, as a failed proposal does; their callers hear `Unknown`.
+    /// Drops all pending submissions, as a failed proposal does; their callers receive `Unknown`.
     pub fn fail_pending(&self) {
         let lost = std::mem::take(&mut *self.pending.borrow_mut());
         self.settled.set(self.next.get());
@@ -85,12 +85,12 @@ impl MemoryJournal {
         self.downlinks.borrow().clone()
     }
 
-    /// How often a state was loaded.
+    /// The number of state loads.
     pub fn loads(&self) -> u64 {
         self.loads.get()
     }
 
-    /// Submissions that did not fit the committed version and were not applied.
+    /// The number of submissions that did not match the committed version and were not applied.
     pub fn mismatches(&self) -> u64 {
         self.mismatches.get()
     }
@@ -122,7 +122,7 @@ impl MemoryJournal {
         self.settled.set(index);
     }
 
-    /// Says whether the item fitted the committed version.
+    /// Returns whether the item matched the committed version.
     fn apply_all(&self, item: &Submission) -> bool {
         let mut states = self.states.borrow_mut();
         let state = states.entry(item.key.clone()).or_default();
@@ -135,7 +135,7 @@ impl MemoryJournal {
                 floor.raise(&crate::device::VersionFloor::from_state(state));
                 self.floor.set(Some(floor));
             }
-            apply(state, event, item.at).expect("decided events fit the version they were decided for");
+            apply(state, event, item.at).expect("decided events apply to the version they were decided for");
             self.events.borrow_mut().push((item.key.clone(), event.clone()));
         }
         true
@@ -160,7 +160,7 @@ impl EventJournal for MemoryJournal {
 impl DeviceStateSource for MemoryJournal {
     fn load(&self, key: &DeviceKey) -> io::Result<DeviceState> {
         if self.broken_disk.get() {
-            return Err(io::Error::other("the disk is broken on purpose"));
+            return Err(io::Error::other("injected disk failure"));
         }
         self.loads.set(self.loads.get() + 1);
         Ok(self.state(key))
@@ -171,7 +171,7 @@ impl DeviceStateSource for MemoryJournal {
     }
 }
 
-/// A clock that stands until it is moved.
+/// A clock that advances only when the test advances it.
 #[derive(Default)]
 pub struct ManualClock(std::sync::atomic::AtomicU64);
 

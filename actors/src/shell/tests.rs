@@ -1,6 +1,6 @@
-//! What the shells promise, on a journal and a store in memory.
+//! Tests of the actor runtime, using an in-memory journal and store.
 
-#![allow(clippy::unwrap_used)] // a test may
+#![allow(clippy::unwrap_used)] // allowed in tests
 
 mod downlinks;
 mod memory;
@@ -23,7 +23,7 @@ use crate::id::{DeviceId, DeviceKey, TenantId};
 use crate::ports::{CallError, CallResult, ReplyTo, Ticket};
 use crate::time::{Clock, Timestamp};
 
-/// A host on a ledger, and what its callers have heard so far.
+/// A host on an in-memory journal, and the replies received so far.
 struct Fixture {
     host: ShardHost,
     journal: Rc<MemoryJournal>,
@@ -66,7 +66,7 @@ impl Fixture {
         }
     }
 
-    /// Delivers; the outcome is heard under `label`.
+    /// Delivers a command and records its outcome under `label`.
     fn send(&mut self, label: &'static str, device: &str, command: Command) {
         self.send_to(label, key(device), command);
     }
@@ -90,7 +90,10 @@ impl Fixture {
     }
 
     fn answer(&self, label: &str) -> CommandResponse {
-        self.outcome(label).expect("was answered").expect("was accepted").answer
+        self.outcome(label)
+            .expect("the call was answered")
+            .expect("the call succeeded")
+            .answer
     }
 
     async fn replies(&self, count: usize) {
@@ -114,7 +117,7 @@ impl Fixture {
     }
 }
 
-/// Lets the actors run until `done`; nothing here needs time to pass.
+/// Yields to the actors until `done` returns true. No test here depends on real time.
 async fn until(mut done: impl FnMut() -> bool) {
     for _ in 0..10_000 {
         if done() {
@@ -122,10 +125,10 @@ async fn until(mut done: impl FnMut() -> bool) {
         }
         tokio::task::yield_now().await;
     }
-    panic!("the condition never came true");
+    panic!("the condition never became true");
 }
 
-/// Lets the actors do all they can.
+/// Yields until the actors have no more work.
 async fn run_until_idle() {
     for _ in 0..100 {
         tokio::task::yield_now().await;

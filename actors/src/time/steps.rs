@@ -1,15 +1,15 @@
-//! How much time has passed between two moments of a clock that was corrected in between.
+//! Computes the elapsed time between two readings of a clock that may have been corrected in between.
 
 use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
 
-/// Corrections that are remembered; the oldest give way.
+/// Maximum number of recorded corrections; the oldest are evicted.
 pub const STEPS_MAX: usize = 8;
-/// How far apart the clocks of two leaders may be that stamped before and after a correction.
+/// Tolerated skew between the clocks of two leaders that wrote timestamps before and after a correction.
 const SLACK_MS: u64 = 60_000;
 
-/// A correction: where the clock stood, and where it went on.
+/// A clock correction: the time before and after the jump.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockStep {
     pub from: Timestamp,
@@ -43,15 +43,16 @@ impl ClockSteps {
         &self.steps[..usize::from(self.count).min(STEPS_MAX)]
     }
 
-    /// Milliseconds that have passed since the clock said `since`, now that it says `now`. Where that
-    /// may have been before or after a correction, the shorter time counts: nothing ends too early.
+    /// Milliseconds elapsed between the clock readings `since` and `now`. If `since` could be from before or after a
+    /// correction, the shorter time is returned, so nothing expires early.
     pub fn elapsed_ms(&self, since: Timestamp, now: Timestamp) -> u64 {
         let recorded = self.recorded();
         if recorded.is_empty() {
             return now.0.saturating_sub(since.0);
         }
         let difference = i128::from(now.0) - i128::from(since.0);
-        // Of each stretch between two corrections: what was corrected behind it, and whether it has `since`.
+        // For each interval between corrections, track the total of the later corrections and whether the interval
+        // contains `since`.
         let mut later_shift: i128 = recorded.iter().map(|step| step.shift()).sum();
         let mut interval_start = Timestamp(0);
         let (mut shortest, mut likely) = (i128::MAX, i128::MAX);
@@ -69,7 +70,7 @@ impl ClockSteps {
         u64::try_from(elapsed.max(0)).unwrap_or(u64::MAX)
     }
 
-    /// Whether what began at `since` and lasts until `until` is over at `now`.
+    /// Whether the period from `since` to `until` has elapsed at `now`.
     pub fn has_elapsed(&self, since: Timestamp, until: Timestamp, now: Timestamp) -> bool {
         until <= now && self.elapsed_ms(since, now) >= until.0.saturating_sub(since.0)
     }
@@ -82,13 +83,13 @@ impl ClockSteps {
             if step.to <= cutoff {
                 break;
             }
-            // The same moment, as the clock showed it before this correction.
+            // The same instant, as the clock showed it before this correction.
             cutoff = step.from.minus_millis(step.to.0 - cutoff.0);
         }
         cutoff.min(uncorrected)
     }
 
-    /// What the clock was put forward by all in all, in milliseconds.
+    /// The total of all forward corrections, in milliseconds.
     pub fn forward_ms(&self) -> u64 {
         let forward = self.recorded().iter().map(|step| step.to.0.saturating_sub(step.from.0));
         forward.fold(0, u64::saturating_add)
@@ -119,21 +120,22 @@ mod tests {
         let elapsed = |each: &[(u64, u64)], since, now| steps(each).elapsed_ms(Timestamp(since), Timestamp(now));
         // Never corrected.
         assert_eq!(elapsed(&[], start, start + HOUR), HOUR);
-        // Put forward by 60 days, an hour after the first: what was stamped before and behind it.
+        // Moved forward by 60 days, one hour after the start; timestamps from before and after the correction.
         let ahead = [(start + HOUR, start + HOUR + 60 * DAY)];
         assert_eq!(elapsed(&ahead, start, start + 60 * DAY + 3 * HOUR), 3 * HOUR);
         assert_eq!(
             elapsed(&ahead, start + 60 * DAY + 2 * HOUR, start + 60 * DAY + 3 * HOUR),
             HOUR
         );
-        // Put back by as much: late rather than early, and right again once it cannot be mistaken.
+        // Moved back by the same amount: ambiguous timestamps expire late rather than early, and unambiguous ones are
+        // exact.
         let back = [(start + 60 * DAY + HOUR, start + HOUR)];
         assert_eq!(elapsed(&back, start + 60 * DAY, start + 2 * HOUR), 2 * HOUR);
         assert_eq!(elapsed(&back, start + HOUR + 30 * 60_000, start + 2 * HOUR), HOUR / 2);
-        // There and back again.
+        // Moved forward and back again.
         let both = [ahead[0], (start + 60 * DAY + 2 * HOUR, start + 2 * HOUR)];
         assert_eq!(elapsed(&both, start, start + 5 * HOUR), 5 * HOUR);
-        // From 1970 on.
+        // A clock that started in 1970.
         let unset = [(HOUR, 20_000 * DAY)];
         assert_eq!(elapsed(&unset, 0, 20_000 * DAY + HOUR), 2 * HOUR);
     }
@@ -144,7 +146,7 @@ mod tests {
         let ends =
             |steps: &ClockSteps, now| steps.has_elapsed(Timestamp(9 * HOUR), Timestamp(11 * HOUR), Timestamp(now));
         assert!(ends(&ClockSteps::default(), 11 * HOUR));
-        assert!(!ends(&corrected, 12 * HOUR), "one hour of two");
+        assert!(!ends(&corrected, 12 * HOUR), "only one of two hours has elapsed");
         assert!(ends(&corrected, 13 * HOUR));
     }
 

@@ -1,12 +1,12 @@
-//! The topics of Azure IoT Hub's devices, as its SDKs write and read them.
+//! The MQTT topics of Azure IoT Hub devices, as used by its SDKs.
 //!
-//! Names only, like [`super::topic`], whose commands they map to. `$iothub/…` topics belong to the
-//! connection, so that no id stands in them.
+//! This module only parses and builds topic names, and maps them to the commands of [`super::topic`]. `$iothub/…`
+//! topics are scoped to the connection, so they contain no device id.
 
 use super::topic::{self, percent_decode_lenient, percent_encoded, PublishTopic, TopicError};
 use crate::id::DeviceId;
 
-/// To whom every desired patch goes.
+/// Topic prefix of all desired property patches.
 pub const DESIRED: &str = "$iothub/twin/PATCH/properties/desired/";
 const TWIN_GET: &str = "$iothub/twin/GET/";
 const TWIN_REPORTED: &str = "$iothub/twin/PATCH/properties/reported/";
@@ -14,10 +14,10 @@ const TWIN_RESPONSE: &str = "$iothub/twin/res/";
 const METHOD_CALL: &str = "$iothub/methods/POST/";
 const METHOD_RESPONSE: &str = "$iothub/methods/res/";
 
-/// Reads the topic of a publish by `own`.
+/// Parses the topic of a message published by the device `own`.
 ///
 /// # Errors
-/// Everything that is no topic of this dialect for this device.
+/// Fails if it is not an Azure topic of this device.
 pub fn parse_publish(own: &DeviceId, name: &str) -> Result<PublishTopic, TopicError> {
     if name.contains(['+', '#']) {
         return Err(TopicError::Wildcard);
@@ -52,10 +52,10 @@ pub fn parse_publish(own: &DeviceId, name: &str) -> Result<PublishTopic, TopicEr
     }
 }
 
-/// Whether `own` may subscribe to `filter`: those that the hub knows, and calls of one method.
+/// Checks that `own` may subscribe to `filter`: one of the IoT Hub filters, or the calls of a single method.
 ///
 /// # Errors
-/// It is none of them.
+/// Fails for any other filter.
 pub fn check_filter(own: &DeviceId, filter: &str) -> Result<(), TopicError> {
     let known = [TWIN_RESPONSE, DESIRED, METHOD_CALL];
     match filter.strip_suffix('#') {
@@ -72,18 +72,18 @@ fn is_one_method(filter: &str) -> bool {
     name.is_some_and(topic::is_method_name)
 }
 
-/// A section's version as this dialect tells it: from 1, also where nothing was ever written. Some SDKs take 0
-/// for a section that nobody listens to.
+/// Converts a section version to Azure's numbering, which starts at 1 even for a section that was never written. Some
+/// SDKs interpret 0 as a section without a listener.
 pub fn to_azure_version(version: u64) -> u64 {
     version.wrapping_add(1)
 }
 
-/// The version that [`to_azure_version`] told. No section ever has the one that 0 stands for.
+/// The inverse of [`to_azure_version`]. 0 maps to a version that no section ever has.
 pub fn from_azure_version(azure_version: u64) -> u64 {
     azure_version.wrapping_sub(1)
 }
 
-/// Down: the answer to a twin request; `version` is there after a write.
+/// Topic of the response to a twin request. `version` is set after a write.
 pub fn twin_response(status: u16, rid: &str, version: Option<u64>) -> String {
     match version {
         Some(version) => format!("{TWIN_RESPONSE}{status}/?$rid={rid}&$version={version}"),
@@ -91,18 +91,18 @@ pub fn twin_response(status: u16, rid: &str, version: Option<u64>) -> String {
     }
 }
 
-/// Down.
+/// Topic of a desired property patch.
 pub fn twin_desired(version: u64) -> String {
     format!("{DESIRED}?$version={version}")
 }
 
-/// Down.
+/// Topic of a method call.
 pub fn method_call(name: &str, rid: &str) -> String {
     format!("{METHOD_CALL}{name}/?$rid={rid}")
 }
 
-/// Down: a message, with what describes it in the topic. Every SDK splits at the raw characters,
-/// so that none of them may stand in a name or value.
+/// Topic of a cloud-to-device message, including its properties. Names and values are percent-encoded because the SDKs
+/// split at the raw separator characters.
 pub fn message<'p>(id: &DeviceId, properties: impl IntoIterator<Item = (&'p str, &'p str)>) -> String {
     let mut name = devicebound(id);
     for (index, (key, value)) in properties.into_iter().enumerate() {
@@ -114,17 +114,17 @@ pub fn message<'p>(id: &DeviceId, properties: impl IntoIterator<Item = (&'p str,
     name
 }
 
-/// What a device that wants to be registered subscribes to.
+/// The filter that a device subscribes to for provisioning responses.
 pub const REGISTRATION_FILTER: &str = "$dps/registrations/res/#";
 
-/// What a client of the Device Provisioning Service asks.
+/// A request to the Device Provisioning Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegistrationRequestKind {
     Register,
     Status,
 }
 
-/// The request and its id; `None`: the topic means nothing there.
+/// Parses a provisioning topic into the request and its id; `None` for any other topic.
 pub fn parse_registration(name: &str) -> Option<(RegistrationRequestKind, String)> {
     let rest = name.strip_prefix("$dps/registrations/")?;
     let (request, query) = match rest.split_once("/?")? {
@@ -136,7 +136,7 @@ pub fn parse_registration(name: &str) -> Option<(RegistrationRequestKind, String
     Some((request, topic::parse_rid(rid).ok()?))
 }
 
-/// Down: exactly two `$`, because clients count on it.
+/// Topic of a provisioning response. Clients rely on it containing exactly two `$`.
 pub fn registration_response(status: u16, rid: &str, retry_after: Option<u32>) -> String {
     match retry_after {
         Some(secs) => format!("$dps/registrations/res/{status}/?$rid={rid}&retry-after={secs}"),
@@ -182,7 +182,7 @@ mod tests {
         DeviceId::parse("lamp").unwrap()
     }
 
-    /// `topic -> what it means`, for the device `lamp`.
+    /// Checks a row of the form `topic -> meaning` for the device `lamp`.
     fn check(row: &str) {
         let (name, expected) = row.split_once(" -> ").unwrap();
         let got = match parse_publish(&own(), name) {
@@ -214,7 +214,7 @@ mod tests {
         check("$iothub/methods/res/-5/?$rid=4-1 -> answer 4-1 -5");
         check("devices/lamp/messages/events/ -> telemetry None []");
         check("devices/lamp/messages/events/a=b&%24.mid=m%2F1 -> telemetry Some(\"m/1\") [(\"a\", \"b\")]");
-        // Not of this dialect, of nobody, of others, or broken.
+        // Topics of another dialect, unknown topics, topics of other devices, and malformed topics.
         check("devices/lamp/telemetry -> Unknown");
         check("devices/lamp/twin/get/1 -> Unknown");
         check("devices/desk/messages/events/ -> Foreign");

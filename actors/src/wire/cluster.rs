@@ -1,14 +1,14 @@
-//! `cluster.json`, by which programs find the nodes of a local cluster.
+//! The `cluster.json` file, which tools use to find the nodes of a local cluster.
 //!
-//! Fields are added, never changed. What a cluster was made without is left out, and whoever reads the file passes over
-//! fields that it does not know.
+//! Fields are only added, never changed. Features that a cluster was created without are omitted, and readers ignore
+//! unknown fields.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Its name in the cluster's directory.
+/// The file name in the cluster's directory.
 pub const FILE: &str = "cluster.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,20 +19,20 @@ pub struct LocalClusterFile {
     pub shards: u16,
     pub replication: u8,
     pub cluster_id: String,
-    /// The roots that clients of its TLS listeners trust, in PEM form. A cluster that was made
-    /// before there was TLS has none.
+    /// The PEM file of the root certificates that clients of the TLS listeners trust. Absent for clusters created
+    /// before TLS was supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
-    /// Its nodes speak TLS to each other; a cluster that was made before they could does not.
+    /// Whether the nodes use TLS between each other. False for clusters created before this was supported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub peer_tls: bool,
-    /// Its nodes are started so that they take fault leases.
+    /// Whether the nodes are started with fault leases enabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_drills: bool,
     /// Node i listens on 127.0.1.i instead of 127.0.0.1.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own_addresses: bool,
-    /// Where the ports of its nodes began, if node 1 listens elsewhere by now.
+    /// The original base port, if node 1 has since moved to another port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_port: Option<u16>,
 }
@@ -40,9 +40,9 @@ pub struct LocalClusterFile {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
     pub id: u64,
-    /// `null` when it was not started or was stopped.
+    /// `null` if the node was never started or has been stopped.
     pub pid: Option<u32>,
-    /// The process's start in clock ticks since boot: a pid alone may be somebody else's by now.
+    /// Start time of the process in clock ticks since boot, to detect a reused pid.
     #[serde(default)]
     pub pid_started: Option<u64>,
     pub mqtt: SocketAddr,
@@ -51,28 +51,28 @@ pub struct NodeEntry {
     pub ws: SocketAddr,
     #[serde(flatten)]
     pub tls: Option<TlsEntry>,
-    /// Where it speaks Kafka's protocol; not in clusters that were made before it did.
+    /// The Kafka listener. Absent for clusters created before Kafka was supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kafka: Option<SocketAddr>,
-    /// Where it speaks AMQP; likewise.
+    /// The AMQP listener. Absent for clusters created before AMQP was supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub amqp: Option<SocketAddr>,
     pub zone: String,
     pub dir: PathBuf,
     pub config: PathBuf,
     pub log: PathBuf,
-    /// It joined a cluster that was there.
+    /// Whether the node joined an existing cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
-    /// The damaged node in whose place it came.
+    /// The corrupt node that this node replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
-    /// Where its file says that its data lies; `None`: where it was made.
+    /// The data directory from the node's configuration file; `None` means the default location.
     #[serde(skip)]
     pub data: Option<PathBuf>,
 }
 
-/// Where a node speaks TLS.
+/// The TLS listeners of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsEntry {
     pub mqtts: SocketAddr,
@@ -81,7 +81,7 @@ pub struct TlsEntry {
 }
 
 impl NodeEntry {
-    /// Every address it listens on, with what is spoken there.
+    /// All listener addresses, each with its protocol.
     pub fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
         let mut all = vec![
             ("MQTT", self.mqtt),
@@ -110,7 +110,7 @@ impl NodeEntry {
 mod tests {
     use super::*;
 
-    /// Of a version without TLS, and of one that knows more than this one.
+    /// Covers a file from a version without TLS, and one with fields from a newer version.
     #[test]
     fn files_of_other_versions_are_read() {
         let text = r#"{"nodes":[{"id":1,"pid":4711,"mqtt":"127.0.0.1:1","http":"127.0.0.1:2","peer":"127.0.0.1:3",

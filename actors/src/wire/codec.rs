@@ -1,41 +1,40 @@
-//! The only place that names bincode: a version byte, a crc32c, then the body.
+//! The binary record format, and the only module that uses bincode directly.
 //!
 //! Layout: `version u8 | crc32c u32 LE (over version and body) | bincode body`.
 
 use serde::de::DeserializeOwned;
 use serde::Serialize;
 
-/// The format version of everything written today.
+/// The format version that this binary writes.
 pub const FORMAT_VERSION: u8 = 1;
-/// Bytes before the body.
+/// Length of the header that precedes the body.
 pub const HEADER_LEN: usize = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    #[error("{0} bytes are too short for a sealed record")]
+    #[error("truncated record: only {0} bytes")]
     Truncated(usize),
     #[error("checksum does not match")]
     Checksum,
-    #[error("format version {0} is not known to this program")]
+    #[error("format version {0} is not supported by this binary")]
     Version(u8),
     #[error("malformed body: {0}")]
     Body(String),
 }
 
-/// A length prefix can ask for any amount, and bincode allocates what it asks for: reading is
-/// limited by the size class of what was received. bincode counts a number as its full width, of
-/// which one byte may have been sent.
+/// bincode allocates whatever a length prefix claims, so decoding is limited to this multiple of the input's size
+/// class. The factor is needed because bincode counts a number at its full width even if it was encoded in one byte.
 const ALLOCATION_FACTOR: usize = 16;
 const SMALL: usize = 16 * 1024;
 const MEDIUM: usize = 1024 * 1024;
-/// Longer bodies than this may be refused.
+/// Longer bodies may be rejected.
 const LARGE: usize = 64 * 1024 * 1024;
 
 fn config() -> bincode::config::Configuration {
     bincode::config::standard()
 }
 
-/// Serialises `value` into a sealed record.
+/// Serialises `value` into a sealed record: header and body.
 pub fn seal<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut out = vec![FORMAT_VERSION, 0, 0, 0, 0];
     bincode::serde::encode_into_std_write(value, &mut out, config()).expect("serialising to memory cannot fail");
@@ -44,18 +43,18 @@ pub fn seal<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     out
 }
 
-/// Checks and reads a sealed record.
+/// Verifies and decodes a sealed record.
 ///
 /// # Errors
-/// Says what is wrong; a record that fails was damaged or is foreign, and must not be served.
+/// Fails if the record is corrupt or in an unknown format. Such a record must not be served.
 pub fn open<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode(verify(bytes)?)
 }
 
-/// Checks the envelope and returns the body's bytes.
+/// Verifies the header and returns the body.
 ///
 /// # Errors
-/// As [`open`].
+/// Same as [`open`].
 pub fn verify(bytes: &[u8]) -> Result<&[u8], CodecError> {
     if bytes.len() < HEADER_LEN {
         return Err(CodecError::Truncated(bytes.len()));
@@ -71,32 +70,32 @@ pub fn verify(bytes: &[u8]) -> Result<&[u8], CodecError> {
     Ok(body)
 }
 
-/// Bare bincode, for bytes that travel inside an envelope of their own.
+/// Encodes plain bincode without a header, for data that has its own envelope.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, config()).expect("serialising to memory cannot fail")
 }
 
-/// Bare bincode, appended to `out`.
+/// Appends plain bincode to `out`.
 pub fn encode_into<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     bincode::serde::encode_into_std_write(value, out, config()).expect("serialising to memory cannot fail");
 }
 
-/// Bare bincode from the start of `bytes`; also says how many of them it took.
+/// Decodes plain bincode from the start of `bytes`, and returns the number of bytes consumed.
 ///
 /// # Errors
-/// `Body` when the bytes do not begin with a value of this type.
+/// `Body` if the bytes do not start with a value of this type.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     read(bytes).map_err(|e| CodecError::Body(e.to_string()))
 }
 
-/// Bare bincode.
+/// Decodes plain bincode.
 ///
 /// # Errors
-/// `Body` when the bytes are not exactly one value of this type.
+/// `Body` if the bytes are not exactly one value of this type.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, used) = decode_prefix(bytes)?;
     if used != bytes.len() {
-        return Err(CodecError::Body(format!("{} bytes left over", bytes.len() - used)));
+        return Err(CodecError::Body(format!("{} trailing bytes", bytes.len() - used)));
     }
     Ok(value)
 }
@@ -111,12 +110,13 @@ fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), bincode::error:
     }
 }
 
-/// Reads bare bincode field by field, without allocating: for the one type that every replica reads of every message.
-/// `None` for whatever [`encode`] would not have written so; [`decode`] then says what that is.
+/// Reads plain bincode field by field without allocating: a fast path for the one type that every replica decodes for
+/// every message. Methods return `None` for anything that [`encode`] would not have written; the caller then falls back
+/// to [`decode`].
 pub struct FieldReader<'a>(pub &'a [u8]);
 
 impl<'a> FieldReader<'a> {
-    /// Any unsigned number but a `u8`; also a length, and the place of an enum's variant.
+    /// Reads any unsigned integer except `u8`, a length, or an enum variant index.
     #[inline]
     pub fn number<T: TryFrom<u64>>(&mut self) -> Option<T> {
         let (number, min) = match self.take::<1>()? {

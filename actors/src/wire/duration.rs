@@ -1,4 +1,4 @@
-//! Durations as people write them: `500ms`, `10s`, `5m`, `12h`, `30d`.
+//! Parses and formats human-readable durations: `500ms`, `10s`, `5m`, `12h`, `30d`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const UNITS: [(&str, u64); 5] = [
 ];
 
 /// # Errors
-/// Says what a duration looks like; nothing is guessed.
+/// Fails unless the text is an integer followed by a unit; the error shows the format.
 pub fn parse(text: &str) -> Result<Duration, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
@@ -28,13 +28,13 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         .and_then(|(n, scale)| n.checked_mul(scale));
     millis.map(Duration::from_millis).ok_or_else(|| {
         format!(
-            "{} is no duration; write a whole number and ms, s, m, h or d, such as \"500ms\" or \"10s\"",
+            "{} is not a duration; write a whole number and ms, s, m, h or d, such as \"500ms\" or \"10s\"",
             quoted(text)
         )
     })
 }
 
-/// The shortest text that [`parse`] reads back as the same duration (to the millisecond).
+/// Formats the duration as the shortest text that [`parse`] accepts for the same number of milliseconds.
 pub fn show(duration: Duration) -> String {
     let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let fits = |(_, scale): &&(&str, u64)| millis % scale == 0 && millis >= *scale;

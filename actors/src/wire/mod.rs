@@ -1,4 +1,5 @@
-//! Bytes and public texts: the codec envelope, receipts, topics, durations, PEM, files as people save them. Shared with the simulator.
+//! Binary and text formats: the codec envelope, receipts, MQTT topics, durations, PEM and text file decoding. Shared
+//! with the simulator.
 
 pub mod azure;
 pub mod cluster;

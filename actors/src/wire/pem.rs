@@ -1,8 +1,8 @@
-//! PEM as people have it: pasted together without a line break, indented in YAML, on one line with
-//! `\n` in it as secrets managers keep it, with text between the blocks.
+//! A lenient PEM parser. It accepts blocks concatenated without a line break, indented in YAML, on one line with
+//! literal `\n` as in secrets managers, and with text between them.
 //!
-//! Takes blocks apart and judges nothing that is in them. A block that is damaged is an error and
-//! never left out: half a chain is worse than none.
+//! It splits the blocks and does not validate their content. A malformed block is an error and is never skipped,
+//! because a partial chain is worse than none.
 
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::Engine as _;
@@ -11,7 +11,7 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
-/// As OpenSSL reads it: padding may be missing.
+/// Padding is optional, as in OpenSSL.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -21,14 +21,14 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub struct PemBlock {
     /// Such as `CERTIFICATE`.
     pub label: String,
-    /// Where it begins, from 1.
+    /// The line on which the block starts, from 1.
     pub line: usize,
-    /// Protected by a passphrase; `der` is of no use then.
+    /// Whether the block is protected by a passphrase, which makes `der` unusable.
     pub is_encrypted: bool,
     pub der: Vec<u8>,
 }
 
-/// Why a text is no PEM. Without the text: it may be a key.
+/// A PEM syntax error. It never includes the input, which may be a private key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {reason}")]
 pub struct InvalidPem {
@@ -36,10 +36,10 @@ pub struct InvalidPem {
     pub reason: String,
 }
 
-/// Every block of a text, in its order; none when there is none.
+/// Returns all blocks of `text` in order; empty if there are none.
 ///
 /// # Errors
-/// One of them is damaged.
+/// Fails if a block is malformed.
 pub fn blocks(text: &str) -> Result<Vec<PemBlock>, InvalidPem> {
     let mut found = Vec::new();
     let mut rest = text;
@@ -62,7 +62,7 @@ fn lines(text: &str) -> usize {
     text.bytes().filter(|byte| *byte == b'\n').count()
 }
 
-/// Between blocks may be anything but what was meant to be one.
+/// Checks text outside blocks: anything is allowed except a malformed BEGIN or END line.
 fn check_outside_text(text: &str, line: usize) -> Result<(), InvalidPem> {
     let looks_like_delimiter = |text: &str| {
         let head = text.trim_start_matches(|c: char| c.is_whitespace() || "-–—_".contains(c));
@@ -77,15 +77,14 @@ fn check_outside_text(text: &str, line: usize) -> Result<(), InvalidPem> {
         None => Ok(()),
         Some((line, _)) => Err(InvalidPem {
             line,
-            reason:
-                "the line that begins or ends a block is damaged; it is -----BEGIN …----- or -----END …-----, with \
-                     five hyphens on each side"
-                    .to_owned(),
+            reason: "malformed BEGIN or END line; expected -----BEGIN …----- or -----END …-----, with five hyphens on \
+                 each side"
+                .to_owned(),
         }),
     }
 }
 
-/// The block at the start of `text`, and where it ends.
+/// Parses the block at the start of `text`, and returns its end offset.
 fn block(text: &str, line: usize) -> Result<(PemBlock, usize), InvalidPem> {
     let bad = |reason: &str| InvalidPem {
         line,
@@ -95,11 +94,11 @@ fn block(text: &str, line: usize) -> Result<(PemBlock, usize), InvalidPem> {
     let label_end = head
         .find(DASHES)
         .filter(|end| !head[..*end].contains('\n'))
-        .ok_or_else(|| bad("the line that begins a block does not end in five hyphens"))?;
+        .ok_or_else(|| bad("the BEGIN line does not end in five hyphens"))?;
     let label = &head[..label_end];
     let body_at = BEGIN.len() + label_end + DASHES.len();
     let body = &text[body_at..];
-    let no_end = || bad("the block that begins here has no end; the file was cut off, or a line is missing");
+    let no_end = || bad("the block that starts here has no END line; the file is truncated, or a line is missing");
     let body_end = body.find(END).ok_or_else(no_end)?;
     if body[..body_end].contains(BEGIN) {
         return Err(no_end());
@@ -107,15 +106,15 @@ fn block(text: &str, line: usize) -> Result<(PemBlock, usize), InvalidPem> {
     let tail = &body[body_end + END.len()..];
     let closing = tail.strip_prefix(label).and_then(|tail| tail.strip_prefix(DASHES));
     if closing.is_none() {
-        return Err(bad("the block that begins here ends as another one"));
+        return Err(bad("the END line of the block that starts here has a different label"));
     }
     let end = body_at + body_end + END.len() + label.len() + DASHES.len();
     let (is_encrypted, text) = content(&body[..body_end]);
     let der = match BASE64.decode(text) {
         Ok(der) if !der.is_empty() => der,
         _ if is_encrypted => Vec::new(),
-        Ok(_) => return Err(bad("the block that begins here is empty")),
-        Err(_) => return Err(bad("the block that begins here is damaged: it is no base64")),
+        Ok(_) => return Err(bad("the block that starts here is empty")),
+        Err(_) => return Err(bad("the block that starts here is corrupt: invalid base64")),
     };
     let block = PemBlock {
         label: label.to_owned(),
@@ -126,14 +125,14 @@ fn block(text: &str, line: usize) -> Result<(PemBlock, usize), InvalidPem> {
     Ok((block, end))
 }
 
-/// Whether headers say that it is encrypted, and the letters of base64.
+/// Returns whether the headers mark the block as encrypted, and the base64 text.
 fn content(body: &str) -> (bool, String) {
     let body = match body.contains('\\') {
         true => body.replace("\\r", "\n").replace("\\n", "\n"),
         false => body.to_owned(),
     };
     let (headers, body) = match body.contains(':') {
-        // Headers end at the last line that has a colon.
+        // The headers end with the last line that contains a colon.
         true => {
             let last = body.rfind(':').unwrap_or_default();
             let end = body[last..].find('\n').map_or(body.len(), |end| last + end);

@@ -1,4 +1,4 @@
-//! Evidence of an acknowledged write, as text `shard-term-index-seq`.
+//! Receipts: proof of an acknowledged write, formatted as `shard-term-index-seq`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::ShardId;
 
-/// Where an acknowledged write stands in its shard's log.
+/// The position of an acknowledged write in its shard's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Receipt {
     pub shard: ShardId,
@@ -24,7 +24,7 @@ impl fmt::Display for Receipt {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a receipt reads shard-term-index-seq, four decimal numbers")]
+#[error("a receipt must have the form shard-term-index-seq, with four decimal numbers")]
 pub struct InvalidReceipt;
 
 impl FromStr for Receipt {

@@ -1,23 +1,24 @@
-//! Text files as editors, shells and Windows write them, and tokens as they are pasted.
+//! Decodes text files in the encodings that editors, shells and Windows produce, and cleans up pasted tokens.
 
 use std::fmt;
 
-/// Longest piece of somebody's input that a message repeats, in characters.
+/// Maximum number of input characters quoted in a message.
 const QUOTED_CHARS_MAX: usize = 80;
 
-/// Why bytes are no text that a person wrote.
+/// A text file has an invalid encoding.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TextDecodeError {
     #[error(
-        "holds the byte 0x{byte:02X}, which is no UTF-8 (an é of Windows-1252 looks like that); save the file as UTF-8"
+        "contains the byte 0x{byte:02X}, which is not valid UTF-8 (the file may be Windows-1252); save the file as \
+         UTF-8"
     )]
     Byte { line: usize, byte: u8 },
-    #[error("begins as UTF-16 and breaks off or changes in the middle; save the file as UTF-8")]
+    #[error("starts as UTF-16 but is truncated or changes encoding; save the file as UTF-8")]
     Utf16 { line: usize },
 }
 
 impl TextDecodeError {
-    /// From 1.
+    /// The line of the error, from 1.
     pub fn line(&self) -> usize {
         match self {
             Self::Byte { line, .. } | Self::Utf16 { line } => *line,
@@ -25,10 +26,10 @@ impl TextDecodeError {
     }
 }
 
-/// The text in `bytes`: UTF-8, or UTF-16 as PowerShell writes it, without the mark at its beginning.
+/// Decodes UTF-8, or UTF-16 as written by PowerShell, and strips the byte order mark.
 ///
 /// # Errors
-/// It is neither; says where.
+/// Fails with the line number if the bytes are valid in neither encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, TextDecodeError> {
     let text = match utf16(bytes) {
         Some(units) => String::from_utf16(&units).map_err(|_| TextDecodeError::Utf16 {
@@ -51,14 +52,15 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextDecodeError> {
         Some(rest) => rest.to_owned(),
         None => text,
     };
-    // Lines of old Macs.
+    // Classic Mac OS line endings.
     Ok(match text.contains('\r') && !text.contains('\n') {
         true => text.replace('\r', "\n"),
         false => text,
     })
 }
 
-/// The units of UTF-16, by its mark or by the zeros beside the first letter.
+/// Returns the code units if the input is UTF-16, detected by its byte order mark or by a zero byte in the first
+/// character.
 fn utf16(bytes: &[u8]) -> Option<Vec<u16>> {
     let little = match bytes {
         [0xff, 0xfe, ..] => true,
@@ -69,13 +71,13 @@ fn utf16(bytes: &[u8]) -> Option<Vec<u16>> {
     };
     let unit = |pair: &[u8]| match (pair, little) {
         ([low, high], true) | ([high, low], false) => u16::from_le_bytes([*low, *high]),
-        // Half a unit: no text holds this one.
+        // An odd trailing byte becomes an unpaired surrogate, which fails to decode.
         _ => 0xd800,
     };
     Some(bytes.chunks(2).map(unit).collect())
 }
 
-/// Somebody's input in quotes, for a message: the reason has to be seen behind it.
+/// Quotes user input for a message, truncated so that the rest of the message stays visible.
 pub fn quoted(text: &str) -> impl fmt::Display + '_ {
     struct Quoted<'a>(&'a str);
     impl fmt::Display for Quoted<'_> {
@@ -89,7 +91,8 @@ pub fn quoted(text: &str) -> impl fmt::Display + '_ {
     Quoted(text)
 }
 
-/// A token without what shells, editors and secrets managers leave around it.
+/// Strips the white space, byte order mark and `Bearer` prefix that shells, editors and secrets managers leave around a
+/// token.
 pub fn trim_token(text: &str) -> &str {
     let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}' || c == '\0';
     let text = text.trim_matches(is_padding);
@@ -99,7 +102,8 @@ pub fn trim_token(text: &str) -> &str {
     scheme.map_or(text, |scheme| text[scheme.len()..].trim_start())
 }
 
-/// Why a token cannot be sent, without the token: HTTP headers hold printable ASCII characters.
+/// Explains why a token is not valid in an HTTP header, which allows only printable ASCII. The text does not include
+/// the token.
 pub fn token_syntax_error(token: &str) -> Option<String> {
     let (at, invalid) = (1..).zip(token.chars()).find(|(_, c)| !c.is_ascii_graphic())?;
     let description = match invalid {
@@ -110,11 +114,11 @@ pub fn token_syntax_error(token: &str) -> Option<String> {
         invalid => format!("{invalid:?}"),
     };
     Some(format!(
-        "holds {description} at character {at}; a token has printable ASCII characters without spaces only"
+        "contains {description} at character {at}; a token may contain only printable ASCII characters without spaces"
     ))
 }
 
-/// Whether quotation marks were taken over with what stood in them.
+/// Whether the text was pasted together with its surrounding quotes.
 pub fn is_in_quotes(text: &str) -> bool {
     let mut ends = text.chars();
     matches!(
@@ -171,7 +175,7 @@ mod tests {
         ] {
             assert_eq!(trim_token(input), "abc", "{input:?}");
         }
-        assert_eq!(trim_token("\"abc\""), "\"abc\"", "quotation marks may belong to it");
+        assert_eq!(trim_token("\"abc\""), "\"abc\"", "quotes may be part of the token");
         assert!(is_in_quotes("\"abc\"") && is_in_quotes("'a'") && !is_in_quotes("\"") && !is_in_quotes("abc"));
         assert_eq!(token_syntax_error("abc"), None);
         for (bad, expected) in [

@@ -1,32 +1,32 @@
-//! The topics of the native dialect and of Azure, parsed and built in one place.
+//! Parses and builds the MQTT topics of the native dialect, and Azure's telemetry topic.
 //!
-//! Knows names only: what a topic carries and who may use it now is decided elsewhere. A device
-//! speaks below its own `devices/{id}/`, nowhere else.
+//! This module handles names only; payloads and authorization are checked elsewhere. A device may use only topics under
+//! its own `devices/{id}/`.
 
 use crate::id::{DeviceId, ImageId};
 
-/// Longest topic or filter taken, in bytes.
+/// Maximum length of a topic or filter, in bytes.
 pub const TOPIC_LEN_MAX: usize = 1024;
-/// Longest stream name, in characters.
+/// Maximum length of a stream name, in characters.
 pub const STREAM_LEN_MAX: usize = 64;
-/// Longest method name, in characters.
+/// Maximum length of a method name, in characters.
 pub const METHOD_LEN_MAX: usize = 128;
-/// Longest request id, in bytes.
+/// Maximum length of a request id, in bytes.
 pub const RID_LEN_MAX: usize = 128;
-/// Entries of one Azure property bag.
+/// Maximum number of entries in an Azure property bag.
 pub const PROPERTY_COUNT_MAX: usize = 64;
 
-/// What a device may publish to.
+/// A topic that a device may publish to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PublishTopic {
-    /// `stream` is empty for the default one.
+    /// `stream` is empty for the default stream.
     Telemetry {
         stream: String,
     },
     AzureTelemetry {
         properties: PropertyBag,
     },
-    /// Without a request id the answer goes to the response topic of the request.
+    /// Without a request id, the response goes to the request's MQTT response topic.
     TwinGet {
         rid: Option<String>,
     },
@@ -35,20 +35,20 @@ pub enum PublishTopic {
         /// The version that the reported section must have.
         if_version: Option<u64>,
     },
-    /// Asks for a piece of an image of firmware.
+    /// Requests a chunk of a firmware image.
     ArtifactGet {
         id: ImageId,
         rid: String,
     },
-    /// `rid` is empty on `methods/res`: the correlation data alone says what is answered.
+    /// `rid` is empty on `methods/res`, where the correlation data identifies the call.
     MethodResponse {
         rid: String,
-        /// Where the topic says it, rather than the payload.
+        /// Set if the status is in the topic instead of the payload.
         status: Option<i32>,
     },
 }
 
-/// What Azure's clients put at the end of the telemetry topic, decoded.
+/// The decoded properties that Azure clients append to the telemetry topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PropertyBag {
     /// `$.mid`
@@ -59,30 +59,30 @@ pub struct PropertyBag {
     pub content_encoding: Option<String>,
     /// `$.ctime`, as sent
     pub created_at: Option<String>,
-    /// The rest, in order; names may repeat, and unknown `$.x` are kept.
+    /// All other properties, in order. Names may repeat, and unknown `$.x` names are preserved.
     pub properties: Vec<(String, String)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
-    /// A wildcard in a publish, or in a filter where it would leave the device's own tree.
-    #[error("a wildcard stands where none is allowed")]
+    /// A wildcard in a publish, or in a filter that would match topics outside the device's own tree.
+    #[error("a wildcard is not allowed here")]
     Wildcard,
     #[error("the topic belongs to another device")]
     Foreign,
     #[error("no such topic in this dialect")]
     Unknown,
-    /// Empty, too long, U+0000, or a part that breaks its rules.
+    /// The topic is empty, is too long, contains U+0000, or has an invalid level.
     #[error("the topic is malformed")]
     Invalid,
-    #[error("shared subscriptions are not offered")]
+    #[error("shared subscriptions are not supported")]
     Shared,
 }
 
-/// Reads the topic of a publish by `own`.
+/// Parses the topic of a message published by the device `own`.
 ///
 /// # Errors
-/// The protocol's reason code follows from the variant.
+/// The error variant determines the MQTT reason code.
 pub fn parse_publish(own: &DeviceId, topic: &str) -> Result<PublishTopic, TopicError> {
     check_text(topic)?;
     if topic.contains(['+', '#']) {
@@ -144,10 +144,10 @@ fn method_response_topic(rid: String) -> PublishTopic {
     PublishTopic::MethodResponse { rid, status: None }
 }
 
-/// Whether `own` may subscribe to `filter`: any lawful filter below its own tree.
+/// Checks that `own` may subscribe to `filter`, which must be a valid filter under its own tree.
 ///
 /// # Errors
-/// The protocol's reason code follows from the variant.
+/// The error variant determines the MQTT reason code.
 pub fn check_filter(own: &DeviceId, filter: &str) -> Result<(), TopicError> {
     check_text(filter)?;
     if filter == "$share" || filter.starts_with("$share/") {
@@ -170,10 +170,10 @@ pub fn check_filter(own: &DeviceId, filter: &str) -> Result<(), TopicError> {
     strip_device_prefix(own, filter).map(drop)
 }
 
-/// Whether `topic`, without wildcards, lies below the tree of `own`.
+/// Checks that `topic` has no wildcards and is under the tree of `own`.
 ///
 /// # Errors
-/// The protocol's reason code follows from the variant.
+/// The error variant determines the MQTT reason code.
 pub fn check_own_topic(own: &DeviceId, topic: &str) -> Result<(), TopicError> {
     check_text(topic)?;
     if topic.contains(['+', '#']) {
@@ -182,7 +182,7 @@ pub fn check_own_topic(own: &DeviceId, topic: &str) -> Result<(), TopicError> {
     strip_device_prefix(own, topic).map(drop)
 }
 
-/// MQTT's matching of a topic against a lawful filter.
+/// Whether `topic` matches a valid `filter` by the MQTT rules.
 pub fn filter_matches(filter: &str, topic: &str) -> bool {
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
@@ -200,46 +200,48 @@ pub fn filter_matches(filter: &str, topic: &str) -> bool {
     }
 }
 
-/// 1 to 64 of the characters of device ids.
+/// Whether `text` has 1 to 64 of the characters allowed in device ids.
 pub fn is_stream_name(text: &str) -> bool {
     text.len() <= STREAM_LEN_MAX && DeviceId::parse(text).is_ok()
 }
 
-/// The device in whose tree a topic or filter lies, if it names one.
+/// The device whose tree contains a topic or filter, if any.
 pub fn owner(topic: &str) -> Option<DeviceId> {
     let (id, _) = topic.strip_prefix("devices/")?.split_once('/')?;
     DeviceId::parse(id).ok()
 }
 
-/// The child for which the session of `own` keeps this filter, which matches nothing that is ever
-/// published: the child's subscriptions are in the child's session.
+/// If `filter` is a marker for a child of the gateway device `own`, returns that child. A marker matches no published
+/// topic; the child's real subscriptions are in the child's session.
 pub fn marked_child(own: &DeviceId, filter: &str) -> Option<DeviceId> {
     let child = owner(filter)?;
     (child != *own && filter == tree(&child)).then_some(child)
 }
 
-/// Where a mosquitto that is a bridge says whether it is connected: to its peers, of which there are none here.
+/// Whether this is the topic on which a Mosquitto bridge publishes its connection state. That state is meant for peer
+/// brokers, which do not exist here.
 pub fn is_bridge_state(topic: &str) -> bool {
     topic.starts_with("$SYS/broker/connection/")
 }
 
-/// Whether a session keeps this filter to remember something of the device that it names, rather than to be sent
-/// something: it matches nothing that is ever published.
+/// Whether `filter` is a marker: a filter that a session stores only to record the device that it names. It matches no
+/// published topic.
 pub fn is_marker(filter: &str) -> bool {
     owner(filter).is_some_and(|device| filter == tree(&device))
 }
 
-/// What everything of a device lies below.
+/// The prefix of all topics of a device.
 pub fn tree(id: &DeviceId) -> String {
     format!("devices/{id}/")
 }
 
-/// 1 to 128 of the characters of device ids; not `res`, where the answers go.
+/// Whether `text` has 1 to 128 of the characters allowed in device ids and is not `res`, which is reserved for
+/// responses.
 pub fn is_method_name(text: &str) -> bool {
     text.len() <= METHOD_LEN_MAX && DeviceId::parse(text).is_ok() && text != "res"
 }
 
-/// Up: the default stream for an empty `stream`.
+/// Device to cloud: telemetry. An empty `stream` selects the default stream.
 pub fn telemetry(id: &DeviceId, stream: &str) -> String {
     match stream {
         "" => format!("devices/{id}/telemetry"),
@@ -247,42 +249,42 @@ pub fn telemetry(id: &DeviceId, stream: &str) -> String {
     }
 }
 
-/// Up.
+/// Device to cloud: a request for the twin.
 pub fn twin_get(id: &DeviceId, rid: &str) -> String {
     format!("devices/{id}/twin/get/{rid}")
 }
 
-/// Up.
+/// Device to cloud: a patch of the reported properties.
 pub fn twin_reported(id: &DeviceId, rid: &str) -> String {
     format!("devices/{id}/twin/reported/{rid}")
 }
 
-/// Down: the answer to `twin/get` and `twin/reported`.
+/// Cloud to device: the response to `twin/get` and `twin/reported`.
 pub fn twin_response(id: &DeviceId, rid: &str) -> String {
     format!("devices/{id}/twin/res/{rid}")
 }
 
-/// Down.
+/// Cloud to device: a patch of the desired properties.
 pub fn twin_desired(id: &DeviceId) -> String {
     format!("devices/{id}/twin/desired")
 }
 
-/// Up.
+/// Device to cloud: a request for a chunk of a firmware image.
 pub fn artifact_get(id: &DeviceId, image: ImageId, rid: &str) -> String {
     format!("devices/{id}/artifacts/{}/get/{rid}", image.digits())
 }
 
-/// Down: bytes of the image.
+/// Cloud to device: a chunk of a firmware image.
 pub fn artifact_piece(id: &DeviceId, image: ImageId, rid: &str) -> String {
     format!("devices/{id}/artifacts/{}/piece/{rid}", image.digits())
 }
 
-/// Down: why there are none.
+/// Cloud to device: the reason why a chunk request failed.
 pub fn artifact_error(id: &DeviceId, image: ImageId, rid: &str) -> String {
     format!("devices/{id}/artifacts/{}/error/{rid}", image.digits())
 }
 
-/// Where a message goes, whichever dialect the device speaks.
+/// The topics of a cloud-to-device message in both dialects.
 pub fn message_in_all_dialects(id: &DeviceId, message_id: &str) -> [String; 2] {
     [
         message(id, message_id),
@@ -290,22 +292,22 @@ pub fn message_in_all_dialects(id: &DeviceId, message_id: &str) -> [String; 2] {
     ]
 }
 
-/// Where changes of `desired` go, whichever dialect the device speaks.
+/// The topics for changes to `desired` in both dialects.
 pub fn twin_desired_in_all_dialects(id: &DeviceId) -> [String; 2] {
     [twin_desired(id), super::azure::DESIRED.to_owned()]
 }
 
-/// Down.
+/// Cloud to device: a method call.
 pub fn method_call(id: &DeviceId, name: &str, rid: &str) -> String {
     format!("devices/{id}/methods/{name}/{rid}")
 }
 
-/// Up.
+/// Device to cloud: the response to a method call.
 pub fn method_response(id: &DeviceId, rid: &str) -> String {
     format!("devices/{id}/methods/res/{rid}")
 }
 
-/// Down.
+/// Cloud to device: a queued message.
 pub fn message(id: &DeviceId, message_id: &str) -> String {
     format!("devices/{id}/messages/{message_id}")
 }
@@ -317,7 +319,7 @@ fn check_text(text: &str) -> Result<(), TopicError> {
     Ok(())
 }
 
-/// What follows `devices/{own}/`.
+/// The part of `topic` after `devices/{own}/`.
 fn strip_device_prefix<'t>(own: &DeviceId, topic: &'t str) -> Result<&'t str, TopicError> {
     let below = topic.strip_prefix("devices/").ok_or(TopicError::Unknown)?;
     match below.split_once('/') {
@@ -334,8 +336,8 @@ pub(super) fn parse_rid(text: &str) -> Result<String, TopicError> {
     Ok(text.to_owned())
 }
 
-/// `key=value&key=value`, both percent-encoded, or as they are where a client does not encode. Some
-/// clients begin with `?` or end with `/`.
+/// Parses `key=value&key=value`. Keys and values are percent-encoded, or raw if the client does not encode them. Some
+/// clients add a leading `?` or a trailing `/`.
 fn parse_property_bag(text: &str) -> Result<PropertyBag, TopicError> {
     let text = text.strip_suffix('/').unwrap_or(text);
     let text = text.strip_prefix('?').unwrap_or(text);
@@ -358,7 +360,7 @@ fn parse_property_bag(text: &str) -> Result<PropertyBag, TopicError> {
     Ok(bag)
 }
 
-/// Everything but letters, digits and `-._~` as `%XX`.
+/// Encodes everything except letters, digits and `-._~` as `%XX`.
 pub(super) fn percent_encoded(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -370,8 +372,7 @@ pub(super) fn percent_encoded(text: &str) -> String {
     out
 }
 
-/// Percent-decoding of what need not be encoded: a `%` that encodes no text stays as it stands. `+` is a
-/// plus sign.
+/// Lenient percent-decoding: a `%` sequence that does not decode to valid text is preserved. `+` stays a plus sign.
 pub(super) fn percent_decode_lenient(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -385,7 +386,7 @@ pub(super) fn percent_decode_lenient(text: &str) -> String {
             continue;
         }
         for chunk in encoded.utf8_chunks() {
-            // No property holds U+0000, neither.
+            // Properties must not contain U+0000, so it stays encoded.
             let plain = chunk.valid().split('\0').map(str::to_owned).collect::<Vec<_>>();
             out.push_str(&plain.join("%00"));
             for byte in chunk.invalid() {
@@ -398,7 +399,7 @@ pub(super) fn percent_decode_lenient(text: &str) -> String {
     out
 }
 
-/// The bytes that `text` begins with as `%XX%XX…`.
+/// Decodes the leading run of `%XX` sequences.
 fn encoded_bytes(text: &str) -> Vec<u8> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let byte = |three: &[u8]| match three {
@@ -413,10 +414,10 @@ mod tests {
     use super::*;
 
     fn own() -> DeviceId {
-        DeviceId::parse("lamp").expect("a lawful id")
+        DeviceId::parse("lamp").expect("a valid id")
     }
 
-    /// `topic -> what it means`, for the device `lamp`.
+    /// Checks a row of the form `topic -> meaning` for the device `lamp`.
     fn check(row: &str) {
         let (topic, expected) = row.rsplit_once(" -> ").expect("a row has an arrow");
         let got = match parse_publish(&own(), topic) {
@@ -497,7 +498,10 @@ mod tests {
         check("devices/lamp/messages/events -> azure");
         check("devices/lamp/messages/events/ -> azure");
         check("devices/lamp/messages/events/?a=1/ -> azure (a=1)");
-        check("devices/lamp/messages/events/%24.mid=m%2F1&%24.ct=application%2Fjson&$.ce=utf-8&a=b%20c&a -> azure mid=m/1 ct=application/json ce=utf-8 (a=b c) (a=)");
+        check(
+            "devices/lamp/messages/events/%24.mid=m%2F1&%24.ct=application%2Fjson&$.ce=utf-8&a=b%20c&a -> azure \
+             mid=m/1 ct=application/json ce=utf-8 (a=b c) (a=)",
+        );
         check("devices/lamp/messages/events/$.ctime=2024-01-01T00%3A00%3A00Z&$.cid=7 -> azure ctime=2024-01-01T00:00:00Z ($.cid=7)");
         check("devices/lamp/messages/events/a=%C3%A4 -> azure (a=ä)");
         check("devices/lamp/messages/events/a=%+1 -> Wildcard");
@@ -511,7 +515,7 @@ mod tests {
         );
     }
 
-    /// Azure's SDK for C does not encode what a program puts there.
+    /// Azure's C SDK does not encode the property values that an application sets.
     #[test]
     fn invalid_percent_sequences_are_preserved() {
         for (raw, decoded) in [
@@ -528,7 +532,7 @@ mod tests {
         ] {
             let topic = format!("devices/lamp/messages/events/level={raw}");
             let Ok(PublishTopic::AzureTelemetry { properties }) = parse_publish(&own(), &topic) else {
-                panic!("{topic} is refused");
+                panic!("{topic} was rejected");
             };
             assert_eq!(
                 properties.properties,

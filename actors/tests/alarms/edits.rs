@@ -1,11 +1,11 @@
-//! Edits of a rule, alarms cleared by hand, outages of the server, and readings that cannot be evaluated.
+//! Tests of rule edits, manually cleared alarms, server outages, and readings that cannot be evaluated.
 
 use actors::rules::{evaluate_rules_after_outages, GroupWindow, Outage, RecentOutages, Severity};
 
 use super::*;
 
 impl RuleFixture {
-    /// Installs the next revision of the only rule; the device has not seen it yet.
+    /// Installs the next revision of the only rule, without applying it to the device.
     fn install(&mut self, text: &Value, knows_previous: bool) {
         let previous = self.rules.all[0].clone();
         let revision = previous.revision + 1;
@@ -80,7 +80,7 @@ fn an_open_shadow_alarm_is_raised_when_its_rule_goes_live() {
     assert_eq!(fixture.notifications(), ["raised webhook/pager"]);
     assert_eq!(device_actions(&fixture.rules, &fixture.events).len(), 1);
     assert!(!fixture.alarm().unwrap().shadow);
-    // Back in shadow mode, the destination still gets the all-clear.
+    // After a switch back to shadow mode, the destination is still notified of the clear.
     fixture.apply_edit(with(&hot(), "mode", json!("shadow")));
     fixture.send_temperature(20.0);
     assert_eq!(
@@ -226,7 +226,7 @@ fn window_survives_edit_unless_aggregates_change() {
         fixture.advance(MIN);
         assert_eq!(fixture.changes(), expected, "{raise}, {knows_previous}");
     }
-    // The old sums are not evaluated as those of another value.
+    // The old aggregates are not reused for a different value.
     let mut fixture = RuleFixture::with_rule("leak", rule.clone());
     fixture.send_temperature(90.0);
     fixture.install(&with(&rule, "raise", json!("sum(body.p) > 10")), true);

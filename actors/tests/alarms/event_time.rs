@@ -1,4 +1,5 @@
-//! Rules by event time: backlogs, reordering, unreadable times, bounds, and state that an earlier version stored.
+//! Tests of event-time rules: backlogs, reordering, invalid times, state limits, and state stored by an earlier
+//! version.
 
 use actors::restore::RestoreState;
 use actors::rules::{Pane, RuleStateUpdate, RuleTimers};
@@ -6,7 +7,7 @@ use actors::sums::RunningStats;
 
 use super::*;
 
-/// Event times in these tests are seconds since then.
+/// Event times in these tests are in seconds since this time.
 pub const DAY_BEFORE: u64 = START - 24 * 60 * MIN;
 
 /// `since`, `raised_at` and `ended_at` of an alarm.
@@ -35,7 +36,7 @@ impl RuleFixture {
         }
     }
 
-    /// All alarms that were raised so far.
+    /// All alarms raised so far.
     pub fn periods(&self) -> Vec<Period> {
         let secs = |at: Timestamp| (at.0 - DAY_BEFORE) / SEC;
         let mut periods = Vec::new();
@@ -89,7 +90,7 @@ fn a_hold_counts_event_time_and_the_alarm_shows_its_reading() {
     assert_eq!(
         fixture.alarm().unwrap().steps[1].at,
         fixture.now,
-        "steps keep the time of storing"
+        "history entries use the ingestion time"
     );
     fixture.send_each(&[(900, 20.0)]);
     fixture.advance(MIN);
@@ -242,7 +243,7 @@ fn windows_that_an_earlier_version_stored_are_continued() {
 fn invalid_time_options_are_rejected() {
     for (rule, expected) in [
         (json!({ "raise": "true", "time": "ts" }), "such as \"body.ts\""),
-        (json!({ "raise": "true", "late": "1m" }), "late is for time"),
+        (json!({ "raise": "true", "late": "1m" }), "late and early require time"),
         (json!({ "silent": "1m", "time": "body.ts" }), "no silent"),
         (json!({ "on": "twin", "raise": "true", "time": "body.ts" }), "telemetry"),
     ] {

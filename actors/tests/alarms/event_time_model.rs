@@ -1,6 +1,6 @@
-//! Compares the live rule and `rule test` with an independent model, over random gaps, batches and reordering.
+//! Compares the live rule and `rule test` with an independent model, using random gaps, batches and reordering.
 //!
-//! The model keeps all readings, sorts them, and computes each window from scratch. A failure names its seed.
+//! The model stores all readings, sorts them, and computes each window from scratch. A failure reports its seed.
 
 use actors::rules::Backtest;
 
@@ -105,7 +105,7 @@ impl ModelScenario {
             window_kind,
             condition: if is_each { THRESHOLD } else { random.pick(&AGGREGATES) },
             hold,
-            // Without `late` and `hold`, overtaken crossings raise alarms of their own, which has its own test.
+            // Without `late` and `hold`, out-of-order crossings raise separate alarms; another test covers that.
             late: if is_each && hold == 0 { late.max(20) } else { late },
             in_payload: random.below(2) == 0,
             batches,
@@ -207,7 +207,7 @@ impl ModelScenario {
         alarms
     }
 
-    /// The alarms and late readings of the live rule, after checking that `rule test` finds the same.
+    /// Returns the alarms and late readings of the live rule, after checking that `rule test` finds the same.
     fn run(&self, seed: u64, mut pause_ms: impl FnMut() -> u64) -> (Vec<Period>, u64) {
         let mut fixture = RuleFixture::with_rule("r", self.rule());
         let backtested = rules(&[("r", self.rule())]);
@@ -228,7 +228,7 @@ impl ModelScenario {
         }
         fixture.advance(20 * MIN);
         backtest.advance_to(fixture.now);
-        assert_eq!(fixture.state.due().rules, None, "seed {seed}: nothing is left to do");
+        assert_eq!(fixture.state.due().rules, None, "seed {seed}: no timer should be left");
         let secs = |at: Timestamp| (at.0 - DAY_BEFORE) / SEC;
         let alarms = backtest.alarms.iter();
         let alarms = alarms.map(|alarm| (secs(alarm.since), secs(alarm.raised_at), alarm.ended_at.map(secs)));

@@ -1,4 +1,4 @@
-//! Rules over many devices together.
+//! Tests of group rules, which evaluate many devices together.
 
 use actors::device::Refusal;
 use actors::rules::{group_filter, group_id, is_group, merged, Backtest, GroupBacktest, GroupVerdict, GroupWindow};
@@ -6,7 +6,7 @@ use actors::sums::RunningStats;
 
 use super::*;
 
-/// Devices of two sites, and the actor that stands for the first.
+/// Devices of two sites, and the actor that represents the group `north`.
 struct GroupFixture {
     all: Vec<RuleFixture>,
     north: RuleFixture,
@@ -35,7 +35,7 @@ impl GroupFixture {
             .for_each(|one| one.advance(ms));
     }
 
-    /// As whoever leads the catalog does once a window has ended; says what was added up of the first site.
+    /// Evaluates the latest window as the catalog leader does. Returns the merged aggregates of `north`.
     fn evaluate(&mut self) -> Option<Vec<Option<RunningStats>>> {
         let rule = self.north.rules.all[0].clone();
         let window = GroupWindow::latest(&rule, self.north.now);
@@ -70,7 +70,7 @@ fn site_average_raises_one_alarm_and_empty_window_does_not_clear() {
     }));
     for (device, t) in fleet.all.iter_mut().zip([10.0, 90.0, 70.0, 50.0, 1000.0]) {
         device.send_temperature(t);
-        assert_eq!(device.alarm(), None, "it is the site's");
+        assert_eq!(device.alarm(), None, "the alarm belongs to the group");
     }
     fleet.advance(MIN + 2 * SEC);
     let sums = fleet.evaluate().unwrap();
@@ -82,10 +82,18 @@ fn site_average_raises_one_alarm_and_empty_window_does_not_clear() {
     assert_eq!(fleet.north.state.rules.as_deref().unwrap().pending.len(), 1);
 
     fleet.evaluate();
-    assert_eq!(fleet.north.changes(), [""; 0], "judged twice, it is the same alarm");
+    assert_eq!(
+        fleet.north.changes(),
+        [""; 0],
+        "a repeated evaluation raises no second alarm"
+    );
     fleet.advance(MIN);
     assert_eq!(fleet.evaluate(), Some(Vec::new()));
-    assert_eq!(fleet.north.changes(), [""; 0], "nobody said anything");
+    assert_eq!(
+        fleet.north.changes(),
+        [""; 0],
+        "an empty window does not clear the alarm"
+    );
     fleet.all[1].send_temperature(20.0);
     fleet.advance(MIN);
     fleet.evaluate();
@@ -150,10 +158,10 @@ fn moved_device_counts_at_new_site_and_empty_site_clears() {
     assert_eq!(fleet.evaluate(), None);
     assert_eq!(fleet.north.changes(), ["cleared"]);
     fleet.all[0].write(TwinSection::Tags, json!({ "site": null }));
-    assert_eq!(fleet.all[0].state.rules, None, "without a site it is in no group");
+    assert_eq!(fleet.all[0].state.rules, None, "a device without a site is in no group");
 }
 
-/// What the devices of the first site say in each of 40 minutes; the last of them nothing.
+/// The temperature that a device of `north` reports in a given minute, if any. The last device never reports.
 fn temperature(device: usize, minute: u64) -> Option<f64> {
     let is_offline = device == 3 || (8..22).contains(&minute) && device < 2 || (30..34).contains(&minute);
     (!is_offline).then_some((minute * 7 % 11 * 10) as f64 + device as f64)
@@ -348,11 +356,11 @@ fn group_ids_are_reserved() {
 #[test]
 fn invalid_group_rules_are_rejected() {
     for (rule, expected) in [
-        (json!({ "per": "tags.site", "raise": "body.t > 80" }), "say window ="),
+        (json!({ "per": "tags.site", "raise": "body.t > 80" }), "use window ="),
         (json!({ "per": "tags.site", "silent": "10m" }), "share(silent)"),
         (
             json!({ "per": "tags", "silent": "10m", "raise": "share(silent) > 0" }),
-            "per is one value",
+            "per must be a single device field",
         ),
         (
             json!({ "per": "tags.site", "silent": "10m", "raise": "avg(body.t) > 0" }),
@@ -360,7 +368,7 @@ fn invalid_group_rules_are_rejected() {
         ),
         (
             json!({ "per": "tags.site", "window": { "tumbling": "1s" }, "raise": "avg(body.t) > 0" }),
-            "every 10 s at most",
+            "must be at least 10 s",
         ),
         (
             json!({ "per": "tags.site", "silent": "10m", "raise": "share(silent) > 0", "then": [{ "disable": true }] }),

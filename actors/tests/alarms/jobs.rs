@@ -1,4 +1,4 @@
-//! Rules that want a job for their devices.
+//! Tests of rules that start a job on their devices.
 
 use actors::device::{ExecutionRequest, JobId};
 
@@ -18,7 +18,7 @@ impl RuleFixture {
         pending.map(|pending| pending.to.to_string()).collect()
     }
 
-    /// As a foreman asks; whether the device has a share of the job afterwards.
+    /// Sends the request that the job dispatcher sends. Returns whether the device then has an execution of the job.
     fn is_claimed_by(&mut self, job: u64, to: &str) -> bool {
         self.execute(Command::JobExecution(ExecutionRequest::AssignForAlarm {
             job: JobId(job),
@@ -38,7 +38,7 @@ fn one_alarm_yields_one_job_execution() {
     }
     let pending = setup.pending_targets();
     let [on, off, again] = pending.as_slice() else {
-        panic!("the end of an alarm is not told to the job for its beginning: {pending:?}");
+        panic!("a clear must not be sent to the job of the raise: {pending:?}");
     };
     assert!(on == again && on != off, "{pending:?}");
     assert!(setup.is_claimed_by(1, on));
@@ -46,7 +46,7 @@ fn one_alarm_yields_one_job_execution() {
     assert_eq!(
         setup.pending_targets(),
         pending[1..],
-        "a job that asks twice takes one alarm"
+        "a repeated request from one job claims one alarm"
     );
     assert!(setup.is_claimed_by(2, off) && setup.is_claimed_by(3, on));
     assert!(!setup.is_claimed_by(4, on) && setup.pending_targets().is_empty());
@@ -69,7 +69,7 @@ fn job_action_accepts_wait_but_no_text() {
     let read = |action: Value| Rule::compile("x", 1, &json!({ "raise": "true", "then": [action] }).to_string());
     assert!(read(json!({ "job": {}, "wait": "1m" })).is_ok());
     let reason = read(json!({ "job": {}, "subject": "hot" })).unwrap_err();
-    assert!(reason.contains("a job may wait"), "{reason}");
+    assert!(reason.contains("a job also accepts wait"), "{reason}");
     let reason = read(json!({ "job": {}, "email": "ops" })).unwrap_err();
-    assert!(reason.contains("exactly one thing"), "{reason}");
+    assert!(reason.contains("exactly one of"), "{reason}");
 }

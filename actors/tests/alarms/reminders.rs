@@ -1,4 +1,4 @@
-//! Reminders of active alarms.
+//! Tests of reminders for active alarms.
 
 use super::*;
 

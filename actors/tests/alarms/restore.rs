@@ -1,4 +1,5 @@
-//! Rules in a cluster that was restored from a backup: the outage is no silence, and actions wait for the resume.
+//! Tests of rules in a cluster restored from a backup: the outage does not count as inactivity, and actions wait for
+//! the resume.
 
 use actors::restore::RestoreState;
 use actors::rules::{discard_rule_state, release_deferred};
@@ -13,7 +14,7 @@ impl RuleFixture {
         self.policy.rules = Arc::new(rule_set);
     }
 
-    /// Restores the present state after an outage of a day.
+    /// Simulates a restore of the current state after an outage of one day.
     fn restore(&mut self) {
         let mut state = RestoreState::paused(self.now);
         self.now = self.now.plus_millis(24 * 60 * MIN);

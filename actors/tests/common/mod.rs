@@ -1,4 +1,4 @@
-//! Random commands, events and times, from small ranges so that they meet each other.
+//! Proptest strategies for commands, events and times. Values come from small ranges so that they often collide.
 
 #![allow(dead_code, clippy::unwrap_used)]
 
@@ -22,7 +22,7 @@ pub fn lamp() -> DeviceKey {
     DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp").unwrap())
 }
 
-/// Small bounds, so that random stories reach them.
+/// A policy with small limits, so that random command sequences reach them.
 pub fn tight_policy() -> Policy {
     Policy {
         auto_register: true,
@@ -52,7 +52,7 @@ pub fn tight_policy() -> Policy {
     }
 }
 
-/// A condition of twins whose alarms somebody hears of, a silence, and a window.
+/// Three rules: a twin condition with a notification, an inactivity rule, and a window rule.
 fn rules() -> RuleSet {
     let all = [
         r#"{"on":"twin","raise":"section = 'desired'","clear":"section = 'reported'","then":[{"webhook":"a"}]}"#,
@@ -64,8 +64,8 @@ fn rules() -> RuleSet {
     RuleSet::new(1, all.map(|rule| (TenantId::DEFAULT, rule)))
 }
 
-/// Jobs that random stories meet: a patch, a message, a status, and one that has stopped; and a
-/// configuration that some devices match.
+/// Jobs for random command sequences (a patch, a message, a status change, and a stopped job), and a configuration that
+/// some devices match.
 fn active_jobs() -> ActiveJobSet {
     let patch = JobAction::Twin {
         tags: None,
@@ -141,7 +141,7 @@ fn rule_request() -> impl Strategy<Value = RuleRequest> {
     ]
 }
 
-/// Mostly small, now and then at the edge.
+/// Mostly small numbers, occasionally boundary values.
 pub fn number() -> impl Strategy<Value = u64> {
     prop_oneof![12 => 0..8u64, 1 => Just(u64::MAX), 1 => Just(u64::MAX - 1), 1 => any::<u64>()]
 }
@@ -242,7 +242,7 @@ fn section() -> impl Strategy<Value = TwinSection> {
     ]
 }
 
-/// Objects, other JSON, and what only looks like it.
+/// JSON objects, other JSON values, and malformed JSON.
 pub fn json() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![
         Just("null".to_owned()),
@@ -283,7 +283,7 @@ fn twin_match() -> impl Strategy<Value = TwinMatch> {
     ]
 }
 
-/// Two devices that may be gateways, or none.
+/// One of two gateway device ids, or none.
 fn gateway_device() -> impl Strategy<Value = Option<DeviceId>> {
     let named = prop_oneof![Just("hub"), Just("hub-2")].prop_map(|id| DeviceId::parse(id).unwrap());
     option::weighted(0.3, named)
@@ -310,7 +310,7 @@ fn settled() -> impl Strategy<Value = Vec<Settlement>> {
     vec(one, 0..3)
 }
 
-/// Commands about messages.
+/// Commands for cloud-to-device messages.
 pub fn messages() -> impl Strategy<Value = Command> {
     let some_id = || option::weighted(0.7, "[a-e]");
     prop_oneof![
@@ -403,7 +403,7 @@ fn by() -> impl Strategy<Value = AuditOrigin> {
 }
 
 fn core_command() -> impl Strategy<Value = Command> {
-    // Few ids, so that a CONNECT is asked again now and then.
+    // Few connect ids, so that a CONNECT is occasionally retried.
     let identity = (gateway_device(), proof(), 0..4u64);
     let open = (gateway(), any::<bool>(), short(), option::of(will()), identity).prop_map(
         |(gateway, clean_start, expiry_secs, will, (via, proof, connect_id))| {
@@ -463,7 +463,7 @@ fn core_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Whatever the random generation and ordinal are, most commands get live ones.
+/// Replaces the random generation and ordinal of most commands with those of the live session.
 pub fn target_live_session(command: &mut Command, state: &DeviceState) {
     let Some(session) = state.session.as_deref() else {
         return;
@@ -772,7 +772,7 @@ fn queue() -> impl Strategy<Value = MessageQueueState> {
         )
 }
 
-/// A state no history leads to, most of the time.
+/// An arbitrary state, usually one that no sequence of events can produce.
 pub fn arbitrary_state() -> impl Strategy<Value = DeviceState> {
     let registration =
         (status(), number(), gateway_device(), credentials()).prop_map(|(status, etag, gateway, credentials)| {

@@ -1,4 +1,4 @@
-//! What starts an execution, when its order is withdrawn, and which firmware reports count.
+//! Tests of how job executions start, when an order is withdrawn, and which firmware reports count.
 
 use super::*;
 
@@ -61,7 +61,7 @@ fn first_hour() -> Option<MaintenanceWindow> {
     Some(MaintenanceWindow::parse("0 1 * * *", 3600, WindowTimeZone::parse("UTC").unwrap()).unwrap())
 }
 
-/// A device that has installed the firmware, restarted and reported the new version.
+/// A device that has installed the firmware, rebooted and reported the new version.
 fn soaking(soak_secs: u32) -> JobFixture {
     let mut fixture = JobFixture::new();
     fixture.connect();
@@ -105,7 +105,7 @@ fn an_offline_device_does_not_get_an_order_that_is_no_longer_valid() {
             assert!(fixture.has_order());
             fixture.change_order(JOB, change);
             fixture.now = Timestamp(3_000);
-            // It connects before the dispatcher has reached it.
+            // The device connects before the dispatcher reaches it.
             fixture.connect();
             assert!(!fixture.has_order(), "{number}, {work:?}: {}", fixture.desired());
             assert!(fixture.state.executions().undo.is_empty());
@@ -129,7 +129,11 @@ fn an_order_is_withdrawn_when_the_window_closes_and_issued_in_the_next() {
         ("waiting/window", WITHDRAWN)
     );
     fixture.now = Timestamp(25 * HOUR_MS);
-    assert_eq!(fixture.execution_after(TEND), "waiting/turn", "the rate applies again");
+    assert_eq!(
+        fixture.execution_after(TEND),
+        "waiting/turn",
+        "the rate limit applies again"
+    );
     fixture.dispatch();
     fixture.connect();
     fixture.report(r#"{"firmware":{"state":"downloading"}}"#);
@@ -229,7 +233,7 @@ fn a_sleeping_device_gets_its_result_when_it_wakes_after_the_soak() {
         assert_eq!(
             fixture.execution_state(),
             "working/soak",
-            "it has not reported its version yet"
+            "the device has not reported its version yet"
         );
         assert_eq!(fixture.result_of(report), result);
         assert_eq!(fixture.has_order(), report == NEW, "a failed update leaves no order");
@@ -375,7 +379,7 @@ fn an_expired_message_distinguishes_a_device_that_never_connected() {
     }
 }
 
-/// Commit 85a7ab0b stored a rebooting device as `Offline`, and a soak with the session that took the order.
+/// Commit 85a7ab0b stored a rebooting device as `Offline`, and stored a soak with the session that received the order.
 #[test]
 fn executions_stored_at_level_1_continue() {
     for reason in [ExecutionReason::Offline, ExecutionReason::Soak] {

@@ -1,4 +1,4 @@
-//! What the events of messages do to the head of the queue.
+//! Applies cloud-to-device message events to a device's queue metadata.
 
 use super::{require, InvalidEvent};
 use crate::device::messages::REMINDER_AFTER_MS;
@@ -6,7 +6,7 @@ use crate::device::{DeadLetterEntry, DeliveryOutcome, DeviceState, MessageQueueS
 use crate::time::Timestamp;
 
 const NOT_QUEUED: InvalidEvent = InvalidEvent("the message is not in the queue");
-const NO_SUCH_DEAD_LETTER: InvalidEvent = InvalidEvent("there is no such dead letter");
+const NO_SUCH_DEAD_LETTER: InvalidEvent = InvalidEvent("the dead letter does not exist");
 
 pub(super) fn queue(
     state: &mut DeviceState,
@@ -15,10 +15,13 @@ pub(super) fn queue(
     at: Timestamp,
 ) -> Result<(), InvalidEvent> {
     require(state.registration.is_some(), "the device is not registered")?;
-    require(event.number == version, "the message's number is not the version")?;
+    require(
+        event.number == version,
+        "the message number does not equal the device version",
+    )?;
     require(
         !state.messages().contains_id(&event.message.id),
-        "the message id is in use",
+        "the message ID is already in use",
     )?;
     push(
         state,
@@ -43,7 +46,7 @@ pub(super) fn queue(
 
 fn push(state: &mut DeviceState, at: Timestamp, queued: QueuedMessage) -> Result<(), InvalidEvent> {
     let last = state.messages().queue.last().map_or(0, |last| last.number);
-    require(last < queued.number, "the message's number does not grow")?;
+    require(last < queued.number, "the message number does not increase")?;
     let connected = state.connected_via().is_some();
     let messages = state.messages.get_or_insert_default();
     messages.queue.push(queued);
@@ -62,7 +65,7 @@ pub(super) fn send(
         .session
         .as_deref()
         .is_some_and(|s| s.generation == generation && s.connected);
-    require(live, "the session is not the live one")?;
+    require(live, "the session is not the current one")?;
     let messages = state.messages.as_deref_mut().ok_or(NOT_QUEUED)?;
     let position = messages.position(number).ok_or(NOT_QUEUED)?;
     let queued = &mut messages.queue[position];
@@ -85,7 +88,7 @@ pub(super) fn end(
     let position = messages.position(number).ok_or(NOT_QUEUED)?;
     require(
         messages.last_feedback.checked_add(1) == Some(feedback_seq),
-        "the feedback is not the next one",
+        "the feedback seq is out of sequence",
     )?;
     messages.last_feedback = feedback_seq;
     let queued = messages.queue.remove(position);
@@ -128,9 +131,12 @@ pub(super) fn replay(
     version: u64,
     at: Timestamp,
 ) -> Result<(), InvalidEvent> {
-    require(new_number == version, "the message's number is not the version")?;
+    require(
+        new_number == version,
+        "the message number does not equal the device version",
+    )?;
     let last = state.messages().queue.last().map_or(0, |last| last.number);
-    require(last < new_number, "the message's number does not grow")?;
+    require(last < new_number, "the message number does not increase")?;
     let dead_letter = take_dead(state, number)?;
     push(
         state,
@@ -155,7 +161,7 @@ pub(super) fn trim_feedback(state: &mut DeviceState, before_seq: u64) -> Result<
     let trimmed = before_seq.checked_sub(1);
     let retained = messages.trimmed_feedback..=messages.last_feedback;
     let trimmed = trimmed.filter(|trimmed| retained.contains(trimmed));
-    messages.trimmed_feedback = trimmed.ok_or(InvalidEvent("the feedback to trim is not there"))?;
+    messages.trimmed_feedback = trimmed.ok_or(InvalidEvent("the feedback to trim does not exist"))?;
     Ok(())
 }
 
@@ -170,5 +176,5 @@ fn messages(state: &mut DeviceState) -> Result<&mut MessageQueueState, InvalidEv
     state
         .messages
         .as_deref_mut()
-        .ok_or(InvalidEvent("the device never had a message"))
+        .ok_or(InvalidEvent("the device has no message queue"))
 }

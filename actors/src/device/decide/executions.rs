@@ -1,5 +1,5 @@
-//! Shares of jobs: when one begins, what proves it, and how it ends. Whatever follows from a command happens in its
-//! commit.
+//! The job execution state machine: when an execution starts, what counts as success, and how it ends. All effects of a
+//! command on executions are part of that command's commit.
 
 use std::convert::Infallible;
 
@@ -21,16 +21,16 @@ use crate::rules::{NotificationOutcome, RECONNECT_GRACE_MS};
 use crate::time::Timestamp;
 use crate::time_zone::TimeZone;
 
-/// Before something is tried again that the device had no time or room for.
+/// Retry delay when the device is busy or its message queue is full.
 const BUSY_RETRY_MS: u64 = 60_000;
-/// How much longer than its time a method is waited for: whoever called it knows more exactly.
+/// Extra wait beyond a method's timeout, because the caller normally reports the exact result first.
 const CALL_GRACE_MS: u64 = 60_000;
 /// Backoff after a method call that was not delivered, for example because the device has not subscribed yet.
 const RETRY_MS: u64 = 1_000;
 
 impl DecisionContext<'_> {
     pub(super) fn decide_execution(&self, request: &ExecutionRequest) -> Result<Vec<Event>, Refusal> {
-        // What a deleted device owes has to leave it all the same.
+        // A deleted device's pending notifications must still be settled.
         if !matches!(request, ExecutionRequest::AssignForAlarm { .. }) {
             self.registered()?;
         }
@@ -82,7 +82,7 @@ impl DecisionContext<'_> {
         let mut execution = JobExecution::new(job, position, self.now);
         if self.state.executions().open.len() >= OPEN_EXECUTIONS_MAX {
             execution.reason = ExecutionReason::TooManyJobs;
-            execution.detail = format!("{OPEN_EXECUTIONS_MAX} jobs want something of it already");
+            execution.detail = format!("the device already has {OPEN_EXECUTIONS_MAX} open job executions");
         }
         Event::JobExecutionChanged(Box::new(execution))
     }
@@ -105,7 +105,7 @@ impl DecisionContext<'_> {
         execution
     }
 
-    /// The events that end the shares of a device that goes.
+    /// The events that end all open executions of a device that is being deleted.
     pub(super) fn end_executions(&self, reason: ExecutionReason) -> Vec<Event> {
         let ended = self.state.executions().open.iter().map(|execution| {
             Event::JobExecutionChanged(Box::new(JobExecution {
@@ -118,7 +118,7 @@ impl DecisionContext<'_> {
         ended.collect()
     }
 
-    /// `events` of a command, and what they mean for the device's shares and settings.
+    /// Returns a command's `events` plus the resulting changes to the device's executions and managed settings.
     pub(super) fn with_job_effects(&self, command: &Command, events: Vec<Event>) -> Vec<Event> {
         let executions = self.state.executions();
         let has_jobs = !executions.open.is_empty()
@@ -145,7 +145,7 @@ impl DecisionContext<'_> {
     }
 }
 
-/// Telemetry is most of the traffic, and changes nothing that jobs and configurations look at.
+/// Skips commands that cannot affect jobs or configurations, above all telemetry, which is most of the traffic.
 fn may_affect_jobs(command: &Command) -> bool {
     !matches!(
         command,
@@ -161,13 +161,13 @@ fn may_affect_jobs(command: &Command) -> bool {
     )
 }
 
-/// What has just happened, as far as shares look at it.
+/// The effects of the current command that are relevant to executions.
 #[derive(Default)]
 struct ExecutionTrigger {
     /// The job whose execution may start.
     start: Option<JobId>,
     firmware: Option<FirmwareReport>,
-    /// It has this version of `desired`.
+    /// The version of `desired` that the device has received.
     seen: Option<u64>,
     /// Messages that have left the queue.
     ended: Vec<(u64, DeliveryOutcome)>,
@@ -194,17 +194,17 @@ impl ExecutionTrigger {
     }
 }
 
-/// The device as it is after what was decided so far, and what follows from that.
+/// A working copy of the device state with the events decided so far applied, used to derive follow-up events.
 pub(super) struct WorkingState<'a> {
     pub(super) context: &'a DecisionContext<'a>,
     pub(super) state: DeviceState,
     pub(super) events: Vec<Event>,
-    /// Why settings could not be put into the twin.
+    /// The reason a configuration's settings could not be written to the twin.
     pub(super) settings_error: Option<Refusal>,
 }
 
 impl<'a> WorkingState<'a> {
-    /// `None`: the device is gone, or the events do not fit it.
+    /// Returns `None` if the device is not registered afterwards or the events cannot be applied.
     fn after(context: &'a DecisionContext<'a>, events: &[Event]) -> Option<Self> {
         let mut state = context.state.clone();
         for event in events {
@@ -224,13 +224,13 @@ impl<'a> WorkingState<'a> {
     }
 
     pub(super) fn push(&mut self, event: Event) {
-        // Decided on this very state.
+        // The event was decided on this state, so applying it should succeed.
         if apply(&mut self.state, &event, self.context.now).is_ok() {
             self.events.push(event);
         }
     }
 
-    /// Carries out what the device's other rules decide.
+    /// Runs another decision on the working state and applies its events.
     pub(super) fn run_decision(
         &mut self,
         act: impl FnOnce(&DecisionContext<'_>) -> Result<Vec<Event>, Refusal>,
@@ -297,12 +297,12 @@ impl<'a> WorkingState<'a> {
             .map(|execution| execution.job)
             .collect();
         for job in jobs {
-            // The first may have deleted the device. A job that this node does not know yet is looked at later.
+            // An earlier job may have deleted the device. A job that this node does not know yet is evaluated later.
             let spec = active_jobs.job_spec(self.context.key.tenant, job);
             let (Some(spec), Some(execution)) = (spec, self.state.executions().get(job).cloned()) else {
                 continue;
             };
-            // In a disabled tenant nothing begins or times out, but a job can be stopped.
+            // In a disabled tenant, executions neither start nor time out, but a job can still be stopped.
             if !active_jobs.disabled.contains(&self.context.key.tenant)
                 || matches!(spec.halt, Some(JobHalt::Stopped(_)))
             {
@@ -336,7 +336,11 @@ impl<'a> WorkingState<'a> {
             if spec.action == JobAction::Configure {
                 self.skip_rollout(execution.job);
             }
-            let detail = if has_started { "the order had been issued" } else { "" };
+            let detail = if has_started {
+                "the request had already been issued"
+            } else {
+                ""
+            };
             return self.end(spec, execution, reason, detail);
         }
         #[cfg(feature = "planted")]
@@ -357,7 +361,7 @@ impl<'a> WorkingState<'a> {
         self.schedule_timeout(spec, execution);
     }
 
-    /// The job's deadline has passed.
+    /// Ends an execution because the job's deadline has passed.
     fn end_at_deadline(&mut self, spec: &ActiveJob, execution: JobExecution, had_session: bool) {
         let (reason, detail) = match execution.reason {
             ExecutionReason::Queued | ExecutionReason::Window | ExecutionReason::Busy => {
@@ -373,7 +377,7 @@ impl<'a> WorkingState<'a> {
             }
             _ if had_session => (
                 ExecutionReason::TimedOut,
-                "it took the work and did not end it in time".to_owned(),
+                "the device received the job but did not finish it in time".to_owned(),
             ),
             _ if self.state.has_never_connected() => (ExecutionReason::NeverConnected, String::new()),
             ExecutionReason::NotConnected if !execution.detail.is_empty() => {
@@ -390,11 +394,11 @@ impl<'a> WorkingState<'a> {
         self.end(spec, execution, reason, &detail);
     }
 
-    /// Withdraws an order that the device has not received, and lets the execution wait for another start.
+    /// Withdraws a request that the device has not received, and requeues the execution.
     fn requeue(&mut self, spec: &ActiveJob, execution: JobExecution) {
         self.roll_back(execution.job);
         self.withdraw(execution.job, &spec.action);
-        // At the end of the queue, so that devices that stay offline do not use up the rate in every window.
+        // Requeue at the end, so that devices that stay offline do not use up the rate limit in every window.
         let position = u32::try_from(spec.opened.saturating_sub(1)).unwrap_or(u32::MAX);
         let waiting = JobExecution {
             assigned_at: execution.assigned_at,
@@ -403,7 +407,7 @@ impl<'a> WorkingState<'a> {
         self.admit(spec, waiting, &ExecutionTrigger::default());
     }
 
-    /// Records what a waiting execution waits for. One that waits for nothing else queues for [`ExecutionRequest::Start`].
+    /// Records why a waiting execution is blocked. An unblocked one is queued for [`ExecutionRequest::Start`].
     fn admit(&mut self, spec: &ActiveJob, execution: JobExecution, trigger: &ExecutionTrigger) {
         let is_suspended_globally =
             self.context.policy.active_jobs.is_stale || self.context.policy.rules.restore().is_paused();
@@ -441,7 +445,7 @@ impl<'a> WorkingState<'a> {
     }
 
     fn busy_reason(&self, spec: &ActiveJob, execution: &JobExecution) -> Option<&'static str> {
-        // A standing configuration applies to every matching device.
+        // A configuration applies to every matching device, even a busy one.
         if spec.action == JobAction::Configure {
             return None;
         }
@@ -461,10 +465,10 @@ impl<'a> WorkingState<'a> {
         };
         let executions = self.state.executions();
         (is_firmware(&spec.action) && executions.open.iter().any(|other| is_conflicting(&other)))
-            .then_some("another job installs firmware")
+            .then_some("another job is installing firmware")
     }
 
-    /// When the maintenance window opens, and that as text. `None`: it is open, or the job has none.
+    /// The time the maintenance window opens, and a description. `None` if it is open or the job has no window.
     fn closed_window(&self, spec: &ActiveJob) -> Option<(Timestamp, String)> {
         let window = spec.window.as_ref()?;
         let (zone, remark) = self.zone(window);
@@ -482,7 +486,7 @@ impl<'a> WorkingState<'a> {
                     .and_then(|name| name.parse().ok());
                 match named {
                     Some(zone) => (zone, ""),
-                    None => (TimeZone::UTC, ", because its twin names no time zone"),
+                    None => (TimeZone::UTC, ", because its twin specifies no time zone"),
                 }
             }
         }
@@ -581,7 +585,7 @@ impl<'a> WorkingState<'a> {
         }
     }
 
-    /// Whether the device is already in the state that the job would bring about.
+    /// Whether the device is already in the job's target state.
     fn is_in_target_state(&self, spec: &ActiveJob) -> bool {
         let satisfies = |section, patch: &Option<String>| {
             let patch = patch.as_deref().and_then(|patch| parse_object(patch).ok());
@@ -602,7 +606,7 @@ impl<'a> WorkingState<'a> {
     fn is_confirmed(&self, spec: &ActiveJob, desired: Option<&str>) -> bool {
         match &spec.success {
             SuccessCriterion::Condition(condition) => self.matches(condition),
-            // Whatever it is that would not change, the device has.
+            // Only reached if the patch changes nothing, so the device already has the values.
             SuccessCriterion::Seen => true,
             SuccessCriterion::Reported => {
                 let desired = desired.and_then(|patch| parse_object(patch).ok());
@@ -655,12 +659,12 @@ impl<'a> WorkingState<'a> {
         true
     }
 
-    /// When a device that has been silent since `since` has failed.
+    /// The time at which a device that has been inactive since `since` counts as failed.
     pub(super) fn silence_deadline(&self, spec: &ActiveJob, since: Timestamp) -> Timestamp {
         let silence_ms = u64::from(spec.silence_secs) * 1000;
         let pause_end = self.context.policy.rules.restore().pause_end(self.now());
         let deadline = since.max(pause_end).plus_millis(silence_ms);
-        // The devices of a tenant that was disabled get time to reconnect.
+        // Give the devices of a re-enabled tenant time to reconnect.
         let active_jobs = &self.context.policy.active_jobs;
         let changed = active_jobs.tenant_changed.get(&self.context.key.tenant);
         changed.map_or(deadline, |at| {
@@ -678,13 +682,13 @@ impl<'a> WorkingState<'a> {
                     spec,
                     execution,
                     ExecutionReason::TimedOut,
-                    "it did not connect again after the soak",
+                    "the device did not reconnect after the soak",
                 ),
             };
         }
         let connected = self.session().is_some();
         let reason = match execution.reason {
-            // An attempt stays one while its device reboots or sleeps.
+            // An attempt stays in progress while its device reboots or sleeps.
             ExecutionReason::Called | ExecutionReason::Step | ExecutionReason::Delivered => execution.reason,
             _ if connected => ExecutionReason::Undelivered,
             _ => ExecutionReason::Offline,
@@ -696,15 +700,15 @@ impl<'a> WorkingState<'a> {
         let is_message = matches!(spec.action, JobAction::Message { .. });
         let mut due = match (reason, execution.due) {
             (ExecutionReason::Called, Some(due)) => due,
-            // The device has not been connected since the start; messages expire by themselves.
+            // The device has not connected since the start, or the job is a message, which has its own expiry.
             _ if execution.generation == 0 || is_message => spec.until,
             _ => self.silence_deadline(spec, since),
         };
         if due < spec.until && self.context.has_elapsed(since, due) {
             let detail = match reason {
-                ExecutionReason::Called => "no answer came; it may have run".to_owned(),
-                _ if !connected => format!("it took the work and is offline since {since}"),
-                _ => format!("it took the work and said nothing since {since}"),
+                ExecutionReason::Called => "no response; the method may have run".to_owned(),
+                _ if !connected => format!("the device received the job and has been offline since {since}"),
+                _ => format!("the device received the job and has not reported since {since}"),
             };
             return self.end(spec, execution, ExecutionReason::TimedOut, &detail);
         }
@@ -732,7 +736,7 @@ impl<'a> WorkingState<'a> {
         }
     }
 
-    /// An execution that ends without success leaves no firmware order or queued message behind.
+    /// Ends an execution. If it was unsuccessful, withdraws its firmware request or queued message.
     fn end(&mut self, spec: &ActiveJob, execution: JobExecution, reason: ExecutionReason, detail: &str) {
         // A device that follows the later write has not failed, and must not count towards the failure threshold.
         let (reason, detail) = match reason == ExecutionReason::TimedOut && self.is_superseded(&spec.action) {
@@ -767,7 +771,7 @@ impl<'a> WorkingState<'a> {
         }
     }
 
-    /// A device that a configuration has come to concern waits for its turn as the others do.
+    /// Adds a device that newly matches a configuration to that configuration's rollout queue.
     pub(super) fn enqueue_for_rollout(&mut self, job: JobId) {
         let position = rollout_position(job, self.context.key);
         let spec = self.context.policy.active_jobs.job_spec(self.context.key.tenant, job);
@@ -785,7 +789,7 @@ impl<'a> WorkingState<'a> {
     }
 }
 
-/// Whether the device itself has to do something.
+/// Whether the action requires the device's participation.
 fn needs_device(action: &JobAction) -> bool {
     match action {
         JobAction::Twin { desired, .. } => desired.is_some(),

@@ -1,5 +1,5 @@
-//! The server's side of the firmware protocol (`docs/firmware-protocol.md`): the order in `desired.firmware`, and what
-//! the reports in `reported.firmware` mean for a job execution.
+//! The server side of the firmware protocol (`docs/firmware-protocol.md`): writes the update request to
+//! `desired.firmware`, and advances a job execution from the reports in `reported.firmware`.
 
 use super::executions::{text, truncate_detail, WorkingState};
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
@@ -12,10 +12,10 @@ const INSTALLING: [&str; 4] = ["installing", "installed", "applying", "rebooting
 const FAILED: [&str; 2] = ["failed", "error"];
 const REJECTED: [&str; 2] = ["refused", "rejected"];
 const IDLE: [&str; 2] = ["idle", "done"];
-/// How long a session that opens after the soak has to report a rollback.
+/// Time allowed for a session that opens after the soak period to report a rollback.
 const REPORT_GRACE_MS: u64 = 30_000;
 
-/// The members of `firmware` in one report. Members that earlier reports left in the twin are not part of it.
+/// The members of `firmware` in a single report, excluding those that earlier reports left in the twin.
 #[derive(Clone, Default)]
 pub(super) struct FirmwareReport {
     has_version: bool,
@@ -30,7 +30,7 @@ pub(super) struct FirmwareReport {
 }
 
 impl FirmwareReport {
-    /// `None`: the command is no accepted report, or has no object `firmware`.
+    /// Returns `None` if the command is not an accepted report or has no `firmware` object.
     pub(super) fn from_command(command: &Command, events: &[Event], before: &DeviceState) -> Option<Self> {
         let Command::UpdateTwin { writes, .. } = command else {
             return None;
@@ -57,7 +57,7 @@ impl FirmwareReport {
         })
     }
 
-    /// Only the version counts in a report that names another job.
+    /// If the report names another job, ignores everything but its version.
     fn for_job(&self, job: JobId) -> Self {
         match &self.job {
             Some(reported_job) if *reported_job != job.to_string() => Self {
@@ -72,7 +72,8 @@ impl FirmwareReport {
         self.state.as_deref().is_some_and(|state| states.contains(&state))
     }
 
-    /// A device that reports its whole state periodically repeats the result of its previous update.
+    /// Whether the report only repeats the result of the previous update, as devices that periodically report their
+    /// full state do.
     fn is_repetition(&self) -> bool {
         self.job.is_none() && self.has_version && !self.is_new_state
     }
@@ -114,7 +115,7 @@ impl WorkingState<'_> {
             && self.now() < self.silence_deadline(order, execution.assigned_at)
     }
 
-    /// The write that replaces `desired.firmware` with the job's order.
+    /// The write that replaces `desired.firmware` with the job's update request.
     pub(super) fn firmware_request_write(&self, job: JobId, settings: &str) -> SectionWrite {
         let mut firmware = parse_object(settings).unwrap_or_default();
         firmware.insert("job".to_owned(), CanonicalJson::Scalar(format!("\"{job}\"").into()));
@@ -131,7 +132,7 @@ impl WorkingState<'_> {
         }
     }
 
-    /// Advances the execution by a report, or by time. Returns its result if it has one.
+    /// Advances the execution based on a report or the elapsed time. Returns its result if it has finished.
     pub(super) fn firmware_result(
         &self,
         (target_version, soak_secs): (&str, u32),
@@ -153,10 +154,11 @@ impl WorkingState<'_> {
             }
             None => self.session_changed(),
         };
-        is_alive.then(|| (ExecutionReason::Verified, format!("{target_version} runs")))
+        is_alive.then(|| (ExecutionReason::Verified, format!("running {target_version}")))
     }
 
-    /// `share.generation` becomes the last session that reported progress or the new version.
+    /// Applies a report. Sets the execution's `generation` to the last session that reported progress or the new
+    /// version.
     fn apply_report(
         &self,
         target_version: &str,
@@ -181,7 +183,7 @@ impl WorkingState<'_> {
                 (execution.reason, execution.since, execution.detail) = (
                     ExecutionReason::Soak,
                     self.now(),
-                    truncate_detail(format!("{target_version} runs")),
+                    truncate_detail(format!("running {target_version}")),
                 );
             }
             execution.generation = generation;
@@ -192,7 +194,10 @@ impl WorkingState<'_> {
         if execution.reason == ExecutionReason::Soak || has_restarted && (report.has_version || report.state.is_some())
         {
             let version = version.as_deref().unwrap_or("no version");
-            return Some((ExecutionReason::RolledBack, format!("it came back with {version}")));
+            return Some((
+                ExecutionReason::RolledBack,
+                format!("the device reconnected with {version}"),
+            ));
         }
         let is_progress = (report.is_new_state || report.is_new_progress) && !is_result && !report.is_in(&IDLE);
         if is_working || is_progress || runs_target {
@@ -204,7 +209,7 @@ impl WorkingState<'_> {
         None
     }
 
-    /// When a soaking execution is evaluated again. `None`: the device has been offline for too long.
+    /// When to evaluate a soaking execution next. `None` if the device has been offline for too long.
     pub(super) fn soak_due(&self, order: &ActiveJob, soak_secs: u32, execution: &JobExecution) -> Option<Timestamp> {
         let end = soak_end(execution, soak_secs);
         if self.now() < end {

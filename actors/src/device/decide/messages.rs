@@ -1,5 +1,5 @@
-//! Messages to the device: queued once, sent in order to whoever holds its connection, and each
-//! one ended by an acknowledgement or as a dead letter.
+//! Decisions for cloud-to-device messages. Each message is queued once, delivered in order to the device's current
+//! connection, and ends with an acknowledgement or as a dead letter.
 
 use std::collections::VecDeque;
 
@@ -55,10 +55,11 @@ impl DecisionContext<'_> {
         self.now.plus_millis(u64::from(secs) * 1000)
     }
 
-    /// The connection that may be sent a new message at once: it wants it, and has all before it.
+    /// The session that a new message can be pushed to immediately: it is subscribed and has been sent all earlier
+    /// messages.
     fn push_target(&self, id: &str) -> Option<&DeviceSession> {
         let session = self.session()?;
-        // Those of a gateway's children are asked for.
+        // A gateway device pulls the messages of its children.
         if !session.connected || session.via.is_some() {
             return None;
         }
@@ -79,8 +80,8 @@ impl DecisionContext<'_> {
         filters.any(|filter| topics.iter().any(|topic| topic::filter_matches(filter, topic)))
     }
 
-    /// Each message that is handed to another connection than before counts one delivery more; one
-    /// that this connection should have and does not hold got lost on the way, and is given again.
+    /// Assigns messages to the connection. A message assigned to a new connection counts one more delivery. One that
+    /// was already assigned to this connection but is not in `held` was lost in transit and is returned again.
     pub(super) fn take_messages(&self, generation: u64, held: &[u64], count_max: usize) -> Result<Vec<Event>, Refusal> {
         self.enabled()?;
         let live = self.session();
@@ -119,7 +120,7 @@ impl DecisionContext<'_> {
         Ok(draft.events)
     }
 
-    /// What an earlier connection of the device acknowledged counts too: it has the message.
+    /// An acknowledgement from an earlier connection also counts, because the device has the message.
     pub(super) fn settle_messages(&self, generation: u64, settled: &[Settlement]) -> Vec<Event> {
         let mut draft = self.draft();
         for (index, settlement) in settled.iter().enumerate() {
@@ -157,7 +158,7 @@ impl DecisionContext<'_> {
         }
     }
 
-    /// A repetition finds the message in the queue, and changes nothing.
+    /// Idempotent: a retry finds the message in the queue and changes nothing.
     pub(super) fn replay_message(&self, id: &str, ttl_secs: Option<u32>) -> Result<Vec<Event>, Refusal> {
         self.enabled()?;
         check_ttl(ttl_secs, self.policy)?;
@@ -170,7 +171,7 @@ impl DecisionContext<'_> {
                 Err(Refusal::MessageNotFound)
             };
         };
-        // Those that expire now might push this very letter out: they are left to the due index.
+        // Leave expiry to the due index here, because a new dead letter could evict the one being replayed.
         let mut draft = self.draft();
         draft.check_capacity()?;
         let new_number = draft.next_version();
@@ -227,13 +228,13 @@ impl DecisionContext<'_> {
     }
 }
 
-/// Events of one command, each decided on what those before it leave.
+/// Accumulates the events of one command, tracking the state that earlier events produce.
 struct MessageEventDraft<'a> {
     context: &'a DecisionContext<'a>,
     messages: &'a MessageQueueState,
     /// Numbers of the dead letters.
     dead: VecDeque<u64>,
-    /// Messages that have left the queue.
+    /// Number of messages that have left the queue.
     ended: usize,
     last_feedback: u64,
     trimmed_feedback: u64,
@@ -285,7 +286,7 @@ impl MessageEventDraft<'_> {
         self.trim_feedback();
     }
 
-    /// An eighth at a time, so that not every message brings a second event.
+    /// Trims in batches of one eighth of the limit, so that not every message causes a second event.
     fn trim_feedback(&mut self) {
         let max = self.context.policy.feedback_max.max(1);
         let count = self.last_feedback.saturating_sub(self.trimmed_feedback);
@@ -297,7 +298,7 @@ impl MessageEventDraft<'_> {
         }
     }
 
-    /// Sent again within one session, a message keeps its packet id, as MQTT has it.
+    /// A message resent within the same session keeps its packet ID, as MQTT requires.
     fn send(&mut self, queued: &QueuedMessage, session: &DeviceSession) {
         let resent = queued.generation >= session.first_generation && queued.generation > 0;
         let packet_id = if resent { queued.packet_id } else { self.packet_id() };
@@ -309,7 +310,7 @@ impl MessageEventDraft<'_> {
         });
     }
 
-    /// One that no message of the queue has.
+    /// Allocates a packet ID that no queued message uses.
     fn packet_id(&mut self) -> u16 {
         loop {
             self.last_packet_id = match self.last_packet_id.checked_add(1) {

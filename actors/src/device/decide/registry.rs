@@ -1,4 +1,4 @@
-//! The registration: created, changed and deleted under conditions.
+//! Decisions for creating, updating and deleting a device's registration, with preconditions.
 
 use super::DecisionContext;
 use crate::device::jobs::ExecutionReason;
@@ -51,8 +51,7 @@ impl DecisionContext<'_> {
         Ok(events)
     }
 
-    /// A session that runs over the connection of another gateway ends: that one may act for the
-    /// device no more.
+    /// Closes a session that runs through the previous gateway device, which may no longer act for this device.
     fn assign_gateway(
         &self,
         old: Option<&DeviceId>,
@@ -60,7 +59,7 @@ impl DecisionContext<'_> {
         events: &mut Vec<Event>,
     ) -> Result<(), Refusal> {
         if new.as_ref() == Some(&self.key.device) {
-            let reason = "a device is not its own gateway; leave it out".to_owned();
+            let reason = "a device cannot be its own gateway; omit the gateway".to_owned();
             return Err(Refusal::GatewayInvalid { reason });
         }
         if old == new.as_ref() {
@@ -87,7 +86,7 @@ impl DecisionContext<'_> {
         self.change_credentials(credentials)
     }
 
-    /// A session that was opened by what is no credential any more ends.
+    /// Changes the credentials, and closes the session if the credential it was opened with is no longer valid.
     fn change_credentials(&self, credentials: &Option<Box<DeviceCredentials>>) -> Result<Vec<Event>, Refusal> {
         let known = self
             .state
@@ -112,7 +111,7 @@ impl DecisionContext<'_> {
         let ended = session.filter(|s| (s.connected || s.lost) && !is_still_valid(&s.proven));
         let mut events = Vec::from_iter(ended.map(|session| Event::SessionClosed {
             generation: session.generation,
-            // Whoever lost its credentials writes nothing more, not even its will.
+            // A session whose credential was revoked must not write anything, including its will.
             cause: CloseCause::Graceful { expiry_secs: None },
         }));
         events.push(Event::CredentialsChanged {

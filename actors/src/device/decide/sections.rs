@@ -1,4 +1,4 @@
-//! Writes to the twin: all of a command's or none.
+//! Decisions for twin writes. All writes of one command are applied atomically.
 
 use super::DecisionContext;
 use crate::device::twin::apply_write;
@@ -33,7 +33,7 @@ impl DecisionContext<'_> {
             }
             events.push(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
                 section,
-                // The first event takes the command's turn.
+                // Only the first event consumes the command's ordinal.
                 ordinal: std::mem::take(&mut ordinal),
                 section_version: stored.version.saturating_add(1),
                 json,

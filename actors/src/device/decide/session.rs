@@ -1,4 +1,5 @@
-//! Sessions: one lives at a time, a newer connection takes over, the will follows MQTT 5.
+//! Decisions for sessions and subscriptions. A device has at most one live session, a new connection takes it over, and
+//! wills follow MQTT 5.
 
 use super::DecisionContext;
 use crate::device::twin::with_model;
@@ -10,7 +11,7 @@ use crate::device::{SessionSubscription, Will};
 use crate::id::{DeviceId, GatewayId};
 use crate::wire::topic::{self, TOPIC_LEN_MAX};
 
-/// Children of which a gateway's session remembers that they have subscriptions.
+/// Maximum number of markers in a gateway device's session, each for a child that has subscriptions.
 const CHILD_MARKERS_MAX: usize = 1024;
 
 impl DecisionContext<'_> {
@@ -56,7 +57,7 @@ impl DecisionContext<'_> {
         Ok(events)
     }
 
-    /// It is kept until the device names another one.
+    /// Records the announced model ID, which is retained until the device announces another.
     fn record_model(&self, model: &str) -> Option<Event> {
         let stored = self.state.twin.section(TwinSection::Reported);
         Some(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
@@ -67,8 +68,8 @@ impl DecisionContext<'_> {
         })))
     }
 
-    /// The session that this very CONNECT has opened already, if it is asked again: no former one, whose
-    /// will would be published and whose subscriptions would be found.
+    /// The session that this same CONNECT already opened, if the command is a retry. It must not be treated as a
+    /// previous session, which would publish its will and report the session as present.
     fn already_opened(&self, open: &OpenSession) -> Option<&DeviceSession> {
         let same =
             |s: &&DeviceSession| open.connect_id != 0 && s.connect_id == open.connect_id && s.gateway == open.gateway;
@@ -76,7 +77,7 @@ impl DecisionContext<'_> {
         live.filter(|session| session.connected || session.lost)
     }
 
-    /// A device that is being registered by this very connection has no credentials yet.
+    /// Authenticates the connection. A device that this connection auto-registers has no credentials yet.
     fn authenticate(&self, open: &OpenSession) -> Result<VerifiedCredential, Refusal> {
         if let Some(gateway) = &open.via {
             return self.check_gateway(gateway).map(|()| VerifiedCredential::Gateway);
@@ -105,16 +106,15 @@ impl DecisionContext<'_> {
         Err(Refusal::NotGateway { gateway })
     }
 
-    /// Whether the former session goes on in the new connection. One with expiry 0 ends with its
-    /// connection, also when that is taken over; so does one that a gateway held, when the device
-    /// or another gateway comes.
+    /// Whether the new connection resumes the previous session. A session with expiry 0 ends with its connection, even
+    /// on takeover. A session opened through a gateway device ends when the device connects directly or through another
+    /// gateway.
     fn resumes_previous(&self, open: &OpenSession) -> bool {
         let previous = self.session();
         !open.clean_start && previous.is_some_and(|previous| previous.expiry_secs > 0 && previous.via == open.via)
     }
 
-    /// A will is published when its session ends or its delay has passed; a session that goes on
-    /// in time keeps it from being published.
+    /// A will is published when its session ends or its delay has elapsed. Resuming the session in time cancels it.
     fn will_at_reconnect(&self, previous: &DeviceSession, present: bool, events: &mut Vec<Event>) {
         let Some(will) = previous.will.as_deref() else {
             return;
@@ -128,7 +128,7 @@ impl DecisionContext<'_> {
         }
     }
 
-    /// Idempotent: a session that is not live, or closed already, is left as it is.
+    /// Idempotent: has no effect on a session that is not current or is already closed.
     pub(super) fn close_session(&self, generation: u64, cause: CloseCause) -> Vec<Event> {
         let mut events = Vec::new();
         let live = self
@@ -140,7 +140,7 @@ impl DecisionContext<'_> {
             return events;
         };
         let cause = self.capped(cause, session);
-        // Its gateway was lost, and now says how the connection really ended.
+        // The gateway was considered lost and now reports how the connection actually ended.
         let corrected = session.lost && matches!(cause, CloseCause::Graceful { .. } | CloseCause::Goodbye { .. });
         if !session.connected && !corrected {
             return events;
@@ -156,7 +156,7 @@ impl DecisionContext<'_> {
 
     fn capped(&self, cause: CloseCause, session: &DeviceSession) -> CloseCause {
         let cap = |expiry_secs: Option<u32>| {
-            // MQTT 5 forbids to make an expiry of 0 longer.
+            // MQTT 5 does not allow extending an expiry of 0.
             let allowed = expiry_secs.filter(|_| session.expiry_secs > 0);
             allowed.map(|secs| secs.min(self.policy.session_expiry_secs_max))
         };
@@ -231,11 +231,11 @@ impl DecisionContext<'_> {
         let stored = self.subscriptions();
         let is_mark = |filter: &str| topic::is_marker(filter);
         let marks = stored.iter().filter(|stored| is_mark(&stored.filter)).count();
-        // Before comparing each with each.
+        // Count while iterating, so that the limit also bounds the quadratic comparison.
         let mut counts = [stored.len() - marks, marks];
         for (index, new) in subscriptions.iter().enumerate() {
             if new.filter.is_empty() || new.filter.len() > TOPIC_LEN_MAX {
-                let reason = format!("has {} bytes, 1 to {TOPIC_LEN_MAX} are allowed", new.filter.len());
+                let reason = format!("has {} bytes, but must have 1 to {TOPIC_LEN_MAX}", new.filter.len());
                 return Err(Refusal::FilterInvalid { reason });
             }
             let known = stored
@@ -280,7 +280,7 @@ impl DecisionContext<'_> {
     }
 }
 
-/// Its gateway speaks for it: it is connected, whatever was thought of it.
+/// Marks the session as connected again if needed, because its gateway has confirmed it.
 fn resumed(session: &DeviceSession) -> Vec<Event> {
     let resumed = Event::SessionResumed {
         generation: session.generation,

@@ -1,4 +1,4 @@
-//! Standing configurations: which of them hold what in a device's `desired`, after whatever has just happened to it.
+//! Reconciles a device's `desired` section with the configurations that match it, after each change to the device.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::device::{Event, Refusal, SectionWrite, TwinSection, WriteMode, WriteO
 use crate::level::Level;
 
 impl DecisionContext<'_> {
-    /// An operator does not change what a configuration holds, unless knowingly.
+    /// Rejects an operator write that changes a value managed by a configuration without `override`.
     pub(super) fn check_managed_unchanged(&self, after: &str) -> Result<(), Refusal> {
         let managed = &self.state.executions().held;
         if managed.is_empty() {
@@ -33,7 +33,8 @@ impl DecisionContext<'_> {
 }
 
 impl WorkingState<'_> {
-    /// Makes `desired` say what the configurations do that concern the device now.
+    /// Updates `desired` to match the configurations that currently apply to the device.
+    ///
     /// `overrides`: an operator has just written with `override`. `starting`: the job whose execution starts now.
     pub(super) fn reconcile_settings(&mut self, overrides: bool, starting: Option<JobId>) {
         let active_jobs = &self.context.policy.active_jobs;
@@ -80,7 +81,7 @@ impl WorkingState<'_> {
         self.apply_settings(overrides, &previous, &target);
     }
 
-    /// Whether the rollout has not reached the device, although its wave may be open.
+    /// Whether the rollout has not reached the device yet, even if its wave is open.
     fn keeps_previous_settings(&self, job: JobId) -> bool {
         let executions = self.state.executions();
         let is_live = self
@@ -93,7 +94,7 @@ impl WorkingState<'_> {
             || is_live && executions.get(job).is_some_and(|execution| execution.is_queued())
     }
 
-    /// Records that the rollout was stopped before it reached the device, which therefore keeps the former settings.
+    /// Records that the rollout was stopped before it reached the device, which therefore keeps its previous settings.
     pub(super) fn skip_rollout(&mut self, job: JobId) {
         let active_jobs = &self.context.policy.active_jobs;
         let configurations = active_jobs.configurations_of(self.context.key.tenant);
@@ -117,7 +118,7 @@ impl WorkingState<'_> {
             let known = previous.iter().find(|known| known.path == *path);
             let current = value_at(&desired, path);
             let differs = current != Some(*value);
-            // Whoever takes a value away that was set knowingly gives the path back.
+            // Deleting an overridden value returns the path to the configuration.
             let overridden = match known {
                 Some(_) if overrides && differs => current.is_some(),
                 Some(known) => known.overridden && differs,
@@ -145,7 +146,8 @@ impl WorkingState<'_> {
                 json: CanonicalJson::JsonObject(patch).to_string(),
             };
             if let Err(refusal) = self.write(&WriteOrigin::Overriding, &[write]) {
-                // As it was; whoever asks for the configurations of the device finds that one is not in effect.
+                // Leave `desired` unchanged. The device's configuration status then shows that a configuration is not
+                // in effect.
                 self.settings_error = Some(refusal);
                 return;
             }
@@ -156,12 +158,12 @@ impl WorkingState<'_> {
     }
 }
 
-/// Whether one path leads to the other, or through it.
+/// Whether the paths are equal or one is a prefix of the other.
 pub(super) fn overlap(one: &[String], other: &[String]) -> bool {
     one.iter().zip(other).all(|(one, other)| one == other)
 }
 
-/// Puts a value into a merge patch.
+/// Inserts a value into a merge patch at `path`.
 pub(super) fn insert(patch: &mut CanonicalObject, path: &[String], value: CanonicalJson) {
     let Some((last, parents)) = path.split_last() else {
         return;

@@ -1,4 +1,4 @@
-//! Telemetry: gap-free seq, stored once, a bounded number of rows.
+//! Decisions for telemetry: gap-free sequence numbers, deduplication, and a limit on retained rows.
 
 use std::collections::BTreeSet;
 
@@ -9,23 +9,23 @@ use crate::device::{apply, Event, PublishDelivery, Refusal, TelemetryMessage, Te
 use crate::time::Timestamp;
 use crate::wire::topic::{is_stream_name, PROPERTY_COUNT_MAX, STREAM_LEN_MAX};
 
-/// Bytes of a message id.
+/// Maximum length of a message ID, in bytes.
 const MESSAGE_ID_LEN_MAX: usize = 128;
-/// Bytes of all names and values of one message, its content type included.
+/// Maximum total size of a message's property names and values and its content type, in bytes.
 const PROPERTY_BYTES_MAX: usize = 16 * 1024;
-/// Bytes of a body. A node's own limit on packets and requests may be lower.
+/// Maximum body size, in bytes. A node's packet and request limits may be lower.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The checks of a message that need no device: names and sizes. A gateway makes them before it
-/// asks the device; the device makes them again.
+/// Validates a message's names and sizes, which needs no device state. The gateway checks before it sends the command,
+/// and the device checks again.
 ///
 /// # Errors
-/// `TelemetryInvalid`, with the rule that is broken.
+/// `TelemetryInvalid`, naming the violated limit.
 pub fn check_telemetry(telemetry: &TelemetryMessage) -> Result<(), Refusal> {
     let reject = |reason: String| Err(Refusal::TelemetryInvalid { reason });
     if !telemetry.stream.is_empty() && !is_stream_name(&telemetry.stream) {
         return reject(format!(
-            "a stream name has 1 to {STREAM_LEN_MAX} characters, those of device ids"
+            "a stream name must have 1 to {STREAM_LEN_MAX} characters, from the set allowed in device IDs"
         ));
     }
     match telemetry.message_id.as_deref().map(str::len) {
@@ -46,10 +46,10 @@ pub fn check_telemetry(telemetry: &TelemetryMessage) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What is true of the properties of a message in either direction.
+/// Validates the properties of a telemetry or cloud-to-device message.
 ///
 /// # Errors
-/// The rule that is broken.
+/// Returns a description of the violated limit.
 pub(in crate::device) fn check_properties(
     properties: &[(String, String)],
     content_type: Option<&str>,
@@ -89,7 +89,7 @@ impl DecisionContext<'_> {
             }));
             return Ok(());
         }
-        // One with a message id only has to free its packet id.
+        // For a message with a message ID, the packet is recorded only to free its packet ID.
         let is_tracked = |d: &PublishDelivery| has_no_id || self.state.windows.contains_packet(d.packet_id);
         let arrival = TelemetryArrival {
             ordinal,
@@ -100,8 +100,8 @@ impl DecisionContext<'_> {
         Ok(())
     }
 
-    /// A batch commits whole, so its key is remembered for all of it. Without one, each message id is
-    /// judged by what was known before the batch: what it adds must not push out what it repeats.
+    /// A batch commits atomically, so one key deduplicates all of it. Without a key, each message ID is checked against
+    /// the window from before the batch, so that new IDs cannot evict ones that the batch repeats.
     pub(super) fn record_batch(&self, batch: &[TelemetryMessage], key: Option<&str>) -> Result<Vec<Event>, Refusal> {
         self.enabled()?;
         let Some(key) = key else {
@@ -140,7 +140,7 @@ impl DecisionContext<'_> {
             let mut new = Vec::with_capacity(1);
             context.record(arrival, telemetry, &mut new);
             for event in &new {
-                // What is decided on a sound state fits it.
+                // Events decided on a consistent state always apply.
                 apply(&mut state, event, self.now).map_err(|_| Refusal::Quarantined)?;
             }
             events.append(&mut new);
@@ -148,15 +148,15 @@ impl DecisionContext<'_> {
         let (count, max) = (ids.len(), self.policy.message_ids_max);
         if key.is_none() && count > max {
             let reason = format!(
-                "the batch names {count} message ids, and the last {max} are remembered, so that it could not be \
-                 sent again; give it an Idempotency-Key, or send fewer at a time"
+                "the batch has {count} message ids, but only the last {max} are retained for deduplication, so it \
+                 could not be retried safely; add an Idempotency-Key, or send fewer messages per batch"
             );
             return Err(Refusal::TelemetryInvalid { reason });
         }
         Ok(events)
     }
 
-    /// Records nothing when a message with the will's id is stored already.
+    /// Records nothing if a message with the will's ID is already stored.
     pub(super) fn record_will(&self, will: &Will, events: &mut Vec<Event>) {
         if !self.is_stored(&will.telemetry, None) {
             let arrival = TelemetryArrival {
@@ -171,7 +171,7 @@ impl DecisionContext<'_> {
         let windows = &self.state.windows;
         match (&telemetry.message_id, delivery) {
             (Some(id), _) => windows.message(id).is_some(),
-            // In doubt it is stored: a duplicate is better than a loss.
+            // If in doubt, store the message: a duplicate is better than a loss.
             (None, Some(d)) if d.dup => windows
                 .packet(d.packet_id, d.digest, self.state.telemetry.last_seq)
                 .is_some(),
@@ -194,7 +194,7 @@ impl DecisionContext<'_> {
         })));
     }
 
-    /// Trims a sixteenth at a time, so that not every message brings a second event.
+    /// Trims in batches of 1/16 of the limit, so that not every message causes a second event.
     fn enforce_row_limit(&self, seq: u64, events: &mut Vec<Event>) {
         let head = &self.state.telemetry;
         let max = self.policy.telemetry_count_max.max(1);
@@ -208,8 +208,8 @@ impl DecisionContext<'_> {
             .min(head.last_seq.saturating_add(1));
         events.push(Event::TelemetryTrimmed {
             before_seq,
-            // When the first that stays was enqueued is not known here. The former time is a lower
-            // bound, and the sweep that follows it corrects it.
+            // The enqueue time of the first remaining row is unknown here. The previous time is a lower bound, which
+            // the next retention sweep corrects.
             oldest_at: head.oldest_at.filter(|_| before_seq <= head.last_seq),
         });
     }
@@ -222,7 +222,7 @@ impl DecisionContext<'_> {
         }
         let oldest_at = match (before_seq < end, oldest_at) {
             (false, _) => None,
-            // The sweep saw nothing stay, but telemetry has come since.
+            // The sweep found no remaining rows, but new telemetry has arrived since.
             (true, None) => head.oldest_at,
             (true, Some(at)) => Some(at),
         };
@@ -233,18 +233,18 @@ impl DecisionContext<'_> {
     }
 }
 
-/// How telemetry came in.
+/// How a telemetry message arrived.
 #[derive(Default)]
 struct TelemetryArrival {
-    /// 0 when it did not come over a session.
+    /// 0 if it did not arrive through a session.
     ordinal: u64,
     will: bool,
     packet: Option<(u16, u64)>,
-    /// In a batch whose key stands for its id.
+    /// Its ID is covered by the idempotency key of its batch.
     by_key: bool,
 }
 
-/// Tells a repetition of a batch from another one under the same key.
+/// Distinguishes a retry of a batch from a different batch with the same key.
 fn digest(batch: &[TelemetryMessage]) -> u64 {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     let mut field = |bytes: &[u8]| {

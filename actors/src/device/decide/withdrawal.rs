@@ -1,5 +1,5 @@
-//! Withdraws a job's order from a device: the firmware order, the queued message, or the patch of `desired`.
-//! `shares.rs` decides when.
+//! Withdraws a job's request from a device: the firmware request, the queued message, or the patch of `desired`.
+//! `executions.rs` decides when to do so.
 
 use super::executions::{text, WorkingState};
 use super::settings::{insert, overlap};
@@ -10,8 +10,8 @@ use crate::device::jobs::{
 use crate::device::{Command, Event, SectionWrite, TwinSection, WriteMode, WriteOrigin};
 
 impl WorkingState<'_> {
-    /// Whether the order can be withdrawn now and issued again later. `had_session`: the device has been connected
-    /// since the order was issued.
+    /// Whether the request can be withdrawn now and reissued later. `had_session`: the device has been connected since
+    /// the request was issued.
     pub(super) fn is_revocable(&self, action: &JobAction, execution: &JobExecution, had_session: bool) -> bool {
         match action {
             JobAction::Firmware { .. } => {
@@ -34,7 +34,7 @@ impl WorkingState<'_> {
         }
     }
 
-    /// Removes the job's firmware order or queued message, if the device still has it.
+    /// Removes the job's firmware request or queued message, if the device still has it.
     pub(super) fn withdraw(&mut self, job: JobId, action: &JobAction) {
         let id = job.to_string();
         match action {
@@ -43,7 +43,7 @@ impl WorkingState<'_> {
                 else {
                     return;
                 };
-                // The empty object stays, for devices that expect `firmware` once they have seen it.
+                // Keep the empty object, for devices that expect `firmware` once they have seen it.
                 if request.get("job").and_then(text) == Some(id) {
                     let members = request.into_keys().map(|name| (name, CanonicalJson::Null)).collect();
                     self.patch_desired(CanonicalObject::from([(
@@ -53,19 +53,19 @@ impl WorkingState<'_> {
                 }
             }
             JobAction::Message { .. } => {
-                // Refused only when the message has left the queue.
+                // Rejected only if the message has already left the queue.
                 let _purged = self.run_decision(|context| context.purge_messages(Some(id.as_str())));
             }
             _ => {}
         }
     }
 
-    /// Records what `patch`, which was just merged into `before`, has replaced.
+    /// Records the values that `patch` replaced. `before` is `desired` before the merge.
     pub(super) fn save_undo(&mut self, job: JobId, patch: &str, before: &CanonicalObject) {
         let after = self.document(TwinSection::Desired);
         let mut values: Vec<ReplacedValue> = Vec::new();
         for (mut path, _) in leaves(&parse_object(patch).unwrap_or_default()) {
-            // A patch below a value that is no object replaces that value as a whole.
+            // A patch below a non-object value replaces that entire value.
             let is_replaced = |len: &usize| {
                 !matches!(
                     value_at(before, &path[..*len]),
@@ -87,7 +87,7 @@ impl WorkingState<'_> {
         self.set_undo(records);
     }
 
-    /// Restores the values that the job replaced, except those that were written again since.
+    /// Restores the values that the job replaced, except those that have been overwritten since.
     pub(super) fn roll_back(&mut self, job: JobId) {
         let mut records = self.state.executions().undo.clone();
         let Some(index) = records.iter().position(|undo| undo.job == job) else {
@@ -115,7 +115,7 @@ impl WorkingState<'_> {
         }
     }
 
-    /// No rollback may undo what an operator writes to `desired`, even if that equals the job's value.
+    /// A rollback must never revert an operator's write to `desired`, even if it equals the job's value.
     pub(super) fn protect_operator_writes(&mut self, command: &Command) {
         if let Command::UpdateTwin {
             origin: WriteOrigin::Operator | WriteOrigin::Overriding,
@@ -156,7 +156,7 @@ impl WorkingState<'_> {
             mode: WriteMode::Merge,
             json: CanonicalJson::JsonObject(patch).to_string(),
         };
-        // Refused if a standing configuration has taken over a path, or the former values no longer fit.
+        // Rejected if a configuration now manages a path, or the previous values no longer fit the size limit.
         let _written = self.write(&WriteOrigin::Operator, &[write]);
     }
 }

@@ -1,5 +1,5 @@
-//! What operators want of a tenant's devices, as the node that decides knows it: running jobs and standing
-//! configurations. Handed to `decide`, never to `apply`: what it causes travels in events.
+//! The running jobs and configurations of all tenants, as known to the deciding node. They are passed to `decide` but
+//! never to `apply`; their effects are encoded in events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::id::{DeviceKey, TenantId};
 use crate::level::Level;
 use crate::time::Timestamp;
 
-/// Every place lies below it.
+/// Exclusive upper limit of all rollout positions.
 pub const POSITIONS_END: u64 = 1 << 32;
 
-/// Where a device stands among those of a job: by chance, and for ever.
+/// A device's position in a job's rollout order: pseudorandom, but stable.
 pub fn rollout_position(job: JobId, key: &DeviceKey) -> u32 {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     hasher.update(&job.0.to_be_bytes());
@@ -28,7 +28,7 @@ pub fn rollout_position(job: JobId, key: &DeviceKey) -> u32 {
     (hasher.digest() >> 32) as u32
 }
 
-/// What a job does to each of its devices. Stored: append only.
+/// The action that a job performs on each device. Stored, so only append variants and fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JobAction {
     /// Merge patches, as JSON.
@@ -41,7 +41,7 @@ pub enum JobAction {
         payload: String,
         timeout_secs: u32,
     },
-    /// Its id is the job's.
+    /// Queues a message whose ID is the job's ID.
     Message {
         message: CloudToDeviceMessage,
         ttl_secs: Option<u32>,
@@ -50,64 +50,64 @@ pub enum JobAction {
     Delete,
     Firmware {
         version: String,
-        /// What `desired.firmware` becomes.
+        /// The new value of `desired.firmware`.
         settings: String,
-        /// How long the new version has to run.
+        /// How long the new version must keep running.
         soak_secs: u32,
     },
-    /// Settles what the standing configurations say; the job only paces it.
+    /// Applies the configurations; the job only controls the rollout pace.
     Configure,
 }
 
-/// What shows that a device has done the work.
+/// The criterion for a successful execution.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SuccessCriterion {
-    /// The device reports what was desired, at the same paths.
+    /// The device reports the desired values at the same paths.
     Reported,
-    /// The device has fetched or acknowledged what was desired.
+    /// The device has fetched or acknowledged the desired values.
     Seen,
     Condition(Expr),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobHalt {
-    /// Nothing new begins.
+    /// No new executions start.
     Paused,
-    /// Shares end, for this reason.
+    /// Open executions end with this reason.
     Stopped(ExecutionReason),
 }
 
-/// A job, as far as a device's rules need it.
+/// The parts of a running job that a device actor needs.
 #[derive(Clone, Debug)]
 pub struct ActiveJob {
     pub action: JobAction,
-    /// Shares below this place may begin.
+    /// Executions with a position below this may start.
     pub opened: u64,
     pub halt: Option<JobHalt>,
     pub until: Timestamp,
-    /// How long a device that has heard of the work may say nothing.
+    /// How long a device that has received the job may go without reporting.
     pub silence_secs: u32,
     pub success: SuccessCriterion,
     pub window: Option<MaintenanceWindow>,
 }
 
-/// What a configuration says, and of whom.
+/// A configuration's desired values and the devices they apply to.
 #[derive(Clone, Debug)]
 pub struct ConfigurationSettings {
-    /// `None`: all devices.
+    /// `None` matches all devices.
     pub condition: Option<Expr>,
     pub(in crate::device) desired: Vec<JsonLeaf>,
 }
 
 impl ConfigurationSettings {
     /// # Errors
-    /// `desired` is no JSON object, or would delete something.
+    /// Fails if `desired` is not a JSON object or contains `null`.
     pub fn read(condition: Option<Expr>, desired: &str) -> Result<Self, String> {
         let desired = parse_object(desired).map_err(|error| error.to_string())?;
         let desired = leaves(&desired);
         match desired.iter().find(|(_, value)| *value == CanonicalJson::Null) {
             Some((path, _)) => Err(format!(
-                "{} is null: a configuration sets values; leave out what it shall not hold",
+                "{} is null; a configuration can only set values, so omit the paths that it should not manage",
                 path.join(".")
             )),
             None => Ok(Self { condition, desired }),
@@ -115,23 +115,23 @@ impl ConfigurationSettings {
     }
 }
 
-/// A standing configuration.
+/// Settings that apply to all matching devices, now and in the future.
 #[derive(Clone, Debug)]
 pub struct Configuration {
     pub id: String,
-    /// The higher one wins where two set the same.
+    /// If two configurations set the same path, the higher priority wins.
     pub priority: i32,
-    /// The job that brings it to those it concerns, and how far that has come.
+    /// The job that rolls it out. `opened` is that job's progress.
     pub job: JobId,
     pub opened: u64,
-    /// `None`: it is being taken back.
+    /// `None` while the configuration is being removed.
     pub current: Option<ConfigurationSettings>,
-    /// What holds for devices whose turn has not come.
+    /// The settings for devices that the rollout has not reached.
     pub previous: Option<ConfigurationSettings>,
 }
 
 impl Configuration {
-    /// What it says to this device, should the device match.
+    /// The settings for this device if it matches, given the rollout's progress.
     pub(in crate::device) fn settings_for(&self, key: &DeviceKey) -> Option<&ConfigurationSettings> {
         match u64::from(rollout_position(self.job, key)) < self.opened {
             true => self.current.as_ref(),
@@ -140,21 +140,21 @@ impl Configuration {
     }
 }
 
-/// Everything of all tenants.
+/// The running jobs and the configurations of all tenants.
 #[derive(Clone, Debug, Default)]
 pub struct ActiveJobSet {
-    /// Tells one from another.
+    /// Identifies this snapshot; equality compares only the version.
     pub version: u64,
     pub jobs: BTreeMap<(TenantId, JobId), Arc<ActiveJob>>,
-    /// Of each tenant, the most important first.
+    /// By tenant, highest priority first.
     pub configurations: BTreeMap<TenantId, Vec<Configuration>>,
-    /// The node's catalog is not confirmed: a job may have been stopped, and a configuration may be missing.
+    /// The node's catalog may be stale: a job may have been stopped, or a configuration may be missing.
     pub is_stale: bool,
     /// The cluster's feature level.
     pub level: Level,
-    /// Disabled tenants. Their jobs and configurations change no device.
+    /// Disabled tenants. Their jobs and configurations do not change any device.
     pub disabled: BTreeSet<TenantId>,
-    /// When each tenant was last changed, and so perhaps enabled again.
+    /// When each tenant was last modified, which may have re-enabled it.
     pub tenant_changed: BTreeMap<TenantId, Timestamp>,
 }
 

@@ -1,4 +1,5 @@
-//! A device's share of a job: one of a few states, each with its reason. Stored: append only.
+//! A job execution: the state of one job on one device, with the reason for that state. These types are stored, so only
+//! append variants and fields.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use super::undo::PatchUndo;
 use crate::time::Timestamp;
 
-/// Shares of one device that have not ended; more are refused.
+/// Maximum number of open executions per device; further ones are rejected.
 pub const OPEN_EXECUTIONS_MAX: usize = 16;
-/// Jobs that a device remembers after its share has ended, so that none is taken twice.
+/// Number of finished jobs that a device retains, so that it does not run a job twice.
 const ENDED_MAX: usize = 64;
-/// Bytes of a share's explanation.
+/// Maximum size of an execution's `detail`, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 200;
 
-/// Of a cluster; written `j-17`.
+/// A job ID, unique within the cluster and written as `j-17`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct JobId(pub u64);
 
@@ -37,16 +38,16 @@ impl FromStr for JobId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExecutionState {
-    /// Nothing was done to the device yet.
+    /// Nothing has been sent to the device yet.
     Waiting,
-    /// It was told, and has not answered.
+    /// The request was issued, and the device has not responded.
     Sent,
     Working,
     Done,
-    /// Nothing was done, and nothing will be.
+    /// The execution was rejected and had no effect.
     Refused,
     Failed,
-    /// The job's time was up before anything came of it.
+    /// The job's deadline passed before the execution produced a result.
     Missed,
     Cancelled,
 }
@@ -83,7 +84,7 @@ impl ExecutionState {
 
 macro_rules! reasons {
     ($($(#[$about:meta])* $why:ident: $state:ident $name:literal,)*) => {
-        /// Why a share is in its state. The order is the stored format: append only.
+        /// The reason for an execution's state. The order is the storage format, so only append.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum ExecutionReason {
             $($(#[$about])* $why,)*
@@ -108,75 +109,76 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Its wave is not open, or others are before it.
+    /// Its wave is not open, or other executions are ahead of it.
     Queued: Waiting "turn",
     /// Its maintenance window is closed.
     Window: Waiting "window",
-    /// Another job works on it, or the device says that it is busy.
+    /// Another job is using the device, or the device reports that it is busy.
     Busy: Waiting "busy",
-    /// The work needs a connection.
+    /// The action requires a connection.
     NotConnected: Waiting "offline",
     Offline: Sent "offline",
-    /// It is connected, and has not answered.
+    /// The device is connected but has not responded.
     Undelivered: Sent "unseen",
-    /// It has fetched what it was told.
+    /// The device has fetched the request.
     Delivered: Sent "seen",
-    /// A method was called, and has not returned.
+    /// A method was called and has not returned.
     Called: Sent "called",
-    /// What it says itself.
+    /// The device reported progress.
     Step: Working "step",
-    /// The new version runs, and has to stay for a while.
+    /// The new version is running and must keep running for the soak period.
     Soak: Working "soak",
-    /// By the device's own state.
+    /// Confirmed by the device's state.
     Verified: Done "proved",
-    /// It was so before.
+    /// The device was already in the target state.
     AlreadyApplied: Done "already",
-    /// The device said no.
+    /// The device rejected the request.
     ByDevice: Refused "device",
     Disabled: Refused "disabled",
-    /// Too large, or no lawful value.
+    /// The request is too large or contains an invalid value.
     Invalid: Refused "invalid",
-    /// A standing configuration holds what the job would change.
+    /// A configuration manages a value that the job would change.
     Managed: Refused "managed",
-    /// Too many jobs want something of it.
+    /// The device has too many open executions.
     TooManyJobs: Refused "crowded",
     Error: Failed "error",
-    /// It came back with another version.
+    /// The device reconnected with a different version.
     RolledBack: Failed "rolled-back",
-    /// It took the work, and was not heard of.
+    /// The device received the job and then stopped reporting.
     TimedOut: Failed "silent",
-    /// It was not reachable until the end.
+    /// The device was unreachable until the deadline.
     Unreachable: Missed "offline",
-    /// It has never connected.
+    /// The device has never connected.
     NeverConnected: Missed "never-connected",
-    /// Its turn, or its window, never came.
+    /// Its turn or its maintenance window did not come before the deadline.
     TooLate: Missed "turn",
     ByOperator: Cancelled "person",
     ByThreshold: Cancelled "threshold",
     Deleted: Cancelled "deleted",
 }
 
-/// One device's part in one job.
+/// The execution of one job on one device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobExecution {
     pub job: JobId,
-    /// Where it stands among the job's devices, of 2^32: shares begin in this order.
+    /// Position among the job's devices, in `0..2^32`. Executions start in this order.
     pub position: u32,
     pub reason: ExecutionReason,
-    /// Of this reason.
+    /// When the current reason was set.
     pub since: Timestamp,
     pub assigned_at: Timestamp,
-    /// When something was done to the device.
+    /// When the action was first applied to the device.
     pub started_at: Option<Timestamp>,
-    /// Of the session that got the order, or that last reported on the firmware update; 0: there was none.
+    /// Generation of the session that received the request or last reported on the firmware update; 0 if there was
+    /// none.
     pub generation: u64,
-    /// Version of `desired` that tells of it, or the number of the message.
+    /// The version of `desired` that contains the request, or the message number.
     pub version: u64,
-    /// The device has said that it installs what it was sent.
+    /// The device has reported that it is installing the firmware.
     pub is_installing: bool,
-    /// When it is to be looked at again.
+    /// When to evaluate the execution next.
     pub due: Option<Timestamp>,
-    /// For a person, at most [`DETAIL_BYTES_MAX`].
+    /// A human-readable explanation, at most [`DETAIL_BYTES_MAX`] bytes.
     pub detail: String,
 }
 
@@ -201,30 +203,30 @@ impl JobExecution {
         self.reason.state()
     }
 
-    /// Whether it waits for whoever lets shares begin in their order.
+    /// Whether it is waiting for the job dispatcher to start it.
     pub fn is_queued(&self) -> bool {
         self.reason == ExecutionReason::Queued
     }
 }
 
-/// A path of `desired` that a standing configuration has set.
+/// A path of `desired` that a configuration manages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ManagedPath {
     pub path: Vec<String>,
     pub configuration: String,
-    /// An operator has set something else here, knowingly.
+    /// An operator has explicitly overridden the value.
     pub overridden: bool,
 }
 
-/// What jobs and configurations want of a device. Has a row of its own.
+/// A device's job executions and managed settings. Stored in a separate row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceJobs {
-    /// In the order in which they were taken; at most [`OPEN_EXECUTIONS_MAX`].
+    /// In assignment order; at most [`OPEN_EXECUTIONS_MAX`].
     pub open: Vec<JobExecution>,
     ended: Vec<JobId>,
-    /// In the order of their paths.
+    /// Sorted by path.
     pub held: Vec<ManagedPath>,
-    /// In the order of the patches. Like the next, not part of the format of level 1: the row has it as a suffix.
+    /// In patch order. Like the next field, it is not part of the level 1 format and is stored as a suffix of the row.
     #[serde(skip)]
     pub undo: Vec<PatchUndo>,
     /// Rollouts of current configurations that were stopped before they reached the device.
@@ -243,7 +245,7 @@ impl DeviceJobs {
         }
     }
 
-    /// The jobs that the device takes part in, or remembers having taken part in.
+    /// The device's open jobs and the finished jobs that it still retains.
     pub(in crate::device) fn jobs(&self) -> impl Iterator<Item = JobId> + '_ {
         self.open
             .iter()
@@ -263,7 +265,7 @@ impl DeviceJobs {
         self.open.iter().filter_map(|execution| execution.due).min()
     }
 
-    /// Takes the share in the place of what was known of it; `false`: it has ended before.
+    /// Inserts or replaces an execution. Returns `false` if it had already finished.
     pub(in crate::device) fn put(&mut self, execution: &JobExecution) -> bool {
         let known = self.open.iter().position(|known| known.job == execution.job);
         if known.is_none() && self.ended.contains(&execution.job) {
@@ -287,42 +289,43 @@ impl DeviceJobs {
     }
 }
 
-/// What a device is asked because of a job.
+/// A job-related request to a device actor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExecutionRequest {
-    /// The job wants something of it. Repeated, it changes nothing.
+    /// Assigns the job to the device. Idempotent.
     Assign { job: JobId, position: u32 },
     /// Evaluates deadlines and conditions. Starts no execution.
     Evaluate,
-    /// What came of a method.
+    /// Reports the result of a method call.
     MethodReturned { job: JobId, returned: MethodCallResult },
     /// The device has fetched or acknowledged this version of `desired`.
     Delivered { version: u64 },
-    /// As `Assign`, only in the place of a notice that the device owes because of this rule, which leaves in the same
-    /// commit: one alarm is one share, however many jobs ask. `to` is that of [`crate::rules::PendingNotification`].
+    /// Like `Assign`, but only in exchange for a pending notification of this rule, which is settled in the same
+    /// commit. One alarm thus causes one execution, however many jobs request it. `to` is the field of
+    /// [`crate::rules::PendingNotification`].
     AssignForAlarm {
         job: JobId,
         position: u32,
         rule: String,
         to: String,
     },
-    /// As `Evaluate`, and starts this job's execution if nothing blocks it. No other command starts one, so its sender
-    /// enforces the rate. Never sent between nodes.
+    /// Like `Evaluate`, and also starts this job's execution if nothing blocks it. No other command starts an
+    /// execution, so the sender enforces the rate limit. Never sent between nodes.
     Start { job: JobId },
 }
 
-/// How the call of a method ended.
+/// The result of a method call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MethodCallResult {
-    /// With this status, and the beginning of the answer.
+    /// The status and the start of the response.
     Status(i32, String),
-    /// It has certainly not reached the device.
+    /// The call definitely did not reach the device.
     NotDelivered(String),
-    /// It may have, and no answer came.
+    /// The call may have reached the device, but there was no response.
     Unknown(String),
 }
 
-/// Shares by their reasons. They add up to the devices that a job addresses.
+/// Execution counts by reason. They add up to the number of devices that the job targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecutionCounts(pub BTreeMap<ExecutionReason, u64>);
 
@@ -357,7 +360,7 @@ impl ExecutionCounts {
         of_state.map(|(_, count)| count).sum()
     }
 
-    /// Those that have not ended.
+    /// Number of executions that have not finished.
     pub fn open(&self) -> u64 {
         let open = self.0.iter().filter(|(why, _)| !why.state().is_terminal());
         open.map(|(_, count)| count).sum()

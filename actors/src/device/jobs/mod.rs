@@ -1,7 +1,7 @@
-//! What operators want of many devices, as one device knows it: its shares of jobs, and the settings that standing
-//! configurations hold.
+//! Per-device job state: the device's job executions and the settings that configurations manage.
 //!
-//! The rules are in `decide/shares.rs` and `decide/settings.rs`. Knows nothing of other devices, waves or counts.
+//! The logic is in `decide/executions.rs` and `decide/settings.rs`. This module has no knowledge of other devices,
+//! waves or job-wide counts.
 
 mod active;
 mod execution;

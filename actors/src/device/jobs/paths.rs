@@ -1,11 +1,11 @@
-//! Settings as paths and values.
+//! Path-based access to JSON documents, for comparing and applying settings.
 
 use crate::device::document::{CanonicalJson, CanonicalObject};
 
-/// A value that is no object, or an empty one, and how it is reached.
+/// A path and its value, which is a non-object or an empty object.
 pub(in crate::device) type JsonLeaf = (Vec<String>, CanonicalJson);
 
-/// Every value of a document, in the order of their paths.
+/// All leaves of a document, sorted by path.
 pub(in crate::device) fn leaves(document: &CanonicalObject) -> Vec<JsonLeaf> {
     let mut found = Vec::new();
     walk(document, &mut Vec::new(), &mut found);
@@ -23,7 +23,7 @@ fn walk(object: &CanonicalObject, path: &mut Vec<String>, found: &mut Vec<JsonLe
     }
 }
 
-/// What a document has at a path.
+/// The value at `path`, if any.
 pub(in crate::device) fn value_at<'a>(document: &'a CanonicalObject, path: &[String]) -> Option<&'a CanonicalJson> {
     let (last, parents) = path.split_last()?;
     let mut object = document;
@@ -36,7 +36,7 @@ pub(in crate::device) fn value_at<'a>(document: &'a CanonicalObject, path: &[Str
     object.get(last)
 }
 
-/// Whether a document says all that a merge patch would make it say.
+/// Whether applying the merge patch would leave the document unchanged.
 pub(in crate::device) fn satisfies_patch(document: &CanonicalObject, patch: &CanonicalObject) -> bool {
     leaves(patch)
         .iter()

@@ -1,5 +1,5 @@
-//! The values that a job replaced in `desired` while its device was offline, kept so that the job can be withdrawn.
-//! Stored: append only. From [`crate::level::Level::JOB_CONTROL`] on.
+//! The values that a job replaced in `desired` while its device was offline, retained so that the job can be withdrawn.
+//! These types are stored, so only append fields. Requires [`crate::level::Level::JOB_CONTROL`].
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Maintenance windows: when they open, in the device's own time zone.
+//! Maintenance windows, evaluated in the device's own time zone.
 
 use std::str::FromStr;
 
@@ -10,7 +10,7 @@ use crate::time_zone::TimeZone;
 
 const NEVER: Timestamp = Timestamp(u64::MAX / 4);
 
-/// Opens whenever the pattern says, for a while.
+/// A window that opens on a cron schedule and stays open for a fixed duration.
 #[derive(Clone, Debug)]
 pub struct MaintenanceWindow {
     opens: Cron,
@@ -18,19 +18,19 @@ pub struct MaintenanceWindow {
     pub zone: WindowTimeZone,
 }
 
-/// Whose clock counts.
+/// The time zone of a maintenance window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WindowTimeZone {
     Named(TimeZone),
-    /// The name of the zone stands here in the device's twin. Where it stands for none, UTC counts.
+    /// The zone name is read from this path in the device's twin. Falls back to UTC if it is missing or invalid.
     InTwin(TwinSection, Vec<String>),
 }
 
 impl WindowTimeZone {
-    /// A name of the time zone database, or where a twin has one, as `tags.timezone`.
+    /// Parses an IANA time zone name, or a twin path that holds one, such as `tags.timezone`.
     ///
     /// # Errors
-    /// It is neither.
+    /// Fails if `text` is neither.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut steps = text.split('.').map(str::to_owned);
         let first = steps.next().unwrap_or_default();
@@ -40,12 +40,12 @@ impl WindowTimeZone {
             Some(section) if !path.is_empty() && path.iter().all(|step| !step.is_empty()) => {
                 Ok(Self::InTwin(section, path))
             }
-            // Older nodes read the same text, and only in the database's own spelling.
+            // Older nodes parse the same text and accept only the exact IANA spelling.
             _ => match text.parse::<TimeZone>() {
                 Ok(zone) if zone.name() == text => Ok(Self::Named(zone)),
-                Ok(zone) => Err(format!("the time zone {text:?} is spelled {zone}")),
+                Ok(zone) => Err(format!("the time zone {text:?} must be spelled {zone}")),
                 Err(()) => Err(format!(
-                    "{text:?} is no time zone; write one as Europe/Berlin, or where devices have theirs, as tags.timezone"
+                    "unknown time zone {text:?}; use a name such as Europe/Berlin, or a twin path such as tags.timezone"
                 )),
             },
         }
@@ -54,10 +54,13 @@ impl WindowTimeZone {
 
 impl MaintenanceWindow {
     /// # Errors
-    /// Says what is wrong with the pattern.
+    /// Fails if the cron pattern is invalid.
     pub fn parse(opens: &str, duration_secs: u32, zone: WindowTimeZone) -> Result<Self, String> {
         let opens = Cron::from_str(opens).map_err(|error| {
-            format!("{opens:?} is no cron pattern ({error}); write minute, hour, day, month and weekday, as 0 1 * * *")
+            format!(
+                "invalid cron pattern {opens:?} ({error}); give minute, hour, day, month and weekday, for example \
+                 0 1 * * *"
+            )
         })?;
         Ok(Self {
             opens,
@@ -66,10 +69,10 @@ impl MaintenanceWindow {
         })
     }
 
-    /// For new windows only: those that are stored must stay readable.
+    /// Validates a new window. Stored windows are not checked, because they must remain loadable.
     ///
     /// # Errors
-    /// The pattern names a day that does not exist, such as 30 February.
+    /// Fails if the pattern never matches, as with 30 February.
     pub fn check_opens(&self, now: Timestamp) -> Result<(), String> {
         match self.opens_at(TimeZone::UTC, now) {
             Some(NEVER) => Err(format!(
@@ -80,7 +83,7 @@ impl MaintenanceWindow {
         }
     }
 
-    /// Whether it is open, by its own zone; one that stands in a twin is taken for UTC.
+    /// Whether the window is open in its own time zone. A zone read from the twin is treated as UTC.
     pub fn is_open(&self, now: Timestamp) -> bool {
         let zone = match &self.zone {
             WindowTimeZone::Named(zone) => *zone,
@@ -89,7 +92,7 @@ impl MaintenanceWindow {
         self.opens_at(zone, now).is_none()
     }
 
-    /// When the window that opened last closes.
+    /// The closing time of the most recently opened window.
     pub(in crate::device) fn closes_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
         let local = jiff::Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
         let local = local.to_zoned_datetime(zone.rules());
@@ -98,7 +101,7 @@ impl MaintenanceWindow {
         Some(opened.plus_millis(u64::from(self.duration_secs) * 1000))
     }
 
-    /// `None`: it is open. Otherwise when it opens next; far away where it never does.
+    /// Returns `None` if the window is open, otherwise its next opening time (far in the future if it never opens).
     pub(in crate::device) fn opens_at(&self, zone: TimeZone, now: Timestamp) -> Option<Timestamp> {
         let local = i64::try_from(now.0).ok();
         let local = local.and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
@@ -153,7 +156,7 @@ mod tests {
                 named("America/New_York"),
                 Some("2026-12-24T06:00:00Z"),
             ),
-            // On that night, Berlin's clocks go from 2 to 3.
+            // Daylight saving time starts in Berlin that night, at 02:00.
             ("2026-03-29T03:30:00Z", named("Europe/Berlin"), None),
             (
                 "2026-03-29T04:30:00Z",

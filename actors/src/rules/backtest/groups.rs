@@ -1,5 +1,5 @@
-//! What a rule with `per` would have made of its groups: the trial of each device shows its part whenever a window is
-//! judged, and the parts of a group are added up and judged in the order of time.
+//! Backtests a rule with `per`. Each device's backtest records its contribution at every window evaluation. The
+//! contributions of a group are then merged and evaluated in time order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use crate::id::{DeviceKey, TenantId};
 use crate::sums::RunningStats;
 use crate::time::Timestamp;
 
-/// Windows of all groups that are kept until they are judged.
+/// Maximum number of windows, across all groups, held in memory until evaluation.
 const WINDOWS_MAX: usize = 200_000;
 
-/// What one device adds, by the moments at which windows are judged.
+/// One device's contribution, by window evaluation time.
 #[derive(Default)]
 pub(super) struct GroupContribution {
-    /// When the device's trial began.
+    /// Start of the device's backtest.
     joined_at: Timestamp,
-    /// Windows have been shown that are judged up to here.
+    /// Windows evaluated up to this time have been recorded.
     recorded_until: Timestamp,
     windows: Vec<(Timestamp, Vec<Option<RunningStats>>)>,
-    /// 1 where its silence counts for the first time, -1 where it counts no more.
+    /// +1 when the device starts to count as inactive, -1 when it stops.
     silences: Vec<(Timestamp, i64)>,
 }
 
@@ -38,10 +38,10 @@ impl GroupContribution {
 
 #[derive(Default)]
 struct GroupHistory {
-    /// How many devices count for the first time, by the moments at which windows are judged.
+    /// The number of devices that join the group, by window evaluation time.
     joins: BTreeMap<Timestamp, u64>,
     windows: BTreeMap<Timestamp, Vec<Option<RunningStats>>>,
-    /// How many more devices are silent than in the window before.
+    /// The change in the number of inactive devices since the previous window.
     silences: BTreeMap<Timestamp, i64>,
 }
 
@@ -62,7 +62,7 @@ impl Backtest {
         self.state.rules.as_deref()?.get(&rule.name)
     }
 
-    /// Nothing comes until then.
+    /// Records the windows evaluated up to `until`. No message arrives before then.
     pub(super) fn record_windows(&mut self, until: Timestamp) {
         let Some(rule) = group_rule(&self.rules).filter(|rule| rule.silent_ms.is_none()) else {
             return;
@@ -98,7 +98,7 @@ impl Backtest {
         }
     }
 
-    /// As the actor that stands for a group.
+    /// Applies a verdict as the group's actor would.
     fn apply_group_verdict(&mut self, rule: &Rule, verdict: &GroupVerdict, at: Timestamp) {
         self.advance_to(at);
         let group = (&self.key, &mut self.state);
@@ -110,7 +110,7 @@ impl Backtest {
 }
 
 impl GroupBacktest {
-    /// `rules`: the one that is tried. `None`: it has no `per`.
+    /// `rules` contains the rule under test. Returns `None` if it has no `per`.
     pub fn new(tenant: TenantId, rules: &Arc<TenantRules>) -> Option<Self> {
         Some(Self {
             tenant,
@@ -121,12 +121,12 @@ impl GroupBacktest {
         })
     }
 
-    /// Whether it should be given no more devices.
+    /// Whether the window limit is reached and no more devices should be added.
     pub fn is_full(&self) -> bool {
         self.windows >= WINDOWS_MAX
     }
 
-    /// The trial of a device, once it has waited for the end.
+    /// Adds the backtest of a device, after it has advanced to the end time.
     pub fn add(&mut self, backtest: &mut Backtest) {
         let Some(name) = backtest.track(&self.rule).and_then(|track| track.group.as_deref()) else {
             return;
@@ -145,7 +145,7 @@ impl GroupBacktest {
         self.windows += group.windows.len() + group.silences.len() - before;
     }
 
-    /// Every group, in the order of their names, with the alarms that it would have had.
+    /// Every group, sorted by name, with the alarms that it would have raised.
     pub fn alarms(&self, to: Timestamp) -> impl Iterator<Item = (&str, Vec<BacktestAlarm>)> {
         let groups = self.groups.iter();
         groups.map(move |(name, group)| (name.as_str(), self.evaluate_group(name, group, to)))
@@ -153,7 +153,7 @@ impl GroupBacktest {
 
     fn evaluate_group(&self, name: &str, group: &GroupHistory, to: Timestamp) -> Vec<BacktestAlarm> {
         let rule = &*self.rule;
-        // A window that says the same as the one before it changes nothing.
+        // A window with the same result as the previous one changes nothing, so only these times are evaluated.
         let mut times: BTreeSet<Timestamp> = group.silences.keys().copied().collect();
         times.extend(
             group

@@ -1,4 +1,4 @@
-//! Applies an edited rule to a device's open alarm, window and deadlines, and clears alarms by hand (`docs/adr/0080`).
+//! Applies an edited rule to a device's open alarm, window and deadlines, and clears alarms manually (`docs/adr/0080`).
 //!
 //! Applying edits is idempotent: state that is up to date yields no event.
 
@@ -11,7 +11,7 @@ use super::RuleEvaluator;
 use crate::device::Event;
 use crate::time::Timestamp;
 
-/// Destinations that an alarm remembers over all edits of its rule; the oldest are dropped.
+/// Maximum number of destinations that an alarm records across edits of its rule; the oldest are dropped.
 const NOTIFIED_MAX: usize = 16;
 
 impl<'a> RuleEvaluator<'a> {
@@ -26,7 +26,7 @@ impl<'a> RuleEvaluator<'a> {
             .collect()
     }
 
-    /// Runs before anything is evaluated with rules that the device has not seen yet.
+    /// Migrates the device's state to the current rules. Runs before the first evaluation with new rules.
     pub fn apply_edits(&mut self) {
         self.refresh_applicable_rules();
         for rule in self.tracked_rules() {
@@ -49,7 +49,8 @@ impl<'a> RuleEvaluator<'a> {
         let revision = rule.revision;
         let no_panes = Some((Timestamp(u64::MAX), None));
         if let Some(silent_ms) = rule.silent_ms {
-            // After a restart the timer is trusted: restarting it would clear true alarms.
+            // After a restart the earlier revision is unknown. Keep the timer, because resetting it would clear valid
+            // alarms.
             let mut head = match is_same {
                 Some(false) => self.fresh_silence_timer(rule),
                 _ => RuleTimers { revision, ..old },
@@ -61,13 +62,13 @@ impl<'a> RuleEvaluator<'a> {
                 self.end_alarm(
                     &rule.name,
                     "",
-                    "the rule was edited, and the device is not silent for that long",
+                    "the rule was edited, and the device has not been inactive for the new duration",
                 );
             }
         } else if is_same == Some(true) {
             self.update_track(rule, RuleTimers { revision, ..old }, None);
         } else if old.revision == 0 {
-            // It holds only an alarm.
+            // The state contains only an alarm.
         } else if self.alarm(&rule.name).is_some() || rule.per.is_some() {
             self.update_track(rule, RuleTimers::default(), no_panes);
         } else {
@@ -75,7 +76,7 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// A timer for a rule that did not look for the same messages before.
+    /// A new timer for a rule whose previous revision matched different messages.
     fn fresh_silence_timer(&self, rule: &Rule) -> RuleTimers {
         let last_at = self
             .state
@@ -138,8 +139,8 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// Gives raised alarms the severity of their rule. An active alarm is announced to destinations that were added,
-    /// and to all of them if its severity rose. From [`crate::level::Level::ALARM_EDITS`] on.
+    /// Gives raised alarms the severity of their rule. An active alarm is sent to newly added destinations, and to all
+    /// destinations if its severity rose. Requires [`crate::level::Level::ALARM_EDITS`].
     pub fn update_raised_alarms(&mut self) {
         for rule in self.tracked_rules() {
             let raised = self.alarm(&rule.name).filter(|alarm| alarm.raised_at.is_some());
@@ -186,7 +187,8 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// Ends the alarm, whatever its condition says. A device that is still silent gets a full period before the next.
+    /// Ends the alarm regardless of its condition. A device that is still inactive gets a full period before the next
+    /// alarm.
     pub fn clear_manually(&mut self, name: &str, by: &str, note: &str) {
         let rules = self.rules;
         let silence = rules
@@ -212,8 +214,8 @@ impl<'a> RuleEvaluator<'a> {
     }
 }
 
-/// Adds to the recipients of an all-clear the destinations that were notified of the alarm and have been removed from
-/// the rule since. They belong to no action of the rule.
+/// Adds to the recipients of a clear notification the destinations that were notified of the alarm and have since been
+/// removed from the rule. They belong to no action of the rule.
 pub(super) fn add_removed_destinations(recipients: &mut Vec<(usize, String)>, alarm: &Alarm) {
     for destination in &alarm.notified {
         if !recipients.iter().any(|(_, to)| **to == **destination) {

@@ -14,24 +14,25 @@ use crate::time::Timestamp;
 
 /// How long the hold of a group alarm waits for the verdict of a window that ends at the same time.
 const GROUP_VERDICT_GRACE_MS: u64 = 5_000;
-/// Bounds the panes or readings that wait for the watermark, times the values in each.
+/// Limit on the number of panes or readings that wait for the watermark, times the values in each.
 const WAITING_SUMS_MAX: usize = 256;
 
-/// The time at which a reading counts.
+/// The effective event time of a reading.
 #[derive(Clone, Copy)]
 pub(super) struct ReadingTime {
     pub at: Timestamp,
-    /// Its own time was too far ahead, so `at` is the time of storing.
+    /// The reading's own time was too far in the future, so `at` is the ingestion time.
     pub is_early: bool,
 }
 
-/// How many panes or readings of so many values may wait for the watermark. Beyond that, the oldest is evaluated early.
+/// How many panes or readings with `values` values each may wait for the watermark. Beyond that, the oldest is
+/// evaluated early.
 pub(super) fn waiting_max(values: usize) -> usize {
     (WAITING_SUMS_MAX / values.max(1)).clamp(4, 64)
 }
 
 impl Rule {
-    /// Whether each reading is evaluated by itself on arrival, without a reorder buffer.
+    /// Whether each reading is evaluated on arrival, without a reorder buffer.
     pub(super) fn is_immediate(&self) -> bool {
         self.window == RuleWindow::None && self.lateness_ms() == 0
     }
@@ -42,7 +43,7 @@ impl Rule {
 }
 
 impl RuleEvaluator<'_> {
-    /// Evaluates a commit with several events. Event-time rules see its readings in the order of their times.
+    /// Evaluates a commit with several events. Event-time rules process its readings in event-time order.
     pub(super) fn evaluate_batch(&mut self, applied: &[Event]) {
         let rules = self.rules;
         let all: Vec<_> = applied
@@ -61,7 +62,7 @@ impl RuleEvaluator<'_> {
         }
     }
 
-    /// `None`: the time is unreadable, and the reading has been counted as unevaluated.
+    /// Returns `None`, and counts the reading as unevaluated, if its time cannot be parsed.
     pub(super) fn reading_time(&self, rule: &Rule, input: &RuleInput<'_>) -> Option<ReadingTime> {
         let own = match input.event_time(rule) {
             Ok(own) => own,
@@ -72,7 +73,7 @@ impl RuleEvaluator<'_> {
                 return None;
             }
         };
-        // The panes of a group wait for the server's clock, so this bounds their number.
+        // The panes of a group wait for the server's clock, so this limits their number.
         let early_ms = match (&rule.per, rule.window) {
             (Some(_), RuleWindow::Hopping { hop_ms, .. }) => rule.early_ms.min(PANES_MAX * hop_ms),
             _ => rule.early_ms,
@@ -82,7 +83,7 @@ impl RuleEvaluator<'_> {
         Some(ReadingTime { at, is_early })
     }
 
-    /// The rule's state before a reading is added, and the time of that reading. `None`: it cannot be evaluated.
+    /// The rule's state before a reading is added, and the time of that reading. `None` if it cannot be evaluated.
     pub(super) fn admit(&mut self, rule: &Rule, input: &RuleInput<'_>) -> Option<(RuleTimers, Timestamp)> {
         let time = self.reading_time(rule, input)?;
         if !self.has_capacity(&rule.name) {
@@ -90,7 +91,7 @@ impl RuleEvaluator<'_> {
         }
         let mut head = self.current_head(rule);
         head.untimely.early = head.untimely.early.saturating_add(time.is_early.into());
-        // An early reading gets the device's estimated clock. The time of storing would make the rest of a backlog late,
+        // An early reading gets the device's estimated clock. The ingestion time would make the rest of a backlog late,
         // and would itself be late if the device's clock is ahead.
         let at = match head.newest.zip(head.last_input_at).filter(|_| time.is_early) {
             Some((newest, received_at)) => newest.plus_millis(self.steps.elapsed_ms(received_at, self.now)),
@@ -134,7 +135,7 @@ impl RuleEvaluator<'_> {
         self.update_track(rule, head, None);
     }
 
-    /// When the watermark will reach `target` by the server's clock; `None`: it has.
+    /// When the watermark will reach `target`, by the server's clock; `None` if it already has.
     pub(super) fn watermark_due(&self, rule: &Rule, head: &RuleTimers, target: Timestamp) -> Option<Timestamp> {
         if is_group(&self.key.device) {
             // The verdicts on windows that waited for a shard arrive one after another.
@@ -205,15 +206,15 @@ impl RuleEvaluator<'_> {
         self.apply_verdict(rule, verdict);
     }
 
-    /// Applies the verdict on a reading, or on a window that ends, at the event time `at`.
+    /// Applies the verdict on a reading or on a finished window at the event time `at`.
     pub(super) fn apply_at(&mut self, rule: &Rule, verdict: RuleVerdict, at: Timestamp) {
-        // A window describes the time before `at` and a reading the time after it, as they do by the time of storing.
+        // A window describes the time before `at` and a reading the time after it, as with ingestion time.
         let is_window = matches!(rule.window, RuleWindow::Hopping { .. } | RuleWindow::Session { .. });
         let has_ended = |end: &Timestamp| *end < at || (*end == at && !is_window);
         if let Some(end) = self.hold_end(rule).filter(has_ended) {
             self.end_hold(rule, end);
         }
-        // An alarm is not changed by what happened before it began.
+        // Events from before the start of an alarm do not change it.
         if self.alarm(&rule.name).is_none_or(|alarm| alarm.since <= at) {
             self.apply_verdict(
                 rule,
@@ -238,7 +239,7 @@ impl RuleEvaluator<'_> {
         }
     }
 
-    /// Evaluates a reading of a rule without a window. `shown` are the numbers among the values that its alarm shows.
+    /// Evaluates a reading of a rule without a window. `reported` holds the numeric values that its alarm would report.
     pub(super) fn add_reading(
         &mut self,
         rule: &Rule,
@@ -267,8 +268,9 @@ impl RuleEvaluator<'_> {
         self.finish_event_time(rule);
     }
 
-    /// A reading that is older than one that was evaluated cannot change the present state, but a crossing must not be
-    /// lost: it raises an alarm that ends at once. `head.began_at..head.until` is the period that the last alarm covers.
+    /// Handles an out-of-order reading. It cannot change the current state, but a threshold crossing must not be lost,
+    /// so it raises an alarm that ends immediately. `head.began_at..head.until` is the period that the last alarm
+    /// covers.
     fn add_out_of_order_reading(
         &mut self,
         rule: &Rule,
@@ -284,7 +286,7 @@ impl RuleEvaluator<'_> {
         if is_covered || self.alarm(&rule.name).is_some() {
             return self.update_track(rule, head, None);
         }
-        // Overtaken crossings are one alarm until an overtaken reading clears the condition.
+        // Out-of-order crossings count as one alarm until an out-of-order reading clears the condition.
         (head.began_at, head.until) = (Timestamp(0), Some(newest));
         self.update_track(rule, head, None);
         self.apply_at(rule, verdict, at);

@@ -1,8 +1,8 @@
-//! Tumbling and hopping windows of one device by event time.
+//! Tumbling and hopping event-time windows of one device.
 //!
-//! A window is final once a reading is `late` past its end. A window that was evaluated only because the device fell
-//! silent keeps its panes, and is evaluated again if the device uploads the rest. `head.began_at` is the end of the first
-//! window that is not final, and `head.until` the end of the next window to evaluate.
+//! A window is final once a reading is `late` past its end. A window that was evaluated only because the device became
+//! inactive keeps its panes, and is evaluated again if the device uploads the rest. `head.began_at` is the end of the
+//! first window that is not final, and `head.until` is the end of the next window to evaluate.
 
 use super::super::context::RuleInput;
 use super::super::{Pane, Rule, RuleTimers};
@@ -21,8 +21,9 @@ fn first_open_end(rule: &Rule, head: &RuleTimers, hop_ms: u64) -> Timestamp {
     head.began_at.max(pane_start(watermark, hop_ms).plus_millis(hop_ms))
 }
 
-/// Adds a reading to the sums of a pane in any order. [`RunningStats`] does not store the time of its value before the last, so
-/// for `lag` and `changed` that reading follows the gathered values, once for each of them.
+/// Adds a reading to the aggregates of a pane, in any order. [`RunningStats`] does not store the time of its
+/// second-to-last value, so for `lag` and `changed` that reading is appended after the aggregates, once for each of
+/// them.
 pub(super) fn with_reading(
     rule: &Rule,
     pane: Option<&Pane>,
@@ -70,7 +71,7 @@ impl RuleEvaluator<'_> {
         if begin.plus_millis(size_ms) < open_end {
             return self.count_late(rule, head);
         }
-        // Windows from the device's newest pane on may have been evaluated while it was silent.
+        // Windows from the device's newest pane onward may have been evaluated while it was inactive.
         let resumed = head
             .newest
             .map_or(begin, |newest| begin.min(pane_start(newest, hop_ms)));

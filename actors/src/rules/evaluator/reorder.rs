@@ -1,7 +1,8 @@
-//! The reorder buffer of event-time rules that depend on the sequence of readings: holds, `last` and session windows.
+//! The reorder buffer of event-time rules that depend on the order of readings: holds, `last` windows and session
+//! windows.
 //!
-//! Each reading waits in a pane of its own until the watermark reaches it. Panes up to `head.began_at` are released and
-//! make up the present window; `head.until` is the event time of the last released reading.
+//! Each reading waits in its own pane until the watermark reaches it. Panes up to `head.began_at` are released and form
+//! the current window; `head.until` is the event time of the last released reading.
 
 use serde_json::{Map, Value as Json};
 
@@ -22,16 +23,16 @@ const OUTCOMES: [(Option<bool>, bool); 4] = [
     (Some(false), true),
     (None, true),
 ];
-/// Text that does not come from the message is shown up to this length.
+/// Maximum length of a reported text value that does not come from the message.
 const REPORTED_BYTES_MAX: usize = 100;
 
-/// `Pane::begin` is a unique key, which may be a few milliseconds later.
+/// The event time of a buffered reading. `Pane::begin` is a unique key, which may be a few milliseconds later.
 fn event_time(pane: &Pane) -> Timestamp {
     let times = pane.sums.iter().flatten().map(|sums| sums.last_at);
     times.max().unwrap_or(pane.begin)
 }
 
-/// The numbers among the values that an alarm would show. Only numbers can be buffered.
+/// The numeric values that an alarm would report. Only numbers can be buffered.
 pub(super) fn reported_numbers(rule: &Rule, context: &EvalContext<'_>) -> Vec<Option<f64>> {
     if rule.is_immediate() {
         return Vec::new();

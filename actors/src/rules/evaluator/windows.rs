@@ -1,4 +1,4 @@
-//! What is gathered over many messages, and judged when a window ends.
+//! Aggregates messages into window panes, and evaluates ingestion-time windows when they end.
 
 use super::super::context::{EvalContext, EvalSubject, RuleInput};
 use super::super::definition::{RuleWindow, GROUP_EXTRA_PANES};
@@ -10,8 +10,9 @@ use super::RuleEvaluator;
 use crate::sums::RunningStats;
 use crate::time::Timestamp;
 
-/// The oldest pane that a group rule keeps beside the one at `begin`, whatever its age: after an outage, the first new
-/// message must not discard a window that is not evaluated yet. A rule keeps no more panes for that than it may have.
+/// The start of the oldest pane that a group rule retains besides the one at `begin`, regardless of its age. After an
+/// outage, the first new message must not discard a window that has not been evaluated yet. The rule's pane limit still
+/// applies.
 fn retained_from(rule: &Rule, panes: &[Pane], begin: Timestamp) -> Timestamp {
     let (RuleWindow::Hopping { size_ms, hop_ms }, Some(_)) = (rule.window, &rule.per) else {
         return Timestamp(u64::MAX);
@@ -23,7 +24,7 @@ fn retained_from(rule: &Rule, panes: &[Pane], begin: Timestamp) -> Timestamp {
 }
 
 impl RuleEvaluator<'_> {
-    /// A message adds its numbers to the window.
+    /// Adds the values of a message to the window.
     pub(super) fn add_to_window(&mut self, rule: &Rule, input: &RuleInput<'_>, values: &[Option<f64>]) {
         if values.iter().all(Option::is_none) {
             return rule.undecided.record(false);
@@ -105,7 +106,7 @@ impl RuleEvaluator<'_> {
             None => sums.collect(),
         };
         let pane = Pane { begin, sums };
-        // Panes of another definition are about something else.
+        // Panes of another revision are not comparable; discard them.
         let from = if is_new {
             Timestamp(u64::MAX)
         } else if rule.time.is_some() {
@@ -124,7 +125,7 @@ impl RuleEvaluator<'_> {
         }
     }
 
-    /// Judges what was gathered between two moments; says whether that was nothing.
+    /// Evaluates the panes between two times. Returns whether the window was empty.
     pub(super) fn evaluate_window(
         &mut self,
         rule: &Rule,
@@ -138,7 +139,7 @@ impl RuleEvaluator<'_> {
         is_empty
     }
 
-    /// The verdict on the panes between two times, and whether they are empty. `None`: the device is not registered.
+    /// The verdict on the panes between two times, and whether they are empty. `None` if the device is not registered.
     pub(super) fn window_verdict(
         &mut self,
         rule: &Rule,
@@ -165,7 +166,8 @@ impl RuleEvaluator<'_> {
         Some((RuleVerdict::of(rule, &context, is_empty, alarm), is_empty))
     }
 
-    /// Judges every window that has ended. After one without any message, the others would say the same.
+    /// Evaluates every window that has ended. Stops after an empty window, because the following ones would have the
+    /// same result.
     pub(super) fn close_windows(&mut self, rule: &Rule, (size_ms, hop_ms): (u64, u64)) {
         while let Some(head) = self.track(&rule.name).map(|track| track.head) {
             let Some(until) = head.until.filter(|until| *until <= self.now) else {

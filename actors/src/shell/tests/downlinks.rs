@@ -1,4 +1,4 @@
-//! Which gateways are told what, and when.
+//! Tests of which downlinks are sent to which gateway, and when.
 
 use super::*;
 use crate::device::{CloseCause, Fence, OpenSession, Qos, SectionWrite, SessionSubscription, TwinSection, WriteMode};
@@ -61,8 +61,7 @@ async fn connected() -> Fixture {
     f
 }
 
-/// The gateway that held the older connection learns that it is over, once the newer one has
-/// committed.
+/// The gateway of the older connection is notified of the takeover after the newer connection has committed.
 #[tokio::test]
 async fn taken_over_connection_is_notified_after_commit() {
     on_one_thread(async {
@@ -80,7 +79,7 @@ async fn taken_over_connection_is_notified_after_commit() {
     .await;
 }
 
-/// The gateway may only have been silent: it has to say so, and nobody else would ask it to.
+/// The gateway may only have been unreachable, and nothing else would make it announce its sessions again.
 #[tokio::test]
 async fn gateway_presumed_lost_is_notified() {
     on_one_thread(async {
@@ -123,7 +122,7 @@ async fn disabled_or_deleted_device_is_disconnected() {
     }
 }
 
-/// A connected device hears of a desired change, at the QoS it subscribed with; of tags never.
+/// A connected device is notified of a change to `desired` at its subscription's QoS, and never of a change to `tags`.
 #[tokio::test]
 async fn desired_change_reaches_the_subscribed_connection() {
     on_one_thread(async {
@@ -159,8 +158,8 @@ async fn desired_change_reaches_the_subscribed_connection() {
     .await;
 }
 
-/// After a replacement the device is told what went, too: merged into its copy, the patch yields
-/// the new section.
+/// After a replacement the patch also contains the removed members, so merging it into the device's copy yields the new
+/// section.
 #[tokio::test]
 async fn replaced_desired_reaches_the_device_as_a_merge_patch() {
     on_one_thread(async {

@@ -1,4 +1,4 @@
-//! Who is in memory, and who leaves it.
+//! Tests of device activation and passivation.
 
 use super::*;
 use crate::ports::EventJournal;
@@ -11,7 +11,7 @@ fn limits(active_max: usize, passivate_after_ms: u64) -> HostLimits {
     }
 }
 
-/// An idle device leaves memory whole, and comes back as it was.
+/// An idle device is removed from memory completely, and is reactivated with the same state.
 #[tokio::test]
 async fn passivated_device_reactivates_with_same_state() {
     on_one_thread(async {
@@ -34,7 +34,7 @@ async fn passivated_device_reactivates_with_same_state() {
     .await;
 }
 
-/// Anybody can make up an id: one that is not registered takes no memory for long.
+/// Clients can make up ids, so an unregistered device must not stay in memory for long.
 #[tokio::test]
 async fn unregistered_device_is_passivated_on_next_tick() {
     on_one_thread(async {
@@ -46,12 +46,12 @@ async fn unregistered_device_is_passivated_on_next_tick() {
         assert_eq!(f.host.counts().active, 1);
         let loads = f.journal.loads();
         f.call("t", "a", telemetry()).await.unwrap();
-        assert_eq!(f.journal.loads(), loads, "it was `a` that stayed");
+        assert_eq!(f.journal.loads(), loads, "`a` should have stayed active");
     })
     .await;
 }
 
-/// A device in use stays, however old it is.
+/// A device in use stays in memory regardless of its age.
 #[tokio::test]
 async fn used_device_stays_in_memory() {
     on_one_thread(async {
@@ -67,13 +67,12 @@ async fn used_device_stays_in_memory() {
         assert_eq!(f.host.counts().active, 1);
         let loads = f.journal.loads();
         f.call("last", "a", telemetry()).await.unwrap();
-        assert_eq!(f.journal.loads(), loads, "it was `a` that stayed");
+        assert_eq!(f.journal.loads(), loads, "`a` should have stayed active");
     })
     .await;
 }
 
-/// A device whose events are under way stays until they are settled: what is in the store does
-/// not hold them yet.
+/// A device with uncommitted events stays active until they settle, because the store does not contain them yet.
 #[tokio::test]
 async fn device_with_unsettled_events_stays() {
     on_one_thread(async {
@@ -91,7 +90,7 @@ async fn device_with_unsettled_events_stays() {
     .await;
 }
 
-/// A message that waits in the mailbox keeps its device.
+/// A message in the mailbox keeps its device active.
 #[tokio::test]
 async fn device_with_queued_messages_stays() {
     on_one_thread(async {
@@ -106,7 +105,7 @@ async fn device_with_queued_messages_stays() {
     .await;
 }
 
-/// Beyond the bound the longest idle device makes room.
+/// At the limit, the longest idle device is passivated.
 #[tokio::test]
 async fn longest_idle_device_is_passivated_at_limit() {
     on_one_thread(async {
@@ -127,7 +126,7 @@ async fn longest_idle_device_is_passivated_at_limit() {
     .await;
 }
 
-/// When no device can leave, one more is refused, so memory stays within its bound.
+/// If no device can be passivated, a further activation is rejected, so memory stays within the limit.
 #[tokio::test]
 async fn activation_is_rejected_at_limit() {
     on_one_thread(async {
@@ -145,7 +144,7 @@ async fn activation_is_rejected_at_limit() {
     .await;
 }
 
-/// A lowered bound is reached with the next ticks.
+/// The next ticks enforce a lowered limit.
 #[tokio::test]
 async fn lowered_limit_passivates_devices() {
     on_one_thread(async {
@@ -161,7 +160,7 @@ async fn lowered_limit_passivates_devices() {
     .await;
 }
 
-/// Memory pressure sends idle devices away and nobody else: one that has something to do comes in.
+/// Memory pressure passivates only idle devices; a device with work is still activated.
 #[tokio::test]
 async fn lowered_limit_rejects_nothing() {
     on_one_thread(async {
@@ -176,7 +175,7 @@ async fn lowered_limit_rejects_nothing() {
         f.journal.commit_all();
         assert!(f.outcome("a").unwrap().is_ok() && f.outcome("b").unwrap().is_ok());
         f.tick_after(1);
-        assert_eq!(f.host.counts().active, 1, "once they are idle");
+        assert_eq!(f.host.counts().active, 1, "the limit applies once the devices are idle");
     })
     .await;
 }

@@ -1,4 +1,4 @@
-//! Any mix of traffic, commits, failures, panics, passivation and resets.
+//! Randomized test that mixes traffic, commits, failures, panics, passivation and resets.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::*;
 const DEVICES: [&str; 3] = ["a", "b", "c"];
 const STEPS: usize = 400;
 
-/// Small and seeded; the quality of its numbers does not matter here.
+/// A small seeded generator; its statistical quality does not matter here.
 struct XorShiftRng(u64);
 
 impl XorShiftRng {
@@ -19,9 +19,8 @@ impl XorShiftRng {
     }
 }
 
-/// Whatever happens, an acknowledged telemetry is in the journal under its seq, once, the seqs of
-/// a device have no gap, every caller is answered, and no head ever disagreed with what was
-/// committed.
+/// In any schedule, acknowledged telemetry is stored exactly once under its seq, a device's seqs have no gaps, every
+/// caller is answered, and no speculative state diverges from the committed state.
 #[tokio::test]
 async fn no_acknowledged_event_is_lost_in_any_mix() {
     for seed in 1..=40 {
@@ -69,12 +68,16 @@ async fn mix(seed: u64) {
         f.journal.commit_all();
         f.tick_after(1);
     }
-    assert_eq!(f.host.counts().outstanding, 0, "seed {seed}: somebody was not answered");
+    assert_eq!(
+        f.host.counts().outstanding,
+        0,
+        "seed {seed}: a command was not answered"
+    );
     assert_eq!(f.replies.lock().unwrap().len(), sent, "seed {seed}");
     assert_eq!(
         f.journal.mismatches(),
         0,
-        "seed {seed}: a head did not rest on what was committed"
+        "seed {seed}: a speculative state diverged from the committed state"
     );
     check_acknowledged(&f, seed);
 }
@@ -101,6 +104,6 @@ fn check_acknowledged(f: &Fixture, seed: u64) {
     }
     assert_eq!(
         acknowledged, stored,
-        "seed {seed}: here every stored one is acknowledged, in order"
+        "seed {seed}: every stored message must be acknowledged, in order"
     );
 }

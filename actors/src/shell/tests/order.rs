@@ -1,8 +1,8 @@
-//! Order, failure, overload.
+//! Tests of reply order, journal failures and overload.
 
 use super::*;
 
-/// Answers of one shard leave in the order in which its commands were decided.
+/// Replies of one shard are sent in the order in which its commands were decided.
 #[tokio::test]
 async fn replies_are_sent_in_commit_order() {
     on_one_thread(async {
@@ -16,7 +16,7 @@ async fn replies_are_sent_in_commit_order() {
         f.send("a2", "a", telemetry());
         f.send("a3", "a", telemetry());
         f.wait_for_pending(5).await;
-        assert!(f.labels().is_empty(), "nothing is answered before it has committed");
+        assert!(f.labels().is_empty(), "nothing is answered before it commits");
         f.journal.commit(3);
         assert_eq!(f.labels(), ["a1", "b1", "b2"]);
         f.journal.commit_all();
@@ -26,7 +26,7 @@ async fn replies_are_sent_in_commit_order() {
     .await;
 }
 
-/// A refusal that rests on uncommitted events is not heard before they have committed.
+/// A rejection that is based on uncommitted events is not sent before they commit.
 #[tokio::test]
 async fn rejection_waits_for_earlier_events() {
     on_one_thread(async {
@@ -44,7 +44,7 @@ async fn rejection_waits_for_earlier_events() {
     .await;
 }
 
-/// A read waits for what was submitted before it, and then shows it.
+/// A read waits for earlier submissions and then reflects them.
 #[tokio::test]
 async fn read_shows_no_uncommitted_state() {
     on_one_thread(async {
@@ -61,7 +61,7 @@ async fn read_shows_no_uncommitted_state() {
     .await;
 }
 
-/// When proposals fail nobody hears a success, and after the reset the device is what is committed.
+/// If proposals fail, no caller receives a success, and after the reset the device has its committed state.
 #[tokio::test]
 async fn failed_journal_yields_no_success_and_state_is_reloaded() {
     on_one_thread(async {
@@ -83,7 +83,7 @@ async fn failed_journal_yields_no_success_and_state_is_reloaded() {
     .await;
 }
 
-/// What still lies in mailboxes at a reset is never submitted: its device's head is worth nothing.
+/// Commands left in mailboxes at a reset are never submitted, because the speculative state is invalid.
 #[tokio::test]
 async fn reset_ends_queued_messages_as_unknown() {
     on_one_thread(async {
@@ -100,7 +100,7 @@ async fn reset_ends_queued_messages_as_unknown() {
     .await;
 }
 
-/// The same when the host itself goes away.
+/// Queued commands are not submitted after the host is dropped either.
 #[tokio::test]
 async fn dropped_host_submits_nothing_more() {
     on_one_thread(async {
@@ -118,7 +118,7 @@ async fn dropped_host_submits_nothing_more() {
     .await;
 }
 
-/// A device holds no more than its mailbox; what exceeds it hears so and changes nothing.
+/// Commands beyond the mailbox limit are rejected and change nothing.
 #[tokio::test]
 async fn full_mailbox_rejects_instead_of_dropping() {
     on_one_thread(async {
@@ -145,8 +145,7 @@ async fn full_mailbox_rejects_instead_of_dropping() {
     .await;
 }
 
-/// The shard holds no more unanswered commands than its bound, over all devices; answered ones
-/// make room.
+/// The shard limits unanswered commands across all devices; answered commands free capacity.
 #[tokio::test]
 async fn full_shard_rejects_until_replies_are_sent() {
     on_one_thread(async {
@@ -196,7 +195,7 @@ async fn busy_tenant_cannot_use_another_tenants_reservation() {
     .await;
 }
 
-/// A state that cannot be read is the host's failure, and never an empty device.
+/// An unreadable state fails the host and is never treated as an empty device.
 #[tokio::test]
 async fn unreadable_state_stops_the_host() {
     on_one_thread(async {

@@ -1,9 +1,8 @@
-//! A panic in one device stays there.
+//! Tests that a panic is isolated to one device.
 
 use super::*;
 
-/// The other devices go on; the panic is counted; the device serves again with everything that
-/// was acknowledged.
+/// Other devices keep running, the panic is counted, and the device restarts with all acknowledged data.
 #[tokio::test]
 async fn panic_is_isolated_and_device_restarts_intact() {
     on_one_thread(async {
@@ -22,8 +21,8 @@ async fn panic_is_isolated_and_device_restarts_intact() {
     .await;
 }
 
-/// The device starts again only when all it had submitted is settled; until then its messages
-/// wait, and then are decided in order.
+/// The device restarts only after all its submissions have settled. Until then its messages wait; they are then decided
+/// in order.
 #[tokio::test]
 async fn panicked_device_waits_for_its_submissions() {
     on_one_thread(async {
@@ -56,8 +55,8 @@ async fn panicked_device_waits_for_its_submissions() {
     .await;
 }
 
-/// A message that finds the submissions settled does not wait for the next tick, and does not
-/// overtake those that waited.
+/// A message that arrives after the submissions have settled restarts the device without waiting for a tick, and does
+/// not overtake waiting messages.
 #[tokio::test]
 async fn first_message_after_settling_starts_the_device() {
     on_one_thread(async {
@@ -78,7 +77,7 @@ async fn first_message_after_settling_starts_the_device() {
     .await;
 }
 
-/// What lay in the mailbox behind the panic is answered: it may be sent again.
+/// Commands queued behind the panicking one are answered, so that callers can retry them.
 #[tokio::test]
 async fn messages_behind_the_panic_end_as_unknown() {
     on_one_thread(async {
@@ -94,7 +93,7 @@ async fn messages_behind_the_panic_end_as_unknown() {
     .await;
 }
 
-/// The queue of a panicked device has a bound, and what exceeds it is refused.
+/// The queue of a panicked device is bounded, and excess commands are rejected.
 #[tokio::test]
 async fn panicked_device_holds_a_bounded_queue() {
     on_one_thread(async {
@@ -122,7 +121,7 @@ async fn panicked_device_holds_a_bounded_queue() {
     .await;
 }
 
-/// A reset while a panicked device waits leaves nobody without an answer.
+/// A reset answers all commands that are waiting for a panicked device.
 #[tokio::test]
 async fn reset_answers_commands_waiting_for_panicked_device() {
     on_one_thread(async {

@@ -1,4 +1,4 @@
-//! Supervision of the long-lived tasks.
+//! Tests of the supervision of long-lived tasks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::shell::supervisor::{
 
 const GRACE: Duration = Duration::from_secs(60);
 
-/// Counts its starts; fails the first `failures` times, then runs until it shall stop.
+/// A task that counts its starts, fails the first `failures` times, and then runs until it is stopped.
 fn task(name: &'static str, restart: RestartPolicy, failures: u64, starts: &Arc<AtomicU64>) -> SupervisedTask {
     let starts = Arc::clone(starts);
     let body = move |mut stop: StopSignal| -> BoxFuture<'static, Result<(), TaskError>> {
@@ -46,8 +46,7 @@ async fn supervisor(
     (supervisor.await.unwrap(), clock, escalated)
 }
 
-/// A task that panics or ends with an error is started again and counted; the others do not
-/// notice.
+/// A task that panics or returns an error is restarted and counted; other tasks are unaffected.
 #[tokio::test]
 async fn failed_task_is_restarted() {
     let (bad, good) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -66,7 +65,7 @@ async fn failed_task_is_restarted() {
     assert!(escalated.lock().unwrap().is_empty());
 }
 
-/// A task that fails too often is left down and its owner is told; time forgives old failures.
+/// A task that fails too often within the window is not restarted, and the failure is escalated.
 #[tokio::test]
 async fn task_that_fails_too_often_escalates() {
     let starts = Arc::new(AtomicU64::new(0));
@@ -83,7 +82,7 @@ async fn task_that_fails_too_often_escalates() {
     assert!(supervisor.stop(GRACE).await);
 }
 
-/// The bound counts failures within the window only.
+/// The restart limit counts only failures within the window.
 #[tokio::test]
 async fn old_failures_do_not_count() {
     let starts = Arc::new(AtomicU64::new(0));
@@ -115,7 +114,7 @@ async fn old_failures_do_not_count() {
     assert!(supervisor.stop(GRACE).await);
 }
 
-/// `Never` stays down in silence, `Escalate` tells at once; neither is started again.
+/// `Never` does not escalate and `Escalate` does so immediately; neither task is restarted.
 #[tokio::test]
 async fn never_and_escalate_do_not_restart() {
     let (never, escalate) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -131,7 +130,7 @@ async fn never_and_escalate_do_not_restart() {
     assert_eq!(escalated.lock().unwrap()[0].task, "vital");
 }
 
-/// A task that ignores the signal is dropped after the grace period, and that is said.
+/// A task that ignores the stop signal is cancelled after the grace period, and `stop` reports that.
 #[tokio::test]
 async fn unresponsive_task_is_cancelled_after_grace_period() {
     let token = Arc::new(());
@@ -154,8 +153,7 @@ async fn unresponsive_task_is_cancelled_after_grace_period() {
     until(|| Arc::strong_count(&token) == 1).await;
 }
 
-/// What must stay on one thread is supervised like the rest: a panic on the arbiter is a failure
-/// of its task, and the arbiter goes on.
+/// A task pinned to an arbiter is supervised like any other: its panic fails the task, and the arbiter keeps running.
 #[test]
 fn task_on_an_arbiter_is_restarted() {
     let test = async {
@@ -192,7 +190,7 @@ fn task_on_an_arbiter_is_restarted() {
     actix_rt::System::new().block_on(test);
 }
 
-/// Waits for something another thread does.
+/// Waits for a condition that another thread makes true.
 async fn until_cross_thread(done: impl Fn() -> bool) {
     let wait = async {
         while !done() {
@@ -201,5 +199,5 @@ async fn until_cross_thread(done: impl Fn() -> bool) {
     };
     tokio::time::timeout(GRACE, wait)
         .await
-        .expect("the condition never came true");
+        .expect("the condition never became true");
 }

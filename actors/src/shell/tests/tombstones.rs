@@ -35,7 +35,7 @@ fn delete(condition: Precondition) -> Command {
     Command::DeleteDevice { condition }
 }
 
-/// Whether the actor stops after the purge, or registers the id again before the purge has committed.
+/// Covers both cases: the actor stops after the purge, or the id is registered again before the purge commits.
 #[tokio::test]
 async fn purged_device_versions_are_not_reused() {
     for actor_stops in [true, false] {
